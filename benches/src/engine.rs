@@ -227,7 +227,6 @@ fn measure<I: VectorIndex>(args: &EngineArgs, input: &Input, params: &I::Params)
     Ok(())
 }
 
-/// Measures the searches at one `ef`.
 fn measure_searches<I: VectorIndex>(
     args: &EngineArgs,
     input: &Input,

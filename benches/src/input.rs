@@ -155,7 +155,6 @@ impl Input {
         Ok(Rows::new(&self.vectors, vectors::words(&self.spec))?)
     }
 
-    /// Returns the number of records.
     pub(super) fn records(&self) -> usize {
         match self.spec.form {
             VectorForm::Dense(_) => self.vectors.len() / vectors::words(&self.spec).max(1),

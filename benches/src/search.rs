@@ -241,7 +241,6 @@ impl PassEnd {
     }
 }
 
-/// The results of a pass.
 #[derive(Default)]
 struct PassResult {
     times: Vec<Duration>,

@@ -245,20 +245,20 @@ impl Aggregation {
 pub struct AggregateResult {
     /// Number of records that match the filter.
     pub count: u64,
-    /// Aggregation results by name.
+    /// Results by the name that the request gave to each aggregation.
     pub results: BTreeMap<String, AggregationResult>,
     /// Which partitions responded.
     pub coverage: v1::Coverage,
 }
 
-/// Result of one aggregation.
+/// Result of one aggregation. Its variant depends on the kind of the aggregation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AggregationResult {
     /// A single metric; null if no value exists.
     Value(Value),
     /// All basic metrics.
     Stats {
-        /// Number of values.
+        /// Number of values, which can differ from the number of records.
         count: u64,
         /// Sum; `None` for datetimes.
         sum: Option<Value>,
@@ -269,7 +269,7 @@ pub enum AggregationResult {
         /// Largest value.
         max: Option<Value>,
     },
-    /// Percentiles.
+    /// The requested percentiles, exact or estimated.
     Percentiles {
         /// Pairs of percent and value.
         values: Vec<(f64, f64)>,

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_proto::api_error::is_not_sent;
 use flotilla_proto::convert::map_from_wire;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::passed::records_client::RecordsClient as PassingClient;
@@ -25,7 +26,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::credentials::Credentials;
-use crate::error::{is_not_sent, is_unknown};
+use crate::error::is_unknown;
 use crate::hosts::{HostChannels, Hosts};
 use crate::pipeline::{PipelinedRead, ReadPipelines};
 use crate::request_id::{RequestIdPool, ReservedRequestId};
@@ -307,7 +308,10 @@ impl Client {
                 Err(status) if is_not_sent(&status) && Some(host) != order.last() => {
                     self.channels.record_failure(*host);
                 }
-                result => return Ok(result?),
+                Ok(response) => return Ok(response),
+                Err(status) => {
+                    return Err(self.channels.rejection(&status).await.unwrap_or_else(|| status.into()));
+                }
             }
         }
         Err(Error::new(ErrorKind::FixRequest, "no router address given: add one to `hosts`"))
@@ -324,13 +328,37 @@ impl Client {
         M: Clone,
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
-        self.retry_hosts(preference, |host, time| {
-            let mut request = Request::new(message.clone());
-            request.set_timeout(time);
-            let response = self.with_trace(send(self.channels.channel(host), request));
-            async move { response.await.map(Response::into_inner) }
-        })
-        .await
+        self.call_despite_overload(message, preference, |_| false, send).await
+    }
+
+    /// Like `call_with_retries`, but also repeats the call while the server is overloaded and `waits` returns true for its error.
+    pub(crate) async fn call_despite_overload<M, T, F>(
+        &self,
+        message: M,
+        preference: ReadPreference,
+        waits: impl Fn(&Error) -> bool,
+        send: impl Fn(AuthenticatedChannel, Request<M>) -> F,
+    ) -> Result<T>
+    where
+        M: Clone,
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        loop {
+            let call = self.retry_hosts(preference, |host, time| {
+                let mut request = Request::new(message.clone());
+                request.set_timeout(time);
+                let response = self.with_trace(send(self.channels.channel(host), request));
+                async move { response.await.map(Response::into_inner) }
+            });
+            let error = match call.await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            match error.kind() {
+                ErrorKind::Wait(pause) if waits(&error) => tokio::time::sleep(*pause).await,
+                _ => return Err(error),
+            }
+        }
     }
 
     /// Like `call_with_retries`, for reads. Uses the shared stream if the client is pipelined and the call is not traced.
@@ -387,6 +415,10 @@ impl Client {
             let Some(status) = last else {
                 return Err(Error::new(ErrorKind::FixRequest, "no router address given: add one to `hosts`"));
             };
+            if let Ok(Some(error)) = tokio::time::timeout_at(deadline, self.channels.rejection(&status)).await
+            {
+                return Err(error);
+            }
             let delay = jitter(backoff);
             if deadline.saturating_duration_since(Instant::now()) <= delay {
                 return Err(status.into());

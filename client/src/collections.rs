@@ -32,7 +32,8 @@ impl Collection {
 }
 
 impl Client {
-    /// Creates a collection. When this returns, the connected server can already use it.
+    /// Creates a collection. When this returns, the connected server can already use it. With the strategy
+    /// [`Strategy::SERVER_DEFAULT`](crate::Strategy::SERVER_DEFAULT), the configuration of the server selects the partitioning.
     pub async fn create_collection(&self, spec: &CollectionSpec) -> Result<Collection> {
         let message = v1::CreateCollectionRequest { spec: Some(spec_to_wire(spec)) };
         let send = |channel, request| async move { Client::collections(channel).create(request).await };

@@ -75,7 +75,6 @@ impl LoadedCredentials {
     }
 }
 
-/// Connects now.
 pub(crate) async fn connect_now(
     endpoint: &Endpoint,
     dialer: Option<TlsClient>,

@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use flotilla_proto::api_error::{Violation, is_quorum_lost, status_text};
+use flotilla_proto::api_error::{Violation, is_not_sent, is_quorum_lost, status_text, tenant_limit};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -32,12 +32,13 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     violations: Vec<Violation>,
+    tenant_limit: Option<String>,
 }
 
 impl Error {
-    /// Creates an error of this kind.
+    /// Creates an error without field violations and without a tenant limit.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
-        Error { kind, message: message.into(), violations: Vec::new() }
+        Error { kind, message: message.into(), violations: Vec::new(), tenant_limit: None }
     }
 
     /// Returns how to react to the error.
@@ -48,6 +49,11 @@ impl Error {
     /// Returns the invalid fields of the request.
     pub fn violations(&self) -> &[Violation] {
         &self.violations
+    }
+
+    /// Returns the name of the tenant limit that the call would exceed, such as `max_storage_bytes`.
+    pub fn tenant_limit(&self) -> Option<&str> {
+        self.tenant_limit.as_deref()
     }
 
     /// Creates an error for an invalid response of the server.
@@ -84,7 +90,7 @@ impl From<Status> for Error {
         let violations = status.get_details_bad_request().map_or_else(Vec::new, |bad_request| {
             bad_request.field_violations.into_iter().map(|v| Violation::new(v.field, v.description)).collect()
         });
-        Error { kind, message: status_text(&status), violations }
+        Error { kind, message: status_text(&status), violations, tenant_limit: tenant_limit(&status) }
     }
 }
 
@@ -96,16 +102,9 @@ pub(crate) fn is_unknown(status: &Status) -> bool {
         || is_broken_connection(status)
 }
 
-/// Returns whether the connection failed, so that the request cannot have reached the server.
-pub(crate) fn is_not_sent(status: &Status) -> bool {
-    let mut source = status.source();
-    while let Some(error) = source {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+/// Returns whether the connection failed or was closed before the server answered.
+pub(crate) fn is_connection_error(status: &Status) -> bool {
+    is_not_sent(status) || (is_broken_connection(status) && !is_timeout(status))
 }
 
 fn is_timeout(status: &Status) -> bool {

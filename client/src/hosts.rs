@@ -7,11 +7,15 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use flotilla_proto::api_error::root_cause;
-use flotilla_security::AuthenticatedChannel;
+use flotilla_security::tls::permanent_reason;
+use flotilla_security::{AuthenticatedChannel, ConnectionProbe};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
+use tonic::Status;
 use tonic::transport::Endpoint;
 
 use crate::credentials::{LoadedCredentials, connect_lazily, connect_now};
+use crate::error::is_connection_error;
 use crate::{Error, ErrorKind, ReadPreference, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +42,8 @@ struct Host {
     channel: AuthenticatedChannel,
     is_master: bool,
     health: Mutex<HostHealth>,
+    /// `None` for a channel that the caller has opened.
+    probe: Option<ConnectionProbe>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +54,7 @@ struct HostHealth {
 
 impl Host {
     fn new(channel: AuthenticatedChannel, is_master: bool) -> Host {
-        Host { channel, is_master, health: Mutex::default() }
+        Host { channel, is_master, health: Mutex::default(), probe: None }
     }
 
     fn health(&self) -> std::sync::MutexGuard<'_, HostHealth> {
@@ -87,20 +93,19 @@ impl HostChannels {
         let connected_channel =
             |index: usize| connected.iter().find(|(n, _)| *n == index).map(|(_, channel)| channel.clone());
         let mut opened = Vec::with_capacity(endpoints.len());
-        for (index, (_, endpoint, dialer, is_master)) in endpoints.iter().enumerate() {
+        for (index, (url, endpoint, dialer, is_master)) in endpoints.iter().enumerate() {
             let channel =
                 connected_channel(index).unwrap_or_else(|| connect_lazily(endpoint, dialer.clone()));
-            opened.push(Host::new(credentials.authenticated(channel)?, *is_master));
+            let probe = Some(ConnectionProbe::new(url, dialer.clone()));
+            opened.push(Host { probe, ..Host::new(credentials.authenticated(channel)?, *is_master) });
         }
         Ok(HostChannels(opened))
     }
 
-    /// The number of hosts.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// The channel to a host.
     pub(crate) fn channel(&self, host: usize) -> AuthenticatedChannel {
         self.0[host].channel.clone()
     }
@@ -124,6 +129,19 @@ impl HostChannels {
         let mut order: Vec<usize> = (0..self.0.len()).collect();
         order.sort_by_key(rank);
         order
+    }
+
+    /// Returns the reason for `status` if the connection failed, and all hosts reject all connections of this client.
+    pub(crate) fn rejection(&self, status: &Status) -> BoxFuture<'_, Option<Error>> {
+        let is_connection_error = is_connection_error(status);
+        Box::pin(async move {
+            let mut rejection = None;
+            for host in self.0.iter().filter(|_| is_connection_error) {
+                let probe = host.probe.as_ref()?;
+                rejection = Some(rejected_connection(probe.url(), &probe.rejection().await?));
+            }
+            rejection
+        })
     }
 
     /// Records a successful call and its latency.
@@ -156,12 +174,15 @@ fn endpoint(url: &str) -> Result<Endpoint> {
 
 fn connect_error(url: &str, e: &tonic::transport::Error) -> Error {
     let cause = root_cause(e);
-    // The server answers, but the address or the credentials do not fit it.
-    let is_invalid = |error: &std::io::Error| error.kind() == std::io::ErrorKind::InvalidInput;
-    match cause.downcast_ref().is_some_and(is_invalid) {
-        true => Error::new(ErrorKind::FixRequest, format!("cannot connect to {url}: {cause}")),
-        false => Error::new(ErrorKind::Retry, format!("no server answers at {url}: {cause}")),
+    match cause.downcast_ref().and_then(permanent_reason) {
+        Some(reason) => rejected_connection(url, &reason),
+        None => Error::new(ErrorKind::Retry, format!("no server answers at {url}: {cause}")),
     }
+}
+
+/// Returns the error for a server that answers, but does not fit the address or the credentials.
+fn rejected_connection(url: &str, reason: &str) -> Error {
+    Error::new(ErrorKind::FixRequest, format!("cannot connect to {url}: {reason}"))
 }
 
 #[cfg(test)]

@@ -21,7 +21,6 @@ const PENDING_READS_MAX: usize = 64;
 
 /// A read request that can be sent as a separate call or on a stream.
 pub(crate) trait PipelinedRead: Clone + Sized {
-    /// The response type.
     type Response;
 
     /// Sends the read as a separate call.

@@ -50,7 +50,7 @@ impl Tokens {
         self.0.iter().map(|(partition, index)| (*partition, *index))
     }
 
-    /// Returns whether the set is empty.
+    /// Returns true if a read with these tokens does not have to wait for any write.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

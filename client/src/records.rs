@@ -12,14 +12,18 @@ use tonic::Status;
 
 use crate::request_id;
 use crate::write::{Conflict, upsert_request};
-use crate::{Client, Error, ReadOptions, ReadPreference, Result, Tokens, WriteMode};
+use crate::{Client, Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens, WriteMode};
+
+/// The error if a scan cannot continue in the state of its first page.
+const STATE_CHANGED: &str = "the server no longer has the state of the first page, because a node failed, keys moved, or the \
+                             pages were read too slowly; start the scan again";
 
 /// Which parts of a record a read returns besides its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordParts {
-    /// Whether to return the payload.
+    /// True to return the payload (default false).
     pub payload: bool,
-    /// Whether to return the vectors.
+    /// True to return the vectors (default false).
     pub vectors: bool,
 }
 
@@ -111,7 +115,7 @@ impl Scan {
     }
 }
 
-/// A page of a scan.
+/// The records that one call of [`Client::scan`] returns, and the token for the next page.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScanPage {
     /// The records, in key order or the requested order.
@@ -120,6 +124,32 @@ pub struct ScanPage {
     pub next: Option<String>,
     /// Which partitions responded.
     pub coverage: v1::Coverage,
+    /// Whether this page or an earlier one shows a partition in another state than the first page. Together, the pages may then
+    /// lack records that always existed, or contain records of different states.
+    pub state_changed: bool,
+}
+
+impl ScanPage {
+    fn from_response(response: v1::ScanResponse) -> Result<ScanPage> {
+        let v1::ScanResponse { records, next, coverage, state_changed } = response;
+        Ok(ScanPage {
+            records: records_from_response(records)?,
+            next: Some(next).filter(|next| !next.is_empty()),
+            coverage: coverage.unwrap_or_default(),
+            state_changed,
+        })
+    }
+
+    /// Returns the records.
+    ///
+    /// # Errors
+    /// If the page does not show the state of the first page.
+    fn into_unchanged_records(self) -> Result<Vec<Record>> {
+        match self.state_changed {
+            true => Err(Error::new(ErrorKind::Retry, STATE_CHANGED)),
+            false => Ok(self.records),
+        }
+    }
 }
 
 /// A read by key.
@@ -326,20 +356,15 @@ impl Client {
         tokens
     }
 
-    /// Returns one page of a scan.
+    /// Returns one page. For the following page, pass [`ScanPage::next`] to [`Scan::after`].
     pub async fn scan(&self, collection: &str, scan: Scan) -> Result<ScanPage> {
         let (message, preference) = scan.into_request(self, collection);
-        let response = self.call_read(message, preference).await?;
-        let next = Some(response.next).filter(|next| !next.is_empty());
-        Ok(ScanPage {
-            records: records_from_response(response.records)?,
-            next,
-            coverage: response.coverage.unwrap_or_default(),
-        })
+        ScanPage::from_response(self.call_read(message, preference).await?)
     }
 
-    /// Streams all records of a scan and fetches pages on demand. To see the coverage of partial answers, use
-    /// [`Client::scan_pages`].
+    /// Streams all records of a scan and fetches pages on demand. All records are from the state at the start of the scan. If the
+    /// server loses this state, the stream ends with an error. To accept records of a newer state, or to see the coverage of partial
+    /// answers, use [`Client::scan_pages`].
     ///
     /// ```no_run
     /// # use flotilla_client::{Client, Scan, RecordParts};
@@ -359,7 +384,8 @@ impl Client {
         scan: Scan,
     ) -> Result<impl Stream<Item = Result<Record>> + Send + 'static + use<>> {
         let pages = self.scan_pages(collection, scan).await?;
-        Ok(pages.map_ok(|page| stream::iter(page.records).map(Ok)).try_flatten())
+        let records = pages.and_then(|page| std::future::ready(page.into_unchanged_records()));
+        Ok(records.map_ok(|records| stream::iter(records).map(Ok)).try_flatten())
     }
 
     /// Streams all pages of a scan on demand, each with its coverage. Only the token of the last page is useful: it
@@ -375,16 +401,7 @@ impl Client {
             async move { Client::records(channel).scan_stream(message).await }
         };
         let pages = self.call_first_reachable(send).await?.into_inner();
-        let page = |page: v1::ScanResponse| {
-            let next = Some(page.next).filter(|next| !next.is_empty());
-            let coverage = page.coverage.unwrap_or_default();
-            std::future::ready(records_from_response(page.records).map(|records| ScanPage {
-                records,
-                next,
-                coverage,
-            }))
-        };
-        Ok(pages.map_err(Error::from).and_then(page))
+        Ok(pages.map_err(Error::from).and_then(|page| std::future::ready(ScanPage::from_response(page))))
     }
 
     /// Counts the records that match a filter, or all records: `client.count("vms", None)`.

@@ -9,7 +9,7 @@ use flotilla_proto::v1;
 
 use crate::aggregate::{Aggregation, AggregationResult, results_from_response};
 use crate::records::record_from_response;
-use crate::{Client, Error, ReadOptions, Result};
+use crate::{Client, Error, ReadOptions, ReadPreference, Result};
 
 /// Search by example: finds records similar to positive and dissimilar to negative examples. Requires at least one positive
 /// and allows at most 100 examples in total. Results exclude records given as examples by key.
@@ -231,7 +231,7 @@ impl Search {
         self
     }
 
-    /// Skips this many hits; offset + limit may be at most 10,000.
+    /// Skips this many hits; offset + limit may be at most 10,000. All pages of a query need the same limit.
     pub fn offset(mut self, offset: u32) -> Search {
         self.wire.offset = offset;
         self
@@ -330,20 +330,43 @@ pub struct SearchResult {
     pub plans: Vec<v1::PartitionPlan>,
     /// Word weights of the text query, if requested with [`Search::explain`].
     pub text_plan: Option<v1::TextPlan>,
-    /// Aggregation results by name.
+    /// Results by the name that the request gave to each aggregation. Empty without aggregations.
     pub results: BTreeMap<String, AggregationResult>,
 }
 
 impl Client {
     /// Searches by vector, by examples, by words, or by a combination of both.
     pub async fn search(&self, collection: &str, search: Search) -> Result<SearchResult> {
+        let (message, preference) = self.search_to_wire(collection, search);
+        SearchResult::from_response(self.call_read(message, preference).await?)
+    }
+
+    /// Runs up to 1,000 searches in one call and returns their results in the same order. It costs less than one call for each
+    /// search. The searches can return at most 10,000 hits together. If one of them fails, the call fails.
+    pub async fn search_batch(&self, collection: &str, searches: Vec<Search>) -> Result<Vec<SearchResult>> {
+        let to_wire = |search| self.search_to_wire(collection, search);
+        let (searches, preferences): (Vec<_>, Vec<_>) = searches.into_iter().map(to_wire).unzip();
+        let preference = preferences.first().copied().unwrap_or_default();
+        let send = |channel, request| async move { Client::searching(channel).search_batch(request).await };
+        let message = v1::SearchBatchRequest { searches };
+        let response = self.call_with_retries(message, preference, send).await?;
+        response.responses.into_iter().map(SearchResult::from_response).collect()
+    }
+
+    /// Returns the request message of a search, and the hosts to call first.
+    fn search_to_wire(&self, collection: &str, search: Search) -> (v1::SearchRequest, ReadPreference) {
         let read = self.resolve_read(collection, search.read);
         let message = v1::SearchRequest {
             collection: collection.to_owned(),
             read: Some(read.to_wire()),
             ..search.wire
         };
-        let response = self.call_read(message, read.preference_or_default()).await?;
+        (message, read.preference_or_default())
+    }
+}
+
+impl SearchResult {
+    fn from_response(response: v1::SearchResponse) -> Result<SearchResult> {
         let hit = |hit: v1::Hit| {
             let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
             Ok(Hit { record: record_from_response(record)?, score: hit.score, highlights: hit.highlights })

@@ -12,6 +12,7 @@ use flotilla_proto::v1::pipeline_response::Response as StreamResponse;
 use flotilla_proto::v1::records_server::{Records, RecordsServer};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -24,9 +25,9 @@ use crate::{
 struct FakeServer {
     /// Number of calls that the server still rejects as unavailable.
     refusals: Arc<AtomicU32>,
-    /// Number of upserts that the server still rejects because it is overloaded.
+    /// Number of writes that the server still rejects because it is overloaded.
     overloads: Arc<AtomicU32>,
-    upserts: Arc<std::sync::Mutex<Vec<v1::RequestId>>>,
+    writes: Arc<std::sync::Mutex<Vec<v1::RequestId>>>,
     /// Number of read streams opened.
     pipelines: Arc<AtomicU32>,
     /// Read options of all received reads.
@@ -38,17 +39,20 @@ impl FakeServer {
         let refusal = self.refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
         refusal.map_or(Ok(()), |_| Err(ApiError::Unavailable("not now".into()).into()))
     }
+
+    fn fail_if_overloaded(&self) -> Result<(), Status> {
+        let overload = self.overloads.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+        let error = ApiError::Exhausted { what: "memory".into(), retry_after: Duration::from_millis(1) };
+        overload.map_or(Ok(()), |_| Err(error.into()))
+    }
 }
 
 #[tonic::async_trait]
 impl Records for FakeServer {
     async fn upsert(&self, r: Request<v1::UpsertRequest>) -> Result<Response<v1::UpsertResponse>, Status> {
-        self.upserts.lock().unwrap().push(r.get_ref().request.unwrap());
+        self.writes.lock().unwrap().push(r.get_ref().request.unwrap());
         self.fail_if_scheduled()?;
-        if self.overloads.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok() {
-            let retry_after = Duration::from_millis(1);
-            return Err(ApiError::Exhausted { what: "memory".into(), retry_after }.into());
-        }
+        self.fail_if_overloaded()?;
         let upserted = r.get_ref().records.len() as u64;
         let indexes = vec![v1::PartitionIndex { partition: 4, log_index: 40 + upserted, node: 1 }];
         let coverage = Some(v1::Coverage { indexes, ..Default::default() });
@@ -69,7 +73,7 @@ impl Records for FakeServer {
         let mut batches = r.into_inner();
         let mut response = v1::UpsertStreamResponse::default();
         while let Some(batch) = batches.message().await? {
-            self.upserts.lock().unwrap().push(batch.request.unwrap());
+            self.writes.lock().unwrap().push(batch.request.unwrap());
             response.upserted += batch.records.len() as u64;
         }
         Ok(Response::new(response))
@@ -101,7 +105,10 @@ impl Records for FakeServer {
     }
 
     async fn patch(&self, r: Request<v1::PatchRequest>) -> Result<Response<v1::PatchResponse>, Status> {
-        let Some(v1::patch_request::Target::Patches(list)) = r.into_inner().target else {
+        let v1::PatchRequest { target, request, .. } = r.into_inner();
+        self.writes.lock().unwrap().extend(request);
+        self.fail_if_overloaded()?;
+        let Some(v1::patch_request::Target::Patches(list)) = target else {
             return Err(Violation::new("matching.filter", "matches too much").into());
         };
         let conflicts = list.patches.iter().skip(1).map(|patch| v1::Conflict {
@@ -125,12 +132,14 @@ impl Records for FakeServer {
         &self,
         r: Request<v1::ScanRequest>,
     ) -> Result<Response<Self::ScanStreamStream>, Status> {
-        self.reads.lock().unwrap().extend(r.into_inner().read);
-        let page = |keys: std::ops::Range<u64>| {
+        let v1::ScanRequest { collection, read, .. } = r.into_inner();
+        self.reads.lock().unwrap().extend(read);
+        let page = |keys: std::ops::Range<u64>, state_changed| {
             let items = keys.map(|k| record_to_wire(Record::new(k))).collect();
-            Ok(v1::ScanResponse { records: items, ..Default::default() })
+            Ok(v1::ScanResponse { records: items, state_changed, ..Default::default() })
         };
-        Ok(Response::new(Box::pin(tokio_stream::iter([page(0..3), page(3..5)]))))
+        let pages = [page(0..3, false), page(3..5, collection == "replaced")];
+        Ok(Response::new(Box::pin(tokio_stream::iter(pages))))
     }
 
     async fn aggregate(
@@ -208,7 +217,7 @@ async fn client_fails_over_by_role() {
         client.upsert("c", vec![Record::new(1)]).await.unwrap();
         client.get("c", Get::new([7u64])).await.unwrap();
     }
-    let counts = |fake: &FakeServer| (fake.upserts.lock().unwrap().len(), fake.reads.lock().unwrap().len());
+    let counts = |fake: &FakeServer| (fake.writes.lock().unwrap().len(), fake.reads.lock().unwrap().len());
     assert_eq!((counts(&writer), counts(&reader)), ((3, 0), (0, 3)));
     reader.refusals.store(1, Ordering::SeqCst);
     client.get("c", Get::new([7u64])).await.unwrap();
@@ -256,11 +265,33 @@ async fn unavailable_write_is_retried_with_same_request_id() {
     fake.refusals.store(2, Ordering::SeqCst);
     assert_eq!(client.upsert("c", vec![Record::new(1)]).await.unwrap().upserted, 1);
     assert_eq!(client.upsert("c", vec![Record::new(2)]).await.unwrap().upserted, 1);
-    let ids = fake.upserts.lock().unwrap().clone();
+    let ids = fake.writes.lock().unwrap().clone();
     assert_eq!(ids.iter().map(|id| id.serial).collect::<Vec<u64>>(), [1, 1, 1, 2]);
     assert!(ids[0].client != 0 && ids.iter().all(|id| id.client == ids[0].client));
     fake.refusals.store(1, Ordering::SeqCst);
     assert_eq!(client.get("c", Get::new([7u64])).await.unwrap().records, [Record::new(7)]);
+}
+
+#[tokio::test]
+async fn port_of_another_program_is_reported_at_once() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut socket, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                socket.write_all(b"SSH-2.0-OpenSSH_9.2\r\n").await?;
+                socket.read_to_end(&mut Vec::new()).await
+            });
+        }
+    });
+    let client = Client::connect(&url).await.unwrap();
+    let calls = async { (client.list_collections().await, client.delete_collection("c").await) };
+    // Retries would take 30 s.
+    let (listed, deleted) = tokio::time::timeout(Duration::from_secs(10), calls).await.unwrap();
+    for error in [listed.unwrap_err(), deleted.unwrap_err()] {
+        assert_eq!(error.kind(), &ErrorKind::FixRequest);
+        assert!(error.to_string().ends_with("another program uses this port"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -269,11 +300,16 @@ async fn overloaded_write_is_repeated_with_same_request_id() {
     fake.overloads.store(3, Ordering::SeqCst);
     let error = client.upsert("c", vec![Record::new(1)]).await.unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::Wait(Duration::from_millis(1)));
-    let (mode, minute) = (WriteMode::Upsert, Duration::from_secs(60));
-    let written = client.upsert_despite_overload("c", [Record::new(1)], mode, Duration::ZERO, minute).await;
+    let waits = |error: &crate::Error| error.to_string().starts_with("memory");
+    let records = [Record::new(1)];
+    let written =
+        client.upsert_despite_overload("c", records, WriteMode::Upsert, Duration::ZERO, waits).await;
     assert_eq!(written.unwrap().inserted, 1);
-    let ids = fake.upserts.lock().unwrap().clone();
-    assert_eq!(ids.iter().map(|id| id.serial).collect::<Vec<u64>>(), [1, 2, 2, 2]);
+    fake.overloads.store(1, Ordering::SeqCst);
+    let patch = Patch::new(1).set("n", 1);
+    assert_eq!(client.patch_despite_overload("c", vec![patch], waits).await.unwrap().patched, 1);
+    let ids = fake.writes.lock().unwrap().clone();
+    assert_eq!(ids.iter().map(|id| id.serial).collect::<Vec<u64>>(), [1, 2, 2, 2, 3, 3]);
 }
 
 #[tokio::test]
@@ -319,6 +355,17 @@ async fn streaming_calls_convert_records() {
     let all: Vec<Record> = client.scan_all("c", Scan::new()).await.unwrap().try_collect().await.unwrap();
     assert_eq!(all, (0..5u64).map(Record::new).collect::<Vec<Record>>());
     assert_eq!(client.scan("c", Scan::new().limit(1)).await.unwrap().next.as_deref(), Some("token"));
+}
+
+#[tokio::test]
+async fn stream_of_records_fails_if_the_state_is_lost() {
+    let (_, client) = serve_and_connect().await;
+    let pages: Vec<ScanPage> =
+        client.scan_pages("replaced", Scan::new()).await.unwrap().try_collect().await.unwrap();
+    assert_eq!(pages.iter().map(|page| page.state_changed).collect::<Vec<bool>>(), [false, true]);
+    let records = client.scan_all("replaced", Scan::new()).await.unwrap();
+    let error = records.try_collect::<Vec<Record>>().await.unwrap_err();
+    assert!(error.to_string().ends_with("start the scan again"), "{error}");
 }
 
 #[tokio::test]

@@ -10,10 +10,9 @@ use flotilla_proto::record::{Key, Record};
 pub use flotilla_proto::v1::WriteMode;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{passed, v1};
-use tokio::time::Instant;
 
 use crate::records::take_warnings;
-use crate::{Client, Error, ErrorKind, Patch, PayloadEdit, ReadPreference, Result, Tokens, UpsertResult};
+use crate::{Client, Error, Patch, PayloadEdit, ReadPreference, Result, Tokens, UpsertResult};
 
 /// A record that a write left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,38 +77,26 @@ impl Client {
         mode: WriteMode,
         ttl: Duration,
     ) -> Result<UpsertResult> {
-        self.upsert_despite_overload(collection, records, mode, ttl, Duration::ZERO).await
+        self.upsert_despite_overload(collection, records, mode, ttl, |_| false).await
     }
 
-    /// Like [`Client::upsert_with_ttl`], but repeats the request for up to `overload_timeout` while the server is overloaded. All
-    /// attempts have the same request id, so the result counts each record only once, even if an earlier attempt wrote it.
+    /// Like [`Client::upsert_with_ttl`], but repeats the request while the server is overloaded and `waits` returns true for its
+    /// error. All attempts have the same request id, so the result counts each record only once, even if an earlier attempt wrote it.
     pub async fn upsert_despite_overload(
         &self,
         collection: &str,
         records: impl AsRef<[Record]>,
         mode: WriteMode,
         ttl: Duration,
-        overload_timeout: Duration,
+        waits: impl Fn(&Error) -> bool,
     ) -> Result<UpsertResult> {
-        let started = Instant::now();
         let reserved = self.reserve_request_id();
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let request = upsert_request(collection, records.as_ref(), reserved.id);
         drop(records);
         let message = passed::UpsertRequest { mode: mode.into(), ttl_ms, ..request };
         let send = |channel, request| async move { Client::encoded_records(channel).upsert(request).await };
-        let response = loop {
-            let error = match self.call_with_retries(message.clone(), ReadPreference::Master, send).await {
-                Ok(response) => break response,
-                Err(error) => error,
-            };
-            match error.kind() {
-                ErrorKind::Wait(pause) if started.elapsed() < overload_timeout => {
-                    tokio::time::sleep(*pause).await
-                }
-                _ => return Err(error),
-            }
-        };
+        let response = self.call_despite_overload(message, ReadPreference::Master, waits, send).await?;
         let tokens = self.finish_write(collection, response.coverage);
         Ok(UpsertResult {
             upserted: response.upserted,
@@ -131,8 +118,19 @@ impl Client {
     /// # }
     /// ```
     pub async fn patch(&self, collection: &str, patches: Vec<Patch>) -> Result<PatchResult> {
+        self.patch_despite_overload(collection, patches, |_| false).await
+    }
+
+    /// Like [`Client::patch`], but repeats the request while the server is overloaded and `waits` returns true for its error. All
+    /// attempts have the same request id, so each patch is applied only once.
+    pub async fn patch_despite_overload(
+        &self,
+        collection: &str,
+        patches: Vec<Patch>,
+        waits: impl Fn(&Error) -> bool,
+    ) -> Result<PatchResult> {
         let patches = patches.into_iter().map(patch_to_wire).collect();
-        self.send_patch(collection, Target::Patches(v1::PatchList { patches })).await
+        self.send_patch(collection, Target::Patches(v1::PatchList { patches }), waits).await
     }
 
     /// Changes all records that match `filter`. The call fails if more than 10,000 records of a partition match; that partition
@@ -145,15 +143,21 @@ impl Client {
     ) -> Result<PatchResult> {
         let (set, unset) = edit_to_wire(edit);
         let filter = Some(filter_to_wire(filter));
-        self.send_patch(collection, Target::Matching(v1::PatchMatching { filter, set, unset })).await
+        let target = Target::Matching(v1::PatchMatching { filter, set, unset });
+        self.send_patch(collection, target, |_| false).await
     }
 
-    async fn send_patch(&self, collection: &str, target: Target) -> Result<PatchResult> {
+    async fn send_patch(
+        &self,
+        collection: &str,
+        target: Target,
+        waits: impl Fn(&Error) -> bool,
+    ) -> Result<PatchResult> {
         let reserved = self.reserve_request_id();
         let (target, request) = (Some(target), Some(reserved.id));
         let message = v1::PatchRequest { collection: collection.to_owned(), target, request };
         let send = |channel, request| async move { Client::records(channel).patch(request).await };
-        let mut response = self.call_with_retries(message, ReadPreference::Master, send).await?;
+        let mut response = self.call_despite_overload(message, ReadPreference::Master, waits, send).await?;
         Ok(PatchResult {
             patched: response.patched,
             conflicts: conflicts_from_response(response.conflicts)?,

@@ -12,7 +12,7 @@ import yaml
 
 import admission
 import manifests
-from report import Skip, none
+from report import Skip, raise_findings
 from schemas import Schemas
 from tools import CHART, HOME, ROOT, helms, quiet
 
@@ -20,7 +20,7 @@ RELEASE, NAMESPACE = "flotilla", "prod"
 KUBERNETES = [f"1.{minor}" for minor in range(30, 38)]
 
 # Invalid values, and a word that the error message must contain.
-REFUSED = [
+INVALID_VALUES = [
     ("an unknown key", ["unknown=1"], "unknown"),
     ("an unknown key within", ["shard.replica=3"], "replica"),
     ("an unknown tier", ["tier=huge"], "tier"),
@@ -69,27 +69,27 @@ def rendered(helm, *more):
     return [one for one in yaml.safe_load_all(said) if one]
 
 
-def lint(helm):
+def check_lint(helm):
     for values in value_files():
         code, said = quiet(str(helm), "lint", "--strict", str(CHART), "-f", str(values))
         assert code == 0, f"{values.name}: {said}"
     return f"{len(value_files())} sets of values"
 
 
-def refuses(helm):
+def check_invalid_values(helm):
     found = []
-    for what, sets, word in REFUSED:
+    for what, sets, word in INVALID_VALUES:
         flags = [flag for one in sets for flag in ("--set", one)]
         code, said = quiet(str(helm), "template", RELEASE, str(CHART), *flags)
         if code == 0:
             found.append(f"{what} ({sets[0]}) is accepted")
         elif word not in said:
             found.append(f"{what}: the error does not contain `{word}`: {said.strip()}")
-    none(found)
-    return f"{len(REFUSED)} sets of values are rejected with the name of the problem"
+    raise_findings(found)
+    return f"{len(INVALID_VALUES)} sets of values are rejected with the name of the problem"
 
 
-def begins(helm):
+def check_bootstrap(helm):
     """The first shard node must call all others before it creates a cluster, and no other node may create one."""
     objects = by_name(rendered(helm, "--set", "shard.replicas=5"))
     start = objects["ConfigMap", "flotilla-start"]["data"]
@@ -123,7 +123,7 @@ def begins(helm):
     return "only the first shard node, with all others as seeds; new shard nodes do not restart pods"
 
 
-def noted(helm):
+def check_notes(helm):
     """Checks the notes of an install for every set of values."""
     for values in value_files():
         code, said = quiet(str(helm), "install", RELEASE, str(CHART), "--dry-run=client", "-n", NAMESPACE, "-f", str(values),
@@ -135,7 +135,7 @@ def noted(helm):
     return f"{len(value_files())} sets of values"
 
 
-def same(first, other):
+def check_same_objects(first, other):
     """Checks that two Helm versions render the same objects."""
     for values in value_files():
         left, right = (rendered(helm, "-f", str(values)) for helm in (first, other))
@@ -147,7 +147,7 @@ def by_name(objects):
     return {(one["kind"], one["metadata"]["name"]): one for one in objects}
 
 
-def valid(helm):
+def check_schemas(helm):
     schemas = Schemas()
     found, count, kinds = [], 0, set()
     for values in value_files():
@@ -157,11 +157,11 @@ def valid(helm):
                 count += 1
                 found += [f"{values.name}, {one['kind']} {one['metadata']['name']}, Kubernetes {version}: {why}"
                           for why in schemas.wrong(one, version)]
-    none(found)
+    raise_findings(found)
     return f"{count} validations of {len(kinds)} kinds, Kubernetes {KUBERNETES[0]} to {KUBERNETES[-1]}, strict"
 
 
-def bites():
+def check_invalid_objects():
     """Checks that the schemas reject invalid objects."""
     schemas = Schemas()
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": {"containers": [{"name": "x", "nonsense": 1}]}}
@@ -172,17 +172,17 @@ def bites():
     return "unknown fields are rejected in the kinds of Kubernetes and of the operators"
 
 
-def sound(helm):
+def check_manifest_rules(helm):
     found, count = [], 0
     for values in value_files():
         objects = rendered(helm, "-f", str(values))
         count += len(objects)
         found += [f"{values.name}: {why}" for why in manifests.wrong(objects)]
-    none(found)
+    raise_findings(found)
     return f"{count} objects, {len(manifests.RULES)} rules"
 
 
-def promised(helm):
+def check_defaults(helm):
     """Checks the documented defaults of the chart."""
     plain = by_name(rendered(helm))["HorizontalPodAutoscaler", "flotilla-router"]["spec"]["metrics"]
     assert {one["type"] for one in plain} == {"Resource"}, "without the adapter, the autoscaler never removes a router"
@@ -210,7 +210,7 @@ def promised(helm):
     return "routers scale from 3 to 10 by CPU 70 %, memory 80 % and p99 10 ms; shard nodes have 100Gi fast-ssd, 4 to 8 CPU, 8 to 16Gi, no autoscaler"
 
 
-def guarded(helm):
+def check_scale_in_policy(helm):
     """Checks that the API server rejects the removal of shard nodes with data, and nothing else, also after a new installation."""
     objects, name = rendered(helm), "prod-flotilla-shard"
     policy = by_name(objects)["ValidatingAdmissionPolicy", name]["spec"]
@@ -283,17 +283,17 @@ def requested(helm, values):
     return f"{pods} | {cpu:.4g} | {memory:.4g} GiB | {storage:.4g} GiB"
 
 
-def sized(helm):
+def check_documented_requests(helm):
     """Checks the documented requests of each tier."""
     text = (ROOT / "docs/src/kubernetes.md").read_text()
     files = [file for file in sorted(CHART.glob("tiers/*.yaml")) if "tier" in yaml.safe_load(file.read_text())]
     expected = {file.name: requested(helm, file) for file in files}
-    none(f"docs/src/kubernetes.md: the row of `helm/tiers/{name}` must end with | {row} |" for name, row in expected.items()
+    raise_findings(f"docs/src/kubernetes.md: the row of `helm/tiers/{name}` must end with | {row} |" for name, row in expected.items()
          if not re.search(rf"`helm/tiers/{re.escape(name)}` \| {re.escape(row)} \|\n", text))
     return "; ".join(f"{name}: {row}" for name, row in expected.items())
 
 
-def certified(helm):
+def check_certificates(helm):
     """Checks that each pod mounts exactly the certificates in its settings, from the right issuer."""
     objects = by_name(rendered(helm, "-f", str(CHART / "ci/cert-manager-values.yaml")))
     made = {one["spec"]["secretName"]: one["spec"] for (kind, _), one in objects.items() if kind == "Certificate"}
@@ -325,7 +325,7 @@ def certified(helm):
     return "three certificates of two issuers, at the paths in the settings of each pod"
 
 
-def scanned(helm):
+def check_with_checkov(helm):
     """Runs checkov in a separate virtual environment, because it has many dependencies."""
     at = HOME / "checkov"
     program = at / "bin/checkov"
@@ -342,7 +342,7 @@ def scanned(helm):
                        "--skip-download", "--skip-check", "CKV_K8S_21", "-o", "json", cwd=HOME)
     answer = json.loads(said[said.index("{"):])
     failed = answer["results"]["failed_checks"] if "results" in answer else []
-    none(f"{one['check_id']} {one['check_name']}: {one['resource']}" for one in failed)
+    raise_findings(f"{one['check_id']} {one['check_name']}: {one['resource']}" for one in failed)
     return f"checkov {answer['summary']['passed'] if 'summary' in answer else answer['passed']} checks passed"
 
 
@@ -351,26 +351,26 @@ def run(report):
     for what in missing:
         report.check(f"chart, {what.split(':')[0]}", skip, what)
     for version, helm in there:
-        report.check(f"chart, Helm {version}: helm lint --strict", lint, helm)
-        report.check(f"chart, Helm {version}: invalid values are rejected", refuses, helm)
+        report.check(f"chart, Helm {version}: helm lint --strict", check_lint, helm)
+        report.check(f"chart, Helm {version}: invalid values are rejected", check_invalid_values, helm)
         # Helm 3 requires a cluster even for a dry run.
         if version.startswith("v4"):
-            report.check(f"chart, Helm {version}: notes of an install", noted, helm)
+            report.check(f"chart, Helm {version}: notes of an install", check_notes, helm)
     if not there:
         return
     _, helm = there[-1]
     for version, other in there[:-1]:
-        report.check(f"chart, Helm {version} and {there[-1][0]} render the same", same, other, helm)
-    report.check("chart: schemas reject invalid objects", bites)
-    report.check("chart: objects match the schemas", valid, helm)
-    report.check("chart: additional rules", sound, helm)
-    report.check("chart: additional rules reject invalid objects", manifests.bites, lambda: rendered(helm, "-f", str(CHART / "ci/full-values.yaml")))
-    report.check("chart: documented defaults", promised, helm)
-    report.check("chart: bootstrap of a cluster", begins, helm)
-    report.check("chart: fewer shard nodes than the minimum", guarded, helm)
-    report.check("chart: documented requests of each tier", sized, helm)
-    report.check("chart: certificates of cert-manager", certified, helm)
-    report.check("chart: checkov with the hardened values", scanned, helm)
+        report.check(f"chart, Helm {version} and {there[-1][0]} render the same", check_same_objects, other, helm)
+    report.check("chart: schemas reject invalid objects", check_invalid_objects)
+    report.check("chart: objects match the schemas", check_schemas, helm)
+    report.check("chart: additional rules", check_manifest_rules, helm)
+    report.check("chart: additional rules reject invalid objects", manifests.check_violations, lambda: rendered(helm, "-f", str(CHART / "ci/full-values.yaml")))
+    report.check("chart: documented defaults", check_defaults, helm)
+    report.check("chart: bootstrap of a cluster", check_bootstrap, helm)
+    report.check("chart: fewer shard nodes than the minimum", check_scale_in_policy, helm)
+    report.check("chart: documented requests of each tier", check_documented_requests, helm)
+    report.check("chart: certificates of cert-manager", check_certificates, helm)
+    report.check("chart: checkov with the hardened values", check_with_checkov, helm)
 
 
 def skip(why):

@@ -16,7 +16,7 @@ import yaml
 
 import rules
 from cluster import NAMESPACE, RELEASE, SHARDS, Cluster, ends_with_us, free_port, get, kubelet, within
-from report import none
+from report import raise_findings
 from tools import CHART, binary, helms, prometheus, quiet
 
 
@@ -55,7 +55,7 @@ class Prometheus:
             self.process.wait()
 
 
-def never_empty(expression):
+def with_bool_comparisons(expression):
     """Changes an alert's expression so that it returns a result in a healthy cluster: comparisons return 0 or 1."""
     text = re.sub(r"\s(>=|<=|==|!=|>|<)\s(?=[0-9$a-z(])", r" \1 bool ", expression)
     text = re.sub(r"^absent\((.*)\)$", r"\1", text.strip())
@@ -84,7 +84,7 @@ def round_trip(cluster, api):
     return said.strip().splitlines()[-1]
 
 
-def probed(cluster):
+def check_probes(cluster):
     count = 0
     for name, ports in cluster.ports.items():
         for path in ("/livez", "/readyz", "/metrics"):
@@ -93,13 +93,13 @@ def probed(cluster):
     return f"{count} responses from {len(cluster.ports)} processes"
 
 
-def linted(cluster, bin):
+def check_metrics_format(cluster, bin):
     """Checks the metrics of each process with promtool."""
     found = []
     for name, ports in cluster.ports.items():
         code, said = quiet(str(bin / "promtool"), "check", "metrics", input=get(f"http://127.0.0.1:{ports[0]}/metrics"))
         found += [f"{name}: {line}" for line in said.splitlines()] + ([f"{name}: exit code {code}"] if code else [])
-    none(found)
+    raise_findings(found)
     return f"{len(cluster.ports)} pages without an error"
 
 
@@ -129,54 +129,64 @@ def count(cluster):
     return json.loads(cluster.ctl("count", "--collection", "docs").stdout)["count"]
 
 
-def scraped(cluster, server):
+def check_exported_metrics(cluster, server):
     """Checks that the processes export exactly the metrics in the reference."""
     known = rules.metrics()
     there = {one["metric"]["__name__"] for one in server.ask('count by (__name__) ({__name__=~"flotilla.*"})')}
     missing = [name for name in known if not {name, f"{name}_bucket"} & there]
     stray = [name for name in there if name not in known and re.sub("_(bucket|count|sum)$", "", name) not in known
              and name not in {rule["record"] for rule in rules.recorded()}]
-    none([f"{name} is in docs/src/metrics.md, but no process exports it" for name in missing]
-         + [f"{name} is exported, but not in docs/src/metrics.md" for name in stray])
+    raise_findings([f"{name} is in docs/src/metrics.md, but no process exports it" for name in missing]
+                   + [f"{name} is exported, but not in docs/src/metrics.md" for name in stray])
     return f"{len(known)} metrics, the same in the reference and in the processes"
 
 
-def answered(server):
+def check_expressions(server):
     found = []
     alerts = {rule["alert"] for rule in rules.alerts()}
     all_of_them = [*rules.expressions(), *keda_queries()]
     for where, expression in all_of_them:
-        asked = never_empty(expression) if where in alerts else expression
+        asked = with_bool_comparisons(expression) if where in alerts else expression
         if not server.ask(asked):
             found.append(f"{where}: no result for {asked}")
-    none(found)
+    raise_findings(found)
     return f"{len(all_of_them)} expressions, each with a result"
 
 
-def healthy(server):
+def check_rules(server):
     all_rules = server.rules()
-    none(f"{rule['name']}: {rule.get('lastError')}" for rule in all_rules if rule["health"] != "ok")
+    raise_findings(f"{rule['name']}: {rule.get('lastError')}" for rule in all_rules if rule["health"] != "ok")
     fixed = {"FlotillaReplicaDiverged", "FlotillaLogLaneFailed", "FlotillaLogLaneFull", "FlotillaReplicaQuarantined",
              "FlotillaDiskFull", "FlotillaMetricsMissing"}
-    none(f"{rule['name']} is {rule['state']} on a healthy cluster" for rule in all_rules
+    raise_findings(f"{rule['name']} is {rule['state']} on a healthy cluster" for rule in all_rules
          if rule["name"] in fixed and rule["state"] != "inactive")
     return f"{len(all_rules)} rules evaluated without an error"
 
 
-def quiet_small(cluster, server):
+def check_small_tier_alerts(cluster, server):
     """Checks the single process of the small tiers: one page contains the metrics of node and router, and no alert fires."""
-    subprocess.run(["flotilla", "collections", "create", "small", "--vector", "default:4", "--to", cluster.small], env=cluster.env,
-                   check=True, capture_output=True)
-    page = get(f"{cluster.small}/metrics")
-    none(f"no {name}" for name in ("flotilla_raft_term", "flotilla_search_latency_seconds_bucket") if name not in page)
+    # The process opens a partition, and exports its metrics, with the first record.
+    records = cluster.folder / "small.jsonl"
+    records.write_text('{"id": 1, "v": [1, 2, 3, 4]}\n')
+    for words in (("collections", "create", "small", "--vector", "default:4"),
+                  ("import", "--collection", "small", "--records", str(records), "--vector-field", "v", "--key", "id")):
+        code, said = quiet("flotilla", *words, "--to", cluster.small, env=cluster.env)
+        assert code == 0, said
+
+    def is_complete():
+        page = get(f"{cluster.small}/metrics")
+        raise_findings(f"no {name}" for name in ("flotilla_raft_term{", "flotilla_search_latency_seconds_bucket") if name not in page)
+        return True
+
+    within(20, "the page contains the metrics of node and router", is_complete)
     within(20, "Prometheus has scraped the process", lambda: server.ask('flotilla_raft_term{release="small"}'))
     ours = [(rule["alert"], rule["expr"].replace(f'release="{RELEASE}"', 'release="small"')) for rule in rules.alerts()]
     ours = [(name, expr) for name, expr in ours if 'release="small"' in expr]
-    none(f"{name} fires" for name, expr in ours if server.ask(expr))
+    raise_findings(f"{name} fires" for name, expr in ours if server.ask(expr))
     return f"none of {len(ours)} alerts fires"
 
 
-def noticed(cluster, server):
+def check_stopped_node(cluster, server):
     """Checks that the alert reports a stopped node, and that its partitions still have leaders."""
     name = f"{RELEASE}-shard-{SHARDS - 1}"
     process = cluster.processes[name]
@@ -188,7 +198,7 @@ def noticed(cluster, server):
     return "FlotillaDown fires for a stopped node, and FlotillaNoLeader does not"
 
 
-def replaced(cluster):
+def check_lost_volume(cluster):
     """Follows the runbook for a lost volume: the node is rejected under its old ordinal, replaced, removed, and joins again."""
     name = f"{RELEASE}-shard-{SHARDS - 1}"
     nodes = json.loads(cluster.ctl("ctl", "nodes", "--output", "json").stdout)
@@ -211,7 +221,7 @@ def replaced(cluster):
     return "rejected, replaced, removed, joined again, rebalanced; 4000 records, replicas equal"
 
 
-def drained(cluster):
+def check_drain(cluster):
     slow = 0
     for name in sorted(cluster.processes, reverse=True):
         process, began = cluster.processes[name], time.monotonic()
@@ -242,8 +252,8 @@ def run(report):
         cluster.small = report.check("live: the small tiers' process", cluster.one_process)
         if cluster.small:
             report.check("live: the chart's test pod, small tiers", round_trip, cluster, cluster.small)
-        report.check("live: probes", probed, cluster)
-        report.check("live: promtool check metrics", linted, cluster, tools["prometheus"])
+        report.check("live: probes", check_probes, cluster)
+        report.check("live: promtool check metrics", check_metrics_format, cluster, tools["prometheus"])
         with kubelet(cluster.ports) as port:
             server = Prometheus(tools["prometheus"], folder, cluster.targets(), port)
             try:
@@ -255,12 +265,12 @@ def run(report):
                     return "4000 records, searches, two nodes paused temporarily"
 
                 report.check("live: the cluster is used and disturbed", used)
-                report.check("live: the metrics of the reference", scraped, cluster, server)
-                report.check("live: every expression has a result", answered, server)
-                report.check("live: Prometheus evaluates the rules", healthy, server)
-                report.check("live: no alert fires for the small tiers", quiet_small, cluster, server)
-                report.check("live: a node stops", noticed, cluster, server)
-                report.check("live: a volume is lost (runbook)", replaced, cluster)
+                report.check("live: the metrics of the reference", check_exported_metrics, cluster, server)
+                report.check("live: every expression has a result", check_expressions, server)
+                report.check("live: Prometheus evaluates the rules", check_rules, server)
+                report.check("live: no alert fires for the small tiers", check_small_tier_alerts, cluster, server)
+                report.check("live: a node stops", check_stopped_node, cluster, server)
+                report.check("live: a volume is lost (runbook)", check_lost_volume, cluster)
             finally:
                 server.stop()
-        report.check("live: the drain", drained, cluster)
+        report.check("live: the drain", check_drain, cluster)

@@ -36,7 +36,7 @@ def selects(selector, labels):
     return True
 
 
-def sets_select_their_pods_alone(objects):
+def selectors_match_own_pods(objects):
     for one in of(objects, *SETS):
         for other, labels, _ in pods(objects):
             if selects(one["spec"]["selector"], labels) != (one is other):
@@ -64,7 +64,7 @@ def port_names_are_short(objects):
                     yield f"{name(one)}: invalid port name {port['name']}"
 
 
-def probes_ask_ports_that_there_are(objects):
+def probe_ports_exist(objects):
     for one, _, spec in pods(objects):
         for container in spec["containers"]:
             names = {port["name"] for port in container.get("ports", [])}
@@ -75,7 +75,7 @@ def probes_ask_ports_that_there_are(objects):
                 yield f"{name(one)}: a probe is missing"
 
 
-def liveness_asks_nobody_else(objects):
+def liveness_is_local(objects):
     for one, _, spec in pods(objects):
         for container in spec["containers"]:
             for probe in ("startupProbe", "livenessProbe"):
@@ -92,7 +92,7 @@ def mounts_have_volumes(objects):
             yield f"{name(one)}: mounts {sorted(mounts)}, volumes {sorted(volumes | claims)}"
 
 
-def what_pods_read_is_there(objects):
+def referenced_objects_exist(objects):
     maps = {one["metadata"]["name"] for one in of(objects, "ConfigMap")}
     accounts = {one["metadata"]["name"] for one in of(objects, "ServiceAccount")} | {"default"}
     for one, _, spec in pods(objects):
@@ -230,8 +230,8 @@ def names_in_flags_are_pods(objects):
             yield f"{host}: the pod does not exist"
 
 
-RULES = [sets_select_their_pods_alone, services_have_pods_and_ports, port_names_are_short, probes_ask_ports_that_there_are,
-         liveness_asks_nobody_else, mounts_have_volumes, what_pods_read_is_there, paths_in_flags_are_mounted, budgets_fit,
+RULES = [selectors_match_own_pods, services_have_pods_and_ports, port_names_are_short, probe_ports_exist,
+         liveness_is_local, mounts_have_volumes, referenced_objects_exist, paths_in_flags_are_mounted, budgets_fit,
          autoscalers_fit, pods_are_restricted, grace_is_long_enough, policies_cover_every_process,
          monitors_reach_every_process, names_are_unique_and_short, names_in_flags_are_pods]
 
@@ -252,13 +252,13 @@ def spec(objects, kind, end):
 
 # Changes that violate each rule.
 BREAKS = {
-    sets_select_their_pods_alone: lambda o: at(o, "StatefulSet", "shard")["spec"]["selector"]["matchLabels"].update(x="y"),
+    selectors_match_own_pods: lambda o: at(o, "StatefulSet", "shard")["spec"]["selector"]["matchLabels"].update(x="y"),
     services_have_pods_and_ports: lambda o: at(o, "Service", "shard")["spec"]["ports"][0].update(targetPort="nobody"),
     port_names_are_short: lambda o: spec(o, "StatefulSet", "shard")["containers"][0]["ports"][0].update(name="sixteen-letters-x"),
-    probes_ask_ports_that_there_are: lambda o: spec(o, "Deployment", "router")["containers"][0].pop("livenessProbe"),
-    liveness_asks_nobody_else: lambda o: spec(o, "Deployment", "router")["containers"][0]["livenessProbe"]["httpGet"].update(path="/readyz"),
+    probe_ports_exist: lambda o: spec(o, "Deployment", "router")["containers"][0].pop("livenessProbe"),
+    liveness_is_local: lambda o: spec(o, "Deployment", "router")["containers"][0]["livenessProbe"]["httpGet"].update(path="/readyz"),
     mounts_have_volumes: lambda o: spec(o, "StatefulSet", "shard").pop("volumes"),
-    what_pods_read_is_there: lambda o: o.remove(at(o, "ConfigMap", "-config")),
+    referenced_objects_exist: lambda o: o.remove(at(o, "ConfigMap", "-config")),
     paths_in_flags_are_mounted: lambda o: spec(o, "StatefulSet", "shard")["containers"][0]["args"].append("--config=/nowhere/x"),
     budgets_fit: lambda o: at(o, "PodDisruptionBudget", "shard")["spec"].update(minAvailable=1),
     autoscalers_fit: lambda o: at(o, "HorizontalPodAutoscaler", "router")["spec"].update(minReplicas=99),
@@ -271,7 +271,7 @@ BREAKS = {
 }
 
 
-def bites(render):
+def check_violations(render):
     """Checks that each rule rejects objects that violate it."""
     objects = render()
     for rule in RULES:

@@ -9,7 +9,7 @@ from pathlib import Path
 import yaml
 
 import rules
-from report import Skip, none
+from report import Skip, raise_findings
 from tools import CHART, ROOT, binary, helms, quiet
 
 RUNBOOKS = ROOT / "deploy/runbooks"
@@ -20,7 +20,7 @@ def pages():
     return sorted(path for path in RUNBOOKS.glob("*.md") if path.name != "README.md")
 
 
-def one_for_each():
+def check_runbooks_exist():
     alerts = {rule["alert"]: rule["labels"]["severity"] for rule in rules.alerts()}
     there = {path.stem for path in pages()}
     found = [f"{name}: no runbook" for name in alerts.keys() - there] + [f"{name}: unknown alert" for name in there - alerts.keys()]
@@ -40,7 +40,7 @@ def one_for_each():
         found += [f"{path.name}: dead link to {link}" for link in re.findall(r"\]\(([^)]+)\)", text) if not (RUNBOOKS / link).exists()]
         if "```" not in text[at[2]:]:
             found.append(f"{path.name}: no command")
-    none(found)
+    raise_findings(found)
     return f"{len(there)} pages for {len(alerts)} alerts; titles, severities, panels and links are correct"
 
 
@@ -49,14 +49,14 @@ def commands(text):
         yield from (line.strip() for line in block.splitlines() if line.strip())
 
 
-def parses(product, words):
+def parse_error(product, words):
     """Lets the binary parse a command line without executing it. Returns the error, if any."""
     code, said = quiet(str(product), *words, "--help")
     return None if code == 0 else said.strip().splitlines()[0]
 
 
-def runnable(product):
-    assert parses(product, ["ctl", "drain", "3", "--nonsense"]) and parses(product, ["ctl", "drain", "x"]), "the binary accepts invalid commands"
+def check_commands(product):
+    assert parse_error(product, ["ctl", "drain", "3", "--nonsense"]) and parse_error(product, ["ctl", "drain", "x"]), "the binary accepts invalid commands"
     found, count = [], 0
     for path in [*pages(), RUNBOOKS / "README.md"]:
         for line in commands(path.read_text()):
@@ -64,13 +64,13 @@ def runnable(product):
             words = shlex.split(line)
             if words[0] != "flotilla":
                 found.append(f"{path.name}: {line}: not a command of the binary")
-            elif why := parses(product, words[1:]):
+            elif why := parse_error(product, words[1:]):
                 found.append(f"{path.name}: {line}: {why}")
-    none(found)
+    raise_findings(found)
     return f"{count} commands of {len(pages())} pages"
 
 
-def settings_named():
+def check_setting_names():
     """Checks that the keys in the runbooks exist in the chart's values or in the configuration reference."""
     values = yaml.safe_load((CHART / "values.yaml").read_text())
     keys = set(re.findall(r"^\| `([a-z_0-9.]+)` \|", rules.SETTINGS, re.M))
@@ -83,11 +83,11 @@ def settings_named():
                 at = at.get(step) if isinstance(at, dict) else None
             if at is None and name.removeprefix("config.") not in keys:
                 found.append(f"{path.name}: unknown key {name}")
-    none(found)
+    raise_findings(found)
     return f"{count} names of values and settings"
 
 
-def sets():
+def check_schema_keys():
     """Checks that the chart's schema contains the same settings and limits as the configuration reference."""
     schema = yaml.safe_load((CHART / "values.schema.json").read_text())["$defs"]["config"]
     section = rules.SETTINGS.split("## Keys")[1].split("\n## ")[0].replace("\\|", "¦")
@@ -114,11 +114,11 @@ def sets():
             found.append(f"{name}: {legal}, but the schema has {one['minimum']} to {one['maximum']}")
         if "enum" in one and " | ".join(map(str, one["enum"])) != legal.strip():
             found.append(f"{name}: {legal}, but the schema has {one['enum']}")
-    none(found)
+    raise_findings(found)
     return f"{len(known)} settings"
 
 
-def started(product):
+def check_flags(product):
     """Checks the flags of every pod and service, and every configuration file."""
     there, missing = helms()
     if not there:
@@ -133,28 +133,29 @@ def started(product):
                 words = (["node"] if container["command"][0] == "/bin/sh" else []) + container["args"]
                 words = [word.replace("$(POD_NAME)", "x-0").replace("$(ZONE)", "") for word in words]
                 flags += len(words)
-                if why := parses(product, words):
+                if why := parse_error(product, words):
                     found.append(f"{values.name}, {one['metadata']['name']}: {why}")
             if one["kind"] == "ConfigMap" and "flotilla.yaml" in one["data"]:
                 files += 1
                 with tempfile.TemporaryDirectory() as folder:
                     file = Path(folder, "flotilla.yaml")
                     file.write_text(one["data"]["flotilla.yaml"])
-                    code, said = quiet(str(product), "config", "check", str(file))
+                    # The files with keys and certificates exist only in the pods.
+                    code, said = quiet(str(product), "config", "check", "--skip-files", str(file))
                     if code:
                         found.append(f"{values.name}: {said}")
     for name, one in yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"].items():
         flags += len(one["command"])
-        if why := parses(product, one["command"]):
+        if why := parse_error(product, one["command"]):
             found.append(f"compose.yaml, {name}: {why}")
-    none(found)
+    raise_findings(found)
     return f"{flags} command line arguments, {files} configuration files"
 
 
 def run(report):
-    report.check("runbooks: a page for each alert", one_for_each)
-    report.check("runbooks: settings exist", settings_named)
-    report.check("values: same settings as in the reference", sets)
+    report.check("runbooks: a page for each alert", check_runbooks_exist)
+    report.check("runbooks: settings exist", check_setting_names)
+    report.check("values: same settings as in the reference", check_schema_keys)
     try:
         product = binary()
     except Skip as why:
@@ -165,5 +166,5 @@ def run(report):
 
         report.check("runbooks, pods, compose: the binary accepts all commands", missing)
         return
-    report.check("runbooks: the binary accepts all commands", runnable, product)
-    report.check("pods, compose: the binary accepts all flags and settings", started, product)
+    report.check("runbooks: the binary accepts all commands", check_commands, product)
+    report.check("pods, compose: the binary accepts all flags and settings", check_flags, product)

@@ -13,7 +13,7 @@ PAGE = ROOT / "docs/src/python.md"
 PORT = "15002"
 
 
-def example():
+def check_example():
     product, text, port = binary(), PAGE.read_text(), str(free_port())
     (program,), (expected,) = (re.findall(rf"^```{kind}\n(.*?)^```$", text, re.M | re.S) for kind in ("python", "text"))
     assert PORT in program, f"the program does not use port {PORT}"
@@ -39,4 +39,4 @@ def example():
 
 
 def run(report):
-    report.check("documentation: the example for Python works", example)
+    report.check("documentation: the example for Python works", check_example)

@@ -43,7 +43,7 @@ class Findings(Exception):
         super().__init__("".join(f"\n    {one}" for one in found))
 
 
-def none(found):
+def raise_findings(found):
     """Raises an exception with all errors, if there are any."""
     found = list(found)
     if found:

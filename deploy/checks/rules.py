@@ -8,7 +8,7 @@ from pathlib import Path
 
 import yaml
 
-from report import none
+from report import raise_findings
 from tools import CHART, ROOT, helms, prometheus, quiet
 
 HERE = Path(__file__).parent
@@ -66,7 +66,7 @@ def filled(expression):
     return expression
 
 
-def checked(bin):
+def check_rules(bin):
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "rules.yaml").write_text(yaml.safe_dump(rendered()))
         code, said = quiet(str(bin / "promtool"), "check", "rules", f"{folder}/rules.yaml")
@@ -74,7 +74,7 @@ def checked(bin):
     return f"{len(alerts())} alerts, {len(recorded())} recording rules"
 
 
-def tested(bin):
+def check_rule_tests(bin):
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "rules.yaml").write_text(yaml.safe_dump(rendered()))
         shutil.copy(HERE / "rules.test.yaml", folder)
@@ -82,13 +82,13 @@ def tested(bin):
         assert code == 0, said
     text = (HERE / "rules.test.yaml").read_text()
     tests = yaml.safe_load(text)["tests"]
-    none(f"{rule['alert']} fires in no test" for rule in alerts() if f'"{rule["alert"]}"' not in text and
+    raise_findings(f"{rule['alert']} fires in no test" for rule in alerts() if f'"{rule["alert"]}"' not in text and
          f"alertname: {rule['alert']}\n" not in text)
     count = sum(len(one.get("promql_expr_test", [])) + len(one.get("alert_rule_test", [])) for one in tests)
     return f"{count} expectations in {len(tests)} situations; every alert fires in at least one"
 
 
-def parses(bin):
+def check_syntax(bin):
     """Checks that Prometheus can parse the expressions of the dashboard and the adapter."""
     found = list(expressions())
     groups = [{"name": "x", "rules": [{"record": f"e{i}", "expr": expr} for i, (_, expr) in enumerate(found)]}]
@@ -99,7 +99,7 @@ def parses(bin):
     return f"{len(found)} expressions"
 
 
-def names():
+def check_names():
     """Checks that every metric and label in an expression exists in the database, a recording rule or another component."""
     known = metrics()
     assert len(known) > 25, known
@@ -118,13 +118,13 @@ def names():
                 found.append(f"{where}: {name} has no label {given - has}")
         if "flotilla" not in expr and not FOREIGN.search(expr):
             found.append(f"{where}: contains no known metric")
-    none(found)
+    raise_findings(found)
     used = {name for name in known if any(re.search(rf"\b{name}(_bucket|_count|_sum)?\b", expr) for _, expr in expressions())}
-    none(f"no expression uses {name}" for name in sorted(set(known) - used))
+    raise_findings(f"no expression uses {name}" for name in sorted(set(known) - used))
     return f"{len(known)} metrics of the reference, all used; no unknown metrics"
 
 
-def same_as_chart():
+def check_chart_rules():
     there, missing = helms()
     if not there:
         from report import Skip
@@ -139,13 +139,13 @@ def same_as_chart():
     return "the chart renders the tested rules"
 
 
-def dashboard():
+def check_dashboard():
     whole = json.loads((CHART / "files/dashboard.json").read_text())
     ids = [panel["id"] for panel in whole["panels"]]
     assert len(ids) == len(set(ids)), "two panels have the same id"
     titles = [panel["title"] for panel in panels()]
     assert len(titles) == len(set(titles)), "two panels have the same title"
-    none(f"{panel['title']}: no description" for panel in panels() if not panel.get("description"))
+    raise_findings(f"{panel['title']}: no description" for panel in panels() if not panel.get("description"))
     places = {}
     for panel in whole["panels"]:
         at = panel["gridPos"]
@@ -157,9 +157,9 @@ def dashboard():
 
 
 def run(report):
-    report.check("dashboard: panels", dashboard)
-    report.check("rules, dashboard, adapter: all names exist", names)
-    report.check("rules: same as in the chart", same_as_chart)
+    report.check("dashboard: panels", check_dashboard)
+    report.check("rules, dashboard, adapter: all names exist", check_names)
+    report.check("rules: same as in the chart", check_chart_rules)
     bin = None
 
     def have():
@@ -169,6 +169,6 @@ def run(report):
 
     report.check("promtool", have)
     if bin:
-        report.check("rules: promtool check rules", checked, bin)
-        report.check("rules: promtool test rules", tested, bin)
-        report.check("dashboard, adapter: promtool parses all expressions", parses, bin)
+        report.check("rules: promtool check rules", check_rules, bin)
+        report.check("rules: promtool test rules", check_rule_tests, bin)
+        report.check("dashboard, adapter: promtool parses all expressions", check_syntax, bin)

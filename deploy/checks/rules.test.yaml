@@ -29,7 +29,7 @@ tests:
       - {series: 'flotilla_router_search_seconds_count{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0+6000x90"}
       - {series: 'flotilla_request_queue_depth{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "3x90"}
       - {series: 'flotilla_router_circuit_opens_total{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0x90"}
-      - {series: 'flotilla_router_partial_answers_total{namespace="prod",release="flotilla",pod="flotilla-router-a",operation="search"}', values: "4x90"}
+      - {series: 'flotilla_router_partial_responses_total{namespace="prod",release="flotilla",pod="flotilla-router-a",operation="search"}', values: "4x90"}
       - {series: 'kubelet_volume_stats_available_bytes{namespace="prod",persistentvolumeclaim="data-flotilla-shard-0"}', values: "60000000000x90"}
       - {series: 'kubelet_volume_stats_capacity_bytes{namespace="prod",persistentvolumeclaim="data-flotilla-shard-0"}', values: "100000000000x90"}
       - {series: 'kube_statefulset_replicas{namespace="prod",statefulset="flotilla-shard"}', values: "3x90"}
@@ -74,7 +74,7 @@ tests:
       - {series: 'flotilla_operations_total{namespace="prod",release="flotilla",pod="flotilla-router-a",operation="search",code="Unavailable"}', values: "0+50x40"}
       - {series: 'flotilla_operations_total{namespace="prod",release="flotilla",pod="flotilla-router-b",operation="upsert",code="ResourceExhausted"}', values: "0+50x40"}
       - {series: 'flotilla_request_queue_depth{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0x9 150x31"}
-      - {series: 'flotilla_router_partial_answers_total{namespace="prod",release="flotilla",pod="flotilla-router-a",operation="search"}', values: "0+2x40"}
+      - {series: 'flotilla_router_partial_responses_total{namespace="prod",release="flotilla",pod="flotilla-router-a",operation="search"}', values: "0+2x40"}
       - {series: 'flotilla_router_circuit_opens_total{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0+1x40"}
     alert_rule_test:
       - alertname: FlotillaFailing
@@ -87,9 +87,9 @@ tests:
       - {alertname: FlotillaQueueDeep, eval_time: 12m, exp_alerts: []}
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertname="FlotillaSearchSlow",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{alertname="FlotillaSearchSlow"}', value: 1}]}
-      - {expr: 'count by (alertname) (ALERTS{alertname="FlotillaRefusing",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{alertname="FlotillaRefusing"}', value: 1}]}
+      - {expr: 'count by (alertname) (ALERTS{alertname="FlotillaCallsRejected",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{alertname="FlotillaCallsRejected"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaQueueDeep",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-router-a"}', value: 1}]}
-      - {expr: 'count by (operation) (ALERTS{alertname="FlotillaPartialAnswers",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{operation="search"}', value: 1}]}
+      - {expr: 'count by (operation) (ALERTS{alertname="FlotillaPartialResponses",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{operation="search"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaNodeUnreachable",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-router-a"}', value: 1}]}
 
   - name: low recall fires only with enough measured searches
@@ -134,7 +134,7 @@ tests:
     promql_expr_test:
       - {expr: 'count by (partition) (ALERTS{alertname="FlotillaNoLeader",alertstate="firing"})', eval_time: 10m, exp_samples: [{labels: '{partition="1"}', value: 1}, {labels: '{partition="2"}', value: 1}]}
       - {expr: 'count by (pod, partition) (ALERTS{alertname="FlotillaReplicaLag",alertstate="firing",partition="3"})', eval_time: 10m, exp_samples: [{labels: '{pod="flotilla-shard-1",partition="3"}', value: 1}]}
-      - {expr: 'count by (pod, partition) (ALERTS{alertname="FlotillaReplicaUnheard",alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{pod="flotilla-shard-0",partition="2"}', value: 1}]}
+      - {expr: 'count by (pod, partition) (ALERTS{alertname="FlotillaReplicaLagUnknown",alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{pod="flotilla-shard-0",partition="2"}', value: 1}]}
 
   - name: no process is scraped
     interval: 1m
@@ -179,7 +179,7 @@ tests:
   - name: API keys and the audit log
     interval: 1m
     input_series:
-      - {series: 'flotilla_security_reload_failures_total{namespace="prod",release="flotilla",pod="flotilla-router-a",what="keys"}', values: "0x5 1x35"}
+      - {series: 'flotilla_security_reload_failures_total{namespace="prod",release="flotilla",pod="flotilla-router-a",file="keys"}', values: "0x5 1x35"}
       - {series: 'flotilla_audit_lost_total{namespace="prod",release="flotilla",pod="flotilla-router-b"}', values: "0x5 7x35"}
     promql_expr_test:
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaSecurityFileDamaged",alertstate="firing"})', eval_time: 10m, exp_samples: [{labels: '{pod="flotilla-router-a"}', value: 1}]}
@@ -217,5 +217,5 @@ tests:
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaMemoryHigh",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-router-a"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaRestarts",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{pod="flotilla-shard-1"}', value: 1}]}
       - {expr: 'count by (statefulset) (ALERTS{alertname="FlotillaNodesMissing",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{statefulset="flotilla-shard"}', value: 1}]}
-      - {expr: 'count by (horizontalpodautoscaler) (ALERTS{alertname="FlotillaRoutersAtMost",alertstate="firing"})', eval_time: 50m, exp_samples: [{labels: '{horizontalpodautoscaler="keda-hpa-flotilla-router"}', value: 1}]}
+      - {expr: 'count by (horizontalpodautoscaler) (ALERTS{alertname="FlotillaRoutersAtMaximum",alertstate="firing"})', eval_time: 50m, exp_samples: [{labels: '{horizontalpodautoscaler="keda-hpa-flotilla-router"}', value: 1}]}
       - {expr: 'count by (namespace) (ALERTS{alertname="FlotillaShardNodesWanted",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{namespace="prod"}', value: 1}]}

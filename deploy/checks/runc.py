@@ -60,7 +60,7 @@ def bundle(folder, product, program, env):
     (folder / "config.json").write_text(json.dumps(spec))
 
 
-def contained(product):
+def check_container(product):
     if os.geteuid() != 0:
         raise Skip("runc requires root")
     program, env = runc()
@@ -75,7 +75,7 @@ def contained(product):
             running = subprocess.Popen([*call, "run", "--bundle", str(folder), name], stdin=subprocess.DEVNULL,
                                        stdout=subprocess.PIPE, stderr=log, text=True, env=env)
             try:
-                return asked(call, name, running, log, env)
+                return check_running_container(call, name, running, log, env)
             finally:
                 if running.poll() is None:
                     quiet(*call, "kill", name, "KILL", env=env)
@@ -83,7 +83,7 @@ def contained(product):
                 quiet(*call, "delete", "--force", name, env=env)
 
 
-def asked(call, name, running, log, env):
+def check_running_container(call, name, running, log, env):
     line = running.stdout.readline()
     if "ready on" not in line:
         running.wait(WITHIN)
@@ -129,6 +129,6 @@ def asked(call, name, running, log, env):
 
 def run(report):
     def runs():
-        return contained(binary())
+        return check_container(binary())
 
     report.check("image: container with runc", runs)

@@ -29,6 +29,6 @@ networkPolicy:
       podSelector: {matchLabels: {app.kubernetes.io/name: prometheus}}
 monitoring:
   serviceMonitor: {enabled: true, labels: {team: search}}
-  rules: {enabled: true, runbookUrl: "https://runbooks.example.org/flotilla", disabled: [FlotillaRoutersAtMost]}
+  rules: {enabled: true, runbookUrl: "https://runbooks.example.org/flotilla", disabled: [FlotillaRoutersAtMaximum]}
   dashboard: {enabled: true, annotations: {folder: Databases}}
   adapter: {enabled: true}

@@ -30,7 +30,7 @@ groups:
           )
           / (sum by (namespace, release) (flotilla:operations:rate5m{$own}) > 0)
       # Share of calls that were rejected with RESOURCE_EXHAUSTED.
-      - record: flotilla:operations_refused:ratio5m
+      - record: flotilla:operations_rejected:ratio5m
         expr: |
           (
             sum by (namespace, release) (flotilla:operations:rate5m{$own,code="ResourceExhausted"})
@@ -38,7 +38,7 @@ groups:
           )
           / (sum by (namespace, release) (flotilla:operations:rate5m{$own}) > 0)
 
-  - name: flotilla.answers
+  - name: flotilla.responses
     rules:
       - alert: FlotillaSearchSlow
         expr: flotilla:search_latency_seconds:p99{$own} > 0.05
@@ -54,8 +54,8 @@ groups:
         annotations:
           summary: Calls fail
           description: "{{ $value | humanizePercentage }} of the calls failed through no fault of their callers in the last 5 minutes."
-      - alert: FlotillaRefusing
-        expr: flotilla:operations_refused:ratio5m{$own} > 0.01
+      - alert: FlotillaCallsRejected
+        expr: flotilla:operations_rejected:ratio5m{$own} > 0.01
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -68,8 +68,8 @@ groups:
         annotations:
           summary: Requests wait at a router
           description: "{{ $value }} requests wait for a permit in {{ $labels.pod }}. The limit is 100."
-      - alert: FlotillaPartialAnswers
-        expr: sum by (namespace, release, operation) (rate(flotilla_router_partial_answers_total{$own}[5m])) > 0
+      - alert: FlotillaPartialResponses
+        expr: sum by (namespace, release, operation) (rate(flotilla_router_partial_responses_total{$own}[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -83,11 +83,11 @@ groups:
           summary: A router cannot reach a node
           description: "{{ $labels.pod }} stopped preferring a node {{ $value | humanize }} times in 10 minutes, because it did not respond."
       - alert: FlotillaSecurityFileDamaged
-        expr: sum by (namespace, release, pod, what) (increase(flotilla_security_reload_failures_total{$own}[1h])) > 0
+        expr: sum by (namespace, release, pod, file) (increase(flotilla_security_reload_failures_total{$own}[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: A file of keys or certificates is damaged
-          description: "{{ $labels.pod }} could not reload its {{ $labels.what }}. The previous content remains in use."
+          description: "{{ $labels.pod }} could not reload its {{ $labels.file }}. The previous content remains in use."
       - alert: FlotillaAuditLost
         expr: sum by (namespace, release, pod) (increase(flotilla_audit_lost_total{$own}[1h])) > 0
         labels: {severity: warning}
@@ -148,12 +148,12 @@ groups:
         annotations:
           summary: A replica lags
           description: "The replica of partition {{ $labels.partition }} on {{ $labels.pod }} is {{ $value | humanizeDuration }} behind."
-      - alert: FlotillaReplicaUnheard
+      - alert: FlotillaReplicaLagUnknown
         expr: flotilla_raft_term{$own,component!="node"} unless on (namespace, release, pod, partition) flotilla_replica_lag_seconds{$own}
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A replica does not know how far it lags
+          summary: The lag of a replica is unknown
           description: "{{ $labels.pod }} has not caught up with the leader of partition {{ $labels.partition }} since it started."
       - alert: FlotillaReplicaDiverged
         expr: sum by (namespace, release, partition) (increase(flotilla_replica_divergence_total{$own}[1h])) > 0
@@ -178,7 +178,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: A volume is full
+          summary: Less than 5 % of a volume is free
           description: "{{ $value | humanizePercentage }} of {{ $labels.persistentvolumeclaim }} is free. The node rejects writes when the free space is below its reserve."
       - alert: FlotillaDiskFilling
         expr: |
@@ -269,7 +269,7 @@ groups:
         annotations:
           summary: More shard nodes are recommended
           description: "The database recommends {{ $value }} shard nodes, but the set has fewer."
-      - alert: FlotillaRoutersAtMost
+      - alert: FlotillaRoutersAtMaximum
         expr: |
           kube_horizontalpodautoscaler_status_current_replicas{$ns,horizontalpodautoscaler=~"(keda-hpa-)?$full-router"}
           / kube_horizontalpodautoscaler_spec_max_replicas{$ns,horizontalpodautoscaler=~"(keda-hpa-)?$full-router"} >= 1

@@ -59,7 +59,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- ternary "router" "node" (eq .Values.tier "cluster") -}}
 {{- end -}}
 
-{{/* The first shard nodes. New nodes and routers connect to them. The list does not depend on the number of nodes, so scaling does
+{{/* The first shard nodes. Routers and read replicas connect to them. The list does not depend on the number of nodes, so scaling does
      not restart other pods. */}}
 {{- define "flotilla.firstShards" -}}
 {{- $full := include "flotilla.fullname" . -}}

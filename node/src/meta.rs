@@ -27,20 +27,20 @@ use bytes::Bytes;
 use flotilla_env::{clock, task};
 use flotilla_log::Lanes;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{Epoch, META_GROUP, NodeId};
-use flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT;
+use flotilla_proto::ids::{Epoch, LogIndex, META_GROUP, NodeId};
 use flotilla_proto::peer;
 use flotilla_proto::placement::{CollectionPlacement, Node, PlacementMap};
 use flotilla_proto::schema::{CollectionSpec, FieldType};
 use flotilla_proto::tenant::{Limits, TenantClass};
 use flotilla_raft::handler::RaftHandler;
-use flotilla_raft::{Group, GroupStart, NodeContext, snapshot_receiver};
+use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
+use flotilla_raft::{Group, GroupStart, NodeContext};
 use flotilla_storage::Fault;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::autoscale::ScaleDecision;
-use self::catalogue::{Catalogue, Change, Outcome, Owner};
+use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
 use self::leases::{LeaseGrant, RequestLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
 use crate::machine::Reply;
@@ -97,22 +97,23 @@ impl MetaGroup {
     }
 
     /// Entry point for Raft calls from other replicas.
-    pub fn door(&self) -> Arc<dyn RaftHandler> {
+    pub fn raft_handler(&self) -> Arc<dyn RaftHandler> {
         self.group()
     }
 
-    /// Replaces this replica's state with a received snapshot and reopens the group.
-    pub async fn install(&self) -> Result<(), Fault> {
+    /// Replaces this replica's state with a received snapshot that ends with the entry `end`, unless the replica has applied more by
+    /// now. Reopens the group.
+    pub async fn install(&self, received: SnapshotReceiver, end: LogIndex) -> Result<(), Fault> {
         let _guard = self.reopening.lock().await;
         self.group().stop().await;
-        let folder = self.folder.clone();
-        let installed = task::spawn_cpu(move || snapshot_receiver::install(&folder)).await;
+        let (folder, applied) = (self.folder.clone(), self.group().applied());
+        let installed = task::spawn_cpu(move || received.install(&folder, applied, end)).await;
         // Reopen in any case: if the snapshot was not moved into place, the former state is still valid.
         let published = self.published.clone();
         let group =
             open_group(&self.folder, &self.lanes, GroupStart::Join, &self.node_context, published).await?;
         self.group.store(Arc::new(group));
-        installed.map_err(|_| Fault::Cancelled)?.map_err(|e| Fault::io(&self.folder, &e))
+        installed.map_err(|_| Fault::Cancelled)?.map(drop).map_err(|e| Fault::io(&self.folder, &e))
     }
 
     /// Path of the group's files.
@@ -149,7 +150,7 @@ impl MetaGroup {
         }
     }
 
-    /// The current map.
+    /// Returns the newest placement map that this node has applied.
     pub fn map(&self) -> Arc<PlacementMap> {
         self.published.map()
     }
@@ -183,7 +184,7 @@ impl MetaGroup {
         loop {
             let (map, alive) = (self.map(), self.reachable_nodes());
             let available = map.nodes.iter().filter(|node| node.accepts_replicas());
-            let required = if replicas == 0 { REPLICATION_FACTOR_DEFAULT } else { replicas } as usize;
+            let required = replica_placement::full_replica_count(replicas);
             let reachable = available.clone().filter(|node| alive.contains(&node.id)).count();
             if reachable >= required.min(available.count())
                 || clock::now() >= deadline

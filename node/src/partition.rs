@@ -16,6 +16,7 @@ pub mod divergence;
 mod fault_tests;
 pub mod freshness;
 mod generation;
+pub mod hibernation;
 pub mod lag;
 pub mod move_endpoints;
 mod ownership;
@@ -39,7 +40,7 @@ mod write;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -76,7 +77,7 @@ use flotilla_log::Lanes;
 use flotilla_query::KeyRange;
 use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::peers::Peers;
-use flotilla_raft::{self, Group, snapshot_receiver};
+use flotilla_raft::{self, Group, GroupStart, snapshot_receiver};
 use flotilla_storage::store::{self, Store, StoreStatus};
 use flotilla_storage::{Fault, Quarantine, SegmentView};
 
@@ -86,17 +87,17 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A get of at most this number of keys runs on the calling task: a switch to a CPU thread and back takes longer than the
 /// read. Measured on 2026-11-22 with 64 clients, two cores and 200,000 records in memory: 22,200 gets/s instead of 14,400.
 const INLINE_KEYS_MAX: usize = 8;
-/// Interval at which the views of abandoned scans are dropped.
-const SCAN_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which expired views are dropped.
+const VIEW_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The parts of a record that a read returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordParts {
-    /// Whether to return the payload.
+    /// True to return the payload (default false).
     pub payload: bool,
     /// Payload fields to return; `None` for all.
     pub fields: Option<Projection>,
-    /// Whether to return the vectors.
+    /// True to return the vectors (default false).
     pub vectors: bool,
 }
 
@@ -117,7 +118,7 @@ pub struct ReplicaContext {
     pub recall: recall::RecallSampling,
     /// Memory and disk limits of the node.
     pub resources: Arc<ResourceLimits>,
-    /// The query cache.
+    /// Search results, shared by all partitions of the node.
     pub query_cache: Arc<QueryCache>,
     /// Storage quotas of the tenants.
     pub quotas: Arc<StorageQuotas>,
@@ -130,7 +131,7 @@ pub struct Replica {
     folder: PathBuf,
     store: Arc<Store>,
     group: Arc<Group>,
-    ledger: Arc<PublishedState>,
+    published_state: Arc<PublishedState>,
     ownership: OwnershipState,
     views: Arc<ViewCache>,
     lag: ReplicaLag,
@@ -138,21 +139,25 @@ pub struct Replica {
     read_permits: Arc<Semaphore>,
     /// Number of reads that are computing now.
     computing: Arc<AtomicU64>,
-    room: Arc<ResourceLimits>,
-    answers: Arc<QueryCache>,
+    /// Whether the last short search took long, probably because its data was not in memory.
+    is_cold: AtomicBool,
+    resources: Arc<ResourceLimits>,
+    query_cache: Arc<QueryCache>,
     quotas: Arc<StorageQuotas>,
     worker: Arc<Worker>,
     digests: Arc<Digests>,
     quarantine: Arc<Quarantine>,
     peers: Arc<Peers>,
     maintenance: Mutex<Option<task::JoinHandle<()>>>,
+    /// Whether a request has used the replica since the last call of [`Replica::take_was_used`].
+    was_used: AtomicBool,
 }
 
 impl Replica {
     /// Opens the replica in `folder`, or creates it there as specified by `start`.
     pub async fn open(
         id: PartitionId,
-        start: flotilla_raft::GroupStart,
+        start: GroupStart,
         collection: CollectionId,
         spec: Arc<CollectionSpec>,
         folder: PathBuf,
@@ -177,12 +182,15 @@ impl Replica {
         let signals = WorkerSignals { quarantine: quarantine.clone(), ..WorkerSignals::default() };
         let digests = signals.digests.clone();
         let machine = PartitionMachine::new(collection, store.clone(), restored, signals.clone())?;
-        let ledger = machine.ledger();
+        let published_state = machine.published_state();
+        let is_created_alone = matches!(&start, GroupStart::Create(replicas) if replicas.len() == 1);
         let group = Arc::new(
             Group::open(id, start, log, Box::new(machine), folder.clone(), shared.home.clone()).await?,
         );
-        // Other groups do not wait here: to elect a leader, they may need nodes that wait for this one.
-        if group.members().is_only_voter(group.node())
+        // Other groups do not wait here: to elect a leader, they may need nodes that wait for this one. A new group may not know its
+        // members yet.
+        let members = group.members();
+        if (members.is_only_voter(group.node()) || members.voters().is_empty() && is_created_alone)
             && let Err(error) = group.wait_ready(READY_TIMEOUT).await
         {
             tracing::warn!(partition = id.0, %error, "opened a replica that has not finished its log replay");
@@ -208,21 +216,23 @@ impl Replica {
             folder,
             store,
             group,
-            ledger,
+            published_state,
             ownership,
             views,
             lag,
             recall,
             read_permits,
             computing: Arc::default(),
-            room: shared.resources.clone(),
-            answers: shared.query_cache.clone(),
+            is_cold: AtomicBool::new(false),
+            resources: shared.resources.clone(),
+            query_cache: shared.query_cache.clone(),
             quotas: shared.quotas.clone(),
             worker,
             digests,
             quarantine,
             peers,
             maintenance,
+            was_used: AtomicBool::new(true),
         })
     }
 
@@ -232,7 +242,7 @@ impl Replica {
     }
 
     /// Returns the handler for Raft calls from other replicas.
-    pub fn door(&self) -> Arc<dyn RaftHandler> {
+    pub fn raft_handler(&self) -> Arc<dyn RaftHandler> {
         self.group.clone()
     }
 
@@ -273,8 +283,8 @@ impl Replica {
     }
 
     /// Returns the published state of slot moves and replacements.
-    pub fn ledger(&self) -> &Arc<PublishedState> {
-        &self.ledger
+    pub fn published_state(&self) -> &Arc<PublishedState> {
+        &self.published_state
     }
 
     /// Takes the replica out of service: it rejects all requests, and its Raft group stops voting and leading. The reason is
@@ -306,7 +316,7 @@ impl Replica {
         match self.propose(None, Operation::Move(step)).await? {
             Reply::Written { log_index, .. } => Ok(Ok(log_index)),
             Reply::Rejected(Rejection::Step(rejection)) => Ok(Err(rejection)),
-            Reply::Rejected(rejection) => Err(self.rejection_to_refusal(rejection)),
+            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
             other => Err(ApiError::Internal(format!(
                 "partition {} returned an unexpected reply: {other:?}",
                 self.id
@@ -408,26 +418,28 @@ impl Replica {
         &self,
         work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, ApiError> {
-        Box::pin(self.compute_shared(Arc::new(()), work)).await
+        Box::pin(self.compute_shared(Arc::new(()), false, work)).await
     }
 
-    /// Like [`Replica::compute`], but `work` is canceled only when all holders of `alive` have dropped it.
+    /// Like [`Replica::compute`], but `work` is canceled only when all holders of `alive` have dropped it. Short work runs on the
+    /// calling thread.
     async fn compute_shared<T: Send + 'static>(
         &self,
         alive: Arc<()>,
+        is_short: bool,
         work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let waiting = self.room.load().count_waiting();
+        let waiting = self.resources.load().count_waiting();
         let permit = self.read_permits.clone().acquire_owned().await;
         drop(waiting);
         let permit = permit.map_err(|_| ApiError::Unavailable("the node is stopping".to_owned()))?;
         let running = RunningRead::new(&self.computing);
         let callers = Arc::downgrade(&alive);
-        let done = task::spawn_cpu(move || {
+        let work = move || {
             let _guards = (permit, running);
             work(&|| callers.strong_count() == 0)
-        })
-        .await;
+        };
+        let done = if is_short { task::run_short(work).await } else { task::spawn_cpu(work).await };
         drop(alive);
         match done {
             Ok(Ok(value)) => Ok(value),
@@ -474,10 +486,12 @@ async fn run_maintenance(
     digests: Arc<Digests>,
     views: Arc<ViewCache>,
 ) {
-    let scans = async {
+    let view_expiry = async {
         loop {
-            clock::sleep(SCAN_EXPIRY_INTERVAL).await;
-            views.drop_expired_scans();
+            views.wait_for_view().await;
+            while views.drop_expired() {
+                clock::sleep(VIEW_EXPIRY_INTERVAL).await;
+            }
         }
     };
     let expiry = async {
@@ -492,7 +506,7 @@ async fn run_maintenance(
         () = quarantine.entered() => {}
         reason = group.wait_failed() => quarantine.enter(&reason),
         () = expiry => {}
-        () = scans => {}
+        () = view_expiry => {}
     }
     group.stop().await;
     worker.stop().await;

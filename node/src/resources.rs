@@ -152,7 +152,18 @@ impl ResourceLimits {
         }
     }
 
-    /// Returns the current [`PressureStep`].
+    /// Returns the memory that optional work may use, in bytes: at most the memory limit divided by `parts`, and only as much as
+    /// does not cause countermeasures against memory pressure. Returns `u64::MAX` if the limit is unknown.
+    pub fn spare_memory(&self, parts: u64) -> u64 {
+        let (used, limit) = self.memory();
+        if limit == 0 {
+            return u64::MAX;
+        }
+        let usable = (limit as f64 * PressureStep::SealEarly.threshold()) as u64;
+        usable.saturating_sub(used).min(self.memory_fraction(parts))
+    }
+
+    /// Returns the [`PressureStep`] of the last memory sample.
     pub fn pressure_step(&self) -> PressureStep {
         PRESSURE_STEPS.get(usize::from(self.step.load(Ordering::Relaxed))).copied().unwrap_or_default()
     }
@@ -177,7 +188,7 @@ impl ResourceLimits {
         self.cpu.lock().usage
     }
 
-    /// Returns the load of the node.
+    /// Returns the durations of recent searches and the number of waiting reads.
     pub fn load(&self) -> &NodeLoadStats {
         &self.load
     }
@@ -257,6 +268,17 @@ mod tests {
             (0.0, PressureStep::Normal),
             "the limit is unknown"
         );
+    }
+
+    #[test]
+    fn optional_work_causes_no_memory_pressure() {
+        let limits = ResourceLimits::default();
+        assert_eq!(limits.spare_memory(4), u64::MAX, "no sample yet");
+        let spare_memory = |used| {
+            limits.apply_memory_sample(used, 1_000);
+            limits.spare_memory(4)
+        };
+        assert_eq!([0, 600, 800].map(spare_memory), [250, 100, 0]);
     }
 
     #[test]

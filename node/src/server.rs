@@ -7,12 +7,14 @@ mod decommission;
 mod divergence_tests;
 mod folder;
 mod join;
+mod leadership_transfer;
 mod membership;
+mod membership_step;
 mod meta_controller;
 pub mod metrics;
 mod pressure;
 mod replacements;
-mod slots;
+mod slot_movers;
 mod tenant_quotas;
 
 use std::collections::BTreeSet;
@@ -29,18 +31,20 @@ use flotilla_proto::peer::raft_server::RaftServer;
 use flotilla_proto::placement::{Node as Member, NodeKind, PlacementMap};
 use flotilla_proto::shard::meta_server::MetaServer;
 use flotilla_proto::shard::shard_server::ShardServer;
+use flotilla_proto::shard::writes_server::WritesServer;
 use flotilla_proto::tenant::ClassLimits;
 use flotilla_security::ClusterTrust;
 use flotilla_trace::LatencyHistograms;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use prometheus::IntCounter;
+use tokio::sync::{Semaphore, watch};
 use tonic::service::Routes;
 use tower::layer::layer_fn;
 
 pub use self::decommission::DecommissionStatus;
 pub use self::folder::{FORMAT, belongs_to_cluster};
-pub use self::join::{Bootstrap, joining_peer_routes};
+pub use self::join::{Bootstrap, is_join_fault, joining_peer_routes};
 use flotilla_env::{clock, mmap, task};
 use flotilla_log::Lanes;
 use flotilla_raft::peers::Peers;
@@ -55,17 +59,17 @@ use self::meta_controller::MetaController;
 use self::pressure::PressureController;
 use crate::meta::MetaGroup;
 use crate::meta::autoscale;
-use crate::meta::catalogue::Change;
 use crate::meta::catalogue::moves::Move;
 use crate::meta::growth::GrowthThresholds;
+use crate::partition::ReplicaContext;
 use crate::partition::divergence::{self, DivergenceChecker, OnDivergent};
+use crate::partition::hibernation::run_hibernation;
 use crate::partition::lag;
 use crate::partition::query_cache::{self, QueryCache};
 use crate::partition::recall::RecallSampling;
 use crate::partition::registry::Registry;
-use crate::partition::{Replica, ReplicaContext};
 use crate::resources::ResourceLimits;
-use crate::service::{MetaService, MovePlanner, PeerService, RaftService, ShardService};
+use crate::service::{MetaService, MovePlanner, PeerService, RaftService, ShardService, WriteStreamService};
 use crate::{resources, worker};
 
 pub use crate::service::CollectionDefaults;
@@ -94,8 +98,8 @@ pub struct Options {
     /// Interval at which each replica compares one search with an exact search, to measure recall. Zero disables it.
     pub recall_interval: Duration,
     /// Comparison of replicas by digest.
-    pub equality: divergence::Options,
-    /// Defaults for new collections.
+    pub divergence: divergence::Options,
+    /// Partitions, replicas and index of new collections that do not specify them.
     pub defaults: CollectionDefaults,
     /// Sizes at which a collection gets more partitions.
     pub growth: GrowthThresholds,
@@ -104,8 +108,8 @@ pub struct Options {
     /// Batch sizes of slot moves.
     pub slots: worker::slot_moves::MoveLimits,
     /// Memory limit and disk reserve.
-    pub room: resources::Options,
-    /// Query cache.
+    pub resources: resources::Options,
+    /// Size and lifetime of cached search results.
     pub query_cache: query_cache::Options,
     /// Cache for vectors that stay on disk, at most 1/8 of the memory limit. The first node of a process configures it.
     pub vector_cache: vector_cache::Options,
@@ -154,12 +158,12 @@ impl Options {
             lag: lag::Options::default(),
             worker: worker::Options::default(),
             recall_interval: Duration::from_secs(30),
-            equality: divergence::Options::default(),
+            divergence: divergence::Options::default(),
             defaults: CollectionDefaults::default(),
             growth: GrowthThresholds::default(),
             autoscale: autoscale::Options::default(),
             slots: worker::slot_moves::MoveLimits::default(),
-            room: resources::Options::default(),
+            resources: resources::Options::default(),
             query_cache: query_cache::Options::default(),
             vector_cache: vector_cache::Options::default(),
             is_mmap_enabled: true,
@@ -188,17 +192,19 @@ pub struct Node {
     registry: Arc<Registry>,
     peers: Arc<Peers>,
     mover: Arc<MovePlanner>,
-    equality: Arc<DivergenceChecker>,
+    divergence_checker: Arc<DivergenceChecker>,
     tasks: Mutex<Vec<task::JoinHandle<()>>>,
     defaults: CollectionDefaults,
     max_lag: Duration,
     trust: ClusterTrust,
-    refusal: join::Refusal,
+    join_rejection: join::JoinRejection,
     timings: Option<LatencyHistograms>,
+    policy_failures: Option<IntCounter>,
 }
 
 impl Node {
-    /// Opens the node. A cluster member returns before its replicas are open: serve its routes, then call [`Node::wait_ready`].
+    /// Opens the node. Without a cluster it returns when the replicas with data are open, or after 1 s. A member returns at
+    /// once: serve its routes ([`Node::guarded_peer_routes`], [`Node::guarded_routes`]), then await [`Node::wait_ready`].
     ///
     /// # Errors
     /// If the folder is in use, not writable, has another format or is damaged as a whole, or if no member accepts a new
@@ -224,11 +230,11 @@ impl Node {
             }
             (None, _) => Membership::first(),
         };
-        folder.bind(membership)?;
         let node_id = membership.id;
-        let resources = Arc::new(ResourceLimits::new(options.room));
+        let resources = Arc::new(ResourceLimits::new(options.resources));
         resources.sample_memory();
         let lanes = folder.open_log(options.log.clone()).await?;
+        folder.bind(membership)?;
         let trust = options.cluster.as_ref().map(|cluster| cluster.trust.clone()).unwrap_or_default();
         let peers = Arc::new(Peers::new(node_id, membership.cluster, trust.clone()));
         peers.update_addresses(&map);
@@ -257,22 +263,29 @@ impl Node {
         let partitions = folder.path().join("partitions");
         let registry = Arc::new(Registry::new(partitions, lanes.clone(), shared));
         let member = options.member(folder.uuid(), node_id);
-        let (mut tasks, refusal) = (Vec::new(), join::Refusal::default());
+        let (mut tasks, join_rejection) = (Vec::new(), join::JoinRejection::default());
         if options.cluster.is_none() {
+            if meta.group().has_other_members().await {
+                meta.stop().await;
+                lanes.close().await;
+                let reason = "this folder belongs to a cluster: use `flotilla node`";
+                return Err(join::join_fault(reason.to_owned()));
+            }
             let to_fault = |e: ApiError| join::join_fault(format!("the meta group did not start: {e}"));
             meta.register_single_node(member).await.map_err(to_fault)?;
             registry.mark_map_current();
             registry.reconcile(&meta.map(), true).await;
+            tasks.push(registry.start_on_use_task(meta.watch()).await);
         } else {
             let seeds = options.cluster.map(|cluster| cluster.seeds).unwrap_or_default();
-            tasks.push(task::spawn(announce(
+            tasks.push(task::spawn(join::announce(
                 meta.clone(),
                 registry.clone(),
                 member,
                 membership,
                 seeds,
-                trust.clone(),
-                refusal.clone(),
+                peers.clone(),
+                join_rejection.clone(),
             )));
         }
         let withheld = u32::try_from(threads * 2).unwrap_or(u32::MAX);
@@ -291,15 +304,22 @@ impl Node {
             MetaController::new(registry.clone(), meta.clone(), peers.clone(), mover.clone(), meta_options);
         tasks.push(task::spawn(meta_controller.run()));
         tasks.push(task::spawn(lag::measure_lag(registry.clone(), peers.clone(), options.lag)));
+        let heartbeat = Duration::from_millis(options.raft.heartbeat_ms);
+        tasks.push(task::spawn(run_hibernation(registry.clone(), peers.clone(), heartbeat)));
         tasks.push(task::spawn(apply_copy_rate(meta.clone(), context.throttle)));
         // Only logs: the divergent replica quarantines itself, and `MetaController` rebuilds it.
         let on_divergent: OnDivergent = Arc::new(|partition, node| {
             tracing::error!(partition = partition.0, node = node.0, "a replica differs from the others");
         });
-        let equality =
-            DivergenceChecker::new(node_id, registry.clone(), peers.clone(), options.equality, on_divergent);
-        let equality = Arc::new(equality);
-        tasks.push(task::spawn(equality.clone().run()));
+        let divergence_checker = DivergenceChecker::new(
+            node_id,
+            registry.clone(),
+            peers.clone(),
+            options.divergence,
+            on_divergent,
+        );
+        let divergence_checker = Arc::new(divergence_checker);
+        tasks.push(task::spawn(divergence_checker.clone().run()));
         let (tasks, defaults) = (Mutex::new(tasks), options.defaults);
         let max_lag = Duration::from_millis(options.lag.max_lag_ms);
         let help = "Duration of successful reads and writes on the node, by partition";
@@ -312,13 +332,14 @@ impl Node {
             registry,
             peers,
             mover,
-            equality,
+            divergence_checker,
             tasks,
             defaults,
             max_lag,
             trust,
-            refusal,
+            join_rejection,
             timings,
+            policy_failures: metrics::policy_failures(),
         })
     }
 
@@ -332,11 +353,17 @@ impl Node {
         Box::pin(async move {
             let deadline = clock::now() + timeout;
             tokio::select! {
-                removed = self.refusal.removed() => return Err(removed),
+                removed = self.join_rejection.removed() => return Err(removed),
                 current = self.registry.wait_for_current_map(timeout) => current?,
             }
             self.registry.wait_for_epoch(self.meta.map().epoch, deadline - clock::now()).await
         })
+    }
+
+    /// Waits until another process has joined the cluster as this node, or a member answers that the cluster has removed it.
+    /// Returns the reason why this process must stop.
+    pub fn wait_replaced(&self) -> BoxFuture<'_, ApiError> {
+        Box::pin(self.join_rejection.removed())
     }
 
     /// The service for reads and writes of partitions, for a router in the same process.
@@ -355,11 +382,15 @@ impl Node {
             self.defaults,
         );
         let meta = MetaServer::new(meta);
+        let writes = WritesServer::new(WriteStreamService::new(self.shard(), self.meta.clone()));
         Routes::new(
             shard.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(
             meta.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            writes.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
     }
 
@@ -386,34 +417,9 @@ impl Node {
         guarded(self.peer_routes(), Rights::PEER, self.trust.node_authenticator())
     }
 
-    /// Transfers all leaderships to other nodes, as far as possible within `timeout`.
+    /// Transfers the leaderships to other nodes, as far as possible within `timeout`.
     pub fn transfer_leaderships(&self, timeout: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(self.transfer_leaderships_within(timeout))
-    }
-
-    async fn transfer_leaderships_within(&self, timeout: Duration) {
-        let deadline = clock::now() + timeout;
-        let mut led: Vec<Arc<Replica>> = self.registry.serving();
-        led.retain(|replica| {
-            replica.group().is_leader() && !replica.group().members().is_only_voter(self.id())
-        });
-        for replica in &led {
-            if let Err(error) = replica.group().transfer_to_best_follower().await {
-                tracing::warn!(partition = replica.id().0, %error, "could not transfer the leadership");
-            }
-        }
-        let meta = self.meta.group();
-        if meta.is_leader() && !meta.members().is_only_voter(self.id()) {
-            if let Err(error) = meta.transfer_to_best_follower().await {
-                tracing::warn!(%error, "could not transfer the leadership of the meta group");
-            }
-            meta.wait_not_leader(deadline - clock::now()).await;
-        }
-        for replica in led {
-            if !replica.group().wait_not_leader(deadline - clock::now()).await {
-                tracing::warn!(partition = replica.id().0, "no other replica became leader in time");
-            }
-        }
+        Box::pin(self.transfer_leaderships_until(clock::now() + timeout))
     }
 
     /// Ends the map watches of routers and the append streams of nodes, which would otherwise block a graceful shutdown.
@@ -429,6 +435,11 @@ impl Node {
             .filter(|replica| replica.group().is_confirmed_leader())
             .map(|replica| replica.id());
         led.chain(self.meta.group().is_confirmed_leader().then_some(META_GROUP)).collect()
+    }
+
+    /// Number of hibernating replicas on this node.
+    pub fn hibernating_replicas(&self) -> u64 {
+        self.registry.serving().iter().filter(|replica| replica.group().is_hibernating()).count() as u64
     }
 
     /// The durable state of each open group's log on this node (for the invariant `synced-stays`).
@@ -448,6 +459,11 @@ impl Node {
         self.meta.map()
     }
 
+    /// Receives the current placement map and all newer ones, for a router in the same process.
+    pub fn maps(&self) -> watch::Receiver<Arc<PlacementMap>> {
+        self.meta.watch()
+    }
+
     /// All recorded moves, as this node knows them.
     pub fn moves(&self) -> Vec<Move> {
         self.meta.read_catalogue(|catalogue| catalogue.moves.all().cloned().collect())
@@ -464,10 +480,11 @@ impl Node {
         let serving = self.registry.serving();
         let missing = assigned.iter().filter(|id| !serving.iter().any(|replica| replica.id() == **id));
         let extra = serving.iter().filter(|replica| !assigned.contains(&replica.id()));
-        let moving = serving.iter().filter(|replica| !replica.ledger().moves().is_settled());
+        let moving = serving.iter().filter(|replica| !replica.published_state().moves().is_settled());
         let logs = self.lanes.groups().into_iter().map(PartitionId);
         let logs = logs.filter(|id| *id != META_GROUP && !assigned.contains(id));
         missing
+            .filter(|id| !self.registry.is_unused(**id))
             .map(|id| format!("partition {id} is not serving"))
             .chain(extra.map(|replica| format!("partition {} is not assigned to this node", replica.id())))
             .chain(moving.map(|replica| format!("slots of partition {} are moving", replica.id())))
@@ -478,7 +495,14 @@ impl Node {
     /// Prometheus collector of the node's metrics.
     pub fn metrics(&self) -> metrics::NodeMetrics {
         let (registry, meta, timings) = (self.registry.clone(), self.meta.clone(), self.timings.clone());
-        metrics::NodeMetrics::new(registry, meta, self.lanes.clone(), self.equality.divergences(), timings)
+        metrics::NodeMetrics::new(
+            registry,
+            meta,
+            self.lanes.clone(),
+            self.divergence_checker.divergences(),
+            timings,
+            self.policy_failures.clone(),
+        )
     }
 
     /// Latency histograms of reads and writes; exported separately from [`Node::metrics`].
@@ -517,75 +541,6 @@ pub fn guarded(services: Routes, port: Rights, authenticator: Option<Arc<dyn Aut
 
 /// The vector cache may use 1/8 of the process's memory limit.
 const VECTOR_CACHE_DIVISOR: u64 = 8;
-/// Pause between two attempts to announce this node.
-const ANNOUNCE_PAUSE: Duration = Duration::from_millis(200);
-
-/// Announces this node's address until its own map contains it. From then on the map is not older than the process.
-async fn announce(
-    meta: Arc<MetaGroup>,
-    registry: Arc<Registry>,
-    member: Member,
-    membership: Membership,
-    seeds: Vec<String>,
-    trust: ClusterTrust,
-    refusal: join::Refusal,
-) {
-    let (mut is_logged, mut is_rejected) = (false, false);
-    loop {
-        let result = match meta.group().leader() {
-            // The leader may have only the former address of this node, so members are also called directly.
-            Some(_) => {
-                let change = Change::AddNode(member.clone());
-                meta.submit(change, ANNOUNCE_PAUSE * 5).await.map(|_| ()).map_err(|reason| reason.to_string())
-            }
-            None => Err("the meta group has no known leader".to_owned()),
-        };
-        let result = match result {
-            Ok(()) => meta.read_epoch().await.map_err(|reason| reason.to_string()),
-            Err(reason) => {
-                let others = meta
-                    .map()
-                    .nodes
-                    .iter()
-                    .filter(|node| node.id != member.id)
-                    .map(|node| node.peer_address.clone())
-                    .collect::<Vec<_>>();
-                let addresses: Vec<String> =
-                    seeds.iter().cloned().chain(others).filter(|a| !a.is_empty()).collect();
-                match join::call_members(&addresses, &member, Some(membership), &trust).await {
-                    Ok(joined) => {
-                        registry.learn_addresses(&joined.map);
-                        Ok(joined.map.epoch)
-                    }
-                    Err(join::JoinError::NoAnswer { .. }) => Err(reason),
-                    Err(join::JoinError::Removed(reason)) => return refusal.report_removal(reason),
-                    Err(join::JoinError::Rejected(reason)) => {
-                        if !std::mem::replace(&mut is_rejected, true) {
-                            tracing::error!(reason, "the cluster rejected this node: retrying");
-                        }
-                        refusal.set_rejection(Some(reason.clone()));
-                        Err(reason)
-                    }
-                }
-            }
-        };
-        match result {
-            Ok(epoch) => {
-                refusal.set_rejection(None);
-                let mut maps = meta.watch();
-                let id = member.id;
-                let _ = maps.wait_for(|map| map.epoch >= epoch && map.node(id).is_some()).await;
-                return registry.mark_map_current();
-            }
-            Err(reason) => {
-                if !std::mem::replace(&mut is_logged, true) {
-                    tracing::info!(reason, "could not announce this node to the cluster yet: retrying");
-                }
-                clock::sleep(ANNOUNCE_PAUSE).await;
-            }
-        }
-    }
-}
 
 /// Applies the copy rate limit of the catalogue.
 async fn apply_copy_rate(meta: Arc<MetaGroup>, throttle: Arc<Throttle>) {
@@ -598,3 +553,5 @@ async fn apply_copy_rate(meta: Arc<MetaGroup>, throttle: Arc<Throttle>) {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod write_stream_tests;

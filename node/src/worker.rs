@@ -6,8 +6,8 @@
 //! completely. Each job uses one of the node's [`WorkPermits`] and runs on a CPU thread, so that all replicas together stay
 //! within the node's share of cores. Shutdown interrupts jobs. The next start repeats their uncommitted work.
 //!
-//! If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if they are enough for an index. An idle
-//! collection is thereby indexed completely.
+//! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if there are enough to seal.
+//! After a longer pause, it merges all segments into one graph: see [`Store::merge_at_rest`].
 //!
 //! Another task deletes expired records ([`expiry`]).
 //!
@@ -22,6 +22,7 @@
 pub mod build_rate;
 pub(crate) mod expiry;
 pub mod slot_moves;
+mod write_pause;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,17 +33,24 @@ use flotilla_index::Progress;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::CollectionId;
 use flotilla_raft::Group;
-use flotilla_storage::store::{Store, WriteStall};
+use flotilla_storage::store::{RestOutcome, Store, WriteStall};
 use flotilla_storage::{Fault, Quarantine};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use self::build_rate::BuildRate;
+use self::write_pause::WritePause;
 use crate::machine::WorkerSignals;
 use crate::resources::ResourceLimits;
 
 /// Time without a write after which growing rows are frozen.
 const FREEZE_AFTER_IDLE: Duration = Duration::from_secs(1);
+/// Interval at which the worker tries to remove merged segments that reads still use.
+const RETIRED_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the worker retries a merge at rest for which memory or disk space was short.
+const REST_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// A merge at rest may use at most this fraction of the memory limit: 1/4.
+const REST_MEMORY_DIVISOR: u64 = 4;
 /// Retry delay of a write that was rejected because background work is too far behind.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -130,6 +138,9 @@ struct WorkerState {
     quarantine: Arc<Quarantine>,
     options: Options,
     verified: Mutex<VerifyProgress>,
+    write_pause: WritePause,
+    /// Result of the last attempt to merge segments at rest.
+    rest: Mutex<RestOutcome>,
     is_stopping: AtomicBool,
 }
 
@@ -168,6 +179,8 @@ impl Worker {
             quarantine,
             options,
             verified: Mutex::new(VerifyProgress { segment: 0, at: clock::now() }),
+            write_pause: WritePause::new(),
+            rest: Mutex::new(RestOutcome::NotNeeded),
             is_stopping: AtomicBool::new(false),
         });
         let tracks = [Track::Sealing, Track::Indexing, Track::Merging];
@@ -290,7 +303,8 @@ impl WorkerState {
         }
     }
 
-    /// Waits until rows are ready to be sealed. After a time without writes, requests a freeze of the growing rows.
+    /// Waits until rows are ready to be sealed. After a time without writes, requests a freeze of the growing rows. If there are
+    /// too few of them, no timer runs until the next write.
     async fn wait_for_frozen_rows(&self) {
         let mut written = self.group.applied();
         while tokio::time::timeout(FREEZE_AFTER_IDLE, self.wake.notified()).await.is_err() {
@@ -301,18 +315,31 @@ impl WorkerState {
                     tracing::warn!(%error, "could not freeze the growing rows");
                     return self.wake.notified().await;
                 }
+            } else if now == written {
+                tokio::select! {
+                    () = self.wake.notified() => return,
+                    _ = self.group.wait_applied(now + 1) => {}
+                }
             }
-            written = now;
+            written = self.group.applied();
         }
     }
 
     async fn wait_for_merge_or_verify(&self) {
         let every = self.options.verify_every;
-        if every.is_zero() {
-            return self.merge_wake.notified().await;
+        let verifies = !every.is_zero() && self.store.has_sealed_segments();
+        let verify = verifies.then(|| every.saturating_sub(self.verified.lock().at.elapsed()));
+        let elapsed = self.write_pause.elapsed(self.group.applied());
+        let rest = match *self.rest.lock() {
+            RestOutcome::Waiting(pause) => Some(pause.saturating_sub(elapsed).max(FREEZE_AFTER_IDLE)),
+            RestOutcome::LacksResources => Some(REST_RETRY_INTERVAL),
+            RestOutcome::Merged | RestOutcome::NotNeeded => None,
+        };
+        let removal = self.store.has_retired().then_some(RETIRED_INTERVAL);
+        match verify.into_iter().chain(rest).chain(removal).min() {
+            None => self.merge_wake.notified().await,
+            Some(remaining) => _ = tokio::time::timeout(remaining, self.merge_wake.notified()).await,
         }
-        let remaining = every.saturating_sub(self.verified.lock().at.elapsed());
-        let _ = tokio::time::timeout(remaining, self.merge_wake.notified()).await;
     }
 
     fn verify_is_due(&self) -> bool {
@@ -384,10 +411,23 @@ impl WorkerState {
     }
 
     async fn merge(self: &Arc<WorkerState>) -> Result<(), Fault> {
-        while self.step(Track::Merging, |state| state.store.compact(&state.merging)).await? {
+        while self.step(Track::Merging, WorkerState::merge_next).await? {
             self.notify_progress();
         }
         self.verify_if_due().await
+    }
+
+    fn merge_next(&self) -> Result<bool, Fault> {
+        // After the last merge, no other step removes its sources.
+        self.store.remove_retired();
+        if self.store.compact(&self.merging)? {
+            return Ok(true);
+        }
+        let pause = self.write_pause.elapsed(self.group.applied());
+        let memory_max = self.permits.resources.spare_memory(REST_MEMORY_DIVISOR);
+        let outcome = self.store.merge_at_rest(pause, memory_max, &self.merging)?;
+        *self.rest.lock() = outcome;
+        Ok(outcome == RestOutcome::Merged)
     }
 
     /// Notifies waiting writes and the other tracks about completed work.

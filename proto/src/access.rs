@@ -14,7 +14,7 @@ mod gate;
 mod tests;
 
 pub use self::caller::{Caller, Collections, Grant, Role};
-pub use self::gate::{AuditRecord, Authenticator, AuthorizedCall, Gate};
+pub use self::gate::{AuditRecord, Authenticator, AuthorizedCall, Gate, is_grpc_call};
 use crate::api_error::ApiError;
 
 /// A right that a method requires.
@@ -39,6 +39,7 @@ use Right::{Admin, Monitor, Open, Peer, Read, Write};
 /// Each method and the right that it requires, sorted by name.
 pub const RULES: &[(&str, Right)] = &[
     ("flotilla.peer.v1.Peer/Digest", Peer),
+    ("flotilla.peer.v1.Peer/Hibernate", Peer),
     ("flotilla.peer.v1.Peer/Join", Peer),
     ("flotilla.peer.v1.Peer/ReadIndexes", Peer),
     ("flotilla.peer.v1.Peer/Status", Peer),
@@ -75,6 +76,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Shard/TextStats", Read),
     ("flotilla.shard.v1.Shard/UnknownFields", Read),
     ("flotilla.shard.v1.Shard/Write", Write),
+    ("flotilla.shard.v1.Writes/Apply", Write),
     ("flotilla.v1.Cluster/Apply", Admin),
     ("flotilla.v1.Cluster/Control", Admin),
     ("flotilla.v1.Cluster/Describe", Read),
@@ -103,6 +105,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.v1.Records/Upsert", Write),
     ("flotilla.v1.Records/UpsertStream", Write),
     ("flotilla.v1.Search/Search", Read),
+    ("flotilla.v1.Search/SearchBatch", Read),
     // Standard services that the server also provides.
     ("grpc.health.v1.Health/Check", Open),
     ("grpc.health.v1.Health/Watch", Open),
@@ -110,7 +113,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Open),
 ];
 
-/// A set of rights.
+/// The rights of a role or a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rights(&'static [Right]);
 
@@ -122,7 +125,7 @@ impl Rights {
     /// The rights of nodes and routers among each other.
     pub const CLUSTER: Rights = Rights(&[Monitor, Read, Write, Admin, Peer]);
 
-    /// Returns whether the set contains `right`.
+    /// Returns whether the set contains `right`. Always true for [`Right::Open`].
     pub fn include(self, right: Right) -> bool {
         right == Open || self.0.contains(&right)
     }
@@ -143,9 +146,14 @@ pub fn check_port(method: &str, port: Rights) -> Result<(&'static str, Right), A
     let row = RULES.binary_search_by(|(name, _)| (*name).cmp(method)).ok().and_then(|row| RULES.get(row));
     match row {
         Some(row) if port.include(row.1) => Ok(*row),
-        Some((_, right)) => Err(ApiError::PermissionDenied(format!(
-            "{method} needs the right {right:?}, which this port does not grant"
-        ))),
+        Some((_, Peer)) => Err(ApiError::PermissionDenied(
+            "this port does not serve other nodes: they use the peer port of a node, 15003 by default"
+                .to_owned(),
+        )),
+        Some(_) => Err(ApiError::PermissionDenied(
+            "this is the port for other nodes: clients use the port of a router or of `flotilla up`"
+                .to_owned(),
+        )),
         None => Err(ApiError::Unimplemented(format!("the method `{method}` does not exist"))),
     }
 }

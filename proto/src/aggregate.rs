@@ -18,6 +18,7 @@ mod empty_groups;
 mod group_selection;
 mod ignored_values;
 mod moments;
+mod number_intervals;
 mod partial_result;
 pub mod quantiles;
 mod spec;
@@ -29,6 +30,7 @@ pub use distinct::DistinctCounter;
 pub use empty_groups::EmptyGroupBudget;
 pub use ignored_values::ignored_values;
 pub use moments::Moments;
+pub use number_intervals::NumberIntervals;
 pub use partial_result::{Group, Groups, PartialAggregation, PartialResult, ResultMismatch};
 pub use quantiles::Quantiles;
 pub use spec::{

@@ -5,6 +5,9 @@
 //! 3. **Accents** are removed, if the field ignores them.
 //! 4. **Stemming**, if the field has a language.
 //!
+//! The result of the first three steps is the *form* of the word. Its beginnings are those of the written word. A stem can differ
+//! from them: `certificate` has the stem `certif`, and `happy` has `happi`.
+//!
 //! Segments store the terms, and all replicas must compute the same ones. Unicode guarantees that normalisation and case folding
 //! never change for existing characters.
 
@@ -21,32 +24,54 @@ pub struct Analyzer {
     pub language: Option<Language>,
     /// Whether letters with and without accents are equal.
     pub ignores_accents: bool,
+    /// Whether to omit the stemming: see [`Analyzer::unstemmed`].
+    pub is_unstemmed: bool,
 }
 
 impl From<Language> for Analyzer {
     fn from(language: Language) -> Analyzer {
-        Analyzer { language: Some(language), ignores_accents: false }
+        Analyzer { language: Some(language), ..Analyzer::default() }
     }
 }
 
 impl Analyzer {
-    /// Returns all analyzers.
+    /// Returns the analyzers of all text types, without unstemmed variants.
     pub fn all() -> impl Iterator<Item = Analyzer> {
         let languages = || std::iter::once(None).chain(Language::ALL.map(Some));
         [false, true].into_iter().flat_map(move |ignores_accents| {
-            languages().map(move |language| Analyzer { language, ignores_accents })
+            languages().map(move |language| Analyzer { language, ignores_accents, is_unstemmed: false })
         })
+    }
+
+    /// Returns the analyzer that converts words only to their forms: `self` if the field has no language.
+    pub fn unstemmed(self) -> Analyzer {
+        match self.language {
+            // Turkish also has its own case folding.
+            Some(Language::Turkish) => Analyzer { is_unstemmed: true, ..self },
+            _ => Analyzer { language: None, ..self },
+        }
     }
 
     /// Writes the term of `word` to `term`, which is cleared first.
     pub fn term_into(self, word: &str, term: &mut String) {
         self.fold_into(word, term);
-        if let Some(language) = self.language {
-            language.stem(term);
+        self.stem(term);
+    }
+
+    /// Returns the term of all words with this form.
+    pub fn term_of_form(self, form: &str) -> String {
+        let mut term = form.to_owned();
+        self.stem(&mut term);
+        term
+    }
+
+    fn stem(self, form: &mut String) {
+        if let Some(language) = self.language.filter(|_| !self.is_unstemmed) {
+            language.stem(form);
         }
     }
 
-    /// Like [`Analyzer::term_into`], but without stemming.
+    /// Writes the form of `word` to `term`.
     fn fold_into(self, word: &str, term: &mut String) {
         term.clear();
         let is_turkish = self.language == Some(Language::Turkish);
@@ -93,7 +118,7 @@ pub(crate) fn is_ignorable(char: char) -> bool {
 
 /// Whether the character of a decomposed text is an accent, or a vowel sign of Hebrew or Arabic. The classes of vowel signs that
 /// belong to a word in other scripts, such as Devanagari and Thai, and of Japanese voicing marks are not among them.
-fn is_accent(char: char) -> bool {
+pub(crate) fn is_accent(char: char) -> bool {
     const ARABIC_ELONGATION: char = '\u{640}';
     char == ARABIC_ELONGATION || matches!(canonical_combining_class(char), 1 | 10..=36 | 200..=240)
 }
@@ -154,7 +179,7 @@ mod tests {
 
     #[test]
     fn ignored_accents_do_not_change_words_of_other_scripts() {
-        let unaccented = Analyzer { ignores_accents: true, language: None };
+        let unaccented = Analyzer { ignores_accents: true, ..Analyzer::default() };
         for (word, expected) in [
             ("Résumé", "resume"),
             ("re\u{301}sume\u{301}", "resume"),
@@ -173,7 +198,27 @@ mod tests {
         ] {
             assert_eq!(term(unaccented, word), expected, "{word}");
         }
-        let french = Analyzer { ignores_accents: true, language: Some(Language::French) };
+        let french = Analyzer { ignores_accents: true, ..Language::French.into() };
         assert_eq!(term(french, "références"), term(french, "REFERENCES"));
+    }
+
+    #[test]
+    fn unstemmed_words_keep_their_beginnings() {
+        let (english, turkish) = (Analyzer::from(Language::English), Analyzer::from(Language::Turkish));
+        assert_eq!(
+            (term(english, "Certificates"), english.unstemmed()),
+            ("certif".into(), Analyzer::default())
+        );
+        assert_eq!(term(turkish.unstemmed(), "IŞIKLAR"), "ışıklar");
+        for analyzer in Analyzer::all() {
+            let unstemmed = analyzer.unstemmed();
+            assert_eq!(unstemmed.unstemmed(), unstemmed);
+            assert_eq!(unstemmed == analyzer, analyzer.language.is_none());
+            for word in ["Certificates", "HÄUSER", "références", "IŞIKLAR", "книги", "Ημέρες"]
+            {
+                let form = term(unstemmed, word);
+                assert_eq!(analyzer.term_of_form(&form), term(analyzer, word), "{analyzer:?}: {word}");
+            }
+        }
     }
 }

@@ -2,6 +2,7 @@
 //! react: fix the request, try another node, wait, or give up.
 
 mod trailer_limit;
+mod write_error;
 
 use std::error::Error;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Creates a violation of `field`.
+    /// Creates a violation, which is displayed as `field: description`.
     pub fn new(field: impl Into<String>, description: impl Into<String>) -> Violation {
         Violation { field: field.into(), description: description.into() }
     }
@@ -63,7 +64,7 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// A limit of a tenant.
+/// Identifies one of the [`Limits`](crate::tenant::Limits) of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TenantLimit {
     /// See [`Limits::max_collections`](crate::tenant::Limits::max_collections).
@@ -119,7 +120,7 @@ pub enum ApiError {
     },
     /// The replica on this node does not lead the partition.
     NotLeader {
-        /// The partition.
+        /// Id of the partition.
         partition: u64,
         /// The node that leads the partition, if known.
         leader: Option<u64>,
@@ -141,13 +142,13 @@ pub enum ApiError {
         /// Delay before a retry.
         retry_after: Duration,
     },
-    /// A tenant has reached a limit.
+    /// The request was rejected because of a limit of the tenant.
     TenantLimitReached {
-        /// The tenant.
+        /// Name of the tenant.
         tenant: String,
-        /// The limit.
+        /// The kind of the limit.
         limit: TenantLimit,
-        /// The value of the limit.
+        /// The maximum that the limit permits, in the unit of its kind.
         max: u64,
         /// Delay before a retry.
         retry_after: Duration,
@@ -321,6 +322,18 @@ pub fn is_quorum_lost(status: &Status) -> bool {
 /// Whether a server of the database returned the status. All other errors come from the connection.
 pub fn is_from_server(status: &Status) -> bool {
     status.get_details_error_info().is_some_and(|info| info.domain == DOMAIN)
+}
+
+/// Returns whether the connection failed, so that the request cannot have reached the server.
+pub fn is_not_sent(status: &Status) -> bool {
+    let mut source = status.source();
+    while let Some(error) = source {
+        if error.is::<tonic::ConnectError>() {
+            return true;
+        }
+        source = error.source();
+    }
+    false
 }
 
 /// Returns the invalid field of the request that caused the status, if any.

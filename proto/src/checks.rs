@@ -63,9 +63,9 @@ pub fn check_ttl(ttl_ms: u64) -> Result<(), Violation> {
     if ttl_ms <= TTL_MS_MAX { Ok(()) } else { Err(Violation::range("ttl_ms", 0, TTL_MS_MAX, ttl_ms)) }
 }
 
-/// Returns an error if `got` exceeds `max`. `what` is the counted thing, in the plural.
-pub fn check_max(field: &str, what: &str, max: usize, got: usize) -> Result<(), Violation> {
-    if got <= max { Ok(()) } else { Err(Violation::new(field, format!("{got} {what}, the limit is {max}"))) }
+/// Returns an error if `got` exceeds `max`. The message contains the name of the counted `items`, in the plural.
+pub fn check_max(field: &str, items: &str, max: usize, got: usize) -> Result<(), Violation> {
+    if got <= max { Ok(()) } else { Err(Violation::new(field, format!("{got} {items}, the limit is {max}"))) }
 }
 
 /// Rejects values that are nested too deep and floats that are not finite. Returns the approximate stored size in bytes.

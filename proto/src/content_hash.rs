@@ -1,23 +1,20 @@
-//! A hash of a write. Partitions store it with the request id, and reject another write with the same id instead of treating it
-//! as a retry.
+//! A hash of a write. The database stores it with the request id, and rejects another write with the same id instead of treating
+//! it as a retry.
 //!
 //! The hash covers the whole request, because the partitions can receive other parts of it when a client retries. A retry has
-//! the same hash in every process, even if the client has encoded its records again. Encoders write the entries of a map in any
-//! order, so the hash contains only a sum over the bytes of each record. The sum does not change if bytes are swapped: 12 equals
-//! 21. Keys and filters are compared exactly.
+//! the same hash in every process, even if the client has encoded its records again. The order of the records, keys and map
+//! entries does not matter.
 
 use bytes::Bytes;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::api_error::Violation;
-use crate::convert::decode_key;
+use crate::convert::record_hash;
 use crate::shard::write_request::Command;
+use crate::v1;
 
-/// The sum of the squares of this many bytes fits 32 bits.
-const CHUNK_BYTES: usize = 4_096;
-
-/// Returns the hash of a command that is not yet split by partition. Returns an error if a record has no valid key.
+/// Returns the hash of a command that is not yet split by partition. Returns an error if a record is invalid.
 pub fn content_hash(command: &Command) -> Result<u64, Violation> {
     let (kind, content) = match command {
         Command::Upsert(batch) => (1, hash_records(&batch.records)?),
@@ -34,28 +31,52 @@ pub fn content_hash(command: &Command) -> Result<u64, Violation> {
     Ok(xxh3_64_with_seed(&content.to_le_bytes(), kind))
 }
 
+/// The hash of a replacement. Its records arrive in several messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplacementHash(u64);
+
+impl ReplacementHash {
+    /// Creates the hash of a replacement without new records.
+    pub fn new(filter: &v1::Filter) -> ReplacementHash {
+        ReplacementHash(hash_message(filter))
+    }
+
+    /// Adds new records. The division into messages does not matter.
+    pub fn add(&mut self, records: &[Bytes]) -> Result<(), Violation> {
+        self.0 = self.0.wrapping_add(hash_records(records)?);
+        Ok(())
+    }
+
+    /// Returns the hash of the filter and all added records.
+    pub fn value(self) -> u64 {
+        self.0
+    }
+}
+
+/// Returns the error for a write with the id of another write. `effect` describes what the database has changed.
+pub fn reused_id_error(client: u64, serial: u64, effect: &str) -> Violation {
+    let reason = format!(
+        "client {client} has already used the number {serial} for another write. {effect}. Increase the number with each write"
+    );
+    Violation::new("request.serial", reason)
+}
+
 /// Hashes a decoded message. Its maps are sorted, so equal messages have equal bytes.
 fn hash_message(message: &impl Message) -> u64 {
     xxh3_64_with_seed(&message.encode_to_vec(), 0)
 }
 
 fn hash_records(records: &[Bytes]) -> Result<u64, Violation> {
-    records.iter().try_fold(0, |sum: u64, record| Ok(sum.wrapping_add(hash_record(record)?)))
-}
-
-fn hash_record(record: &[u8]) -> Result<u64, Violation> {
-    let key = decode_key("records.key", record)?;
-    let squares = |chunk: &[u8]| chunk.iter().map(|byte| u32::from(*byte).pow(2)).sum::<u32>();
-    let content: u64 = record.chunks(CHUNK_BYTES).map(|chunk| u64::from(squares(chunk))).sum();
-    Ok(xxh3_64_with_seed(&key.to_bytes(), content))
+    records.iter().try_fold(0, |sum: u64, record| Ok(sum.wrapping_add(record_hash("records", record)?)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::convert::{key_to_wire, record_to_encoded};
+    use crate::convert::{filter_to_wire, key_to_wire, record_to_encoded};
+    use crate::filter::Filter;
     use crate::record::Record;
-    use crate::{shard, v1};
+    use crate::shard;
 
     fn upsert(records: &[Record]) -> Command {
         let records = records.iter().map(|record| record_to_encoded(record).into()).collect();
@@ -81,6 +102,9 @@ mod tests {
             upsert(&[record(1, 1)]),
             upsert(&[record(2, 1)]),
             upsert(&[record(1, 2)]),
+            upsert(&[record(1, 12)]),
+            upsert(&[record(1, 1), record(2, 2)]),
+            upsert(&[record(1, 2), record(2, 1)]),
             upsert(&[record(1, 1), record(2, 1)]),
             delete(1),
             delete(2),
@@ -93,16 +117,26 @@ mod tests {
     }
 
     #[test]
-    fn hash_ignores_the_order_of_map_entries() {
-        let field = |name: &str, n: i64| record_to_encoded(&Record::new(7).field(name, n));
-        let key = record_to_encoded(&Record::new(7));
-        let (a, b) = (field("a", 1), field("b", 2));
-        let entries = |first: &[u8], second: &[u8]| {
-            let record = [&key[..], &first[key.len()..], &second[key.len()..]].concat();
-            hash(&Command::Upsert(shard::Records { records: vec![record.into()] }))
+    fn hash_ignores_the_order_and_the_division_of_records() {
+        let record = |key: u64| Bytes::from(record_to_encoded(&Record::new(key).field("n", 1)));
+        let upsert = |keys: &[u64]| {
+            let records = keys.iter().map(|key| record(*key)).collect();
+            hash(&Command::Upsert(shard::Records { records }))
         };
-        assert_eq!(entries(&a, &b), entries(&b, &a));
-        assert_eq!(entries(&a, &b), hash(&upsert(&[Record::new(7).field("a", 1).field("b", 2)])));
-        assert_ne!(entries(&a, &b), entries(&a, &a));
+        assert_eq!(upsert(&[1, 2]), upsert(&[2, 1]));
+        let replacement = |filter: &v1::Filter, messages: &[&[u64]]| {
+            let mut hash = ReplacementHash::new(filter);
+            for keys in messages {
+                let records: Vec<Bytes> = keys.iter().map(|key| record(*key)).collect();
+                hash.add(&records).unwrap();
+            }
+            hash.value()
+        };
+        let all = v1::Filter::default();
+        let expected = replacement(&all, &[&[1, 2, 3]]);
+        assert_eq!(replacement(&all, &[&[], &[3], &[1, 2]]), expected);
+        assert_ne!(replacement(&all, &[&[1, 2]]), expected);
+        let some = filter_to_wire(&Filter::Equal("n".into(), 1.into()));
+        assert_ne!(replacement(&some, &[&[1, 2, 3]]), expected);
     }
 }

@@ -12,6 +12,7 @@ mod group_selection;
 mod patch;
 mod placement;
 mod record;
+mod record_hash;
 mod search;
 mod tenant;
 
@@ -20,7 +21,8 @@ pub use collection::{
     collection_from_wire, collection_to_wire, fields_from_wire, fields_to_wire, spec_from_wire, spec_to_wire,
 };
 pub use encoded::{
-    RecordWithoutPayload, decode_key, decode_record, encode_record, record_from_encoded, record_to_encoded,
+    RecordWithoutPayload, decode_key, decode_record, decode_version, encode_record, record_from_encoded,
+    record_to_encoded,
 };
 pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
 pub use filter::{filter_from_wire, filter_to_wire};
@@ -35,5 +37,6 @@ pub use record::{
     key_from_wire, key_to_wire, record_from_wire, record_to_wire, value_from_wire, value_to_wire,
     vector_from_wire, vector_to_wire, write_mode_from_wire,
 };
+pub use record_hash::record_hash;
 pub use search::check_search_effort;
 pub use tenant::{limits_from_wire, limits_to_wire, tenancy_from_wire, tenancy_to_wire};

@@ -7,7 +7,8 @@
 //!
 //! Values of different types are not equal and have no order. Integers and floats compare exactly, by value. Text compares by
 //! bytes, and booleans only for equality. A `datetime` field compares by time and a `uuid` field by its canonical text,
-//! independent of the notation. For `uuid` fields, patterns are case-insensitive.
+//! independent of the notation. For `uuid` fields, patterns are case-insensitive. A datetime without a time covers its whole day,
+//! month or year: `equal(f, 2025)` holds for all of 2025, and `gt` starts after it ([`crate::schema::datetime_period`]).
 //!
 //! `prefix`, `glob`, `match` and `phrase` apply to text values, the last two to their words ([`crate::fulltext`]). `exists` holds
 //! for any value except null; a map counts, an empty list does not. `within` and `within_box` apply to points ([`crate::geo`]) in
@@ -22,6 +23,7 @@ pub mod text;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +32,7 @@ use crate::fulltext::{self, Analyzer, MatchMode, PhrasePositions, count_phrases,
 use crate::geo::{BadArgument, Region, visit_points};
 use crate::limits::*;
 use crate::record::{Key, Payload, Value, visit_values};
-use crate::scalar::GroupKey;
+use crate::scalar::{GroupKey, range_bound};
 use crate::schema::{CollectionSpec, FieldType, check_key, check_max, check_path, uuid_of, uuid_text};
 use crate::similar_names;
 
@@ -62,7 +64,7 @@ pub enum Filter {
     Glob(String, String),
     /// The field has a text that contains the words of a query: see [`crate::fulltext`].
     Match {
-        /// The field.
+        /// Dotted path of the field.
         field: String,
         /// The words, in any order.
         query: String,
@@ -73,7 +75,7 @@ pub enum Filter {
     Phrase(String, String),
     /// The field has a point within a distance of a center: see [`crate::geo`].
     Within {
-        /// The field.
+        /// Dotted path of the field.
         field: String,
         /// Latitude of the center, in degrees.
         lat: f64,
@@ -84,7 +86,7 @@ pub enum Filter {
     },
     /// The field has a point in a box of latitudes and longitudes.
     WithinBox {
-        /// The field.
+        /// Dotted path of the field.
         field: String,
         /// Northern latitude, in degrees.
         top: f64,
@@ -128,13 +130,13 @@ pub enum CompiledFilter {
     Any(Vec<CompiledFilter>),
     /// The condition does not hold.
     Not(Box<CompiledFilter>),
-    /// A condition on one field.
+    /// The field has a value that passes the test.
     Leaf(FieldCondition),
     /// The key is one of these. Sorted.
     Keys(Vec<Key>),
 }
 
-/// A condition on one field.
+/// A test for the values of a field, with the declared type of the field.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldCondition {
     /// The path as given in the request.
@@ -172,7 +174,7 @@ pub enum Predicate {
     },
     /// The value is a text that contains these words as a phrase. At most 64.
     Phrase(Vec<String>),
-    /// The value exists.
+    /// Any value passes.
     Exists,
     /// The value forms a group other than these: see [`crate::group`]. Only grouped searches use this test.
     OtherGroup(BTreeSet<GroupKey>),
@@ -316,14 +318,18 @@ fn compile(
             CompiledFilter::Keys(keys)
         }
         Filter::Equal(field, value) => {
-            leaf(field, spec, |kind| Ok(Predicate::In(vec![scalar(field, "equal", value, kind)?])))?
+            any_leaf(field, spec, |kind| any_value(field, "equal", std::slice::from_ref(value), kind))?
         }
         Filter::In(field, values) => {
-            check_max(&format!("filter.{field}.in"), "values", FILTER_VALUES_MAX, values.len())?;
-            leaf(field, spec, |kind| {
-                let scalars = values.iter().map(|value| scalar(field, "in", value, kind));
-                Ok(Predicate::In(scalars.collect::<Result<_, _>>()?))
-            })?
+            let location = format!("filter.{field}.in");
+            check_max(&location, "values", FILTER_VALUES_MAX, values.len())?;
+            let compiled = any_leaf(field, spec, |kind| any_value(field, "in", values, kind))?;
+            if let CompiledFilter::Any(parts) = &compiled {
+                *nodes += parts.len();
+                let unit = "conditions (one for each date without a time)";
+                check_max(&location, unit, FILTER_NODES_MAX, *nodes)?;
+            }
+            compiled
         }
         Filter::Range(field, bounds) => leaf(field, spec, |kind| range(field, bounds, kind))?,
         Filter::Prefix(field, prefix) => leaf(field, spec, |kind| {
@@ -338,7 +344,9 @@ fn compile(
                 .map_err(|error| Violation::new(location(), error.to_string()))?;
             Ok(Predicate::Glob(glob))
         })?,
-        Filter::Match { field, query, any: true } => match_any(field, query, spec)?,
+        Filter::Match { field, query, any: true } => {
+            any_leaf(field, spec, |kind| match_any(field, query, kind))?
+        }
         Filter::Match { field, query, any: false } => leaf(field, spec, |kind| {
             needs_text(field, "match", kind)?;
             let location = format!("filter.{field}.match");
@@ -376,31 +384,42 @@ fn region(
         .map_err(|argument| Violation::new(format!("filter.{field}.{test}.{}", argument.name), argument.why))
 }
 
-/// Compiles a condition on any of the words. A word in a script without spaces has several terms, which must be adjacent.
-fn match_any(field: &str, query: &str, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-    let mut phrases = Vec::new();
-    let any_word = leaf(field, spec, |kind| {
-        needs_text(field, "match", kind)?;
-        let (location, mut words) = (format!("filter.{field}.match"), Vec::new());
-        for mut run in query_runs(&location, query, analyzer_of(kind), false)? {
-            check_max(&location, "characters of a word", TEXT_WORDS_MAX, run.len())?;
-            // The pair of two characters is sufficient.
-            run.truncate(if run.len() == 2 { 1 } else { run.len() });
-            if run.len() == 1 { words.append(&mut run) } else { phrases.push(run) }
+/// Returns the tests for any of the words. A word in a script without spaces has several terms, which must be adjacent.
+fn match_any(field: &str, query: &str, kind: Option<FieldType>) -> Result<Vec<Predicate>, Violation> {
+    needs_text(field, "match", kind)?;
+    let (location, mut words, mut tests) = (format!("filter.{field}.match"), Vec::new(), Vec::new());
+    for mut run in query_runs(&location, query, analyzer_of(kind), false)? {
+        check_max(&location, "characters of a word", TEXT_WORDS_MAX, run.len())?;
+        // The pair of two characters is sufficient.
+        run.truncate(if run.len() == 2 { 1 } else { run.len() });
+        if run.len() == 1 { words.append(&mut run) } else { tests.push(Predicate::Phrase(run)) }
+    }
+    if !words.is_empty() || tests.is_empty() {
+        tests.push(Predicate::Match { words: distinct(words), any: true });
+    }
+    Ok(tests)
+}
+
+/// Returns the tests for any of the values. A datetime without a time is a range.
+fn any_value(
+    field: &str,
+    test: &str,
+    values: &[Value],
+    kind: Option<FieldType>,
+) -> Result<Vec<Predicate>, Violation> {
+    let (mut scalars, mut tests) = (Vec::with_capacity(values.len()), Vec::new());
+    for value in values {
+        let (first, last) = covered_scalars(field, test, value, kind)?.into_inner();
+        if first == last {
+            scalars.push(first);
+        } else {
+            tests.push(Predicate::Range { from: Some((first, true)), to: Some((last, true)) });
         }
-        Ok(Predicate::Match { words: distinct(words), any: true })
-    })?;
-    let CompiledFilter::Leaf(condition) = &any_word else { return Ok(any_word) };
-    if phrases.is_empty() {
-        return Ok(any_word);
     }
-    let phrase =
-        |words| CompiledFilter::Leaf(FieldCondition { test: Predicate::Phrase(words), ..condition.clone() });
-    let mut parts: Vec<CompiledFilter> = phrases.into_iter().map(phrase).collect();
-    if !matches!(&condition.test, Predicate::Match { words, .. } if words.is_empty()) {
-        parts.push(any_word);
+    if !scalars.is_empty() || tests.is_empty() {
+        tests.push(Predicate::In(scalars));
     }
-    Ok(CompiledFilter::Any(parts))
+    Ok(tests)
 }
 
 fn distinct(mut words: Vec<String>) -> Vec<String> {
@@ -439,6 +458,15 @@ fn leaf(
     spec: &CollectionSpec,
     test: impl FnOnce(Option<FieldType>) -> Result<Predicate, Violation>,
 ) -> Result<CompiledFilter, Violation> {
+    any_leaf(field, spec, |kind| Ok(vec![test(kind)?]))
+}
+
+/// Compiles a condition that holds if a value of the field passes one of the tests.
+fn any_leaf(
+    field: &str,
+    spec: &CollectionSpec,
+    tests: impl FnOnce(Option<FieldType>) -> Result<Vec<Predicate>, Violation>,
+) -> Result<CompiledFilter, Violation> {
     check_path("filter", field)?;
     let kind = spec.fields.get(field).copied();
     let is_nested = |path: &String| path.starts_with(&format!("{field}."));
@@ -449,11 +477,21 @@ fn leaf(
             format!("collection `{}` is strict and declares only {declared}", spec.name),
         ));
     }
-    let path = field.split('.').map(str::to_owned).collect();
-    Ok(CompiledFilter::Leaf(FieldCondition { field: field.to_owned(), path, kind, test: test(kind)? }))
+    let path: Vec<String> = field.split('.').map(str::to_owned).collect();
+    let condition = |test| {
+        CompiledFilter::Leaf(FieldCondition { field: field.to_owned(), path: path.clone(), kind, test })
+    };
+    let mut leaves: Vec<CompiledFilter> = tests(kind)?.into_iter().map(condition).collect();
+    Ok(if leaves.len() == 1 { leaves.remove(0) } else { CompiledFilter::Any(leaves) })
 }
 
-fn scalar(field: &str, test: &str, value: &Value, kind: Option<FieldType>) -> Result<Scalar, Violation> {
+/// Checks a value of a condition. Returns the first and the last scalar that it covers.
+fn covered_scalars(
+    field: &str,
+    test: &str,
+    value: &Value,
+    kind: Option<FieldType>,
+) -> Result<RangeInclusive<Scalar>, Violation> {
     let location = || format!("filter.{field}.{test}");
     let type_error = |expected: &str| {
         Violation::new(location(), format!("expected {expected}, got a value of type {}", value.type_name()))
@@ -488,8 +526,8 @@ fn scalar(field: &str, test: &str, value: &Value, kind: Option<FieldType>) -> Re
         Some(FieldType::Bool) => matches!(value, Value::Bool(_)),
         Some(FieldType::Geo) => false,
     };
-    match Scalar::of(value, kind) {
-        Some(scalar) if has_valid_type => Ok(scalar),
+    match Scalar::covered_by(value, kind) {
+        Some(covered) if has_valid_type => Ok(covered),
         _ => {
             let is_number = matches!(value, Value::Int(_) | Value::Unsigned(_) | Value::Float(_));
             let hint = match kind {
@@ -521,7 +559,8 @@ fn range(field: &str, bounds: &Bounds, kind: Option<FieldType>) -> Result<Predic
                 if matches!(value, Value::Bool(_)) {
                     return Err(Violation::new(format!("filter.{field}.{name}"), "booleans have no order"));
                 }
-                Ok((scalar(field, &name, value, kind)?, inclusive))
+                let covered = covered_scalars(field, &name, value, kind)?;
+                Ok((range_bound(covered, &name), inclusive))
             })
             .transpose()
     };

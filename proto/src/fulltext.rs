@@ -7,13 +7,13 @@
 //! characters are words: see [`words`].
 //!
 //! The field's [`Analyzer`] converts the words of the text and of the query to **terms**, which do not depend on the case or the
-//! encoding of accents. In a field with a [`Language`], terms are stems. Prefixes, edit distances, phrases and statistics refer to
-//! terms.
+//! encoding of accents. In a field with a [`Language`], terms are stems. Phrases and statistics refer to terms.
 //!
 //! A **phrase** matches adjacent words within one text. A field may contain several texts, and a phrase never spans two of them
 //! ([`PhrasePositions`]).
 //!
-//! A word of a query can match further words, by prefix or by edit distance ([`TermExpansion`]). [`bm25`] computes the score.
+//! A word of a query can match further words, by prefix or by edit distance ([`TermExpansion`]). A stem need not start like its
+//! words, so prefixes refer to the **forms** of words, which have no stemming ([`QueryWord`]). [`bm25`] computes the score.
 
 pub mod bm25;
 mod phrase;
@@ -22,7 +22,7 @@ mod term_expansion;
 mod words;
 
 pub use self::phrase::{PhrasePositions, count_phrases, phrase_ends};
-pub use self::query::{Clause, MatchMode, TextQuery, check_text_field};
+pub use self::query::{Clause, MatchMode, QueryWord, TextQuery, check_text_field};
 pub use self::term_expansion::{EditDistances, TermExpansion};
 pub use self::words::{RunPart, WordSpan, fold_part, hides_parts, words};
 pub use crate::analyzer::Analyzer;
@@ -36,8 +36,8 @@ use crate::schema::check_max;
 /// its pairs of characters; a phrase also needs the last character, which has a position of its own.
 ///
 /// # Errors
-/// The query is too long, contains no word, or contains too many. If `needs_all_words` is set, and for a phrase, also if a word is
-/// too long to be indexed.
+/// The query is too long or contains no word. Also if it contains too many words, unless any of them may match. If
+/// `needs_all_words` is set, and for a phrase, also if a word is too long to be indexed.
 pub fn query_words(
     location: &str,
     query: &str,
@@ -46,20 +46,35 @@ pub fn query_words(
     needs_all_words: bool,
 ) -> Result<Vec<String>, Violation> {
     let is_phrase = match_mode == MatchMode::Phrase;
-    let mut found = query_runs(location, query, analyzer, needs_all_words || is_phrase)?;
+    let mut found = split_runs(location, query, analyzer, needs_all_words || is_phrase)?;
     if !is_phrase {
         found.iter_mut().filter(|terms| terms.len() > 1).for_each(|terms| drop(terms.pop()));
     }
     let found = found.concat();
-    check_max(location, "words", TEXT_WORDS_MAX, found.len())?;
+    if match_mode != MatchMode::Any {
+        check_max(location, "words", TEXT_WORDS_MAX, found.len())?;
+    }
     Ok(found)
 }
 
 /// Returns the terms of each run of a query, which form a phrase. Most runs have one term.
 ///
 /// # Errors
-/// See [`query_words`].
+/// The query is too long, contains no word, or contains too many. If `needs_all_words` is set, also if a word is too long to be
+/// indexed.
 pub fn query_runs(
+    location: &str,
+    query: &str,
+    analyzer: Analyzer,
+    needs_all_words: bool,
+) -> Result<Vec<Vec<String>>, Violation> {
+    let runs = split_runs(location, query, analyzer, needs_all_words)?;
+    check_max(location, "words", TEXT_WORDS_MAX, runs.len())?;
+    Ok(runs)
+}
+
+/// Like [`query_runs`], with any number of runs.
+fn split_runs(
     location: &str,
     query: &str,
     analyzer: Analyzer,
@@ -78,7 +93,6 @@ pub fn query_runs(
             runs.push(std::mem::take(&mut run));
         }
     }
-    check_max(location, "words", TEXT_WORDS_MAX, runs.len())?;
     if runs.is_empty() {
         return Err(Violation::new(location, "at least one word is needed: letters or digits"));
     }

@@ -122,7 +122,9 @@ fn text(bytes: &[u8]) {
     let Ok(query) = v1::TextQuery::decode(bytes) else { return };
     if let Ok(checked) = text_query_from_wire(&query, &collection()) {
         assert!(!checked.words.is_empty());
-        assert!(checked.words.iter().all(|expansion| expansion.edits_to(expansion.word()) == Some(0)));
+        let mut expansions =
+            checked.words.iter().flat_map(|word| std::iter::once(&word.terms).chain(&word.forms));
+        assert!(expansions.all(|expansion| expansion.edits_to(expansion.word()) == Some(0)));
     }
 }
 
@@ -340,9 +342,9 @@ mod tests {
             ..Default::default()
         };
         seed("search", 11, &|| search.encode_to_vec());
-        let expansion = shard::TextExpansion { word: "so".into(), prefix: true, edits: 1 };
+        let expansion = shard::TextExpansion { word: "so".into(), prefix: true, edits: 1, forms: true };
         let term = shard::TextTerm { word: "some".into(), edits: 1 };
-        let clauses = vec![shard::TextClause { terms: vec![term], weight: 0.5 }];
+        let clauses = vec![shard::TextClause { terms: vec![term.clone()], weight: 0.5, forms: vec![term] }];
         let request = shard::TextStatsRequest {
             field: "t".into(),
             expand: vec![expansion],

@@ -145,7 +145,7 @@ fn pair(items: &[Value]) -> Option<(f64, f64)> {
 /// An invalid argument of a geographic condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadArgument {
-    /// Name of the argument.
+    /// Name of the argument, such as `lat`.
     pub name: &'static str,
     /// Why it is invalid.
     pub why: String,
@@ -156,7 +156,7 @@ pub struct BadArgument {
 pub enum Region {
     /// The points within a distance of a center.
     Circle {
-        /// The center.
+        /// The center, given in degrees.
         center: Point,
         /// The radius in metres.
         radius_m: f64,
@@ -212,7 +212,7 @@ impl Region {
         Ok(Region::Box { top, left, bottom, right })
     }
 
-    /// Returns whether the region contains a point.
+    /// Returns whether the region contains a point. The border belongs to the region.
     pub fn contains(&self, point: Point) -> bool {
         match self {
             Region::Circle { center, most, .. } => haversine(*center, point).min(1.0) <= *most,

@@ -111,7 +111,7 @@ impl KeySet {
         if merged.is_empty() { KeySet::Empty } else { KeySet::Ranges(merged) }
     }
 
-    /// Returns whether the set is empty.
+    /// Returns true only for [`KeySet::Empty`].
     pub fn is_empty(&self) -> bool {
         *self == KeySet::Empty
     }
@@ -129,7 +129,7 @@ impl KeySet {
         }
     }
 
-    /// Returns the union.
+    /// Returns the keys that belong to at least one of the sets.
     #[must_use]
     pub fn union(&self, other: &KeySet) -> KeySet {
         if let Some((kind, a, b)) = self.slot_sets(other) {
@@ -142,7 +142,7 @@ impl KeySet {
         }
     }
 
-    /// Returns the intersection.
+    /// Returns the keys that belong to both sets.
     #[must_use]
     pub fn intersection(&self, other: &KeySet) -> KeySet {
         if let Some((kind, a, b)) = self.slot_sets(other) {
@@ -185,7 +185,7 @@ impl KeySet {
         }
     }
 
-    /// Returns whether this set is a subset of `other`.
+    /// Returns whether `other` contains all keys of this set.
     pub fn is_subset(&self, other: &KeySet) -> bool {
         if let Some((_, a, b)) = self.slot_sets(other) {
             return a.iter().zip(b).all(|(a, b)| a & !b == 0);

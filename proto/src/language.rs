@@ -55,7 +55,7 @@ impl Language {
         Language::Turkish,
     ];
 
-    /// Returns the name of the language.
+    /// Returns the name in lower case, as in the field type `text:english`.
     pub fn name(self) -> &'static str {
         let declared = self.field_type_name();
         declared.split_once(':').map_or(declared, |(_, name)| name)

@@ -13,6 +13,7 @@ pub mod access;
 pub mod aggregate;
 mod analyzer;
 pub mod api_error;
+pub mod call_timeout;
 pub mod checked_records;
 mod checks;
 pub mod codec;
@@ -40,12 +41,15 @@ mod scalar;
 pub mod schema;
 pub mod similar_names;
 pub mod tenant;
+mod vector_message;
 
 /// The modules as the generator names them, because the generated code refers to them by relative paths. `tests/generated.rs`
 /// updates the files.
 #[allow(missing_docs, clippy::all)]
 mod wire {
     pub mod v1 {
+        pub use crate::vector_message::VectorMessage as Vector;
+
         include!("generated/flotilla.v1.rs");
     }
     pub mod peer {

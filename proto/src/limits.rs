@@ -44,6 +44,8 @@ pub const CONFLICTS_MAX: usize = 1_000;
 pub const EXPIRES_AT_MS_MAX: u64 = 253_402_300_799_999;
 /// Maximum time to live of the records of an upsert, in milliseconds: 100 years.
 pub const TTL_MS_MAX: u64 = 3_155_760_000_000;
+/// Maximum number of searches of a batch.
+pub const SEARCHES_MAX: usize = 1_000;
 /// Maximum `limit` of a search, and maximum `offset + limit`.
 pub const LIMIT_MAX: u32 = 10_000;
 /// Default `limit` of a search.
@@ -121,7 +123,7 @@ pub const HIGHLIGHT_MARK_BYTES_MAX: usize = 64;
 /// Maximum size of a filter in text form, in bytes.
 pub const FILTER_TEXT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of collections per cluster.
-pub const COLLECTIONS_MAX: usize = 1_000;
+pub const COLLECTIONS_MAX: usize = 10_000;
 /// Maximum number of partitions per collection.
 pub const PARTITIONS_MAX: u32 = 256;
 /// Valid numbers of voting replicas per partition.
@@ -136,8 +138,8 @@ pub const LAG_MS_MAX: u64 = 3_600_000;
 pub const LAG_MS_DEFAULT: u64 = 5_000;
 /// Maximum number of commit tokens per read.
 pub const TOKENS_MAX: usize = 1_024;
-/// Default number of partitions of a collection.
-pub const PARTITIONS_DEFAULT: u32 = 4;
+/// Default number of partitions of a collection on a single node. In a cluster, the default is the number of shard nodes.
+pub const PARTITIONS_DEFAULT: u32 = 1;
 /// Maximum size of a gRPC message in either direction, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Number of slots of a collection with hashed keys.

@@ -1,7 +1,9 @@
-//! The `Records` service with encoded records, for components that forward records without decoding them.
+//! The services `Records` and `Search` with encoded records, for components that forward records without decoding them.
 //!
-//! The methods and the wire format are the same as in [`v1::records_server`]. The messages contain [`Bytes`] instead of
-//! [`Record`](v1::Record).
+//! The methods and the wire format are the same as in [`v1::records_server`] and [`v1::search_server`]. The messages contain
+//! [`Bytes`] instead of [`Record`](v1::Record).
+
+use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;
@@ -14,7 +16,7 @@ mod generated {
     include!("generated/passing/flotilla.v1.rs");
 }
 
-pub use generated::{records_client, records_server};
+pub use generated::{records_client, records_server, search_server};
 
 /// [`v1::UpsertRequest`].
 #[derive(Clone, PartialEq, prost::Message)]
@@ -73,7 +75,7 @@ pub struct ScanResponse {
     pub next: String,
     /// The partitions that answered.
     pub coverage: Option<v1::Coverage>,
-    /// A partition shows a newer state than on the previous page.
+    /// Whether this page or an earlier one shows a partition in another state than the first page.
     pub state_changed: bool,
 }
 
@@ -130,6 +132,65 @@ impl prost::Message for ScanResponse {
     }
 }
 
+/// [`v1::Hit`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Hit {
+    /// The encoded record.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub record: Bytes,
+    /// The score; larger is better.
+    #[prost(float, tag = "2")]
+    pub score: f32,
+    /// Passages that contain the words found.
+    #[prost(string, repeated, tag = "3")]
+    pub highlights: Vec<String>,
+}
+
+/// [`v1::Group`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HitGroup {
+    /// The common value of the hits.
+    #[prost(message, optional, tag = "1")]
+    pub value: Option<v1::Value>,
+    /// The hits, best first.
+    #[prost(message, repeated, tag = "2")]
+    pub hits: Vec<Hit>,
+}
+
+/// [`v1::SearchResponse`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SearchResponse {
+    /// The hits, best first; empty for a grouped search.
+    #[prost(message, repeated, tag = "1")]
+    pub hits: Vec<Hit>,
+    /// The partitions that answered.
+    #[prost(message, optional, tag = "2")]
+    pub coverage: Option<v1::Coverage>,
+    /// The execution plan of each partition.
+    #[prost(message, repeated, tag = "3")]
+    pub plans: Vec<v1::PartitionPlan>,
+    /// The groups, best first.
+    #[prost(message, repeated, tag = "4")]
+    pub groups: Vec<HitGroup>,
+    /// Whether groups or hits may be missing.
+    #[prost(bool, tag = "5")]
+    pub groups_truncated: bool,
+    /// Statistics of the words of a full-text search.
+    #[prost(message, optional, tag = "6")]
+    pub text_plan: Option<v1::TextPlan>,
+    /// Results of the aggregations, by name.
+    #[prost(btree_map = "string, message", tag = "7")]
+    pub results: BTreeMap<String, v1::AggregationResult>,
+}
+
+/// [`v1::SearchBatchResponse`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SearchBatchResponse {
+    /// The responses, in the order of the searches.
+    #[prost(message, repeated, tag = "1")]
+    pub responses: Vec<SearchResponse>,
+}
+
 /// [`v1::PipelineResponse`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PipelineResponse {
@@ -138,7 +199,7 @@ pub struct PipelineResponse {
     pub answer: Option<Answer>,
 }
 
-/// [`v1::pipeline_response::Answer`].
+/// [`v1::pipeline_response::Response`].
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Answer {
     /// The read failed.
@@ -158,7 +219,7 @@ pub enum Answer {
     Aggregate(v1::AggregateResponse),
     /// Result of a search.
     #[prost(message, tag = "6")]
-    Search(v1::SearchResponse),
+    Search(SearchResponse),
 }
 
 #[cfg(test)]
@@ -171,13 +232,13 @@ mod tests {
         Some(v1::Coverage { partitions_total: 3, ..Default::default() })
     }
 
+    fn record(number: u64) -> v1::Record {
+        let key = Some(v1::Key { kind: Some(v1::key::Kind::Number(number)) });
+        v1::Record { key, version: 3 * number, ..Default::default() }
+    }
+
     #[test]
     fn responses_match_the_service_messages() {
-        let record = |number| v1::Record {
-            key: Some(v1::Key { kind: Some(v1::key::Kind::Number(number)) }),
-            version: 3 * number,
-            ..Default::default()
-        };
         let records: Vec<v1::Record> = [0, 7, 300].map(record).into();
         let bytes: Vec<Bytes> = records.iter().map(|record| record.encode_to_vec().into()).collect();
         let response = GetResponse { records: bytes.clone(), coverage: coverage() };
@@ -190,6 +251,46 @@ mod tests {
             v1::ScanResponse { records, next: "x".into(), coverage: coverage(), state_changed: true };
         assert_eq!(v1::ScanResponse::decode(&*page.encode_to_vec()).unwrap(), expected);
         assert_eq!(ScanResponse::decode(&*expected.encode_to_vec()).unwrap(), page);
+    }
+
+    #[test]
+    fn search_responses_match_the_service_messages() {
+        let highlights = || vec!["a <em>b</em>".to_owned()];
+        let expected_hit =
+            |n| v1::Hit { record: Some(record(n)), score: n as f32 - 0.5, highlights: highlights() };
+        let hit = |n| Hit {
+            record: record(n).encode_to_vec().into(),
+            score: n as f32 - 0.5,
+            highlights: highlights(),
+        };
+        let value = || Some(v1::Value { kind: Some(v1::value::Kind::Integer(-4)) });
+        let plans = vec![v1::PartitionPlan { partition: 7, ..Default::default() }];
+        let text_plan = Some(v1::TextPlan { records: 9, ..Default::default() });
+        let results = BTreeMap::from([("sum".to_owned(), v1::AggregationResult::default())]);
+        let expected = v1::SearchBatchResponse {
+            responses: vec![v1::SearchResponse {
+                hits: vec![expected_hit(0), expected_hit(300)],
+                coverage: coverage(),
+                plans: plans.clone(),
+                groups: vec![v1::Group { value: value(), hits: vec![expected_hit(1)] }],
+                groups_truncated: true,
+                text_plan: text_plan.clone(),
+                results: results.clone(),
+            }],
+        };
+        let response = SearchBatchResponse {
+            responses: vec![SearchResponse {
+                hits: vec![hit(0), hit(300)],
+                coverage: coverage(),
+                plans,
+                groups: vec![HitGroup { value: value(), hits: vec![hit(1)] }],
+                groups_truncated: true,
+                text_plan,
+                results,
+            }],
+        };
+        assert_eq!(response.encode_to_vec(), expected.encode_to_vec());
+        assert_eq!(SearchBatchResponse::decode(&*expected.encode_to_vec()).unwrap(), response);
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub struct PayloadEdit {
 /// A path that steps through a value other than a map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockedPath {
-    /// The path.
+    /// Dotted path, as given in the patch.
     pub path: String,
     /// The type of that value.
     pub found: &'static str,

@@ -12,7 +12,7 @@ use crate::tenant::Tenancy;
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Node {
-    /// Id of the node.
+    /// Number that the catalogue assigned to the node.
     pub id: NodeId,
     /// Identity stored in the data folder.
     pub uuid: uuid::Uuid,
@@ -128,7 +128,7 @@ impl Partition {
 /// Moves slots from one partition of a collection to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotMove {
-    /// Id of the move.
+    /// Id of the move in the catalogue.
     pub id: u64,
     /// Partition that loses the slots.
     pub from: PartitionId,
@@ -147,20 +147,45 @@ pub struct CollectionPlacement {
     pub spec: CollectionSpec,
     /// Epoch of the last change of the placement or the description.
     pub epoch: Epoch,
-    /// The partitions.
+    /// The partitions, including new ones without slots.
     pub partitions: Vec<Partition>,
     /// The owner of each slot, as an index into `partitions`.
     pub slots: Vec<u16>,
     /// Current move of slots. A collection has at most one at a time.
     pub slot_move: Option<SlotMove>,
-    /// Replacements (`Records.Replace`). Only nodes have this information.
+    /// Replacements (`Records.Replace`). Only nodes use them, and messages do not contain them.
     pub replacements: Replacements,
     /// The tenant that owns the collection, if any.
     pub tenancy: Option<Tenancy>,
 }
 
-/// Id of a replacement: client and serial of its request.
+/// Id of a replacement, or of the request that it belongs to: client and serial. Each attempt of a request is another
+/// replacement, so that the records of several attempts never mix.
 pub type ReplacementId = (u64, u64);
+
+/// A replacement that can still be committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenReplacement {
+    /// Identifies this attempt of the client's request.
+    pub id: ReplacementId,
+    /// Id of the client's request.
+    pub request: ReplacementId,
+    /// Time of the start, in milliseconds since 1970.
+    pub opened_ms: u64,
+}
+
+/// A replacement that the partitions apply or have applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommittedReplacement {
+    /// The generation that it started.
+    pub generation: u64,
+    /// Identifies the committed attempt of the client's request.
+    pub id: ReplacementId,
+    /// Id of the client's request.
+    pub request: ReplacementId,
+    /// The [`ReplacementHash`](crate::content_hash::ReplacementHash) of its filter and records.
+    pub content_hash: u64,
+}
 
 /// The open and the recently committed replacements of a collection.
 ///
@@ -170,21 +195,26 @@ pub type ReplacementId = (u64, u64);
 pub struct Replacements {
     /// Number of replacements committed so far.
     pub generation: u64,
-    /// The last committed replacements, oldest first, each with the generation that it started.
-    pub committed: Vec<(u64, ReplacementId)>,
-    /// Open replacements, each with its start in milliseconds since 1970.
-    pub open: Vec<(ReplacementId, u64)>,
+    /// The last committed replacements, oldest first.
+    pub committed: Vec<CommittedReplacement>,
+    /// Replacements that can still be committed.
+    pub open: Vec<OpenReplacement>,
 }
 
 impl Replacements {
-    /// Returns the generation that the replacement started, if it was committed recently.
-    pub fn generation_of(&self, id: ReplacementId) -> Option<u64> {
-        self.committed.iter().find(|(_, candidate)| *candidate == id).map(|(generation, _)| *generation)
+    /// Returns the replacement with this id, if it was committed recently.
+    pub fn committed_by_id(&self, id: ReplacementId) -> Option<&CommittedReplacement> {
+        self.committed.iter().find(|committed| committed.id == id)
     }
 
-    /// Returns whether the replacement is open.
+    /// Returns the replacement of this request, if it was committed recently.
+    pub fn committed_by_request(&self, request: ReplacementId) -> Option<&CommittedReplacement> {
+        self.committed.iter().find(|committed| committed.request == request)
+    }
+
+    /// Returns whether the replacement can still be committed.
     pub fn is_open(&self, id: ReplacementId) -> bool {
-        self.open.iter().any(|(open, _)| *open == id)
+        self.open.iter().any(|open| open.id == id)
     }
 }
 
@@ -206,7 +236,7 @@ impl CollectionPlacement {
         u32::try_from(counts.min().unwrap_or(0)).unwrap_or(u32::MAX)
     }
 
-    /// Returns the partition with this id.
+    /// Returns the partition with this id, or `None` if it does not belong to the collection.
     pub fn partition(&self, id: PartitionId) -> Option<&Partition> {
         self.partitions.iter().find(|partition| partition.id == id)
     }
@@ -259,17 +289,23 @@ pub struct PlacementMap {
 }
 
 impl PlacementMap {
-    /// Returns the collection with this name.
+    /// Returns the collection with this name, or `None` if it does not exist. Fast for thousands of collections.
     pub fn collection(&self, name: &str) -> Option<&CollectionPlacement> {
-        self.collections.iter().find(|c| c.spec.name == name)
+        self.collections.get(self.position(name)?)
     }
 
-    /// Returns the collection with this id.
+    /// Returns the position of the collection with this name in `collections`. Every request looks up its collection, so this must
+    /// be fast for thousands of collections, also if the collection does not exist.
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.collections.binary_search_by(|c| c.spec.name.as_str().cmp(name)).ok()
+    }
+
+    /// Returns the collection with this id. Slower than by name, because it checks all collections.
     pub fn collection_by_id(&self, id: CollectionId) -> Option<&CollectionPlacement> {
         self.collections.iter().find(|c| c.id == id)
     }
 
-    /// Returns the node with this id.
+    /// Returns the node with this id, or `None` if it is not a member of the cluster.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.iter().find(|n| n.id == id)
     }
@@ -288,8 +324,36 @@ impl PlacementMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::{Distance, IndexKind, VectorSpec};
+    use crate::convert::{map_from_wire, map_to_wire};
+    use crate::schema::{Distance, IndexKind, Strategy, VectorSpec};
     use crate::tenant::{Isolation, Limits, TenantClass};
+
+    #[test]
+    fn collections_are_found_by_name() {
+        let collection = |name: &str| CollectionPlacement {
+            id: uuid::Uuid::nil(),
+            spec: CollectionSpec {
+                name: name.into(),
+                partitions: 1,
+                strategy: Strategy::Range { splits: Vec::new() },
+                ..Default::default()
+            },
+            epoch: Epoch(1),
+            partitions: vec![Partition::new(PartitionId(1), Vec::new())],
+            slots: vec![0],
+            slot_move: None,
+            replacements: Default::default(),
+            tenancy: None,
+        };
+        let map = |names: [&str; 3]| PlacementMap {
+            collections: names.map(collection).into(),
+            ..Default::default()
+        };
+        let (sorted, unsorted) = (map(["a", "b", "ba"]), map(["ba", "b", "a"]));
+        let positions = ["a", "b", "ba", "", "bb"].map(|name| sorted.position(name));
+        assert_eq!(positions, [Some(0), Some(1), Some(2), None, None]);
+        assert_eq!(map_from_wire(map_to_wire(&unsorted)), Ok(sorted), "a received map is sorted");
+    }
 
     #[test]
     fn partition_shares_add_up_to_the_limit() {

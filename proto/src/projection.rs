@@ -35,6 +35,9 @@ impl Projection {
     /// # Errors
     /// There are too many paths, or one is not a dotted path.
     pub fn new(paths: &[String]) -> Result<Option<Projection>, Violation> {
+        if paths.is_empty() {
+            return Ok(None);
+        }
         check_max("fields", "paths", PROJECTION_MAX, paths.len())?;
         let mut root = PathTree::default();
         for path in paths {
@@ -48,7 +51,7 @@ impl Projection {
         let fields: BTreeSet<&str> = paths.iter().flat_map(|path| names_on_path(path)).collect();
         let fields: Vec<String> = fields.into_iter().map(str::to_owned).collect();
         let has_whole_fields_only = fields.iter().all(|name| root.find(name).is_some_and(|tree| tree.is_end));
-        Ok((!paths.is_empty()).then_some(Projection { root, fields, has_whole_fields_only }))
+        Ok(Some(Projection { root, fields, has_whole_fields_only }))
     }
 
     /// Selects these top-level fields.

@@ -18,6 +18,9 @@ pub enum Key {
     Text(String),
 }
 
+/// Floats below this number represent each integer exactly.
+pub const FLOAT_INTEGERS_END: u64 = 1 << 53;
+
 const NUMBER: u8 = 1;
 const TEXT: u8 = 2;
 
@@ -141,7 +144,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// Creates an integer.
+    /// Creates a [`Value::Int`], or a [`Value::Unsigned`] above `i64::MAX`.
     pub fn unsigned(integer: u64) -> Value {
         i64::try_from(integer).map_or(Value::Unsigned(integer), Value::Int)
     }
@@ -262,19 +265,6 @@ pub fn names_on_path(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('.').filter_map(|(dot, _)| path.get(..dot)).chain([path])
 }
 
-/// Returns whether the payload contains the field at `path`, with any value, even null or an empty list.
-pub fn has_field(payload: &Payload, path: &[String]) -> bool {
-    fn contains(value: &Value, path: &[String]) -> bool {
-        match value {
-            _ if path.is_empty() => true,
-            Value::List(items) => items.iter().any(|item| contains(item, path)),
-            Value::Map(fields) => has_field(fields, path),
-            _ => false,
-        }
-    }
-    visit_fields(payload, path, &mut contains)
-}
-
 /// A vector of a record, as the client sent it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Vector {
@@ -335,11 +325,11 @@ impl From<Vec<Vec<f32>>> for Vector {
 /// A record in its domain representation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
-    /// The key.
+    /// Identifies the record in its collection.
     pub key: Key,
-    /// Vectors by name.
+    /// Vectors by name. Empty for records without vectors.
     pub vectors: BTreeMap<String, Vector>,
-    /// The payload.
+    /// The fields with their values.
     pub payload: Payload,
     /// Log index of the last write. In a request: 0, or the version that the write expects.
     pub version: u64,
@@ -450,7 +440,6 @@ mod tests {
             found.push(value.clone());
             false
         });
-        assert_eq!(has_field(payload, &steps), !found.is_empty(), "{path}");
         found
     }
 
@@ -483,15 +472,5 @@ mod tests {
         let path: Vec<String> = ["a", "b", "c"].map(str::to_owned).into();
         assert!(names_on_path("a.b.c").all(|name| is_on_path(name, &path)));
         assert!(["", "b", "a.c", "a.b.c.d", "a."].iter().all(|name| !is_on_path(name, &path)));
-    }
-
-    #[test]
-    fn fields_without_a_value_exist() {
-        let payload = Payload::from([("a".into(), Value::Null), ("b".into(), Value::List(vec![]))]);
-        assert!(has_field(&payload, &["a".to_owned()]) && has_field(&payload, &["b".to_owned()]));
-        assert!(
-            !has_field(&payload, &["a".to_owned(), "b".to_owned()])
-                && !has_field(&payload, &["c".to_owned()])
-        );
     }
 }

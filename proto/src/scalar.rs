@@ -2,10 +2,11 @@
 //! [`crate::group`] re-exports [`GroupKey`].
 
 use std::cmp::Ordering;
+use std::ops::RangeInclusive;
 
 use crate::limits::GROUP_BYTES_MAX;
 use crate::record::Value;
-use crate::schema::{FieldType, datetime_micros, uuid_of, uuid_text};
+use crate::schema::{FieldType, datetime_micros, datetime_period, uuid_of, uuid_text};
 
 /// A single payload value, converted for comparison according to the type of its field.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,7 +17,7 @@ pub enum Scalar {
     Int(i128),
     /// A finite float.
     Float(f64),
-    /// Text.
+    /// A text, compared by its bytes.
     Text(String),
     /// A datetime, in microseconds since 1970.
     Time(i64),
@@ -41,6 +42,17 @@ impl Scalar {
         }
     }
 
+    /// Returns the first and the last scalar that `value` covers in a condition on a field declared as `kind`. They differ only
+    /// for datetimes without a time ([`datetime_period`]). Returns `None` in the same cases as [`Scalar::of`].
+    pub fn covered_by(value: &Value, kind: Option<FieldType>) -> Option<RangeInclusive<Scalar>> {
+        if kind == Some(FieldType::Datetime) {
+            let (first, last) = datetime_period(value)?.into_inner();
+            return Some(Scalar::Time(first)..=Scalar::Time(last));
+        }
+        let scalar = Scalar::of(value, kind)?;
+        Some(scalar.clone()..=scalar)
+    }
+
     /// Compares two scalars. Returns `None` if their types are not comparable. Integers and floats are comparable.
     pub fn compare(&self, other: &Scalar) -> Option<Ordering> {
         match (self, other) {
@@ -54,6 +66,13 @@ impl Scalar {
             _ => None,
         }
     }
+}
+
+/// Returns the bound of a range from the scalars that its value covers: `> 2025` starts after the year, and `<= 2025` includes all
+/// of it. `operator` is `gt`, `gte`, `lt` or `lte`.
+pub(crate) fn range_bound(covered: RangeInclusive<Scalar>, operator: &str) -> Scalar {
+    let (first, last) = covered.into_inner();
+    if matches!(operator, "gt" | "lte") { last } else { first }
 }
 
 /// Compares exactly, without rounding the integer to a float.
@@ -74,7 +93,7 @@ pub enum GroupKey {
     Bool(bool),
     /// An integer.
     Int(i128),
-    /// Text.
+    /// A text, ordered by its bytes.
     Text(String),
     /// A datetime, in microseconds since 1970.
     Time(i64),

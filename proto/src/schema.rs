@@ -3,6 +3,7 @@
 //! The router runs the checks first, so that a batch with one invalid record writes nothing. The node repeats them, because it
 //! does not trust its callers.
 
+mod datetime;
 mod field;
 mod vector;
 
@@ -22,8 +23,9 @@ use crate::tenant::check_collection;
 pub use crate::checks::{
     check_key, check_key_prefix, check_max, check_name, check_path, check_ttl, check_values,
 };
-pub use field::{FieldType, datetime_micros, datetime_text_micros, uuid_of, uuid_text};
-pub use vector::{Datatype, VectorForm, VectorSpec};
+pub use datetime::{datetime_micros, datetime_period, datetime_text_micros};
+pub use field::{FieldType, uuid_of, uuid_text};
+pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
 
 /// A distance function. Indexes use distances (smaller is nearer), the API uses scores (larger is better).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,7 +199,7 @@ pub struct CollectionSpec {
     pub vectors: BTreeMap<String, VectorSpec>,
     /// Declared fields by dotted path.
     pub fields: BTreeMap<String, FieldType>,
-    /// Number of partitions.
+    /// Number of partitions, from 1 to `PARTITIONS_MAX`.
     pub partitions: u32,
     /// Reject undeclared payload fields.
     pub strict: bool,
@@ -227,7 +229,11 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// Returns the number of slots.
+    /// A placeholder in requests to create a collection: the server chooses the strategy. Never the strategy of an existing
+    /// collection.
+    pub const SERVER_DEFAULT: Strategy = Strategy::ShardKey { delimiter: 0 };
+
+    /// Returns the number of slots: [`SLOTS`], or one per range of keys.
     pub fn slots(&self) -> usize {
         match self {
             Strategy::ConsistentHash | Strategy::ShardKey { .. } => SLOTS,
@@ -235,7 +241,7 @@ impl Strategy {
         }
     }
 
-    /// Returns the slot of `key`.
+    /// Returns the slot of `key`, which is less than [`Strategy::slots`].
     pub fn slot(&self, key: &Key) -> usize {
         match self {
             Strategy::ConsistentHash => crate::ring::slot(key),
@@ -281,11 +287,15 @@ impl Strategy {
             let description = format!("must ascend, but `{}` comes before `{}`", pair[0], pair[1]);
             return Err(Violation::new("spec.split_points", description));
         }
-        let partition_count = partitions as usize;
-        if splits.len() + 1 < partition_count || splits.len() >= SLOTS {
+        let (split_count, partition_count) = (splits.len(), partitions as usize);
+        if split_count >= SLOTS {
+            return Err(Violation::range("spec.split_points", 0, SLOTS - 1, split_count));
+        }
+        if split_count + 1 < partition_count {
             let description = format!(
-                "{partition_count} partitions need {partition_count} to {SLOTS} ranges, got {}",
-                splits.len() + 1
+                "{partition_count} partitions with strategy range need at least {} split points, got {split_count}. Without split \
+                 points, create 1 partition, and add others with `flotilla grow` once the collection contains records",
+                partition_count - 1
             );
             return Err(Violation::new("spec.split_points", description));
         }

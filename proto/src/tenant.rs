@@ -135,7 +135,7 @@ pub struct Limits {
     pub max_requests_per_minute: u64,
 }
 
-/// The limits of each class.
+/// Limits by class. A class without an entry has its default limits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassLimits(pub BTreeMap<TenantClass, Limits>);
 
@@ -146,7 +146,7 @@ impl Default for ClassLimits {
 }
 
 impl ClassLimits {
-    /// Returns the limits of a class.
+    /// Returns the configured limits of a class, or else its default limits.
     pub fn limits(&self, class: TenantClass) -> Limits {
         self.0.get(&class).copied().unwrap_or_else(|| class.limits())
     }
@@ -188,7 +188,7 @@ impl Isolation {
 pub struct Tenancy {
     /// Name of the tenant.
     pub tenant: String,
-    /// Class of the tenant.
+    /// Class that determines the limits of the tenant.
     pub class: TenantClass,
     /// Isolation when the collection was created.
     pub isolation: Isolation,

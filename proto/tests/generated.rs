@@ -1,4 +1,4 @@
-//! Checks that the committed code in `src/generated` matches the `.proto` files, or updates it.
+//! Checks that the committed code in `src/generated` and `router/qdrant/src/generated` matches the `.proto` files, or updates it.
 //!
 //! protox compiles the files, so no `protoc` is required. Normal builds use the committed code and do not need protox. The test
 //! only runs if the crate compiles: change a `.proto` file first, update the generated code, and then change the code that uses
@@ -22,18 +22,30 @@ const FILES: [&str; 8] = [
     "flotilla/shard/v1/shard.proto",
     "flotilla/peer/v1/peer.proto",
 ];
+/// Files with the messages of Qdrant's gRPC API. They import the others of their folder.
+const QDRANT_FILES: [&str; 2] = ["qdrant/points.proto", "qdrant/health.proto"];
 /// Fields and packages with `Bytes` instead of `Vec<u8>`, to share buffers.
-const SHARED: [&str; 6] = [
+const SHARED: [&str; 7] = [
     ".flotilla.peer.v1",
     ".flotilla.shard.v1.GetResponse.records",
     ".flotilla.shard.v1.ScanResponse.records",
+    ".flotilla.shard.v1.SearchResponse.records",
     ".flotilla.shard.v1.Records.records",
     ".flotilla.shard.v1.RecordsIf.records",
     ".flotilla.shard.v1.ReplacePart.records",
 ];
 /// Messages that `src/passed.rs` defines by hand, with encoded records.
-const PASSED: [&str; 5] =
-    ["GetResponse", "PipelineResponse", "ReplaceRequest", "ScanResponse", "UpsertRequest"];
+const PASSED: [&str; 7] = [
+    "GetResponse",
+    "PipelineResponse",
+    "ReplaceRequest",
+    "ScanResponse",
+    "SearchBatchResponse",
+    "SearchResponse",
+    "UpsertRequest",
+];
+/// Files with the services that have these messages.
+const PASSED_FILES: [&str; 2] = ["flotilla/v1/records.proto", "flotilla/v1/search.proto"];
 const UPDATE: &str = "UPDATE_GENERATED=1 cargo test -p flotilla-proto --test generated";
 
 /// Generates the content of `src/generated` in `out`.
@@ -46,15 +58,24 @@ fn generate(out: &Path) {
         builder.out_dir(out)
     };
     let messages = SHARED.into_iter().fold(configured(out), |builder, path| builder.bytes(path));
+    let messages = messages.extern_path(".flotilla.v1.Vector", "crate::vector_message::VectorMessage");
     messages.compile_fds(descriptors.clone()).unwrap();
-    // Generate the record service a second time, with the messages that contain encoded records.
+    // Generate the services for records and searches a second time, with the messages that contain encoded records.
     let passing = out.join("passing");
     std::fs::create_dir(&passing).unwrap();
-    descriptors.file.retain(|file| file.name() == "flotilla/v1/records.proto");
+    descriptors.file.retain(|file| PASSED_FILES.contains(&file.name()));
     let service = PASSED.into_iter().fold(configured(&passing), |builder, name| {
         builder.extern_path(format!(".flotilla.v1.{name}"), format!("crate::passed::{name}"))
     });
     service.extern_path(".flotilla.v1", "crate::v1").compile_fds(descriptors).unwrap();
+}
+
+/// Generates the content of `router/qdrant/src/generated` in `out`: only messages, because that crate serves all methods with the same
+/// code.
+fn generate_qdrant(out: &Path) {
+    let descriptors = protox::compile(QDRANT_FILES, [env!("CARGO_MANIFEST_DIR")]).unwrap();
+    let builder = tonic_prost_build::configure().btree_map(".").build_client(false).build_server(false);
+    builder.out_dir(out).compile_fds(descriptors).unwrap();
 }
 
 /// Returns the files below `folder` by relative path.
@@ -86,23 +107,30 @@ fn replace(folder: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) {
     }
 }
 
-#[test]
-fn generated_code_matches_the_proto_files() {
+/// Compares the files of a committed folder with newly generated ones, or replaces them.
+fn check(generate: fn(&Path), committed: &Path) {
     let out = tempfile::tempdir().unwrap();
     generate(out.path());
     let expected = read(out.path());
-    let committed = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
     if std::env::var_os("UPDATE_GENERATED").is_some() {
-        replace(&committed, &expected);
+        replace(committed, &expected);
         return;
     }
-    let found = read(&committed);
+    let found = read(committed);
     let names = expected.keys().chain(found.keys());
     let mut different: Vec<&PathBuf> = names.filter(|name| expected.get(*name) != found.get(*name)).collect();
     different.sort();
     different.dedup();
     assert!(
         different.is_empty(),
-        "proto/src/generated differs from the .proto files in {different:?}; update it with:\n  {UPDATE}"
+        "{} differs from the .proto files in {different:?}; update it with:\n  {UPDATE}",
+        committed.display()
     );
+}
+
+#[test]
+fn generated_code_matches_the_proto_files() {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    check(generate, &package.join("src/generated"));
+    check(generate_qdrant, &package.join("../router/qdrant/src/generated"));
 }

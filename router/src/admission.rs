@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_proto::api_error::{self, ApiError};
+use flotilla_proto::call_timeout;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec};
@@ -169,7 +170,7 @@ impl Admission {
 
     /// Returns the deadline that the caller requests, up to the maximum, or the default.
     pub fn deadline(&self, metadata: &MetadataMap) -> Deadline {
-        self.within(requested_timeout(metadata))
+        self.within(call_timeout::of(metadata))
     }
 
     /// Returns the deadline for a requested time, up to the maximum, or the default.
@@ -181,7 +182,7 @@ impl Admission {
 
     /// Returns the deadline that the caller requests, up to the maximum, if there is one.
     pub fn requested(&self, metadata: &MetadataMap) -> Option<Deadline> {
-        requested_timeout(metadata).map(|time| self.within(Some(time)))
+        call_timeout::of(metadata).map(|time| self.within(Some(time)))
     }
 
     /// Waits for a permit until the deadline.
@@ -319,29 +320,6 @@ impl AdmissionState {
         let signed = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.gauges.0[class as usize].set(signed(self.waiting[class as usize].len()));
         self.gauges.1[class as usize].set(signed(self.running[class as usize]));
-    }
-}
-
-/// The timeout in the metadata of a call.
-fn requested_timeout(metadata: &MetadataMap) -> Option<Duration> {
-    metadata.get("grpc-timeout").and_then(|value| timeout(value.to_str().ok()?))
-}
-
-/// Parses a `grpc-timeout` header: up to 8 digits and a unit.
-fn timeout(header: &str) -> Option<Duration> {
-    let (digits, unit) = header.split_at_checked(header.len().checked_sub(1)?)?;
-    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    let count: u64 = digits.parse().ok()?;
-    match unit {
-        "H" => Some(Duration::from_secs(count * 3_600)),
-        "M" => Some(Duration::from_secs(count * 60)),
-        "S" => Some(Duration::from_secs(count)),
-        "m" => Some(Duration::from_millis(count)),
-        "u" => Some(Duration::from_micros(count)),
-        "n" => Some(Duration::from_nanos(count)),
-        _ => None,
     }
 }
 

@@ -76,7 +76,8 @@ async fn attempt(
     let warnings =
         ignored_values(aggregations, &merged.aggregations).into_iter().map(ignored_warning).collect();
     let mut response = aggregate_response_to_wire(aggregations, merged).map_err(Status::from)?;
-    response.coverage = Some(v1::Coverage { warnings, ..context.router.covered("aggregate", coverage)? });
+    response.coverage =
+        Some(v1::Coverage { warnings, ..context.router.finish_coverage("aggregate", coverage)? });
     Ok(response)
 }
 

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::api_error::status_text;
 use flotilla_proto::shard;
 use parking_lot::Mutex;
 use tonic::Status;
@@ -53,7 +52,10 @@ impl ClusterIdentity {
             return Ok(());
         }
         let calls = addresses.iter().cloned().map(|address| async move {
-            let answer = self.request_state(&address).await;
+            let answer = match self.request_state(&address).await {
+                Ok(node) => Ok(node),
+                Err(status) => Err(self.pool.describe_failure(&address, &status).await),
+            };
             (address, answer)
         });
         let (mut clusters, mut errors, mut has_answer) = (Vec::new(), Vec::new(), false);
@@ -63,7 +65,7 @@ impl ClusterIdentity {
                     has_answer = true;
                     clusters.push((address, node.cluster));
                 }
-                Err(status) => errors.push(format!("{address}: {}", status_text(&status))),
+                Err(error) => errors.push(error),
             }
         }
         if !has_answer {

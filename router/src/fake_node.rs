@@ -18,9 +18,11 @@ use flotilla_proto::group::GroupBy;
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_proto::order::OrderBy;
 use flotilla_proto::placement::{CollectionPlacement, Node, PlacementMap};
-use flotilla_proto::record::{Key, Record};
+use flotilla_proto::projection::Projection;
+use flotilla_proto::record::{Key, Payload, Record};
 use flotilla_proto::shard::meta_server::MetaServer;
 use flotilla_proto::shard::shard_server::{Shard, ShardServer};
+use flotilla_proto::shard::writes_server::WritesServer;
 use flotilla_proto::similar_names::most_similar;
 use flotilla_proto::tenant::{Limits, TenantClass, TokenBucket};
 use flotilla_proto::{shard, v1};
@@ -30,6 +32,9 @@ use prost::Message as _;
 use tokio::sync::{Notify, oneshot, watch};
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
+
+/// Maximum number of records that a search returns with its hits. The router fetches the others.
+pub(crate) const HIT_RECORDS_MAX: usize = 4;
 
 /// A fault in the next call of an operation.
 #[derive(Clone, Debug)]
@@ -44,7 +49,6 @@ pub(crate) enum Fault {
     Slow(Duration),
 }
 
-/// A received call.
 #[derive(Clone, Debug)]
 pub(crate) struct ReceivedCall {
     pub operation: &'static str,
@@ -68,7 +72,7 @@ pub(crate) struct FakeNode(Arc<Inner>);
 
 /// The shared state of the nodes of one cluster.
 struct ClusterState {
-    maps: watch::Sender<PlacementMap>,
+    maps: watch::Sender<Arc<PlacementMap>>,
     stores: Mutex<BTreeMap<PartitionId, Store>>,
     /// The leader of each partition. In a partition without an entry, every replica acts as the leader.
     leaders: Mutex<BTreeMap<PartitionId, Option<NodeId>>>,
@@ -86,7 +90,11 @@ struct Inner {
     common: Arc<ClusterState>,
     is_paused: watch::Sender<bool>,
     faults: Mutex<Vec<(&'static str, Fault)>>,
+    /// Partitions that answer only calls for their current state.
+    refused_views: Mutex<BTreeSet<PartitionId>>,
     seen: Mutex<Vec<ReceivedCall>>,
+    /// Number of writes in each received message.
+    write_batches: Mutex<Vec<usize>>,
     kill: Mutex<Option<oneshot::Sender<()>>>,
     /// Notified when a hanging call is dropped.
     pub cancelled: Notify,
@@ -110,7 +118,7 @@ impl FakeNode {
         let nodes = addresses.iter().enumerate().map(node).collect();
         let map = PlacementMap { epoch: Epoch(1), nodes, ..Default::default() };
         let common = ClusterState {
-            maps: watch::Sender::new(map),
+            maps: watch::Sender::new(Arc::new(map)),
             stores: Mutex::default(),
             leaders: Mutex::default(),
             limits: Mutex::new(TenantClass::Default.limits()),
@@ -127,7 +135,9 @@ impl FakeNode {
             common,
             is_paused: watch::Sender::new(false),
             faults: Mutex::default(),
+            refused_views: Mutex::default(),
             seen: Mutex::default(),
+            write_batches: Mutex::default(),
             kill: Mutex::default(),
             cancelled: Notify::new(),
         }))
@@ -138,7 +148,6 @@ impl FakeNode {
         *self.0.common.limits.lock() = limits;
     }
 
-    /// Sets the id of the cluster.
     pub(crate) fn set_cluster(&self, id: &str) {
         *self.0.common.id.lock() = id.to_owned();
     }
@@ -164,6 +173,11 @@ impl FakeNode {
         self.0.faults.lock().push((operation, fault));
     }
 
+    /// Makes the partition refuse all further calls for a view that an earlier call used.
+    pub(crate) fn refuse_views(&self, partition: PartitionId) {
+        self.0.refused_views.lock().insert(partition);
+    }
+
     pub(crate) fn seen(&self, operation: &str) -> Vec<ReceivedCall> {
         self.0.seen.lock().iter().filter(|s| s.operation == operation).cloned().collect()
     }
@@ -173,13 +187,17 @@ impl FakeNode {
     }
 
     pub(crate) fn map(&self) -> PlacementMap {
-        self.0.common.maps.borrow().clone()
+        PlacementMap::clone(&self.0.common.maps.borrow())
+    }
+
+    pub(crate) fn maps(&self) -> watch::Receiver<Arc<PlacementMap>> {
+        self.0.common.maps.subscribe()
     }
 
     /// Changes the placement map. `notifies_watchers` sends it to the watchers.
     pub(crate) fn change(&self, notifies_watchers: bool, change: impl FnOnce(&mut PlacementMap)) {
         self.0.common.maps.send_if_modified(|map| {
-            change(map);
+            change(Arc::make_mut(map));
             notifies_watchers
         });
     }
@@ -208,6 +226,7 @@ impl FakeNode {
         let shard = ShardServer::new(self.clone()).max_decoding_message_size(max);
         axum::Router::new()
             .route_service("/flotilla.shard.v1.Shard/{*rest}", shard)
+            .route_service("/flotilla.shard.v1.Writes/{*rest}", WritesServer::new(self.clone()))
             .route_service("/flotilla.shard.v1.Meta/{*rest}", MetaServer::new(self.clone()))
     }
 
@@ -235,6 +254,9 @@ impl FakeNode {
         let (partition, epoch, fresh) = (target.partition, target.epoch, target.fresh);
         self.0.seen.lock().push(ReceivedCall { operation, epoch, timeout, view, partition, fresh });
         self.apply_fault(operation).await?;
+        if view > 0 && self.0.refused_views.lock().contains(&PartitionId(partition)) {
+            return Err(ApiError::DataLoss("the view is damaged".into()).into());
+        }
         if fresh.is_none_or(|fresh| fresh.consistency() == v1::Consistency::Linearizable) {
             self.check_leader(PartitionId(partition))?;
         }
@@ -301,15 +323,29 @@ impl FakeNode {
     }
 }
 
-fn wire(record: Record, with_payload: bool, with_vectors: bool) -> Bytes {
-    let mut record = record_to_wire(record);
-    if !with_payload {
-        record.payload.clear();
-    }
+fn wire(mut record: Record, with_payload: bool, with_vectors: bool, fields: &[String]) -> Bytes {
+    record.payload = match Projection::new(fields).unwrap() {
+        Some(fields) => fields.apply(record.payload),
+        None if with_payload => record.payload,
+        None => Payload::new(),
+    };
     if !with_vectors {
         record.vectors.clear();
     }
-    record.encode_to_vec().into()
+    record_to_wire(record).encode_to_vec().into()
+}
+
+/// Returns the records of the first hits from the offset on, if the search requests them.
+fn hit_records(search: &v1::SearchRequest, hits: &[shard::PartialHit], records: &[Record]) -> Vec<Bytes> {
+    let v1::SearchRequest { with_payload, with_vectors, fields, .. } = search;
+    if !with_payload && !with_vectors && fields.is_empty() {
+        return Vec::new();
+    }
+    let record_of = |hit: &shard::PartialHit| {
+        records.iter().find(|record| hit.key == Some(key_to_wire(&record.key))).unwrap().clone()
+    };
+    let hits = hits.iter().skip(search.offset as usize).take(HIT_RECORDS_MAX);
+    hits.map(|hit| wire(record_of(hit), *with_payload, *with_vectors, fields)).collect()
 }
 
 #[tonic::async_trait]
@@ -361,7 +397,7 @@ impl Shard for FakeNode {
         let (placement, partition) = self.receive("search", &r, r.get_ref().target.as_ref(), view).await?;
         let shard::SearchRequest { search, without, groups: wanted_groups, scoring, .. } = r.into_inner();
         let search = search.unwrap();
-        assert_eq!((search.offset, search.with_payload, &search.recommend), (0, false, &None));
+        assert_eq!(search.recommend, None);
         let (records, log_index) = self.matching(&placement, partition, search.filter.clone())?;
         let mut hits = hits::hits(&placement.spec, &search, scoring, &records);
         hits.retain(|hit| !without.contains(&key_to_wire(&hit.1)));
@@ -377,6 +413,7 @@ impl Shard for FakeNode {
         };
         if search.group_by.is_empty() {
             response.hits = hits.take(limit).collect();
+            response.records = hit_records(&search, &response.hits, &records);
         } else {
             let group_by = GroupBy::new(&search.group_by, &placement.spec)?;
             let size = search.group_size as usize;
@@ -404,12 +441,14 @@ impl Shard for FakeNode {
         let store = stores.entry(partition).or_default();
         let key = |key: v1::Key| key_from_wire("k", Some(key)).unwrap();
         let found = message.keys.into_iter().filter_map(|k| store.records.get(&key(k)).cloned());
-        let records = found.map(|r| wire(r, message.with_payload, message.with_vectors)).collect();
+        let (with_payload, with_vectors) = (message.with_payload, message.with_vectors);
+        let records = found.map(|r| wire(r, with_payload, with_vectors, &message.fields)).collect();
         Ok(Response::new(shard::GetResponse { records, log_index: store.log_index }))
     }
 
     async fn scan(&self, r: Request<shard::ScanRequest>) -> Result<Response<shard::ScanResponse>, Status> {
-        let (placement, partition) = self.receive("scan", &r, r.get_ref().target.as_ref(), 0).await?;
+        let view = r.get_ref().view;
+        let (placement, partition) = self.receive("scan", &r, r.get_ref().target.as_ref(), view).await?;
         let message = r.into_inner();
         let (mut records, log_index) = self.matching(&placement, partition, message.filter)?;
         if !message.key_prefix.is_empty() {
@@ -427,8 +466,11 @@ impl Shard for FakeNode {
         records.sort_by(|a, b| a.0.cmp(&b.0));
         let mut rest = records.into_iter().filter(|r| after.as_ref().is_none_or(|after| r.0 > *after));
         let page = rest.by_ref().take(message.limit as usize);
-        let (places, records): (Vec<_>, Vec<_>) =
-            page.map(|(position, r)| (position, wire(r, message.with_payload, message.with_vectors))).unzip();
+        let (places, records): (Vec<_>, Vec<_>) = page
+            .map(|(position, r)| {
+                (position, wire(r, message.with_payload, message.with_vectors, &message.fields))
+            })
+            .unzip();
         let places = if order.is_some() { places } else { vec![] };
         Ok(Response::new(shard::ScanResponse {
             records,

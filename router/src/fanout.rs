@@ -7,8 +7,9 @@
 //!   briefly and starts over.
 //! - Unavailable, or the connection broke: the same, with the next replica.
 //! - Damaged data: the next replica. The error is returned when no other replica can answer.
-//! - No response within [`Options::patience`](crate::Options): the router calls the next replica **as well** and keeps the
-//!   first call open. A frozen node then costs little time, and a slow node can still answer.
+//! - No response within [`Options::attempt_timeout`](crate::Options): the router calls the next replica **as well** and keeps
+//!   the first call open. A frozen node then costs little time, and a slow node can still answer. The further pages of a scan wait
+//!   longer, because other replicas do not have the state of the first page.
 //! - A read from any replica that takes longer than most: a hedge ([`hedge`](crate::hedge)).
 //! - Any other error is returned to the caller.
 //!
@@ -30,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_proto::api_error::{ApiError, status_text};
+use flotilla_proto::call_timeout;
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::placement::Partition;
 use flotilla_proto::shard;
@@ -91,6 +93,9 @@ pub enum ReplicaSelector<'a> {
     AllowedBy(&'a ReadOptions),
     /// First this node, because it has the view at this log index; then any other replica that has applied this index.
     WithView(NodeId, LogIndex),
+    /// Like `WithView`, for the pages of a scan. The other replicas usually show a newer state, so the router waits longer for this
+    /// node.
+    OnlyView(NodeId, LogIndex),
 }
 
 impl ReplicaSelector<'_> {
@@ -98,7 +103,7 @@ impl ReplicaSelector<'_> {
         match self {
             ReplicaSelector::Leader => true,
             ReplicaSelector::AllowedBy(options) => options.is_linearizable(),
-            ReplicaSelector::WithView(..) => false,
+            ReplicaSelector::WithView(..) | ReplicaSelector::OnlyView(..) => false,
         }
     }
 
@@ -107,7 +112,7 @@ impl ReplicaSelector<'_> {
         match self {
             ReplicaSelector::Leader => false,
             ReplicaSelector::AllowedBy(options) => options.allows_any_age(),
-            ReplicaSelector::WithView(..) => true,
+            ReplicaSelector::WithView(..) | ReplicaSelector::OnlyView(..) => true,
         }
     }
 
@@ -115,7 +120,7 @@ impl ReplicaSelector<'_> {
         match self {
             ReplicaSelector::Leader => None,
             ReplicaSelector::AllowedBy(options) => Some(options.freshness(partition)),
-            ReplicaSelector::WithView(_, at_least) => {
+            ReplicaSelector::WithView(_, at_least) | ReplicaSelector::OnlyView(_, at_least) => {
                 let consistency = Consistency::Any.into();
                 Some(shard::Freshness { consistency, max_lag_ms: 0, at_least })
             }
@@ -123,7 +128,7 @@ impl ReplicaSelector<'_> {
     }
 }
 
-/// A call to one partition.
+/// Target, operation and deadline of a call to one partition.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionCall<'a> {
     /// Name of the operation in metrics.
@@ -143,6 +148,15 @@ impl PartitionCall<'_> {
     fn target(&self) -> shard::Target {
         shard::Target { fresh: self.replicas.freshness(self.partition), ..self.view.target(self.partition) }
     }
+
+    /// Returns the replica of the partition if there is only one.
+    fn only_replica(&self) -> Option<NodeId> {
+        let partition = self.view.partition(self.partition)?;
+        match partition.replicas.as_slice() {
+            [node] if partition.learners.is_empty() && partition.change.is_none() => Some(*node),
+            _ => None,
+        }
+    }
 }
 
 /// The parts of a node request that are common to all operations.
@@ -156,19 +170,18 @@ pub struct CallContext {
 impl CallContext {
     /// Creates a request from `message`, with the deadline for the node.
     pub fn request<M>(&self, message: M) -> tonic::Request<M> {
-        with_timeout(message, self.timeout)
+        call_timeout::request(message, self.timeout)
+    }
+
+    /// Returns the time that the node has for the call.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Returns the target, in the form that request messages contain.
     pub fn target(&self) -> Option<shard::Target> {
         Some(self.target.clone())
     }
-}
-
-fn with_timeout<M>(message: M, timeout: Duration) -> tonic::Request<M> {
-    let mut request = tonic::Request::new(message);
-    request.set_timeout(timeout);
-    request
 }
 
 /// Calls partitions and the meta group.
@@ -220,8 +233,20 @@ impl Fanout {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        // A single replica needs no order, no timers and no parallel calls.
+        let mut failure = None;
+        if let Some(node) = call.only_replica() {
+            match self.send(&call, node, call.target(), &send).await {
+                Ok(value) => return Ok(PartitionResponse { value, node }),
+                Err(status) => failure = Some((node, status)),
+            }
+        }
         let target = call.target();
         let mut state = RetryState::new(self, self.ordered_replicas(&call), &call);
+        if let Some((node, status)) = failure {
+            state.next()?;
+            state.on_error(node, status)?;
+        }
         let mut attempts = FuturesUnordered::new();
         loop {
             if let Some(node) = state.next()? {
@@ -243,6 +268,19 @@ impl Fanout {
                 None => state.on_timer(),
             }
         }
+    }
+
+    /// Calls one partition on `node`, without retries. The result does not affect the recorded health of the node.
+    pub(crate) async fn call_node<T, F>(
+        &self,
+        call: PartitionCall<'_>,
+        node: NodeId,
+        send: impl Fn(NodeClient, CallContext) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.send(&call, node, call.target(), &send).await
     }
 
     /// Makes one attempt.
@@ -283,7 +321,7 @@ impl Fanout {
         let latency = |node: &NodeId| self.health.latency(*node, now);
         match selector {
             ReplicaSelector::Leader => {}
-            ReplicaSelector::WithView(viewer, _) => {
+            ReplicaSelector::WithView(viewer, _) | ReplicaSelector::OnlyView(viewer, _) => {
                 order.sort_by_cached_key(|node| (*node != viewer, latency(node)))
             }
             ReplicaSelector::AllowedBy(options) => match options.preference {
@@ -299,7 +337,7 @@ impl Fanout {
     }
 
     /// How long to wait for one replica before the next one is called as well.
-    fn patience(&self, deadline: Deadline) -> Duration {
+    fn attempt_timeout(&self, deadline: Deadline) -> Duration {
         (deadline.remaining() / ATTEMPT_TIMEOUT_DIVISOR).min(self.attempt_timeout_max)
     }
 
@@ -375,15 +413,20 @@ pub async fn run_all_or_fail<T>(
     calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
     allows_partial: bool,
 ) -> Result<Vec<Result<T, Status>>, CallError> {
+    let accept = |result: Result<T, CallError>| match result {
+        Err(CallError::Failed(status)) if allows_partial && is_partition_unavailable(&status) => {
+            Ok(Err(status))
+        }
+        result => result.map(Ok),
+    };
+    let calls = match <[_; 1]>::try_from(calls) {
+        Ok([call]) => return Ok(vec![accept(call.await)?]),
+        Err(calls) => calls,
+    };
     let mut results: Vec<Option<Result<T, Status>>> = calls.iter().map(|_| None).collect();
     let mut running = BoundedCalls::new(calls);
     while let Some((n, result)) = running.next().await {
-        results[n] = Some(match result {
-            Err(CallError::Failed(status)) if allows_partial && is_partition_unavailable(&status) => {
-                Err(status)
-            }
-            result => Ok(result?),
-        });
+        results[n] = Some(accept(result)?);
     }
     Ok(results.into_iter().flatten().collect())
 }

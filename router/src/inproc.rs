@@ -32,7 +32,7 @@ pub struct Listener {
     accepted: mpsc::Receiver<DuplexStream>,
 }
 
-/// Creates a connector and its listener.
+/// Creates both ends for connections within the process.
 pub fn pair() -> (Connector, Listener) {
     let (dialled, accepted) = mpsc::channel(BACKLOG);
     (Connector { dialled }, Listener { accepted })

@@ -11,7 +11,7 @@
 //! ```text
 //! server                                   ports, health, metrics, draining
 //! service                                  the public services
-//! pipeline                                 many reads on one stream
+//! pipeline, search_batch                   many reads on one stream, several searches in one call
 //! search, aggregate, patch, usage          operations built on others
 //! read, write, replace, collections, cluster
 //! router                                   the parts of a router, and the steps that every request passes
@@ -24,7 +24,8 @@
 //! cluster_identity                         the followed cluster, and nodes of other clusters
 //! admission, health, hedge, backoff        request limits, replica order, timing of retries
 //! pool, node_client, node_channel          connections to nodes
-//! metrics, coverage, merge, random, inproc
+//! write_queue                              small writes that share a message
+//! metrics, coverage, merge, random, inproc, node_wait, task
 //! ```
 //!
 //! Invariants:
@@ -32,8 +33,8 @@
 //!   the request restarts with a newer view.
 //! - The router checks a whole batch before it sends any part of it.
 //! - Every response contains its coverage: the partitions that answered and those that did not.
-//! - A request runs inside its caller's future, so a cancelled call stops its work. The one exception is the task that closes
-//!   an abandoned [`replace`].
+//! - A cancelled call stops its work, because a request runs inside its caller's future, or on a task that the future aborts. The
+//!   one exception is the task that closes an abandoned [`replace`].
 //!
 //! The router stores no data and makes no placement decisions. It can be killed at any time without loss.
 
@@ -73,13 +74,17 @@ mod random;
 mod request_ids;
 mod router;
 mod scope;
+mod search_batch;
 mod service;
 mod slow_queries;
+mod task;
 mod tenant;
 mod unknown_fields;
 mod usage;
+mod write_queue;
 
 pub use router::{Options, Router};
+pub use service::PublicApi;
 pub use tenant::TenantSettings;
 
 #[cfg(test)]

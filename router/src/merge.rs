@@ -63,6 +63,10 @@ impl Ord for HeapEntry {
 
 /// Returns the hits `offset` to `offset + limit` of the merged lists. Sorts lists that are not sorted yet.
 pub fn hits(lists: Vec<Vec<CandidateHit>>, offset: usize, limit: usize) -> Vec<CandidateHit> {
+    let lists = match <[_; 1]>::try_from(lists) {
+        Ok([list]) => return sorted(list).skip(offset).take(limit).collect(),
+        Err(lists) => lists,
+    };
     let mut rests: Vec<std::vec::IntoIter<CandidateHit>> = lists.into_iter().map(sorted).collect();
     let mut heads: BinaryHeap<HeapEntry> = rests
         .iter_mut()
@@ -152,14 +156,14 @@ impl<P, T> Default for FetchedRecords<P, T> {
 /// The remaining capacity of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageCapacity {
-    /// Number of records.
+    /// Number of records that still fit.
     pub records: usize,
     /// Number of bytes. A page contains at least one record, of any size.
     pub bytes: usize,
 }
 
 impl PageCapacity {
-    /// Whether the page is full.
+    /// Returns true if no more records or no more bytes fit.
     pub fn is_full(self) -> bool {
         self.records == 0 || self.bytes == 0
     }
@@ -168,7 +172,7 @@ impl PageCapacity {
 /// Why [`page`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageStatus {
-    /// The page is full.
+    /// The page has reached its maximum number of records or bytes.
     Full,
     /// A run is empty, and its partition has more records: fetch them.
     NeedsMore,

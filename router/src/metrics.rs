@@ -1,12 +1,13 @@
 //! The router's metrics. The caller provides the registry, so an embedded node and its router share one metrics page.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 
 use flotilla_proto::v1::Coverage;
 use flotilla_trace::{LatencyHistograms, MetricsPage};
 use futures::FutureExt as _;
+use futures::future::Either;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Opts};
@@ -43,7 +44,7 @@ pub struct Metrics {
     search: LatencyHistograms,
     search_in_router: LatencyHistograms,
     collections: LatencyHistograms,
-    labelled: Arc<Mutex<HashSet<String>>>,
+    labelled: Arc<Mutex<BTreeSet<String>>>,
     /// Waiting and running requests.
     pub queues: QueueGauges,
     /// Retried calls to nodes.
@@ -55,7 +56,7 @@ pub struct Metrics {
     /// How often a node's circuit was opened because it did not respond.
     pub circuit_opens: IntCounter,
     /// Responses without all partitions, by operation.
-    pub partial_answers: IntCounterVec,
+    pub partial_responses: IntCounterVec,
 }
 
 impl Metrics {
@@ -109,8 +110,8 @@ impl Metrics {
                 "flotilla_router_circuit_opens_total",
                 "How often a node was moved to the end of the order because it did not respond",
             )?,
-            partial_answers: by_operation(
-                "flotilla_router_partial_answers_total",
+            partial_responses: by_operation(
+                "flotilla_router_partial_responses_total",
                 "Responses without all partitions, as allowed by the caller",
             )?,
             page,
@@ -123,13 +124,13 @@ impl Metrics {
             Box::new(metrics.hedges.clone()),
             Box::new(metrics.hedges_won.clone()),
             Box::new(metrics.circuit_opens.clone()),
-            Box::new(metrics.partial_answers.clone()),
+            Box::new(metrics.partial_responses.clone()),
         ];
         all.into_iter().try_for_each(|collector| metrics.page.register(collector))?;
         let timings = [&metrics.duration, &metrics.search, &metrics.search_in_router, &metrics.collections];
         timings.into_iter().try_for_each(|histograms| metrics.page.register_latencies(histograms))?;
         // Counters start at 0, because a rate over a missing series has no result.
-        for counter in [&metrics.hedges, &metrics.hedges_won, &metrics.partial_answers] {
+        for counter in [&metrics.hedges, &metrics.hedges_won, &metrics.partial_responses] {
             READS.iter().for_each(|read| drop(counter.with_label_values(&[*read])));
         }
         Ok(metrics)
@@ -142,30 +143,37 @@ impl Metrics {
         work: impl Future<Output = Result<T, Status>>,
     ) -> impl Future<Output = Result<T, Status>> {
         let started = Instant::now();
+        let is_search = operation == "search";
         // Not an async function: its future would contain `work` twice, before and while it runs.
-        node_wait::measure(work.inspect(move |result| {
+        let measured = work.inspect(move |result| {
             let duration = started.elapsed();
             let seconds = duration.as_secs_f64();
-            let code = result.as_ref().map_or_else(Status::code, |_| tonic::Code::Ok);
+            let code = result.as_ref().err().map(|status| format!("{:?}", status.code()));
             self.duration.observe(&[operation], seconds);
-            self.operations.with_label_values(&[operation, &format!("{code:?}")]).inc();
-            if operation == "search" {
+            self.operations.with_label_values(&[operation, code.as_deref().unwrap_or("Ok")]).inc();
+            if is_search {
                 self.search.observe(&[], seconds);
                 let in_router = duration.saturating_sub(node_wait::total());
                 self.search_in_router.observe(&[], in_router.as_secs_f64());
             }
-        }))
+        });
+        // Only the metrics of searches need the time that the request waits for nodes.
+        if is_search { Either::Left(node_wait::measure(measured)) } else { Either::Right(measured) }
     }
 
     /// Converts the coverage of a response to `operation` to its wire form. Counts partial responses.
     ///
     /// # Errors
     /// If no partition answered.
-    pub fn covered(&self, operation: &'static str, builder: CoverageBuilder) -> Result<Coverage, Status> {
+    pub fn finish_coverage(
+        &self,
+        operation: &'static str,
+        builder: CoverageBuilder,
+    ) -> Result<Coverage, Status> {
         let is_partial = builder.is_partial();
         let coverage = builder.finish()?;
         if is_partial {
-            self.partial_answers.with_label_values(&[operation]).inc();
+            self.partial_responses.with_label_values(&[operation]).inc();
         }
         Ok(coverage)
     }

@@ -45,7 +45,6 @@ pub(crate) struct NodeMonitor {
     outage: watch::Sender<Outage>,
 }
 
-/// The contact with a node.
 #[derive(Debug, Default)]
 struct NodeContact {
     /// Time of the last answer.

@@ -1,7 +1,8 @@
 //! Many reads on one stream: a read costs one message instead of one call.
 //!
 //! Each read runs like a call of its own, with the caller's rights, admission, metrics and its own deadline. The responses have
-//! the order of the requests. At most [`CONCURRENT_READS_MAX`] reads run at once.
+//! the order of the requests. At most [`CONCURRENT_READS_MAX`] reads run at once. Each search has its own task, so that the
+//! searches of a stream use several threads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::Router;
 use crate::read::{self, scan};
 use crate::router::Operation;
 use crate::scope::Scope;
+use crate::task::run_on_task;
 use crate::{aggregate, search};
 
 /// Maximum number of reads of one stream that run at once.
@@ -36,13 +38,15 @@ pub(crate) fn responses(
         let _ = tokio::time::timeout(AGE_MAX, drained).await;
     };
     let scope = Arc::new(scope);
-    let respond = move |request| {
+    let respond = move |request: Result<v1::PipelineRequest, Status>| {
         let (router, scope) = (router.clone(), scope.clone());
-        Box::pin(async move {
+        let is_search = request.as_ref().is_ok_and(|r| matches!(r.request, Some(Request::Search(_))));
+        let response = async move {
             let response = run_read(&router, &scope, request?).await;
             let response = response.unwrap_or_else(|status| Answer::Failure(failure(&status)));
-            Ok(PipelineResponse { answer: Some(response) })
-        })
+            Ok::<_, Status>(PipelineResponse { answer: Some(response) })
+        };
+        Box::pin(async move { if is_search { run_on_task(response).await } else { response.await } })
     };
     requests.take_until(Box::pin(stream_end)).map(respond).buffered(CONCURRENT_READS_MAX)
 }

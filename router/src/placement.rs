@@ -1,20 +1,21 @@
 //! The router's copy of the placement map.
 //!
-//! One task follows `Meta.Watch` of a node and installs each newer map. If the watch ends, it continues with the next node,
-//! with bounded backoff. There are two faster ways to a newer placement: a node that refuses a stale request sends the
-//! placement of that collection ([`Placement::install_collection`]), and a caller that cannot wait for the watch requests the map
-//! ([`Placement::refresh`]; concurrent callers share one request).
+//! One task installs each newer map that a node sends with `Meta.Watch`. If the watch ends, it continues with the next node, with
+//! bounded backoff. The maps of a node in this process arrive without messages. There are two faster ways to a newer placement: a
+//! node that refuses a stale request sends the placement of that collection ([`Placement::install_collection`]), and a caller that
+//! cannot wait for the watch requests the map ([`Placement::refresh`]; concurrent callers share one request).
 //!
 //! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`CollectionView`] is immutable: it shows one
 //! collection at one epoch, whatever map arrives later.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation, status_text};
+use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{map_from_wire, placement_from_wire};
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
@@ -41,6 +42,8 @@ const STABLE_WATCH: Duration = Duration::from_secs(1);
 const WATCH_LAG: Duration = Duration::from_millis(50);
 /// How long a request waits for the first map.
 const FIRST_MAP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of different reasons that the router logs until it has a connection.
+const LOGGED_REASONS_MAX: usize = 16;
 
 /// The current placement map and the means to update it.
 #[derive(Debug)]
@@ -54,6 +57,8 @@ pub struct Placement {
     is_reachable: watch::Sender<bool>,
     /// Why the latest attempt to receive a map from any node failed; empty after a success.
     failure: watch::Sender<ConnectionFailure>,
+    /// The logged reasons since the last success.
+    logged_reasons: parking_lot::Mutex<BTreeSet<String>>,
     refresh_lock: Mutex<()>,
 }
 
@@ -74,16 +79,19 @@ impl Deref for CollectionView {
 impl CollectionView {
     /// Returns the target of a call to `partition`. The caller adds the required freshness.
     pub fn target(&self, partition: PartitionId) -> shard::Target {
-        let epoch = self.epoch.0;
-        shard::Target { collection_id: self.id.to_string(), partition: partition.0, epoch, fresh: None }
+        // Faster than `to_string`.
+        let mut id = CollectionId::encode_buffer();
+        let collection_id = String::from(self.id.hyphenated().encode_lower(&mut id));
+        shard::Target { collection_id, partition: partition.0, epoch: self.epoch.0, fresh: None }
     }
 
-    /// Returns a hash of the assignment of keys to partitions. Views with the same assignment have the same hash.
+    /// Returns a hash of the assignment of keys to partitions. Views with the same assignment have the same hash, even if one of
+    /// them has further partitions without keys.
     pub fn layout(&self) -> u64 {
-        let ids = self.partitions.iter().map(|partition| partition.id.0);
-        let numbers = ids.chain(self.slots.iter().map(|slot| u64::from(*slot)));
+        let ids =
+            self.slots.iter().map(|owner| self.partitions.get(usize::from(*owner)).map_or(0, |p| p.id.0));
         // FNV-1a, applied to whole numbers.
-        numbers.fold(0xcbf2_9ce4_8422_2325, |hash, n| (hash ^ n).wrapping_mul(0x0100_0000_01b3))
+        ids.fold(0xcbf2_9ce4_8422_2325, |hash, id| (hash ^ id).wrapping_mul(0x0100_0000_01b3))
     }
 
     /// Whether a node of the map runs in this process.
@@ -99,15 +107,16 @@ impl CollectionView {
         CheckedRecords::new(self.map.clone(), self.index, records)
     }
 
-    /// The address of `node`.
+    /// Returns the address of the node's data API, or `None` if it is not a member of the cluster.
     pub fn address(&self, node: NodeId) -> Option<&str> {
         self.map.node(node).map(|node| node.address.as_str())
     }
 
-    /// Whether both views assign each key to the same partition.
+    /// Whether this view assigns each key to the same partition as the older view `other`. It can have new partitions without
+    /// slots.
     pub fn has_layout_of(&self, other: &CollectionView) -> bool {
         let ids = |view: &CollectionView| view.partitions.iter().map(|p| p.id).collect::<Vec<PartitionId>>();
-        self.id == other.id && self.slots == other.slots && ids(self) == ids(other)
+        self.id == other.id && self.slots == other.slots && ids(self).starts_with(&ids(other))
     }
 }
 
@@ -128,6 +137,7 @@ impl Placement {
             installed: watch::Sender::new(0),
             is_reachable: watch::Sender::new(false),
             failure: watch::Sender::default(),
+            logged_reasons: parking_lot::Mutex::default(),
             refresh_lock: Mutex::new(()),
         }
     }
@@ -220,13 +230,13 @@ impl Placement {
         }
     }
 
-    /// Returns the current view of the collection `name`.
+    /// Returns a view of the newest placement map. Waits until `deadline` if there is no map yet.
     pub async fn view(&self, name: &str, deadline: Deadline) -> Result<CollectionView, Status> {
         let map = match self.map() {
             Some(map) => map,
             None => self.wait_for_map(deadline).await?,
         };
-        match map.collections.iter().position(|c| c.spec.name == name) {
+        match map.position(name) {
             Some(index) => Ok(CollectionView { map, index }),
             None => Err(ApiError::NotFound("collection", name.to_owned()).into()),
         }
@@ -239,18 +249,18 @@ impl Placement {
     }
 
     /// Installs a whole map if it is newer. Keeps the placement of collections that is newer than the map.
-    pub fn install(&self, map: PlacementMap) {
+    pub fn install(&self, map: impl Into<Arc<PlacementMap>>) {
+        let map = map.into();
         let merge_maps = |current: &Option<Arc<PlacementMap>>| match current {
             None => Some(map.clone()),
             Some(current) if current.epoch >= map.epoch => None,
             Some(current) => {
-                let mut map = map.clone();
-                let newer_collections = current.collections.iter().filter(|c| c.epoch > map.epoch).cloned();
-                newer_collections
-                    .collect::<Vec<_>>()
-                    .into_iter()
-                    .for_each(|c| replace_collection(&mut map, c));
-                Some(map)
+                let newer_collections = current.collections.iter().filter(|c| c.epoch > map.epoch);
+                let mut merged = map.clone();
+                for newer in newer_collections {
+                    replace_collection(Arc::make_mut(&mut merged), newer.clone());
+                }
+                Some(merged)
             }
         };
         self.update_map(merge_maps);
@@ -268,18 +278,18 @@ impl Placement {
                 return None;
             }
             replace_collection(&mut map, newer.clone());
-            Some(map)
+            Some(Arc::new(map))
         });
         Ok(())
     }
 
     /// Replaces the map by the result of `next` and notifies waiting tasks.
-    fn update_map(&self, next: impl Fn(&Option<Arc<PlacementMap>>) -> Option<PlacementMap>) {
+    fn update_map(&self, next: impl Fn(&Option<Arc<PlacementMap>>) -> Option<Arc<PlacementMap>>) {
         let mut changed = false;
         self.map.rcu(|current| match next(current) {
             Some(map) => {
                 changed = true;
-                Some(Arc::new(map))
+                Some(map)
             }
             None => {
                 changed = false;
@@ -375,38 +385,60 @@ impl Placement {
                 }
                 return Ok(());
             }
-            let error = result.err().map_or_else(|| "no placement map".to_owned(), |e| status_text(&e));
-            errors.push(format!("{address}: {error}"));
+            errors.push(match result {
+                Ok(()) => format!("{address}: no placement map"),
+                Err(status) => self.pool.describe_failure(&address, &status).await,
+            });
         }
         Err(no_answer(&errors))
     }
 
-    /// Records why no node sends a map. Logs each new reason once.
+    /// Records why no node sends a map. Logs each reason once, because the reasons can alternate.
     fn set_failure(&self, failure: ConnectionFailure) {
+        let is_new = {
+            let mut logged = self.logged_reasons.lock();
+            logged.len() < LOGGED_REASONS_MAX && logged.insert(failure.reason.clone())
+        };
+        if is_new {
+            tracing::warn!(reason = failure.reason, "the router has no connection to a cluster");
+        }
         self.failure.send_if_modified(|current| {
             let is_changed = *current != failure;
-            if is_changed {
-                tracing::warn!(reason = failure.reason, "the router has no connection to a cluster");
-                *current = failure;
-            }
+            *current = failure;
             is_changed
         });
     }
 
     async fn follow_one(&self, address: &str, is_connected: &mut bool) -> Result<(), Status> {
+        if let Some(mut maps) = self.pool.local_maps(address) {
+            *is_connected = true;
+            loop {
+                let map = maps.borrow_and_update().clone();
+                self.install_received(map);
+                if maps.changed().await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
         let deadline = Deadline::after(RESPONSE_TIMEOUT);
         deadline.enforce(self.cluster.verify(address)).await?;
         let mut meta = self.pool.meta(address)?;
         let mut maps = deadline.enforce(meta.watch(v1::WatchRequest { after_epoch: 0 })).await?.into_inner();
         let mut next = deadline.enforce(maps.message()).await?;
         while let Some(map) = next {
-            self.install(map_from_wire(map)?);
+            self.install_received(map_from_wire(map)?);
             *is_connected = true;
-            self.failure.send_if_modified(|failure| std::mem::take(failure) != ConnectionFailure::default());
-            self.is_reachable.send_if_modified(|was| !std::mem::replace(was, true));
             next = maps.message().await?;
         }
         Ok(())
+    }
+
+    /// Installs a map from the node that the router follows. This node answers.
+    fn install_received(&self, map: impl Into<Arc<PlacementMap>>) {
+        self.install(map);
+        self.failure.send_if_modified(|failure| std::mem::take(failure) != ConnectionFailure::default());
+        self.logged_reasons.lock().clear();
+        self.is_reachable.send_if_modified(|was| !std::mem::replace(was, true));
     }
 }
 

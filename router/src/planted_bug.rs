@@ -18,7 +18,7 @@ pub fn hide_missing() {
 
 impl Router {
     /// Converts the coverage as usual, unless the bug is enabled.
-    pub(crate) fn covered(
+    pub(crate) fn finish_coverage(
         &self,
         operation: &'static str,
         mut coverage: CoverageBuilder,
@@ -26,6 +26,6 @@ impl Router {
         if HIDES_MISSING.load(Ordering::Relaxed) {
             coverage.missing.clear();
         }
-        self.metrics.covered(operation, coverage)
+        self.metrics.finish_coverage(operation, coverage)
     }
 }

@@ -3,13 +3,16 @@
 //! An address is `host:port`, resolved at each connection attempt, or `inproc` for the node within this process.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_security::{AuthenticatedChannel, ClusterTrust};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 use tonic::Status;
 #[cfg(feature = "sim")]
 use tonic::transport::Channel;
@@ -62,6 +65,14 @@ impl Pool {
         Ok(channel)
     }
 
+    /// Returns the placement maps of the node at `address`, if it runs in this process.
+    pub(crate) fn local_maps(&self, address: &str) -> Option<watch::Receiver<Arc<PlacementMap>>> {
+        match &self.inproc {
+            Some(NodeChannel::Local(services)) if address == INPROC => Some(services.maps.clone()),
+            _ => None,
+        }
+    }
+
     /// Records whether a node of another cluster answers at `address`. Returns whether this has changed.
     pub(crate) fn set_foreign(&self, address: &str, is_foreign: bool) -> bool {
         if self.is_foreign(address) == is_foreign {
@@ -87,6 +98,12 @@ impl Pool {
     /// # Errors
     /// `UNAVAILABLE` if a node of another cluster answers there, and `INTERNAL` if the address is invalid.
     pub fn shard(&self, address: &str) -> Result<NodeClient, Status> {
+        // The node in this process needs no lookup of its connection.
+        if address == INPROC
+            && let Some(client) = self.inproc.as_ref().and_then(NodeClient::direct)
+        {
+            return Ok(client);
+        }
         if self.is_foreign(address) {
             return Err(foreign_node(address));
         }
@@ -97,6 +114,12 @@ impl Pool {
     pub fn meta(&self, address: &str) -> Result<MetaClient<NodeChannel>, Status> {
         let client = MetaClient::new(self.channel(address)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// Describes why a call to the node at `address` failed with `status`.
+    pub(crate) async fn describe_failure(&self, address: &str, status: &Status) -> String {
+        let rejection = self.trust.certificate_rejection(address, status).await;
+        format!("{address}: {}", rejection.unwrap_or_else(|| status_text(status)))
     }
 
     fn connect(&self, address: &str) -> Result<NodeChannel, Status> {
@@ -114,7 +137,7 @@ impl Pool {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
-        Ok(NodeChannel::Remote(connect_lazy(&endpoint, &self.trust)))
+        Ok(NodeChannel::remote(connect_lazy(&endpoint, &self.trust)))
     }
 }
 

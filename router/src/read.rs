@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{collection_to_wire, decode_key, filter_from_wire, key_from_wire};
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::ids::PartitionId;
@@ -32,6 +32,8 @@ use crate::read::context::ReadContext;
 use crate::read_options::ReadOptions;
 use crate::unknown_fields::RequestFields;
 
+pub use self::token::token_for_first_key;
+
 /// Timeout for the status of a partition.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -51,17 +53,12 @@ pub async fn get(
     deadline: Deadline,
 ) -> Result<passed::GetResponse, Status> {
     check_max("keys", "keys", BATCH_MAX, request.keys.len())?;
-    let keys: Vec<Key> = request
-        .keys
-        .iter()
-        .enumerate()
-        .map(|(n, key)| {
-            let path = format!("keys[{n}]");
-            let key = key_from_wire(&path, Some(key.clone()))?;
-            check_key(&path, &key)?;
-            Ok(key)
-        })
-        .collect::<Result<_, flotilla_proto::api_error::Violation>>()?;
+    let checked_key = |(n, key): (usize, &v1::Key)| {
+        let key = key_from_wire("", Some(key.clone())).and_then(|key| check_key("", &key).map(|()| key));
+        key.map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
+    };
+    let keys: Vec<Key> =
+        request.keys.iter().enumerate().map(checked_key).collect::<Result<_, Violation>>()?;
     Projection::new(&request.fields)?;
     let options = ReadOptions::new(request.read.as_ref())?;
     let mut views = router.placement.views(&request.collection, deadline);
@@ -83,19 +80,7 @@ pub(crate) async fn get_once(
     request: &v1::GetRequest,
     keys: &[Key],
 ) -> Result<passed::GetResponse, CallError> {
-    let view = context.view;
-    let mut keys_by_partition: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
-    for (key, wire) in keys.iter().zip(&request.keys) {
-        let owner = view
-            .partition_of(key)
-            .ok_or_else(|| Status::internal("the placement map has no partition for a key"))?;
-        keys_by_partition.entry(owner.id).or_default().push(wire.clone());
-    }
-    let chunk = records_per_call(view, request.with_vectors);
-    let chunks = keys_by_partition
-        .iter()
-        .flat_map(|(p, keys)| keys.chunks(chunk).map(move |keys| (*p, keys.to_vec())));
-    let chunks: Vec<(PartitionId, Vec<v1::Key>)> = chunks.collect();
+    let chunks = split_keys(context.view, keys, request)?;
     let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
     let call_partition = |(partition, keys): (PartitionId, Vec<v1::Key>)| -> BoxFuture<'_, _> {
         context.call("get", partition, move |mut shard, call| {
@@ -112,19 +97,49 @@ pub(crate) async fn get_once(
     };
     let results = context.gather(chunks.into_iter().map(call_partition).collect()).await?;
     let mut coverage = CoverageBuilder::default();
-    let mut found: HashMap<Key, Bytes> = HashMap::new();
+    let mut found: Vec<Vec<Bytes>> = Vec::with_capacity(partitions.len());
     for (partition, result) in partitions.into_iter().zip(results) {
-        let Some(response) =
-            coverage.record_result(partition, result, |response: &shard::GetResponse| response.log_index)
-        else {
-            continue;
-        };
-        for record in response.value.records {
-            found.insert(decode_key("record.key", &record).map_err(Status::from)?, record);
-        }
+        let response =
+            coverage.record_result(partition, result, |response: &shard::GetResponse| response.log_index);
+        found.push(response.map_or_else(Vec::new, |response| response.value.records));
     }
-    let records = keys.iter().filter_map(|key| found.get(key).cloned()).collect();
-    Ok(passed::GetResponse { records, coverage: Some(context.router.covered("get", coverage)?) })
+    let records = match <[Vec<Bytes>; 1]>::try_from(found) {
+        // A node returns the records in the requested order.
+        Ok([records]) => records,
+        Err(found) => in_requested_order(keys, found.into_iter().flatten()).map_err(Status::from)?,
+    };
+    Ok(passed::GetResponse { records, coverage: Some(context.router.finish_coverage("get", coverage)?) })
+}
+
+/// Splits the keys of a request by partition, and into chunks that fit into one message each.
+fn split_keys(
+    view: &CollectionView,
+    keys: &[Key],
+    request: &v1::GetRequest,
+) -> Result<Vec<(PartitionId, Vec<v1::Key>)>, Status> {
+    let owner = |key: &Key| {
+        let partition = view.partition_of(key).map(|partition| partition.id);
+        partition.ok_or_else(|| Status::internal("the placement map has no partition for a key"))
+    };
+    if let [key] = keys {
+        return Ok(vec![(owner(key)?, request.keys.clone())]);
+    }
+    let mut keys_by_partition: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
+    for (key, wire) in keys.iter().zip(&request.keys) {
+        keys_by_partition.entry(owner(key)?).or_default().push(wire.clone());
+    }
+    let chunk = records_per_call(view, request.with_vectors);
+    let chunks = keys_by_partition
+        .iter()
+        .flat_map(|(p, keys)| keys.chunks(chunk).map(move |keys| (*p, keys.to_vec())));
+    Ok(chunks.collect())
+}
+
+/// Returns the records in the order of `keys`.
+fn in_requested_order(keys: &[Key], records: impl Iterator<Item = Bytes>) -> Result<Vec<Bytes>, Violation> {
+    let with_key = records.map(|record| Ok((decode_key("record.key", &record)?, record)));
+    let found: HashMap<Key, Bytes> = with_key.collect::<Result<_, Violation>>()?;
+    Ok(keys.iter().filter_map(|key| found.get(key).cloned()).collect())
 }
 
 /// Counts the records that match the filter.
@@ -158,7 +173,7 @@ pub async fn count(
                 .record_result(partition.id, result, |response: &shard::CountResponse| response.log_index);
             count += response.map_or(0, |response| response.value.count);
         }
-        let mut coverage = Some(router.covered("count", coverage)?);
+        let mut coverage = Some(router.finish_coverage("count", coverage)?);
         context.add_warnings(&mut coverage, RequestFields::of_filter(request.filter.as_ref())).await;
         return Ok(v1::CountResponse { count, coverage });
     }
@@ -225,6 +240,7 @@ fn sum_status(
                 total.unindexed_vectors += part.unindexed_vectors;
                 total.disk_bytes += part.disk_bytes;
                 total.stale_records += part.stale_records;
+                total.stored_bytes += part.stored_bytes;
                 // The slowest partition determines the total. If one partition has no estimate, the total has none.
                 total.index_eta_ms =
                     total.index_eta_ms.zip(part.index_eta_ms).map(|(longest, more)| longest.max(more));

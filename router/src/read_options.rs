@@ -32,7 +32,7 @@ pub struct ReadOptions {
 /// The replicas that a read calls first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Preference {
-    /// The leader.
+    /// The leader, which is the default.
     #[default]
     Leader,
     /// Followers and learners.

@@ -7,8 +7,11 @@
 //!
 //! Readers see no change before the commit. If a step before it fails, nothing changes: the router closes the replacement at
 //! the meta group, and the partitions drop the staged records. After the commit the replacement is final, whichever process
-//! fails: partitions apply it before they answer at the new epoch. A duplicate request with the same id returns the result of
-//! the committed replacement.
+//! fails: partitions apply it before they answer at the new epoch.
+//!
+//! **Retries.** Each attempt of a request is a replacement of its own, with an id of the router. The meta group stores the request
+//! id and a hash of the content with the committed replacement. A retry of a committed request returns the first result. The
+//! router reads the whole stream before, and rejects another set with the same request id.
 //!
 //! The partitions store the staged records. The router buffers at most one batch per partition, and a client that sends faster
 //! than the partitions write has to wait.
@@ -19,10 +22,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
 use flotilla_proto::convert::{filter_from_wire, record_from_encoded};
 use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::{CollectionId, PartitionId};
+use flotilla_proto::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_proto::limits::BATCH_MAX;
+use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::schema::check_max;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::replace_request::Turn;
@@ -31,7 +36,7 @@ use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{passed, shard, v1};
 use futures::{Stream, StreamExt as _};
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::Router;
 use crate::admission::{Deadline, deadline_exceeded};
@@ -46,6 +51,8 @@ const PART_BYTES: usize = 1 << 20;
 const PART_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum pause between two messages of the client.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a replacement waits for a slot move of the collection.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The buffered records of one partition.
 #[derive(Default)]
@@ -61,6 +68,14 @@ struct Registration {
     router: Arc<Router>,
     collection: CollectionId,
     id: v1::RequestId,
+    /// The request that the replacement belongs to.
+    request: v1::RequestId,
+}
+
+/// The records of the stream so far.
+struct ReceivedSet {
+    count: usize,
+    hash: ReplacementHash,
 }
 
 /// A running replacement. Closed at the meta group if it is dropped before its end.
@@ -87,15 +102,20 @@ where
     let view = router.run_part(|deadline| router.placement.view(&first.collection, deadline)).await?;
     let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing"))?;
     let condition = CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
-    let held_id = router.ids.hold(first.request)?;
-    let registration = Registration { router: router.clone(), collection: view.id, id: held_id.id };
+    let (request, attempt) = (router.ids.acquire(first.request)?, router.ids.acquire(None)?);
+    let registration =
+        Registration { router: router.clone(), collection: view.id, id: attempt.id, request: request.id };
     let mut replacement = Replacement { registration, view, filter, epoch: 0, is_over: true };
-    if replacement.open().await? {
-        let settled = replacement.begin().await?;
-        replacement.stream(&condition, first.records, messages).await?;
-        replacement.commit(settled).await?;
+    let committed_hash = replacement.open().await?;
+    match committed_hash {
+        None => {
+            let settled = replacement.begin().await?;
+            let content_hash = replacement.stream(&condition, first.records, messages).await?;
+            replacement.commit(settled, content_hash).await?;
+        }
+        Some(committed_hash) => replacement.check_retry(committed_hash, first.records, messages).await?,
     }
-    replacement.settle().await
+    replacement.settle(committed_hash.is_some()).await
 }
 
 /// Returns the next message of the client, or an error after [`MESSAGE_TIMEOUT`].
@@ -110,33 +130,90 @@ where
 }
 
 impl Replacement {
-    /// Opens the replacement. Returns false if it was committed before.
-    async fn open(&mut self) -> Result<bool, Status> {
-        let opened = self.registration.report_turn(Turn::Open, 0).await?;
+    /// Opens the replacement. Waits while slots of the collection move. If the request was committed before, continues with that
+    /// replacement and returns its hash.
+    async fn open(&mut self) -> Result<Option<u64>, Status> {
+        let deadline = Deadline::after(MOVE_TIMEOUT);
+        let placement = &self.registration.router.placement;
+        let mut views = placement.views(&self.view.spec.name, deadline);
+        let is_settled = |map: &PlacementMap| {
+            let collection = map.collections.iter().find(|c| c.id == self.registration.collection);
+            collection.is_none_or(|collection| collection.slot_move.is_none())
+        };
+        let opened = loop {
+            let status = match self.registration.report_turn(Turn::Open, 0, 0).await {
+                Err(status) if status.code() == Code::Aborted => status,
+                result => break result?,
+            };
+            // The router's map can be older than the refusal. Each further view is newer, or available after a pause.
+            if views.next().await.is_err() || placement.wait_and_refresh(deadline, is_settled).await.is_err()
+            {
+                return Err(status);
+            }
+        };
         self.epoch = opened.epoch;
         self.is_over = opened.generation != 0;
-        Ok(!self.is_over)
+        if !self.is_over {
+            return Ok(None);
+        }
+        self.registration.id =
+            opened.id.ok_or_else(|| Status::internal("the meta group sent no id of the replacement"))?;
+        Ok(Some(opened.content_hash))
     }
 
-    /// Starts staging in every partition. Returns the generation that all of them have reached.
-    async fn begin(&self) -> Result<u64, Status> {
-        let responses = self.send_step_to_all(Step::Begin(self.filter.clone())).await?;
-        Ok(responses.iter().map(|(_, response)| response.value.generation).min().unwrap_or(0))
-    }
-
-    /// Sends every record to its partition.
-    async fn stream<S>(
+    /// Reads the stream of a repeated request, and rejects another set than the committed one.
+    async fn check_retry<S>(
         &self,
-        condition: &CompiledFilter,
+        committed_hash: u64,
         first: Vec<Bytes>,
         mut messages: S,
     ) -> Result<(), Status>
     where
         S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
     {
+        let mut hash = ReplacementHash::new(&self.filter);
+        hash.add(&first)?;
+        while let Some(message) = next(&mut messages).await? {
+            hash.add(&message.records)?;
+        }
+        if hash.value() == committed_hash {
+            return Ok(());
+        }
+        let v1::RequestId { client, serial } = self.registration.request;
+        Err(reused_id_error(client, serial, "The database has changed nothing").into())
+    }
+
+    /// Starts staging in every partition. Returns the generation that all of them have reached.
+    async fn begin(&mut self) -> Result<u64, Status> {
+        // Slots can have moved before the replacement was opened. They do not move until it ends.
+        let (epoch, name) = (Epoch(self.epoch), &self.view.spec.name);
+        let router = &self.registration.router;
+        let current_view = |deadline| async move {
+            router.placement.wait_for(epoch, deadline).await?;
+            router.placement.view(name, deadline).await
+        };
+        let view = router.run_part(current_view).await?;
+        if view.id == self.view.id {
+            self.view = view;
+        }
+        let responses = self.send_step_to_all(Step::Begin(self.filter.clone())).await?;
+        Ok(responses.iter().map(|(_, response)| response.value.generation).min().unwrap_or(0))
+    }
+
+    /// Sends every record to its partition. Returns the hash of the filter and all records.
+    async fn stream<S>(
+        &self,
+        condition: &CompiledFilter,
+        first: Vec<Bytes>,
+        mut messages: S,
+    ) -> Result<u64, Status>
+    where
+        S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
+    {
         let mut buffers: BTreeMap<PartitionId, PartitionBuffer> =
             self.view.partitions.iter().map(|partition| (partition.id, PartitionBuffer::default())).collect();
-        let mut count = self.take(condition, first, 0, &mut buffers)?;
+        let mut received = ReceivedSet { count: 0, hash: ReplacementHash::new(&self.filter) };
+        self.take(condition, first, &mut received, &mut buffers)?;
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         loop {
             for (partition, buffer) in &mut buffers {
@@ -162,29 +239,32 @@ impl Replacement {
                 let reason = "is only allowed in the first message, like `filter` and `request`";
                 return Err(Violation::new("collection", reason).into());
             }
-            count = self.take(condition, message.records, count, &mut buffers)?;
+            self.take(condition, message.records, &mut received, &mut buffers)?;
             if Instant::now() >= next_part_at {
                 self.send_all(&mut buffers).await?;
                 next_part_at = Instant::now() + PART_INTERVAL;
             }
         }
         buffers.retain(|_, buffer| !buffer.records.is_empty());
-        self.send_all(&mut buffers).await
+        self.send_all(&mut buffers).await?;
+        Ok(received.hash.value())
     }
 
-    /// Checks the records and buffers them by partition. `count` is the number of records before them.
+    /// Checks the records and buffers them by partition.
     fn take(
         &self,
         condition: &CompiledFilter,
         records: Vec<Bytes>,
-        count: usize,
+        received: &mut ReceivedSet,
         buffers: &mut BTreeMap<PartitionId, PartitionBuffer>,
-    ) -> Result<usize, Status> {
+    ) -> Result<(), Status> {
         check_max("records", "records", BATCH_MAX, records.len())?;
-        let record_count = records.len();
+        let count = received.count;
+        received.count += records.len();
         for (n, encoded) in records.into_iter().enumerate() {
             let record = record_from_encoded(|| format!("records[{}]", count + n), &encoded)?;
             self.view.spec.check_record_at(count + n, &record)?;
+            received.hash.add(std::slice::from_ref(&encoded))?;
             if !condition.matches(&record.key, &record.payload) {
                 let reason = format!(
                     "record `{}` does not match the filter of the replacement; every new record must match it",
@@ -199,7 +279,7 @@ impl Replacement {
             buffer.bytes += encoded.len();
             buffer.records.push(encoded);
         }
-        Ok(count + record_count)
+        Ok(())
     }
 
     /// Sends a part to each partition.
@@ -228,15 +308,15 @@ impl Replacement {
         router.run_part(|deadline| self.send_step(partition, step, deadline)).await.map(drop)
     }
 
-    async fn commit(&mut self, settled: u64) -> Result<(), Status> {
-        let committed = self.registration.report_turn(Turn::Commit, settled).await?;
+    async fn commit(&mut self, settled: u64, content_hash: u64) -> Result<(), Status> {
+        let committed = self.registration.report_turn(Turn::Commit, settled, content_hash).await?;
         (self.epoch, self.is_over) = (committed.epoch, true);
         Ok(())
     }
 
     /// Applies the replacement in every partition and adds up the results.
-    async fn settle(&self) -> Result<v1::ReplaceResponse, Status> {
-        let responses = self.send_step_to_all(Step::Settle(shard::ReplaceSettle {})).await?;
+    async fn settle(&self, is_retry: bool) -> Result<v1::ReplaceResponse, Status> {
+        let responses = self.send_step_to_all(Step::Settle(shard::ReplaceSettle { is_retry })).await?;
         let mut coverage = CoverageBuilder::default();
         let (mut written, mut inserted, mut removed) = (0, 0, 0);
         for (partition, response) in responses {
@@ -270,7 +350,7 @@ impl Replacement {
         partitions.zip(results).map(|(partition, result)| Ok((partition, result?))).collect()
     }
 
-    /// Sends a step to one partition, at the current epoch. The layout must be the same as at the start.
+    /// Sends a step to one partition, at the current epoch. Each key must belong to the same partition as at the start.
     async fn send_step(
         &self,
         partition: PartitionId,
@@ -315,9 +395,20 @@ impl Replacement {
 
 impl Registration {
     /// Reports a turn to the meta group. Idempotent.
-    async fn report_turn(&self, turn: Turn, settled: u64) -> Result<shard::ReplaceResponse, Status> {
-        let (collection_id, id) = (self.collection.to_string(), Some(self.id));
-        let message = shard::ReplaceRequest { collection_id, id, turn: turn.into(), settled };
+    async fn report_turn(
+        &self,
+        turn: Turn,
+        settled: u64,
+        content_hash: u64,
+    ) -> Result<shard::ReplaceResponse, Status> {
+        let message = shard::ReplaceRequest {
+            collection_id: self.collection.to_string(),
+            id: Some(self.id),
+            turn: turn.into(),
+            settled,
+            request: Some(self.request),
+            content_hash,
+        };
         let send = |mut meta: MetaClient<_>, request| async move { meta.replace(request).await };
         let router = &self.router;
         router.run_part(|deadline| router.fanout.meta(deadline, ResendPolicy::Always, message, send)).await
@@ -331,7 +422,7 @@ impl Drop for Replacement {
         }
         let registration = self.registration.clone();
         tokio::spawn(async move {
-            if let Err(error) = registration.report_turn(Turn::Close, 0).await {
+            if let Err(error) = registration.report_turn(Turn::Close, 0, 0).await {
                 tracing::debug!(%error, "could not close an abandoned replacement: its partitions will drop it later");
             }
         });

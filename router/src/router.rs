@@ -78,7 +78,7 @@ pub struct Options {
     pub bounds: PortLimits,
     /// How long the router waits for one replica before it also calls the next one; at most a third of the remaining time.
     /// Default 1 s.
-    pub patience: Duration,
+    pub attempt_timeout: Duration,
     /// Seed for jitter, for the choice of replicas and for the ids of writes. The same seed gives the same sequence. Default: a
     /// random seed.
     pub seed: Option<u64>,
@@ -98,7 +98,7 @@ impl Default for Options {
             deadline_max: Duration::from_secs(600),
             limits: Limits::default(),
             bounds: PortLimits::default(),
-            patience: Duration::from_secs(1),
+            attempt_timeout: Duration::from_secs(1),
             seed: None,
             trust: ClusterTrust::default(),
             hub: None,
@@ -113,7 +113,7 @@ pub struct Router {
     pub(crate) placement: Arc<Placement>,
     pub(crate) fanout: Fanout,
     pub(crate) admission: Admission,
-    pub(crate) doors: Ports,
+    pub(crate) ports: Ports,
     pub(crate) metrics: Metrics,
     tenants: Tenants,
     pub(crate) ids: RequestIds,
@@ -149,7 +149,7 @@ impl Router {
         let placement =
             Arc::new(Placement::new(pool.clone(), cluster.clone(), options.nodes, random.clone()));
         let monitor = Arc::new(NodeMonitor::new(pool.clone(), cluster, placement.clone()));
-        let patience = options.patience;
+        let attempt_timeout = options.attempt_timeout;
         let Options { limits, deadline_default, deadline_max, .. } = options;
         Ok(Arc::new(Router {
             fanout: Fanout::new(
@@ -158,7 +158,7 @@ impl Router {
                 monitor.clone(),
                 metrics.clone(),
                 random.clone(),
-                patience,
+                attempt_timeout,
             ),
             ids: RequestIds::new(random),
             fields: FieldChecker::default(),
@@ -168,7 +168,7 @@ impl Router {
             monitor,
             placement,
             admission: Admission::new(limits, deadline_default, deadline_max, metrics.queues.clone()),
-            doors: ports,
+            ports,
             metrics,
             tenants: Tenants::new(options.hub, tenant_metrics, &limits),
             deadline_default,
@@ -184,7 +184,7 @@ impl Router {
     /// Replaces the limits on requests and connections.
     pub fn set_limits(&self, limits: Limits, bounds: PortLimits) {
         self.admission.set_limits(limits);
-        self.doors.set(bounds);
+        self.ports.set(bounds);
     }
 
     /// Sets the time after which a request is logged as slow; zero disables this.
@@ -240,7 +240,7 @@ impl Router {
 
     /// Rewrites a status for the caller (collection names without the tenant) and counts refusals caused by a tenant's limit.
     pub(crate) fn status_for_caller(&self, scope: &Scope, status: Status) -> Status {
-        self.tenants.record_refusal(scope.member(), &status);
+        self.tenants.record_rejection(scope.member(), &status);
         scope.localize_status(status)
     }
 
@@ -249,12 +249,12 @@ impl Router {
     /// # Errors
     /// If no partition answered.
     #[cfg(not(feature = "sim"))]
-    pub(crate) fn covered(
+    pub(crate) fn finish_coverage(
         &self,
         operation: &'static str,
         coverage: CoverageBuilder,
     ) -> Result<Coverage, Status> {
-        self.metrics.covered(operation, coverage)
+        self.metrics.finish_coverage(operation, coverage)
     }
 
     /// Returns a warning for each of `fields` that neither the schema nor any record has.

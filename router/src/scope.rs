@@ -15,10 +15,8 @@ use tonic::{Code, Request, Status};
 
 use crate::tenant::{TenantIdentity, TenantSettings};
 
-/// The target of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestTarget<'a> {
-    /// One collection.
     Collection(&'a str),
     /// The whole cluster, with every collection.
     Cluster,
@@ -28,7 +26,6 @@ pub(crate) enum RequestTarget<'a> {
 
 /// A request with a target.
 pub(crate) trait ScopedRequest {
-    /// Returns the target of the request.
     fn target(&self) -> RequestTarget<'_>;
 
     /// The name of the collection, if the request contains one.
@@ -49,7 +46,6 @@ pub(crate) trait ScopedRequest {
 
 /// A response that may contain collection names.
 pub(crate) trait ScopedResponse {
-    /// All collection names in the response.
     fn collection_names_mut(&mut self) -> Vec<&mut String> {
         Vec::new()
     }
@@ -115,7 +111,7 @@ impl_record_response!(
     passed::ScanResponse.records.len(),
 );
 
-impl ScopedResponse for v1::SearchResponse {
+impl ScopedResponse for passed::SearchResponse {
     fn outcome(&self) -> Outcome<'_> {
         let grouped = self.groups.iter().map(|group| group.hits.len()).sum::<usize>();
         let records = (self.hits.len() + grouped) as u64;

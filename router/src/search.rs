@@ -1,15 +1,17 @@
 //! Search: check the request, query all partitions, merge their hits, cut the list, fetch the records.
 //!
 //! Each partition first returns the keys of its nearest records, without payload. The router merges and cuts these lists and
-//! fetches payloads and vectors only for the winners. It reads them in the searched view, from the node that has this view. If
-//! that node is gone, another replica answers, because a record with the same version is the same record. If a winner has
-//! vanished in the meantime, the whole search runs again, a bounded number of times; the router never drops a hit silently.
+//! fetches payloads and vectors only for the winners ([`records`]). It reads them in the searched view, from the node that has
+//! this view. If that node is gone, another replica answers, because a record with the same version is the same record. If a
+//! winner has vanished in the meantime, the whole search runs again, a bounded number of times; the router never drops a hit
+//! silently. A single partition returns the records with its hits, which saves the second call.
 //!
 //! Variants:
 //! - A search by examples first reads their vectors ([`recommend`]).
 //! - A grouped search calls some partitions twice ([`groups`]).
 //! - A full-text search first computes the word weights over all partitions ([`text`]).
 //! - A hybrid search runs two searches in the same views ([`hybrid`]) and combines their hits ([`fusion`]).
+//! - A later page of an approximate search continues the ranking of the first page ([`pages`]).
 //! - Highlights are taken from the winners' payloads ([`highlights`]).
 //! - Aggregations over the winners run in the same views ([`hit_aggregations`]).
 
@@ -18,31 +20,37 @@ mod groups;
 mod highlights;
 mod hit_aggregations;
 mod hybrid;
+mod pages;
 mod plan;
+mod ranking;
 mod recommend;
+mod records;
 mod scatter;
 mod text;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
+use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::convert::{decode_record, key_from_wire, key_to_wire};
+use flotilla_proto::convert::{decode_record, key_from_wire};
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_proto::limits::TEXT_WORDS_MAX;
 use flotilla_proto::record::Key;
-use flotilla_proto::{shard, v1};
-use futures::future::BoxFuture;
+use flotilla_proto::{passed, shard, v1};
+use prost::Message as _;
 use tonic::{Code, Status};
 
+use self::highlights::Highlighter;
 use self::plan::SearchPlan;
+use self::records::FetchedHit;
 use self::scatter::scatter;
 use crate::Router;
 use crate::admission::Deadline;
 use crate::coverage::{CoverageBuilder, PartitionResponse};
-use crate::fanout::{CallError, ReplicaSelector};
+use crate::fanout::CallError;
 use crate::merge::{self, CandidateHit, Group};
 use crate::placement::CollectionView;
 use crate::read::context::ReadContext;
-use crate::read::records_per_call;
 use crate::read_options::ReadOptions;
 use crate::unknown_fields::RequestFields;
 
@@ -57,7 +65,7 @@ pub async fn search(
     router: &Router,
     request: v1::SearchRequest,
     deadline: Deadline,
-) -> Result<v1::SearchResponse, Status> {
+) -> Result<passed::SearchResponse, Status> {
     let options = ReadOptions::new(request.read.as_ref())?;
     let mut views = router.placement.views(&request.collection, deadline);
     let mut vanished = 0;
@@ -93,7 +101,7 @@ pub async fn search(
 async fn attempt(
     context: ReadContext<'_>,
     request: &v1::SearchRequest,
-) -> Result<ViewRead<v1::SearchResponse>, CallError> {
+) -> Result<ViewRead<passed::SearchResponse>, CallError> {
     let mut plan = SearchPlan::new(context.view, request).map_err(Status::from)?;
     if let Some(examples) = plan.examples.take() {
         let (name, vector) = plan
@@ -114,13 +122,19 @@ async fn attempt(
     let (parts, mut state) = split(context.view, results, &plan)?;
     state.has_omitted_words = text_plan.as_ref().is_some_and(|text_plan| text_plan.truncated);
     state.text_plan = text_plan.filter(|_| plan.explain);
-    let winners = match &plan.groups {
-        None if plan.fusion.is_some() => match hybrid::page(context, &plan, parts, &mut state).await {
-            Err(CallError::Failed(status)) if is_view_gone(&status) => {
-                return Ok(ViewRead::Vanished(plan.limit));
+    let mut winners = match &plan.groups {
+        None if plan.fusion.is_some() || plan.is_later_page => {
+            let page = match plan.fusion {
+                Some(_) => hybrid::page(context, &plan, parts, &mut state).await,
+                None => pages::page(context, &plan, parts, &mut state).await,
+            };
+            match page {
+                Err(CallError::Failed(status)) if is_view_gone(&status) => {
+                    return Ok(ViewRead::Vanished(plan.limit));
+                }
+                hits => Winners::Hits(hits?),
             }
-            hits => Winners::Hits(hits?),
-        },
+        }
         None => {
             let lists = parts.into_iter().map(|part| part.hits).collect();
             Winners::Hits(plan.apply_threshold(merge::hits(lists, plan.offset, plan.limit)))
@@ -130,17 +144,18 @@ async fn attempt(
             ViewRead::Vanished(count) => return Ok(ViewRead::Vanished(count)),
         },
     };
-    let records = match fetch(context, &plan.fetch(request), winners.records_to_fetch(), &mut state).await? {
-        ViewRead::Complete(records) => records,
+    let to_fetch = winners.records_to_fetch();
+    let mut fetched = match records::fetch(context, &plan.record_request, to_fetch, &mut state).await? {
+        ViewRead::Complete(fetched) => fetched,
         ViewRead::Vanished(count) => return Ok(ViewRead::Vanished(count)),
     };
-    let partition_winners = hit_aggregations::by_partition(&records, &state.views);
-    state.results =
-        match hit_aggregations::aggregate(context, request, partition_winners, &mut state.covered).await? {
-            ViewRead::Complete(results) => results,
-            ViewRead::Vanished(count) => return Ok(ViewRead::Vanished(count)),
-        };
-    Ok(ViewRead::Complete(build_response(context.router, &plan, winners, records, state)?))
+    state.results = match hit_aggregations::aggregate(context, request, &fetched, &mut state).await? {
+        ViewRead::Complete(results) => results,
+        ViewRead::Vanished(count) => return Ok(ViewRead::Vanished(count)),
+    };
+    // The aggregations lack the hits of partitions that no longer respond.
+    fetched.retain(|fetched| state.is_available(&fetched.hit));
+    Ok(ViewRead::Complete(build_response(context.router, &plan, winners, fetched, state)?))
 }
 
 /// The hits or groups of the response.
@@ -150,10 +165,10 @@ enum Winners {
 }
 
 impl Winners {
-    /// Returns the records to fetch, without duplicates.
-    fn records_to_fetch(&self) -> Vec<CandidateHit> {
+    /// Returns the records to fetch, without duplicates. Removes single hits, because the fetched records contain them.
+    fn records_to_fetch(&mut self) -> Vec<CandidateHit> {
         match self {
-            Winners::Hits(hits) => hits.clone(),
+            Winners::Hits(hits) => std::mem::take(hits),
             Winners::Groups(groups) => {
                 let hits = groups.iter().flat_map(|group| &group.hits);
                 let by_key: BTreeMap<&Key, &CandidateHit> = hits.map(|hit| (&hit.key, hit)).collect();
@@ -169,6 +184,8 @@ struct SearchState {
     covered: CoverageBuilder,
     /// By position of the partition: the node that answered and the log index of its view. `None` if no node answered.
     views: Vec<Option<(NodeId, LogIndex)>>,
+    /// The encoded records that a partition returned with its hits.
+    records: HashMap<Key, Bytes>,
     plans: Vec<v1::PartitionPlan>,
     text_plan: Option<v1::TextPlan>,
     /// Whether a word of the text query matches more words than the search used.
@@ -180,6 +197,11 @@ struct SearchState {
 }
 
 impl SearchState {
+    /// Whether the partition of the hit has answered all calls so far. The coverage lists the others as missing.
+    fn is_available(&self, hit: &CandidateHit) -> bool {
+        self.views.get(hit.source).is_some_and(Option::is_some)
+    }
+
     /// Adds the plan of another search in `partition`.
     fn merge_plan(&mut self, partition: PartitionId, other: Option<v1::PartitionPlan>) {
         let existing = self.plans.iter_mut().find(|plan| plan.partition == partition.0);
@@ -196,7 +218,6 @@ impl SearchState {
     }
 }
 
-/// The hits of one partition.
 #[derive(Default)]
 struct PartitionHits {
     /// Position of the partition in the view.
@@ -246,7 +267,11 @@ fn split(
             partition_plan.partition = partition.id.0;
             state.plans.push(partition_plan);
         }
-        parts.push(PartitionHits::new(from, plan, response)?);
+        let records = std::mem::take(&mut response.records);
+        let part = PartitionHits::new(from, plan, response)?;
+        let hits = part.hits.iter().skip(plan.offset);
+        state.records.extend(records.into_iter().zip(hits).map(|(record, hit)| (hit.key.clone(), record)));
+        parts.push(part);
     }
     Ok((parts, state))
 }
@@ -266,126 +291,52 @@ fn is_view_gone(status: &Status) -> bool {
     matches!(status.code(), Code::Aborted | Code::NotFound)
 }
 
-/// Fetches the parts of the winners that `request` selects. Without a selected part, no node is called.
-async fn fetch(
-    context: ReadContext<'_>,
-    request: &shard::GetRequest,
-    winners: Vec<CandidateHit>,
-    state: &mut SearchState,
-) -> Result<ViewRead<Vec<(CandidateHit, v1::Record)>>, CallError> {
-    let view = context.view;
-    if !request.with_payload && !request.with_vectors {
-        let without_fields = |winner: CandidateHit| {
-            let record = record_without_fields(&winner);
-            (winner, record)
-        };
-        return Ok(ViewRead::Complete(winners.into_iter().map(without_fields).collect()));
-    }
-    let mut keys_by_partition: BTreeMap<usize, Vec<v1::Key>> = BTreeMap::new();
-    for winner in &winners {
-        keys_by_partition.entry(winner.source).or_default().push(key_to_wire(&winner.key));
-    }
-    let chunk = records_per_call(view, request.with_vectors);
-    let chunks: Vec<(usize, Vec<v1::Key>)> = keys_by_partition
-        .iter()
-        .flat_map(|(from, keys)| keys.chunks(chunk).map(move |keys| (*from, keys.to_vec())))
-        .collect();
-    let partitions: Vec<usize> = chunks.iter().map(|(from, _)| *from).collect();
-    let views = &state.views;
-    let call_partition = |(from, keys): (usize, Vec<v1::Key>)| -> BoxFuture<'_, _> {
-        let partition = view.partitions[from].id;
-        let (node, log_index) = views[from].unwrap_or_default();
-        context.call_by(
-            "fetch",
-            partition,
-            ReplicaSelector::WithView(node, log_index),
-            move |mut shard, call| {
-                let (target, keys) = (call.target(), keys.clone());
-                let message =
-                    call.request(shard::GetRequest { target, keys, view: log_index, ..request.clone() });
-                async move { shard.get(message).await }
-            },
-        )
-    };
-    let calls = chunks.into_iter().map(call_partition).collect();
-    let results: Vec<Result<PartitionResponse<shard::GetResponse>, Status>> =
-        match context.gather(calls).await {
-            Err(CallError::Failed(status)) if is_view_gone(&status) => {
-                return Ok(ViewRead::Vanished(winners.len()));
-            }
-            results => results?,
-        };
-    let mut records: BTreeMap<Key, v1::Record> = BTreeMap::new();
-    for (from, result) in partitions.into_iter().zip(results) {
-        let response = match result {
-            Ok(response) => response.value,
-            Err(status) => {
-                state.covered.record_missing(view.partitions[from].id, &status);
-                state.views[from] = None;
-                continue;
-            }
-        };
-        for record in response.records {
-            let record = decode_record("records", &record).map_err(invalid_response)?;
-            records
-                .insert(key_from_wire("records.key", record.key.clone()).map_err(invalid_response)?, record);
-        }
-    }
-    // The hits of partitions that no longer respond are left out, and the coverage lists these partitions.
-    let available: Vec<CandidateHit> =
-        winners.into_iter().filter(|w| state.views[w.source].is_some()).collect();
-    let count = available.len();
-    let fetched: Vec<(CandidateHit, v1::Record)> = available
-        .into_iter()
-        .filter_map(|w| {
-            let record = records.remove(&w.key).filter(|r| w.version == 0 || r.version == w.version)?;
-            Some((w, record))
-        })
-        .collect();
-    let vanished = count - fetched.len();
-    Ok(if vanished == 0 { ViewRead::Complete(fetched) } else { ViewRead::Vanished(vanished) })
-}
-
-fn record_without_fields(winner: &CandidateHit) -> v1::Record {
-    v1::Record { key: Some(key_to_wire(&winner.key)), version: winner.version, ..Default::default() }
-}
-
 fn build_response(
     router: &Router,
     plan: &SearchPlan,
     winners: Winners,
-    records: Vec<(CandidateHit, v1::Record)>,
+    fetched: Vec<FetchedHit>,
     state: SearchState,
-) -> Result<v1::SearchResponse, Status> {
+) -> Result<passed::SearchResponse, Status> {
     let highlighter = plan.highlighter();
-    let hit = |winner: &CandidateHit, mut record: v1::Record| {
-        let highlights =
-            highlighter.as_ref().map(|highlighter| highlighter.passages(&record.payload)).unwrap_or_default();
-        record.payload = plan.visible_payload(record.payload);
-        v1::Hit { record: Some(record), score: plan.score(winner.distance), highlights }
+    let to_hit = |FetchedHit { hit, record }: FetchedHit| {
+        let (record, highlights) = match &highlighter {
+            Some(highlighter) => highlight(plan, highlighter, &record)?,
+            None => (record, Vec::new()),
+        };
+        Ok::<_, Status>(passed::Hit { record, score: plan.score(hit.distance), highlights })
     };
     let (mut hits, mut groups) = (Vec::new(), Vec::new());
     match winners {
-        Winners::Hits(_) => hits.extend(records.into_iter().map(|(winner, record)| hit(&winner, record))),
+        Winners::Hits(_) => hits = fetched.into_iter().map(to_hit).collect::<Result<_, Status>>()?,
         Winners::Groups(winners) => {
-            let records: BTreeMap<Key, v1::Record> =
-                records.into_iter().map(|(winner, record)| (winner.key, record)).collect();
+            let records: BTreeMap<Key, Bytes> =
+                fetched.into_iter().map(|fetched| (fetched.hit.key, fetched.record)).collect();
             for group in winners {
-                let fetched_hit =
-                    |winner: &CandidateHit| Some(hit(winner, records.get(&winner.key)?.clone()));
-                let hits: Vec<v1::Hit> = group.hits.iter().filter_map(fetched_hit).collect();
+                let fetched_hit = |hit: CandidateHit| {
+                    let record = records.get(&hit.key)?.clone();
+                    Some(to_hit(FetchedHit { hit, record }))
+                };
+                let hits: Vec<passed::Hit> =
+                    group.hits.into_iter().filter_map(fetched_hit).collect::<Result<_, Status>>()?;
                 // Leave out groups without hits: all of them were in partitions that no longer respond.
                 if !hits.is_empty() {
-                    groups.push(v1::Group { value: Some(group.value), hits });
+                    groups.push(passed::HitGroup { value: Some(group.value), hits });
                 }
             }
         }
     }
-    let mut coverage = router.covered("search", state.covered)?;
+    let mut coverage = router.finish_coverage("search", state.covered)?;
     if state.has_omitted_words {
         coverage.warnings.push(OMITTED_WORDS.to_owned());
     }
-    Ok(v1::SearchResponse {
+    if plan.text.as_ref().is_some_and(|text| text.has_omitted_words) {
+        coverage.warnings.push(format!(
+            "the text query has more than {TEXT_WORDS_MAX} different words: the search used only the first ones. In Chinese, \
+             Japanese, Korean and similar scripts, each pair of characters is a word"
+        ));
+    }
+    Ok(passed::SearchResponse {
         hits,
         coverage: Some(coverage),
         plans: state.plans,
@@ -394,4 +345,16 @@ fn build_response(
         text_plan: state.text_plan,
         results: state.results,
     })
+}
+
+/// Returns the record with the requested part of its payload, and its highlights. `record` contains the whole payload.
+fn highlight(
+    plan: &SearchPlan,
+    highlighter: &Highlighter,
+    record: &[u8],
+) -> Result<(Bytes, Vec<String>), Status> {
+    let mut record = decode_record("records", record).map_err(invalid_response)?;
+    let highlights = highlighter.passages(&record.payload);
+    record.payload = plan.visible_payload(record.payload);
+    Ok((record.encode_to_vec().into(), highlights))
 }

@@ -19,9 +19,9 @@ use flotilla_proto::access::{Authenticator, Gate, Right, Rights};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::passed::records_server::RecordsServer;
+use flotilla_proto::passed::search_server::SearchServer;
 use flotilla_proto::v1::cluster_server::ClusterServer;
 use flotilla_proto::v1::collections_server::CollectionsServer;
-use flotilla_proto::v1::search_server::SearchServer;
 use flotilla_security::tls::TlsServer;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, Stream};
@@ -38,6 +38,16 @@ use crate::Router;
 use crate::node_monitor::{ANY_READS, Outage};
 use crate::service::PublicApi;
 
+/// An API over HTTP that a port serves in addition to gRPC. It calls the public services within the process.
+pub trait HttpApi: std::fmt::Debug + Send + Sync {
+    /// The version of the API, for the page `/`.
+    fn version(&self) -> &'static str;
+
+    /// Returns the routes of the API. They must identify their callers with `authenticator`, if there is one, and pass them on to
+    /// `api`.
+    fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router;
+}
+
 /// Settings of a server.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -51,6 +61,8 @@ pub struct Options {
     pub tls: Option<TlsServer>,
     /// Whether `/metrics` is served without credentials, although other calls need them. Default false.
     pub metrics_open: bool,
+    /// A further API on the same port. Default: none.
+    pub http_api: Option<Arc<dyn HttpApi>>,
 }
 
 impl Default for Options {
@@ -61,6 +73,7 @@ impl Default for Options {
             authenticator: None,
             tls: None,
             metrics_open: false,
+            http_api: None,
         }
     }
 }
@@ -83,7 +96,7 @@ pub fn listen(
     options: Options,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> BoxFuture<'static, Result<(), ServeError>> {
-    let port = router.doors.port(PortKind::CLIENTS).with_tls(options.tls.clone());
+    let port = router.ports.port(PortKind::CLIENTS).with_tls(options.tls.clone());
     let serving = move |routes, stop| async move { port.listen(listener, routes, stop).await }.boxed();
     serve_and_drain(router, options, Box::pin(shutdown), Box::new(serving))
 }
@@ -102,7 +115,7 @@ where
     I: Stream<Item = io::Result<IO>> + Send + 'static,
     IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let port = router.doors.port(PortKind::CLIENTS);
+    let port = router.ports.port(PortKind::CLIENTS);
     let serving = move |routes, stop| async move { port.serve(incoming, routes, stop).await }.boxed();
     serve_and_drain(router, options, Box::pin(shutdown), Box::new(serving))
 }
@@ -221,7 +234,11 @@ fn routes(
         .route_service("/grpc.reflection.v1alpha.ServerReflection/{*rest}", reflection_alpha)
         .fallback(unimplemented)
         .layer(gate);
-    Ok(pages(router, options).merge(calls))
+    let routes = pages(router, options).merge(calls);
+    Ok(match &options.http_api {
+        Some(http_api) => routes.merge(http_api.routes(api, options.authenticator.clone())),
+        None => routes,
+    })
 }
 
 /// Answers calls that the access rules allow but that only other ports serve. The port adds the reason.
@@ -254,7 +271,7 @@ fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
             (true, false) => (StatusCode::OK, format!("ready, but {reason}\n")),
         }
     };
-    flotilla_port::pages::index()
+    flotilla_port::pages::index(options.http_api.as_ref().map(|http_api| http_api.version()))
         .route("/metrics", get(metrics_page))
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", get(ready_page))
@@ -319,7 +336,7 @@ fn in_process_boxed(
     shutdown: BoxFuture<'static, ()>,
 ) -> (Channel, tokio::task::JoinHandle<()>) {
     let (connector, listener) = crate::inproc::pair();
-    let port = router.doors.port(IN_PROCESS);
+    let port = router.ports.port(IN_PROCESS);
     let serving = move |routes, stop| async move { port.serve(listener, routes, stop).await }.boxed();
     let server = serve_and_drain(router, options, shutdown, Box::new(serving));
     let task = tokio::spawn(async move {

@@ -205,6 +205,7 @@ impl LineCounter {
 mod tests {
     use flotilla_proto::convert::filter_to_wire;
     use flotilla_proto::filter::Filter;
+    use flotilla_proto::passed;
 
     use super::*;
 
@@ -236,7 +237,7 @@ mod tests {
             let query = log.observe("search", true, &mut request).unwrap();
             assert!(request.explain);
             let plans = vec![v1::PartitionPlan::default()];
-            let mut result = Ok(v1::SearchResponse { plans, ..Default::default() });
+            let mut result = Ok(passed::SearchResponse { plans, ..Default::default() });
             log.finish(query, Duration::ZERO, &mut result);
             assert_eq!(result.unwrap().plans.len(), usize::from(explain));
         }

@@ -53,7 +53,6 @@ pub struct TenantSettings {
 /// The tenant of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TenantIdentity {
-    /// Name of the tenant.
     pub tenant: String,
     /// The class that determines the tenant's limits.
     pub class: TenantClass,
@@ -110,7 +109,6 @@ pub(crate) struct Tenants {
     share: (usize, usize),
 }
 
-/// The state of one tenant.
 #[derive(Debug)]
 struct TenantState {
     request_budget: RequestBudget,
@@ -216,9 +214,9 @@ impl Tenants {
     }
 
     /// Counts a rejected request if a tenant limit caused the refusal.
-    pub fn record_refusal(&self, member: Option<&TenantIdentity>, status: &Status) {
+    pub fn record_rejection(&self, member: Option<&TenantIdentity>, status: &Status) {
         if let Some(member) = member {
-            self.metrics.record_refusal(&member.tenant, status);
+            self.metrics.record_rejection(&member.tenant, status);
         }
     }
 }

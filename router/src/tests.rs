@@ -6,13 +6,17 @@ mod cluster_identity;
 mod faults;
 mod groups;
 mod happy_path;
+mod hit_records;
 mod http_port;
 mod pipeline;
 mod prefixes;
+mod search_batch;
 mod search_by_example;
+mod search_pages;
 mod tenants;
 mod text_search;
 mod unknown_fields;
+mod write_batches;
 mod writes;
 
 use std::sync::Arc;
@@ -49,13 +53,13 @@ impl TestRouter {
         let fake = FakeNode::new(1, &["inproc"]);
         let (connector, listener) = inproc::pair();
         fake.serve(listener);
-        TestRouter::with_node(fake, NodeChannel::Remote(connector.channel().into())).await
+        TestRouter::with_node(fake, NodeChannel::remote(connector.channel())).await
     }
 
     /// Creates a router with the node in the same process.
     async fn with_local_node() -> TestRouter {
         let fake = FakeNode::new(1, &["inproc"]);
-        let node_channel = NodeChannel::local(fake.routes().into(), fake.clone());
+        let node_channel = NodeChannel::local(fake.routes().into(), fake.clone(), fake.maps());
         TestRouter::with_node(fake, node_channel).await
     }
 

@@ -102,7 +102,7 @@ async fn tenant_usage(
         usage.collections += 1;
         usage.records += status.records;
         usage.vectors += status.records.saturating_mul(vectors);
-        usage.storage_bytes += status.disk_bytes;
+        usage.storage_bytes += status.stored_bytes;
     }
     Ok(usage)
 }

@@ -238,7 +238,6 @@ pub(crate) async fn filter_warnings(
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteContext<'a> {
     pub(crate) router: &'a Router,
-    /// Name of the collection.
     pub(crate) collection: &'a str,
     /// The client's request id, if it sent one.
     pub(crate) id: Option<v1::RequestId>,
@@ -250,7 +249,6 @@ pub(crate) struct WriteContext<'a> {
 }
 
 impl<'a> WriteContext<'a> {
-    /// Creates the context of a write to this collection.
     pub(crate) fn new(
         router: &'a Router,
         collection: &'a str,
@@ -263,9 +261,9 @@ impl<'a> WriteContext<'a> {
     /// Splits the command, sends the parts, and resends the parts that were rejected as stale.
     pub(crate) async fn write(self, command: Command) -> Result<WriteResult, Status> {
         let WriteContext { router, collection, .. } = self;
-        let held_id = router.ids.hold(self.id)?;
-        let content_hash = if held_id.is_from_client() { content_hash(&command)? } else { 0 };
-        let context = WriteContext { id: Some(held_id.id), content_hash, ..self };
+        let request_id = router.ids.acquire(self.id)?;
+        let content_hash = if request_id.is_from_client() { content_hash(&command)? } else { 0 };
+        let context = WriteContext { id: Some(request_id.id), content_hash, ..self };
         let mut views = router.placement.views(collection, self.deadline);
         let mut result = WriteResult::default();
         let mut view = views.next().await?;
@@ -308,13 +306,13 @@ impl<'a> WriteContext<'a> {
                 deadline,
             };
             Box::pin(router.fanout.call(partition_call, move |mut shard, call| {
-                let (target, command) = (call.target(), Some(command.clone()));
+                let (target, timeout, command) = (call.target(), call.timeout(), Some(command.clone()));
                 let write = shard::WriteRequest { target, request, content_hash, command };
                 let mut message = call.request(write);
                 if let Some(checked) = checked {
                     message.extensions_mut().insert(checked.clone());
                 }
-                async move { shard.write(message).await }
+                async move { shard.write_batched(message, timeout).await }
             }))
         };
         let outcomes = run_all(parts.iter().map(call_partition).collect()).await;
@@ -335,7 +333,6 @@ impl<'a> WriteContext<'a> {
     }
 }
 
-/// Splits a command by partition.
 fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand>, Status> {
     let owner_of = |key: Key| -> Result<PartitionId, Status> {
         let partition = view.partition_of(&key).map(|p| p.id);

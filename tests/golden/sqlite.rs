@@ -87,7 +87,8 @@ fn value(rng: &mut SmallRng, class: Class) -> Value {
         Class::Float => Value::Float(*FLOATS.choose(rng).unwrap()),
         Class::Text => Value::Text((*TEXTS.choose(rng).unwrap()).to_owned()),
         Class::Bool => Value::Bool(rng.random()),
-        Class::Time if rng.random_bool(0.2) => Value::Int(rng.random_range(-5_000..5_000)),
+        // Numbers from 1,000 are years, which cover a period in a filter. `dates.test` contains them.
+        Class::Time if rng.random_bool(0.2) => Value::Int(rng.random_range(-5_000..1_000)),
         Class::Time => Value::Text((*TIMES.choose(rng).unwrap()).to_owned()),
         Class::Any => {
             let class = *[Class::Integer, Class::Float, Class::Text].choose(rng).unwrap();

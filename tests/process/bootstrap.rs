@@ -27,9 +27,7 @@ struct Release {
 
 impl Release {
     fn new() -> Release {
-        let port = || ports::free_port(&[IpAddr::V4(Ipv4Addr::LOCALHOST)]).unwrap();
-        let ports = (0..SHARDS).map(|_| (port(), port())).collect();
-        Release { dir: crate::folder(), has_ordinals: true, ports }
+        Release { dir: crate::folder(), has_ordinals: true, ports: free_ports() }
     }
 
     fn start_shard(&self, index: usize) -> Service {
@@ -56,6 +54,12 @@ impl Release {
         let nodes = self.ports.iter().map(|(port, _)| format!("--node=127.0.0.1:{port}"));
         start(&["router".to_owned(), "--port=0".to_owned()].into_iter().chain(nodes).collect::<Vec<_>>())
     }
+}
+
+/// Returns a free data port and peer port for each shard node.
+fn free_ports() -> Vec<(u16, u16)> {
+    let port = || ports::free_port(&[IpAddr::V4(Ipv4Addr::LOCALHOST)]).unwrap();
+    (0..SHARDS).map(|_| (port(), port())).collect()
 }
 
 fn start(args: &[String]) -> Service {
@@ -160,6 +164,35 @@ async fn node_with_lost_folder_never_creates_a_second_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_nodes_can_change_their_addresses_at_once() {
+    let mut release = Release::new();
+    let mut shards = [0, 1, 2].map(|index| release.start_shard(index));
+    shards.iter_mut().for_each(|shard| drop(shard.ready_line().unwrap()));
+    let mut router = release.start_router();
+    fill(&Api::connect(&url_of(&router.ready_line().unwrap())).await.unwrap()).await;
+    for shard in shards {
+        shard.kill9();
+    }
+
+    release.ports = free_ports();
+    let mut shards = [0, 1, 2].map(|index| release.start_shard(index));
+    shards.iter_mut().for_each(|shard| drop(shard.ready_line().unwrap()));
+    let mut router = release.start_router();
+    let client = Api::connect(&url_of(&router.ready_line().unwrap())).await.unwrap();
+    let counted = eventually("all records are counted", TIMEOUT, async || {
+        client.count_matching("c", None).await.ok().filter(|total| *total == RECORDS)
+    });
+    counted.await.unwrap();
+    let addresses = eventually("the map contains all new addresses", TIMEOUT, async || {
+        let nodes = client.placement().await.ok()?.nodes;
+        let is_current =
+            |(port, _): &(u16, u16)| nodes.iter().any(|node| node.address.ends_with(&format!(":{port}")));
+        release.ports.iter().all(is_current).then_some(())
+    });
+    addresses.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_lost_folder_joins_again_with_the_same_command() {
     let release = Release { has_ordinals: false, ..Release::new() };
     let [mut first, mut second, mut third] = [0, 1, 2].map(|index| release.start_shard(index));
@@ -185,6 +218,8 @@ async fn node_with_lost_folder_joins_again_with_the_same_command() {
         (states == expected).then_some(())
     });
     reported.await.unwrap();
+    let listed = call(&url, &["ctl", "nodes"]);
+    assert!(listed.stderr.contains("flotilla ctl replace 1 --wait"), "{listed:?}");
     let replaced = call(&url, &["ctl", "replace", "1", "--wait"]);
     assert!(replaced.code == Some(0) && replaced.stderr.ends_with("moves have finished\n"), "{replaced:?}");
     let removed = eventually("the old id is removed", TIMEOUT, async || {

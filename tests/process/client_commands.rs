@@ -40,6 +40,29 @@ fn write_sales(dir: &Path) -> String {
 }
 
 #[test]
+fn export_saves_all_partitions_except_a_damaged_one() {
+    let dir = crate::folder();
+    let (sales, data) = (write_sales(dir.path()), dir.path().join("data"));
+    let start = || Server::start(crate::binary(), &data, &[]).unwrap();
+    let server = start();
+    run_with(&server.url(), &["collections", "create", "--collection", "sales", "--partitions", "4"]);
+    run_with(&server.url(), &["import", "--collection", "sales", "--records", &sales, "--key", "id"]);
+    server.terminate().unwrap();
+    let partition = std::fs::read_dir(data.join("partitions")).unwrap().next().unwrap().unwrap().path();
+    std::fs::write(partition.join("QUARANTINED"), "damaged").unwrap();
+
+    let server = start();
+    let file = dir.path().join("rest.jsonl").to_str().unwrap().to_owned();
+    let export = ["export", "--collection", "sales", "--file", &file, "--allow-partial"];
+    let summary = last_json(&run_with(&server.url(), &export));
+    assert_eq!(summary["missing_partitions"], 1);
+    assert!((1_500..3_000).contains(&summary["records"].as_u64().unwrap()), "{summary}");
+    let import = ["import", "--collection", "rest", "--records", &file, "--create"];
+    assert_eq!(last_json(&run_with(&server.url(), &import))["records"], summary["records"]);
+    server.terminate().unwrap();
+}
+
+#[test]
 fn groups_are_ordered_by_revenue_and_missing_records_are_reported() {
     let dir = crate::folder();
     let sales = write_sales(dir.path());
@@ -72,6 +95,31 @@ fn groups_are_ordered_by_revenue_and_missing_records_are_reported() {
 }
 
 #[test]
+fn new_collections_use_the_strategy_of_the_server() {
+    let dir = crate::folder();
+    let (config, records) = (dir.path().join("flotilla.yaml"), dir.path().join("records.jsonl"));
+    std::fs::write(&config, "cluster: {partitions: 3, sharding: {strategy: range}}\n").unwrap();
+    std::fs::write(&records, "{\"id\": \"a\"}\n").unwrap();
+    let flags = ["--config", config.to_str().unwrap()];
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &flags).unwrap();
+    let run = |args: &[&str]| run_with(&server.url(), args);
+    run(&["collections", "create", "created"]);
+    let records = records.to_str().unwrap();
+    run(&["import", "--collection", "imported", "--records", records, "--key", "id", "--create"]);
+    run(&["collections", "create", "files", "--shard-delimiter", "/"]);
+    for (name, strategy, partitions) in
+        [("created", "range", 1), ("imported", "range", 1), ("files", "shard_key", 3)]
+    {
+        let described = last_json(&run(&["collections", "describe", name, "--output", "json"]));
+        assert_eq!(
+            (&described["strategy"], &described["partitions"]),
+            (&json!(strategy), &json!(partitions))
+        );
+    }
+    server.terminate().unwrap();
+}
+
+#[test]
 fn client_commands_share_address_names_and_json_output() {
     let dir = crate::folder();
     let sales = write_sales(dir.path());
@@ -85,7 +133,8 @@ fn client_commands_share_address_names_and_json_output() {
     let vector = ["--vector", "default:2:cosine"];
     let created = on_sales(&[&["collections", "create"][..], &vector].concat());
     assert_eq!(created, json!({"created": "sales"}));
-    assert_eq!(on_sales(&["import", "--records", &sales, "--key", "id"])["records"], 3_000);
+    let import = ["import", "--records", &sales, "--key", "id", "--without-vectors"];
+    assert_eq!(on_sales(&import)["records"], 3_000);
     let updated = on_sales(&["collections", "update", "--field", "price:integer"]);
     assert_eq!(updated, json!({"updated": "sales"}));
     assert_eq!(on_sales(&["collections", "describe"])["fields"], json!({"price": "integer"}));

@@ -15,6 +15,7 @@ mod factors;
 mod folder;
 mod generations;
 mod links;
+mod lost_folder;
 mod memory;
 mod moves;
 mod pause;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::cluster::ports;
-use flotilla_tests::process::{Service, command};
+use flotilla_tests::process::{Service, Signal, command};
 use flotilla_tests::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ impl SharedConfig {
             "server:\n  port: {port}\ncluster:\n  enabled: true\n  partitions: 2\n  shards:\n{shards}  \
              sharding:\n    replication_factor: 2\n"
         );
-        let file = dir.path().join("fleet.yaml");
+        let file = dir.path().join("cluster.yaml");
         std::fs::write(&file, text).unwrap();
         SharedConfig { dir, file, peer_port }
     }
@@ -56,7 +56,7 @@ impl SharedConfig {
     fn shard(&self, shard: u8) -> Service {
         let address = host(shard);
         let variables = [
-            ("SHARD_ID", format!("fleet-shard-{shard}")),
+            ("SHARD_ID", format!("test-shard-{shard}")),
             ("FLOTILLA_SERVER_BIND", address.to_string()),
             ("FLOTILLA_REPLICATION_BIND_ADDRESS", format!("{address}:{}", self.peer_port)),
         ];
@@ -128,6 +128,14 @@ async fn one_config_file_starts_a_cluster() {
     })
     .await
     .unwrap();
+
+    let members: Vec<Service> = shards.into_iter().chain([replica, router]).collect();
+    members.iter().for_each(|member| member.signal(Signal::Terminate).unwrap());
+    for member in members {
+        let log = member.wait_for_drain().unwrap();
+        let (_, drain) = log.split_once("draining").expect("the member drains");
+        assert!(!drain.contains("ERROR"), "a stop of all members logs no errors: {log}");
+    }
 }
 
 #[test]

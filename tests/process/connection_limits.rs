@@ -277,7 +277,7 @@ async fn server_stays_available_under_attack() {
     // Afterwards all connections are closed and no answer waits.
     eventually("all connections are closed", TIMEOUT, async || {
         let open = metric(&server, "flotilla_connections{", &["api"]);
-        (open <= 2 && metric(&server, "flotilla_answer_bytes_waiting", &[]) == 0).then_some(())
+        (open <= 2 && metric(&server, "flotilla_response_bytes_waiting", &[]) == 0).then_some(())
     })
     .await
     .unwrap();

@@ -78,6 +78,30 @@ impl Files {
 }
 
 #[test]
+fn replacement_by_an_incomplete_file_needs_confirmation() {
+    let files = Files::start();
+    files.write("shops.csv", "id,city\n1,Rome\n2,Rome\n3,Rome\n4,Bonn\n");
+    files.import("shops", &["--records", "shops.csv", "--key", "id"]);
+    files.write("empty.jsonl", "");
+    files.write("one.csv", "id,city\n1,Rome\n");
+    let replace =
+        ["import", "--collection", "shops", "--key", "id", "--replace", "city = 'Rome'", "--records"];
+    let with = |args: &[&'static str]| [&replace[..], args].concat();
+    // Standard input is empty.
+    for (file, deleted) in [("empty.jsonl", 3), ("-", 3), ("one.csv", 2)] {
+        let error = files.error(&with(&[file]));
+        let expected = format!("this would delete at least {deleted} records; use --yes to confirm");
+        assert!(error.contains(&expected) && error.contains("nothing was replaced"), "{file}: {error}");
+        assert_eq!(files.records("shops").len(), 4, "{file}");
+    }
+    for (file, remaining) in [("one.csv", 2), ("-", 1)] {
+        files.run(&with(&[file, "--yes"]));
+        assert_eq!(files.records("shops").len(), remaining, "{file}");
+    }
+    files.server.terminate().unwrap();
+}
+
+#[test]
 fn exported_collections_are_restored() {
     let files = Files::start();
     files.run(&[
@@ -196,7 +220,10 @@ fn values_never_change_silently() {
         ),
         ("twice.jsonl", "{\"n\": 1, \"n\": 2}\n", "line 1: the name `n` occurs twice"),
         ("large.jsonl", "{\"n\": 123456789012345678901}\n", "needs more than 64 bits and would be rounded"),
+        ("long.jsonl", "{\"n\": 99999999999999.99}\n", "the decimal 99999999999999.99 would be rounded"),
+        ("exponent.jsonl", "{\"n\": 1e400}\n", "the number is too large; the maximum is about 1.8e308"),
         ("nan.jsonl", "{\"n\": NaN}\n", "JSON has no NaN; write null"),
+        ("both.csv", "a,b;c\n1,2;3\n", "the delimiter can be `,` or `;`; set --delimiter"),
     ] {
         files.write(name, text);
         let error = files.error(&["import", "--collection", "failed", "--create", "--records", name]);
@@ -276,6 +303,10 @@ fn misspelled_fields_are_reported() {
     assert!(exported.stdout.starts_with("key,city,citty\n0,Bonn,\n"), "{}", exported.stdout);
     let warning = "unknown field `citty`: neither the schema nor any record has it; did you mean `city`?";
     assert!(exported.stderr.contains(warning), "{}", exported.stderr);
+    // Without --fields, the export reads the records twice.
+    let filter = ["--filter", "city = \"Bonn\" or citty = \"Bonn\""];
+    let filtered = files.run(&[&export[..5], &filter].concat()).stderr;
+    assert_eq!(filtered.matches("unknown field `citty`").count(), 1, "{filtered}");
     let query = ["query", "--collection", "cities", "--order-by"];
     assert!(files.run(&[&query[..], &["citty"]].concat()).stderr.contains(warning));
     files.server.terminate().unwrap();
@@ -319,7 +350,12 @@ fn repeated_imports_keep_vectors() {
     let mut records = files.records("docs");
     records.sort_by_key(|record| record["key"].as_u64());
     assert_eq!(records, expected);
-    let replaced = files.run(&names).stdout;
+    let error = files.error(&names);
+    assert!(
+        error.contains("the collection has vectors, but the records have none: set --vectors"),
+        "{error}"
+    );
+    let replaced = files.run(&[&names[..], &["--without-vectors"]].concat()).stdout;
     assert!(replaced.contains("\"without_vector\":3}"), "{replaced}");
     files.server.terminate().unwrap();
 }

@@ -1,5 +1,5 @@
-//! An import that is faster than indexing: the import is throttled, searches scan few unindexed records, and the status shows
-//! the progress.
+//! An import that is faster than indexing: the import is throttled, searches scan few unindexed records, the status shows the
+//! progress, and one graph remains.
 
 use std::time::Duration;
 
@@ -100,6 +100,11 @@ async fn slow_indexing_throttles_import() {
         "{found} of {} neighbors were found, with a target recall of 0.8",
         10 * QUERIES
     );
+    let merged = eventually("one graph and a few unsealed records remain", TIMEOUT, async || {
+        let state = status().await;
+        (state.segments <= 2 && state.unindexed_vectors < 128).then_some(())
+    });
+    merged.await.unwrap();
     let measured = eventually("the server reports a measured recall", TIMEOUT, async || {
         client.search(query(false, None)).await.unwrap();
         let page = http::get(server.address(), "/metrics").unwrap();

@@ -23,7 +23,6 @@ pub(crate) const OPEN: &str = "open";
 pub(crate) const STRICT: &str = "strict";
 pub(crate) const DIMS: usize = 4;
 
-/// A request.
 pub(crate) enum Request {
     Create(v1::CreateCollectionRequest),
     Update(v1::UpdateCollectionRequest),

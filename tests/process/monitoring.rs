@@ -233,7 +233,7 @@ async fn placement_map_can_be_watched() {
     let collection = &map.collections[0];
     assert_eq!(collection.slots.len(), 1_024);
     assert!(collection.slots.iter().all(|owner| (*owner as usize) < collection.partitions.len()));
-    assert_eq!(collection.partitions.len(), 4);
+    assert_eq!(collection.partitions.len(), 1, "a single node creates one partition");
     drop((maps, cluster, client));
     server.terminate().unwrap();
 }

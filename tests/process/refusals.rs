@@ -95,10 +95,14 @@ async fn failures_of_nodes_are_explained() {
     };
 
     // A shard node is no router, and unknown pages do not exist.
-    let node = cluster.node(0).url();
+    let (node, peers) = (cluster.node(0).url(), format!("http://{}", cluster.node(0).peer_address()));
     assert_refused(&["count", "--to", &node, "--collection", "c"], &["does not serve", "port of a router"]);
+    assert_refused(&["count", "--to", &peers, "--collection", "c"], &["for other nodes", "port of a router"]);
     for address in [router_address, cluster.node(0).address()] {
-        assert_eq!(http::get(address, "/healthz").unwrap().status, 404);
+        assert_eq!(http::get(address, "/unknown").unwrap().status, 404);
+        // Web pages can send such a request without permission, but no gRPC call.
+        let request = http::send_json(address, "POST", "/flotilla.v1.Collections/List", "", "\0\0\0\0\0");
+        assert_eq!(request.unwrap().status, 404);
         let index = http::get(address, "/").unwrap();
         let index: Value = serde_json::from_str(&index.body).unwrap();
         assert_eq!(index["flotilla_version"], env!("CARGO_PKG_VERSION"));
@@ -113,6 +117,11 @@ async fn failures_of_nodes_are_explained() {
             &["nothing was changed", "Add a shard node"],
         );
     }
+    let second = cluster.node(1).id().to_string();
+    assert_refused(
+        &["ctl", "replace", &third, "--by", &second, "--to", &router],
+        &["replace.new_node", "it already has a replica of the same partitions"],
+    );
     assert_eq!(states(), ["active"; 3]);
 
     // One node is down: everything works.

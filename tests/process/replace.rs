@@ -3,15 +3,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::server::Server;
+use flotilla_tests::wait::eventually;
 use futures::StreamExt as _;
 use futures::stream;
 use tonic::{Code, Status};
 
 pub(crate) const COLLECTION: &str = "vms";
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the records of a generation. Consecutive generations have different sizes.
 pub(crate) fn records_of(generation: i64) -> Vec<v1::Record> {
@@ -174,6 +177,47 @@ async fn readers_see_exactly_one_generation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_id_identifies_one_set() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let api = Api::connect(&server.url()).await.unwrap();
+    create_collection(&api).await;
+    let first = replace(&api, messages(id(1), &records_of(1))).await.unwrap();
+    let mut same_set = records_of(1);
+    same_set.reverse();
+    let retry = replace(&api, messages(id(1), &same_set)).await.unwrap();
+    assert_eq!((retry.written, retry.inserted), (first.written, first.inserted));
+    let error = replace(&api, messages(id(1), &records_of(2))).await.unwrap_err();
+    assert_eq!(error.code(), Code::InvalidArgument);
+    assert!(error.message().contains("request.serial: client 77 has already used the number 1"), "{error}");
+    assert_eq!(generation_counts(&api).await, [(1, first.written)]);
+
+    // The client repeats a request with another set while the first attempt still runs. The two sets never mix.
+    let (end_sender, end) = tokio::sync::oneshot::channel::<()>();
+    let (started_sender, mut started) = tokio::sync::mpsc::channel(1);
+    let begin = stream::iter(messages(id(2), &records_of(2)).into_iter().take(6));
+    let rest = stream::once(async move {
+        started_sender.send(()).await.unwrap();
+        end.await.unwrap();
+        v1::ReplaceRequest::default()
+    });
+    let mut records = v1::records_client::RecordsClient::new(api.channel());
+    let first_attempt = tokio::spawn(async move { records.replace(begin.chain(rest)).await });
+    started.recv().await.unwrap();
+    // The server can open the first attempt after the second one, and then cancels the second one.
+    let committed = eventually("a later attempt is committed", TIMEOUT, async || {
+        replace(&api, messages(id(2), &records_of(3))).await.ok()
+    });
+    let committed = committed.await.unwrap();
+    end_sender.send(()).unwrap();
+    let error = first_attempt.await.unwrap().unwrap_err();
+    assert!(matches!(error.code(), Code::Aborted | Code::InvalidArgument), "{error}");
+    assert_eq!(committed.written as usize, records_of(3).len());
+    assert_eq!(generation_counts(&api).await, [(3, committed.written)]);
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_replacement_has_no_effect() {
     let dir = crate::folder();
     let (data, settings) = (dir.path().join("data"), crate::small_settings(dir.path()));
@@ -215,6 +259,43 @@ async fn interrupted_replacement_has_no_effect() {
     assert_eq!((repeated.written, repeated.removed), (1_300, 500), "the repeat returns the first response");
     let response = replace(&api, messages(id(4), &records_of(4))).await.unwrap();
     assert_eq!((generation_counts(&api).await, response.written), (vec![(4, 1_400)], 1_400));
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replacements_and_growth_do_not_block_each_other() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let api = Api::connect(&server.url()).await.unwrap();
+    create_collection(&api).await;
+    let is_grown = Arc::new(AtomicBool::new(false));
+    let writers: Vec<_> = (0..3)
+        .map(|writer: u64| {
+            let (api, is_grown) = (api.clone(), is_grown.clone());
+            tokio::spawn(async move {
+                let mut serial = 1_000 * writer;
+                while !is_grown.load(Ordering::SeqCst) {
+                    serial += 1;
+                    replace(&api, messages(id(serial), &records_of(serial as i64))).await.unwrap();
+                }
+            })
+        })
+        .collect();
+    let goal = v1::AddPartitions { collection: COLLECTION.into(), partitions: 8 };
+    let goal = Some(v1::plan_request::Goal::AddPartitions(goal));
+    api.apply(v1::ApplyRequest { plan: Some(v1::PlanRequest { goal }), epoch: 0 }).await.unwrap();
+    let moved = eventually("all slots have moved", TIMEOUT, async || {
+        let moves = api.moves(v1::MovesRequest {}).await.ok()?.moves;
+        moves.iter().all(|m| m.state() == v1::MoveState::Done).then_some(moves.len())
+    });
+    assert!(moved.await.unwrap() > 0);
+    is_grown.store(true, Ordering::SeqCst);
+    for writer in writers {
+        writer.await.unwrap();
+    }
+    let counts = generation_counts(&api).await;
+    let [(generation, count)] = counts[..] else { panic!("{counts:?}") };
+    assert_eq!(count as usize, records_of(generation).len());
     server.terminate().unwrap();
 }
 
@@ -265,6 +346,57 @@ async fn scan_pages_show_one_state_despite_writes() {
         if order_by.is_empty() {
             assert!(scanned.iter().all(|(_, generation)| *generation == Some(1)));
         }
+    }
+    server.terminate().unwrap();
+}
+
+/// Returns the request for the first page of the replaced set.
+fn first_page() -> v1::ScanRequest {
+    let (collection, filter) = (COLLECTION.to_owned(), Some(set_filter()));
+    v1::ScanRequest { collection, filter, limit: 190, with_payload: true, ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scan_pages_show_the_set_before_a_replacement() {
+    let dir = crate::folder();
+    let (data, settings) = (dir.path().join("data"), crate::small_settings(dir.path()));
+    let start = || Server::start(crate::binary(), &data, &["--config", &settings]).unwrap();
+    let server = start();
+    let api = Api::connect(&server.url()).await.unwrap();
+    create_collection(&api).await;
+    replace(&api, messages(id(1), &records_of(1))).await.unwrap();
+    for order_by in ["", "gen"] {
+        let before = generation_counts(&api).await;
+        let mut request = v1::ScanRequest { order_by: order_by.into(), ..first_page() };
+        let mut generations = std::collections::BTreeMap::new();
+        loop {
+            let page = api.scan(request.clone()).await.unwrap();
+            assert!(!page.state_changed, "ordered by `{order_by}`");
+            for record in &page.records {
+                *generations.entry(api::int_of(record, "gen").unwrap()).or_insert(0) += 1;
+            }
+            if page.next.is_empty() {
+                break;
+            }
+            request.next = page.next;
+            let next = generation_counts(&api).await[0].0 + 1;
+            replace(&api, messages(id(next as u64), &records_of(next))).await.unwrap();
+        }
+        assert_eq!(generations.into_iter().collect::<Vec<_>>(), before, "ordered by `{order_by}`");
+    }
+
+    // After a restart, the server has only the new state. All further pages report this.
+    let mut request = first_page();
+    request.next = api.scan(request.clone()).await.unwrap().next;
+    server.terminate().unwrap();
+    let server = start();
+    let api = Api::connect(&server.url()).await.unwrap();
+    // The keys of this set follow those of the first page.
+    replace(&api, messages(id(38), &records_of(38))).await.unwrap();
+    for _ in 0..2 {
+        let page = api.scan(request.clone()).await.unwrap();
+        assert!(page.state_changed);
+        request.next = page.next;
     }
     server.terminate().unwrap();
 }

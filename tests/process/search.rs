@@ -280,6 +280,31 @@ async fn check_aggregations(client: &Api) {
     }
 }
 
+/// Hits contain the requested parts of the written records, for few and for many hits.
+async fn check_records(client: &Api) {
+    for (name, _) in COLLECTIONS {
+        for (offset, limit, fields) in [(0, 5, vec![]), (10, 40, vec![]), (3, 30, vec!["shelf".to_owned()])] {
+            let request = v1::SearchRequest {
+                with_payload: fields.is_empty(),
+                with_vectors: true,
+                fields: fields.clone(),
+                offset,
+                ..exact(name, &direction(1), limit)
+            };
+            let hits = client.search(request).await.unwrap().hits;
+            assert_eq!(hits.len(), limit as usize);
+            for (row, hit) in keys(&hits).into_iter().zip(&hits) {
+                let found = hit.record.as_ref().unwrap();
+                let mut written = record(row).payload;
+                written.retain(|name, _| fields.is_empty() || fields.contains(name));
+                assert_eq!(found.payload, written, "{name}");
+                assert_eq!(api::vector_of(found).len(), DIMS);
+                assert!(found.version > 0);
+            }
+        }
+    }
+}
+
 async fn check_explain(client: &Api) {
     for (name, partitions) in COLLECTIONS {
         let request = v1::SearchRequest { explain: true, ..exact(name, &direction(1), 5) };
@@ -317,6 +342,7 @@ async fn search_results_do_not_depend_on_partition_count() {
     check_groups(&client).await;
     check_explain(&client).await;
     check_aggregations(&client).await;
+    check_records(&client).await;
     check_command_line(&server.url());
     drop(client);
     server.terminate().unwrap();

@@ -8,6 +8,7 @@ mod cluster;
 mod connections;
 mod keys;
 mod metrics;
+mod rest;
 mod tenants;
 
 use std::net::SocketAddr;
@@ -20,7 +21,6 @@ use flotilla_tests::process::{Finished, Service, Signal, command, run};
 
 /// Timeout until a server applies a changed file.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(40);
-/// Timeout of each call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn path_str(path: &Path) -> &str {
@@ -118,7 +118,6 @@ fn command_with_key(args: &[&str], key: &str) -> Command {
     command
 }
 
-/// Asserts that no text contains a secret.
 fn assert_no_secrets(texts: &[(&str, &str)], secrets: &[&str]) {
     for (name, text) in texts {
         for secret in secrets {

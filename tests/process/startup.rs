@@ -3,11 +3,15 @@
 
 use std::net::TcpListener;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use flotilla_proto::v1;
 use flotilla_tests::api;
+use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::server::Server;
+
+use crate::cluster::lock_cluster;
 
 /// Runs `flotilla up`, which must fail. Returns the error line.
 fn startup_error(args: &[&str]) -> String {
@@ -110,6 +114,25 @@ async fn folder_in_use_is_rejected() {
     let server = Server::start(crate::binary(), &data, &[]).unwrap();
     assert_eq!(server.client().await.unwrap().count_matching("c", None).await.unwrap(), 1);
     server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn folder_of_a_cluster_member_is_rejected() {
+    let _lock = lock_cluster().await;
+    let dir = crate::folder();
+    let folders = [0, 1].map(|index| dir.path().join(format!("node-{index}")));
+    let data_folders = folders.iter().cloned().enumerate().collect();
+    let options = ClusterOptions { data_folders, ..ClusterOptions::with_members(2, 0, 1) };
+    let mut cluster = Cluster::start(crate::binary(), options).await.unwrap();
+    for index in [1, 0] {
+        cluster.terminate(index).await.unwrap();
+    }
+    for folder in &folders {
+        let started = Instant::now();
+        let line = startup_error(&["--data", path_str(folder), "--port", "0"]);
+        assert_contains(&line, &["this folder belongs to a cluster: use `flotilla node`"]);
+        assert!(started.elapsed() < Duration::from_secs(10), "after {:?}", started.elapsed());
+    }
 }
 
 #[test]

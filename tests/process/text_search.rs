@@ -50,10 +50,42 @@ fn words_of_many_scripts_are_found_in_sentences() {
     };
     for (key, _, word) in SENTENCES {
         let found = search("text", word);
-        assert!(found.contains("1 hits") && found.contains(key), "{word}: {found}");
+        assert!(found.contains("1 hit in") && found.contains(key), "{word}: {found}");
     }
     assert!(search("text", "resume").contains("0 hits"));
     assert!(search("plain", "RESUMES").contains("french"));
+    server.terminate().unwrap();
+}
+
+/// `certificates` has the stem `certif`, and `certify` has `certifi`.
+#[test]
+fn beginnings_longer_than_the_stem_are_found() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let url = server.url();
+    run_ok(&["collections", "create", "--to", &url, "notes", "--field", "text:text:english"]);
+    let file = dir.path().join("notes.jsonl");
+    let texts = [("tls", "Renew the certificates"), ("iso", "They certify it"), ("mood", "A happy host")];
+    let record = |(key, text): &(&str, &str)| serde_json::json!({ "id": key, "text": text }).to_string();
+    std::fs::write(&file, texts.iter().map(record).collect::<Vec<_>>().join("\n")).unwrap();
+    let file = file.to_str().unwrap();
+    run_ok(&["import", "--to", &url, "--collection", "notes", "--records", file, "--key", "id"]);
+    let search = |words: &str, option: &str| {
+        let target = ["search", "--to", &url, "--collection", "notes", "--text-field", "text"];
+        run_ok(&[&target[..], &["--text", words, "--prefix", option]].concat())
+    };
+    for beginning in ["certific", "certifica", "certificat", "certificate", "certificates"] {
+        for (words, option) in [(beginning.to_owned(), "--fuzzy=0"), (format!("the {beginning}"), "--phrase")]
+        {
+            let found = search(&words, option);
+            assert!(found.contains("1 hit in") && found.contains("[certificates]"), "{words}: {found}");
+        }
+    }
+    assert!(search("certif", "--fuzzy=0").contains("2 hits"));
+    assert!(search("happy", "--fuzzy=0").contains("[happy]"));
+    assert!(search("hosp", "--fuzzy=0").contains("0 hits"));
+    // One edit from the word, but four from its stem.
+    assert!(search("certificats", "--fuzzy=1").contains("[certificates]"));
     server.terminate().unwrap();
 }
 

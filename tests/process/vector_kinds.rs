@@ -185,7 +185,7 @@ async fn vectors_of_every_kind_are_stored_and_searched() {
         "v",
         "--vector-name",
         "words",
-        "--continue",
+        "--without-vectors",
         "--rejects",
         rejects.to_str().unwrap(),
     ]);

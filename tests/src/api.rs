@@ -16,7 +16,6 @@ use futures::Stream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-/// Timeout of each call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Page size of [`Api::scan_all`], in records.
 const SCAN_PAGE_RECORDS: u32 = 500;
@@ -232,12 +231,12 @@ impl Api {
     }
 }
 
-/// A text key.
+/// Creates a text key, which sorts after all numeric keys.
 pub fn key(text: impl Into<String>) -> v1::Key {
     v1::Key { kind: Some(v1::key::Kind::Text(text.into())) }
 }
 
-/// A number key.
+/// Creates a numeric key, which sorts before all text keys.
 pub fn number_key(number: u64) -> v1::Key {
     v1::Key { kind: Some(v1::key::Kind::Number(number)) }
 }

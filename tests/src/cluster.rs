@@ -198,7 +198,7 @@ impl Cluster {
         &self.nodes
     }
 
-    /// Returns a router by index.
+    /// Returns a router by its index. Panics if it does not exist.
     pub fn router(&self, index: usize) -> &Member {
         &self.routers[index]
     }
@@ -305,6 +305,15 @@ impl Cluster {
     /// Returns an error if the node does not become ready.
     pub async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         self.nodes[index].start(&mut self.launch).await
+    }
+
+    /// Deletes the data folder of a node that has exited, and restarts the node with the same command. It joins with a new id.
+    ///
+    /// # Errors
+    /// Returns an error if the folder cannot be deleted, or if the node does not become ready.
+    pub async fn restart_without_data(&mut self, index: usize) -> anyhow::Result<()> {
+        self.nodes[index].delete_data()?;
+        self.restart(index).await
     }
 
     /// Restarts a router that has exited, with the same port.

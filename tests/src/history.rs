@@ -82,12 +82,12 @@ pub enum OperationKind {
     Patch(u64, Precondition),
     /// A conditional write that changed nothing because its condition did not hold.
     ConditionFailed {
-        /// The condition.
+        /// The condition that did not hold.
         expect: Precondition,
         /// Whether the record existed.
         existed: bool,
     },
-    /// A delete.
+    /// A delete of a record that may be missing.
     Delete {
         /// Whether the record existed, if the answer shows it.
         existed: Option<bool>,
@@ -112,7 +112,7 @@ impl OperationKind {
         }
     }
 
-    /// Returns the value that the operation read.
+    /// Returns the value that a read returned. `None` for a missing record, and for writes.
     pub fn read_value(self) -> Value {
         match self {
             OperationKind::Read(value, _) => value,
@@ -145,7 +145,7 @@ impl OperationKind {
 /// A position in a partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// The partition.
+    /// Id of the partition.
     pub partition: u64,
     /// The log index.
     pub index: u64,
@@ -156,7 +156,7 @@ pub struct Position {
 pub struct Operation {
     /// The id of the client.
     pub client: u64,
-    /// The key.
+    /// The key that the call read or changed.
     pub key: Key,
     /// The kind of operation and its result.
     pub kind: OperationKind,
@@ -223,7 +223,7 @@ pub struct SetAnswer {
     pub returned: u64,
     /// The requested freshness.
     pub freshness: Freshness,
-    /// The result.
+    /// The keys or the count in the answer.
     pub seen: SetResult,
 }
 
@@ -389,12 +389,12 @@ impl Recorder {
         u64::try_from(self.begin.elapsed().as_micros()).unwrap_or(NEVER - 1)
     }
 
-    /// Returns a new client id.
+    /// Returns a client id that this recorder has not returned before.
     pub fn next_client_id(&self) -> u64 {
         self.clients.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Changes the history.
+    /// Calls `change` with the locked history.
     pub fn update<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
         change(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -1,4 +1,4 @@
-//! A minimal HTTP/1 client for probes and metrics.
+//! A minimal HTTP/1 client for probes, metrics and REST APIs.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -33,7 +33,7 @@ pub fn get(address: SocketAddr, path: &str) -> anyhow::Result<Page> {
 /// # Errors
 /// Returns an error if the connection fails or the response is not HTTP.
 pub fn get_with_key(address: SocketAddr, path: &str, key: &str) -> anyhow::Result<Page> {
-    send(address, "GET", path, &format!("Authorization: Bearer {key}\r\n"))
+    send(address, "GET", path, &format!("Authorization: Bearer {key}\r\n"), "")
 }
 
 /// Sends a request without a body.
@@ -41,14 +41,32 @@ pub fn get_with_key(address: SocketAddr, path: &str, key: &str) -> anyhow::Resul
 /// # Errors
 /// Returns an error if the connection fails or the response is not HTTP.
 pub fn call(address: SocketAddr, method: &str, path: &str) -> anyhow::Result<Page> {
-    send(address, method, path, "")
+    send(address, method, path, "", "")
 }
 
-fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> anyhow::Result<Page> {
+/// Sends a request with a JSON body. Each line of `headers` ends with `\r\n`.
+///
+/// # Errors
+/// Returns an error if the connection fails or the response is not HTTP.
+pub fn send_json(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> anyhow::Result<Page> {
+    send(address, method, path, &format!("Content-Type: application/json\r\n{headers}"), body)
+}
+
+fn send(address: SocketAddr, method: &str, path: &str, headers: &str, body: &str) -> anyhow::Result<Page> {
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).context("cannot connect")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     // With HTTP/1.0 the body ends with the connection and is never chunked.
-    write!(stream, "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: 0\r\n{headers}\r\n")?;
+    let length = body.len();
+    write!(
+        stream,
+        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
+    )?;
     let mut bytes = Vec::new();
     stream.take(BYTES_MAX).read_to_end(&mut bytes).context("cannot read the response")?;
     let text = String::from_utf8(bytes).context("the response is not UTF-8")?;

@@ -8,12 +8,12 @@
 //! Submodules contain the conditional writes and patches, records that expire, groups that are replaced at once, and reads of
 //! the whole collection (scan, exact search, count, aggregation).
 
-mod decided;
+mod collection_reads;
 mod expiring;
 mod groups;
+mod key_writes;
 mod owners;
 mod response;
-mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use rand::rngs::SmallRng;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use self::decided::{IntendedWrite, SentWrite, WriteRequest};
 pub use self::groups::group_collection;
+use self::key_writes::{IntendedWrite, SentWrite, WriteRequest};
 pub use self::owners::KeyOwners;
 use self::response::{coverage_indexes, outcome, positions, token};
 use crate::api::{self, Api, int_of, vector_of};
@@ -68,7 +68,7 @@ pub const VERBS: [&str; 17] = [
 pub struct WorkloadOptions {
     /// The collection, created from [`collection`].
     pub collection: String,
-    /// Number of clients.
+    /// Number of concurrent clients (default 8).
     pub clients: usize,
     /// Number of keys. All clients share the keys `1..=keys`.
     pub keys: Key,
@@ -231,7 +231,6 @@ pub struct Client {
     serial: u64,
     /// The last write that can be sent again.
     last_write: Option<SentWrite>,
-    /// The last replacement.
     last_replacement: Option<Vec<v1::ReplaceRequest>>,
     /// Versions and values of records that this client has read or written, as `(value, version)`.
     known_versions: BTreeMap<Key, (u64, u64)>,

@@ -17,7 +17,6 @@ use crate::wait::eventually_blocking;
 
 /// Timeout of a start. Other tests may keep the machine busy.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of a drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 /// Timeout for the disk calls that are in progress when a process is stopped.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -32,7 +32,7 @@ pub enum Direction {
     ToClient,
 }
 
-/// Both directions.
+/// Both directions, for faults that affect the whole connection.
 pub const BOTH: [Direction; 2] = [Direction::ToServer, Direction::ToClient];
 
 /// The faults that apply to all connections.

@@ -51,6 +51,8 @@ const LINES_MAX: usize = 700;
 const LINES_LONG: usize = 600;
 /// Long files and their maximum number of lines.
 const LONG_FILES: &[(&str, usize)] = &[];
+/// Maximum number of lines of a documentation page.
+const PAGE_LINES_MAX: usize = 300;
 
 /// The modules of `node/src` by layer, lowest first. A layer may use only lower layers, not its neighbors or higher layers.
 /// Cargo enforces the order of the crates below them: env, index, log, storage, query, raft. `fuzz` is not part of the
@@ -66,7 +68,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// Source folders whose top-level modules have no import cycles.
-const ACYCLIC: &[&str] = &["proto/src", "router/src", "client/cli/src"];
+const ACYCLIC: &[&str] = &["proto/src", "router/src", "router/qdrant/src", "client/cli/src"];
 
 /// Crates that must not depend on each other: (crate, forbidden names).
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -81,9 +83,10 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
 const PANICS_MAX: &[(&str, usize)] =
     &[("proto", 0), ("node", 0), ("router", 0), ("client", 0), ("deploy", 0), ("benches/src", 0)];
 
-/// Maximum number of stilted constructions in the prose of a file, and the files that have more.
-const STILTED_MAX: usize = 2;
-const STILTED_FILES: &[(&str, usize)] = &[("node/storage/src/store.rs", 5)];
+/// Maximum number of stilted constructions in the prose of a file.
+const STILTED_MAX: usize = 1;
+/// Minimum number of ordinary verbs, such as "returns", per 1,000 words of the Rust comments.
+const ORDINARY_VERBS_MIN: usize = 7;
 
 /// Fails with a list of all findings.
 fn assert_no_findings(findings: Vec<String>, rule: &str) {
@@ -133,6 +136,13 @@ fn files_do_not_exceed_line_limit() {
             findings.push(format!("{}: {lines} lines: remove it from the list", file.path));
         }
     }
+    let pages = tree().texts().filter(|file| file.path.starts_with("docs/src/"));
+    let long_pages = pages
+        .map(|page| (&page.path, page.text.lines().count()))
+        .filter(|(_, lines)| *lines > PAGE_LINES_MAX);
+    findings.extend(
+        long_pages.map(|(path, lines)| format!("{path}: {lines} lines, the limit is {PAGE_LINES_MAX}")),
+    );
     assert_no_findings(findings, "long files");
 }
 
@@ -305,7 +315,7 @@ fn product_code_does_not_panic() {
 }
 
 /// Maximum number of crates in the default build. Each crate increases the build time.
-const CRATES_MAX: usize = 326;
+const CRATES_MAX: usize = 327;
 
 #[test]
 fn default_build_has_few_crates() {
@@ -389,19 +399,50 @@ fn relative_links_exist() {
 fn prose_is_plain() {
     assert_eq!(
         language::stilted(
-            "It returns what is there, and tells whom. There are no others. What remains is stored."
+            "It returns what is there, and tells whom. There are no others. They are none of ours, and it is no longer used."
         ),
         4
     );
-    let limit = |path: &str| {
-        STILTED_FILES.iter().find(|(file, _)| *file == path).map_or(STILTED_MAX, |(_, limit)| *limit)
-    };
     let counts =
         language::stilted_files(tree()).into_iter().filter(|(path, _)| !path.starts_with("tests/tests/tidy"));
-    let above = counts.filter(|(path, count)| *count > limit(path));
+    let above = counts.filter(|(_, count)| *count > STILTED_MAX);
     let found =
-        above.map(|(path, count)| format!("{path}: {count} constructions, the limit is {}", limit(path)));
+        above.map(|(path, count)| format!("{path}: {count} constructions, the limit is {STILTED_MAX}"));
     assert_no_findings(found.collect(), "prose that is hard to read: see tests/tests/tidy/language.rs");
+    let verbs = language::ordinary_verbs(tree());
+    assert!(
+        verbs >= ORDINARY_VERBS_MIN,
+        "{verbs} ordinary verbs per 1,000 words, at least {ORDINARY_VERBS_MIN}"
+    );
+}
+
+#[test]
+fn metrics_reference_is_complete() {
+    let is_name =
+        |text: &String| text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+    let mut in_code = BTreeSet::new();
+    for file in tree().rust() {
+        let literals = file.literals();
+        // Some files add the prefix to all names. Their other literals are labels.
+        let adds_prefix = literals.iter().any(|literal| literal == "flotilla_{name}");
+        let names = literals.into_iter().filter(is_name);
+        in_code.extend(names.filter_map(|name| match name.strip_prefix("flotilla_") {
+            Some(name) => Some(name.to_owned()),
+            None => adds_prefix.then_some(name),
+        }));
+    }
+    let reference = tree().texts().find(|file| file.path == "docs/src/metrics.md").unwrap();
+    let quoted: BTreeSet<&str> = reference.text.split('`').skip(1).step_by(2).collect();
+    let documented: BTreeSet<&str> = quoted.iter().filter_map(|text| text.split('{').next()).collect();
+    let has_row = |name: &String| {
+        documented.contains(name.as_str()) || documented.contains(format!("flotilla_{name}").as_str())
+    };
+    let missing = in_code.iter().filter(|name| name.contains('_') && !has_row(name));
+    let missing = missing.map(|name| format!("no row for flotilla_{name}"));
+    let metrics = documented.iter().filter_map(|name| name.strip_prefix("flotilla_"));
+    let removed =
+        metrics.filter(|name| !in_code.contains(*name)).map(|name| format!("no metric flotilla_{name}"));
+    assert_no_findings(missing.chain(removed).collect(), "docs/src/metrics.md");
 }
 
 #[test]

@@ -57,12 +57,10 @@ impl Files {
         files
     }
 
-    /// Returns the number of rows.
     pub(super) fn rows(&self) -> u64 {
         self.starts.last().copied().unwrap_or(0)
     }
 
-    /// Returns the number of files.
     pub(super) fn len(&self) -> u64 {
         self.starts.len() as u64 - 1
     }
@@ -96,18 +94,15 @@ impl Files {
         (self.key(row) == *key).then_some(row)
     }
 
-    /// Returns the key of a row.
     pub(super) fn key(&self, row: u64) -> Key {
         let (file, index) = self.file_and_segment(row);
         Key::Text(segment_key(&file_id(file), index))
     }
 
-    /// Returns the record of a row.
     pub(super) fn record(&self, row: u64) -> Record {
         Record { payload: self.payload(row), ..Record::new(self.key(row)) }
     }
 
-    /// Returns the payload of a row.
     pub(super) fn payload(&self, row: u64) -> Payload {
         let (file, index) = self.file_and_segment(row);
         let mut rng = self.rng(file, 1 + index);
@@ -183,7 +178,6 @@ pub(super) fn file_id(file: u64) -> String {
     format!("f{file:07}")
 }
 
-/// Returns the key of a segment.
 pub(super) fn segment_key(file_id: &str, index: u64) -> String {
     format!("{file_id}/{index:06}")
 }

@@ -22,7 +22,6 @@ const UPLOAD_SEGMENTS_MAX: u64 = 12;
 /// Number of hits of a text search.
 const TOP: u32 = 10;
 
-/// A query type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueryType {
     /// Gets a record by its key.
@@ -41,7 +40,6 @@ pub(super) enum QueryType {
     List(u32),
 }
 
-/// All query types.
 pub(super) const QUERY_TYPES: [QueryType; 9] = [
     QueryType::Get,
     QueryType::Lookup,

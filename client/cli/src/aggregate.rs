@@ -28,6 +28,8 @@ use similar_field::with_similar_field;
 /// Maximum number of nested groupings.
 const LEVELS_MAX: usize = 2;
 const CELL_WIDTH: usize = 36;
+/// Maximum number of decimal places of a metric in a table.
+const PLACES_MAX: usize = 4;
 /// Aggregation name of a grouping in the request.
 const GROUPS_NAME: &str = "groups";
 
@@ -57,7 +59,7 @@ pub struct AggregateArgs {
     #[arg(long, value_name = "NAME")]
     collection: String,
     /// Only records that match this filter, as text or JSON
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse)]
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Group by this field; can be used twice
     #[arg(long, value_name = "GROUPING")]
@@ -73,7 +75,7 @@ pub struct AggregateArgs {
     #[arg(long, requires = "order")]
     ascending: bool,
     /// Only groups that meet this condition, such as 'sum:price > 1000' or 'count >= 10'; repeatable
-    #[arg(long, value_name = "CONDITION", requires = "by")]
+    #[arg(long, value_name = "CONDITION", allow_hyphen_values = true, requires = "by")]
     having: Vec<Having>,
     /// For every=N and dates: include empty groups between others
     #[arg(long)]
@@ -297,7 +299,7 @@ impl AggregateArgs {
             table.row(head.into_iter().chain(rest));
         }
         let mut text = table.render();
-        let coverage = output::coverage_words(&result.coverage);
+        let coverage = output::format_coverage(&result.coverage);
         text.push_str(&format!("  {} records match; {coverage}; {ms} ms\n", result.count));
         for ((omitted, by), scope) in omitted.into_iter().zip(&self.by).zip(["", " of these groups"]) {
             omitted.notes(by, scope).iter().for_each(|note| text.push_str(&format!("  {note}\n")));
@@ -357,7 +359,7 @@ fn flatten(
         omitted.count_error_max = omitted.count_error_max.max(*count_error_max);
     }
     for bucket in buckets {
-        parents.push(format_value(&bucket.value));
+        parents.push(format_group(&bucket.value));
         match bucket.results.get(GROUPS_NAME) {
             Some(inner) => flatten(inner, limit, parents, rows, omitted),
             None => {
@@ -373,10 +375,10 @@ impl OmittedRecords {
     /// Describes the omitted records of a grouping. `scope` is empty or limits the records to those of the outer groups.
     fn notes(self, by: &Grouping, scope: &str) -> Vec<String> {
         let field = &by.field;
-        let value = match by.kind {
-            GroupingKind::Values | GroupingKind::Prefix(_) => "value",
-            GroupingKind::Every(_) => "number",
-            GroupingKind::Date(_) => "datetime",
+        let (value, step) = match by.kind {
+            GroupingKind::Values | GroupingKind::Prefix(_) => ("value", None),
+            GroupingKind::Every(step) => ("number", Some(step)),
+            GroupingKind::Date(_) => ("datetime", None),
         };
         let records = |count: u64, [singular, plural]: [&str; 2]| match count {
             1 => format!("1 record{scope} {singular}"),
@@ -389,7 +391,10 @@ impl OmittedRecords {
         }
         if self.missing > 0 {
             let missing = records(self.missing, ["has", "have"]);
-            notes.push(format!("{missing} no {value} in `{field}` to group by"));
+            // The server does not distinguish missing numbers from those that are too large for the step.
+            let in_steps = step.map(|step| format!(" in steps of {}", format_group(&step.into())));
+            let in_steps = in_steps.unwrap_or_default();
+            notes.push(format!("{missing} no {value} in `{field}` to group by{in_steps}"));
         }
         if self.long_text > 0 {
             let long = records(self.long_text, ["has", "have"]);
@@ -446,14 +451,33 @@ fn metric_cells(results: &BTreeMap<String, AggregationResult>) -> Vec<(String, S
     cells
 }
 
-/// Formats a value for a table. Floats have up to four decimal places.
+/// Formats the value of a group. Floats are exact, so that different groups have different labels.
+fn format_group(value: &Value) -> String {
+    match value {
+        Value::Float(_) => {
+            let text = json::value_to(value).to_string();
+            text.strip_suffix(".0").unwrap_or(&text).to_owned()
+        }
+        other => format_value(other),
+    }
+}
+
+/// Formats a value for a table. Floats have up to four decimal places, and smaller ones up to four digits. A float with few places
+/// keeps the digits of its shortest decimal, since the exact value of 1234567890123.41 has other ones.
 fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "–".to_owned(),
         Value::Text(text) => text.clone(),
+        Value::Float(float) if *float != 0.0 && float.abs() < 0.001 => {
+            format_group(&format!("{float:.3e}").parse().unwrap_or(*float).into())
+        }
         Value::Float(float) if float.abs() < 1e15 => {
-            let text = format!("{float:.4}");
-            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+            let shortest = float.to_string();
+            let places = shortest.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+            if places <= PLACES_MAX {
+                return shortest;
+            }
+            format!("{float:.PLACES_MAX$}").trim_end_matches('0').trim_end_matches('.').to_owned()
         }
         other => json::value_to(other).to_string(),
     }
@@ -525,6 +549,19 @@ mod tests {
     }
 
     #[test]
+    fn groups_have_exact_labels() {
+        let labels = [0.0, 0.00002, -0.3, 100.0, 0.1234567].map(|float: f64| format_group(&float.into()));
+        assert_eq!(labels, ["0", "0.00002", "-0.3", "100", "0.1234567"]);
+        assert_eq!(format_group(&"a.0".into()), "a.0");
+        let cells =
+            [0.0, 0.001, 12.345_678, 0.000_123_456, -1e-300].map(|cell: f64| format_value(&cell.into()));
+        assert_eq!(cells, ["0", "0.001", "12.3457", "0.0001235", "-1e-300"]);
+        let cells = [1_234_567_890_123.41, -99_999_999_999_999.98, 100.0, 99.999_99]
+            .map(|cell: f64| format_value(&cell.into()));
+        assert_eq!(cells, ["1234567890123.41", "-99999999999999.98", "100", "100"]);
+    }
+
+    #[test]
     fn nested_groups_become_rows() {
         let bucket = |value: &str, count, results| Bucket { value: value.into(), count, results };
         let metric = |value: f64| [("avg(cpu)".to_owned(), AggregationResult::Value(value.into()))].into();
@@ -543,7 +580,7 @@ mod tests {
         assert_eq!(rows[1].0, cells(&["a", "off", "1"]));
         let expected = [
             "7 records of these groups are in groups not shown; increase --limit",
-            "4 records of these groups have no number in `cpu` to group by",
+            "4 records of these groups have no number in `cpu` to group by in steps of 2",
         ];
         assert_eq!(omitted[1].notes(&"cpu:every=2".parse().unwrap(), " of these groups"), expected);
         let notes = omitted[0].notes(&"state".parse().unwrap(), "");

@@ -40,8 +40,11 @@ pub fn value_at(payload: &Payload, path: &str) -> Option<Value> {
 }
 
 /// Calls `each` with the path and value of every leaf. A leaf is any value except a map, or a map at a path for which
-/// `is_leaf` returns true. Field names that are empty or contain a dot are ambiguous: the function then returns their path as
-/// an error.
+/// `is_leaf` returns true.
+///
+/// # Errors
+/// Field names that are empty or contain a dot make paths ambiguous. The function still visits all leaves, and returns the path of
+/// the first such name.
 pub fn for_each_leaf<'a>(
     payload: &'a Payload,
     is_leaf: &impl Fn(&str) -> bool,
@@ -52,7 +55,8 @@ pub fn for_each_leaf<'a>(
         fields: &'a Payload,
         is_leaf: &impl Fn(&str) -> bool,
         each: &mut impl FnMut(&str, &'a Value),
-    ) -> Result<(), String> {
+        ambiguous: &mut Option<String>,
+    ) {
         let parent_len = path.len();
         for (name, value) in fields {
             if parent_len > 0 {
@@ -60,27 +64,24 @@ pub fn for_each_leaf<'a>(
             }
             path.push_str(name);
             if name.is_empty() || name.contains('.') {
-                return Err(std::mem::take(path));
+                ambiguous.get_or_insert_with(|| path.clone());
             }
             match value {
-                Value::Map(fields) if !is_leaf(path) => walk(path, fields, is_leaf, each)?,
+                Value::Map(fields) if !is_leaf(path) => walk(path, fields, is_leaf, each, ambiguous),
                 leaf => each(path, leaf),
             }
             path.truncate(parent_len);
         }
-        Ok(())
     }
-    walk(&mut String::new(), payload, is_leaf, each)
+    let mut ambiguous = None;
+    walk(&mut String::new(), payload, is_leaf, each, &mut ambiguous);
+    ambiguous.map_or(Ok(()), Err)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn payload(text: &str) -> Payload {
-        let serde_json::Value::Object(fields) = serde_json::from_str(text).unwrap() else { panic!("{text}") };
-        json::payload_from(fields)
-    }
+    use crate::tests::payload;
 
     #[test]
     fn leaves_exclude_maps() {
@@ -97,6 +98,9 @@ mod tests {
         {
             assert_eq!(for_each_leaf(&payload(text), &|_| false, &mut |_, _| {}), Err(path.to_owned()));
         }
+        let (dotted, mut found) = (payload(r#"{"a.b": 1, "c": {"d.e": 2, "f": 3}}"#), Vec::new());
+        let error = for_each_leaf(&dotted, &|_| false, &mut |path, _| found.push(path.to_owned()));
+        assert_eq!((error, found.join(" ")), (Err("a.b".to_owned()), "a.b c.d.e c.f".to_owned()));
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub struct CollectionName {
 }
 
 impl CollectionName {
-    /// Returns the name.
+    /// Returns NAME or the value of `--collection`. The command line contains exactly one of them.
     pub fn get(&self) -> &str {
         self.name.as_deref().or(self.collection.as_deref()).unwrap_or_default()
     }

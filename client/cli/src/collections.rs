@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use flotilla_client::{Client, Collection};
 use flotilla_proto::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, Quantization, Strategy, VectorForm, VectorSpec,
@@ -11,18 +11,14 @@ use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
 use crate::collection_name::CollectionName;
-use crate::import::{SERVER_DEFAULT_PARTITIONS, index_kind};
+use crate::field_arg;
+use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
 use crate::output::{self, OutputFormat};
 use crate::table::{Align, Table};
 use crate::target::{self, Target};
 
-const DISTANCES: [Distance; 5] =
-    [Distance::Cosine, Distance::Dot, Distance::Euclidean, Distance::Manhattan, Distance::Hamming];
-
 /// Wire value for "use the default number of replicas".
 const DEFAULT_REPLICAS: u32 = 0;
-
-const DATATYPES: [Datatype; 4] = [Datatype::F32, Datatype::F16, Datatype::I8, Datatype::Bit];
 
 /// Arguments of `flotilla collections`.
 #[derive(Args, Debug)]
@@ -105,13 +101,13 @@ struct CreateArgs {
     /// Vector definition, NAME:DIMS[/f16|/i8|/bit][/multi][:cosine|dot|euclidean|manhattan|hamming[:INDEX]]. INDEX is fast,
     /// balanced, high_recall or maximum_recall (each with optional quantization /scalar (default), /binary, /product or
     /// /none), lsh or flat; default: the server's. NAME:sparse defines a sparse vector, without INDEX
-    #[arg(long = "vector", value_name = "VECTOR", value_parser = vector_from_word)]
+    #[arg(long = "vector", value_name = "VECTOR", value_parser = parse_vector)]
     vectors: Vec<(String, VectorSpec)>,
     /// Field declaration, PATH:TYPE. TYPE is keyword, integer, float, bool, datetime, uuid, geo, text, or text:LANGUAGE
     /// such as text:english, which adds stemming. /ignore_accents after a text type makes `resume` equal `résumé`
-    #[arg(long = "field", value_name = "FIELD", value_parser = field_from_word)]
+    #[arg(long = "field", value_name = "FIELD", value_parser = parse_field)]
     fields: Vec<(String, FieldType)>,
-    /// Number of partitions [default: the server's]
+    /// Number of partitions [default: the server's, or one per shard node]
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
     /// Number of replicas per partition: 1, 2, 3 or 5 [default: the server's, or one per shard node, up to 3]
@@ -119,7 +115,7 @@ struct CreateArgs {
     replicas: Option<u32>,
     /// Store records with the same key prefix in one partition. The prefix ends at the first occurrence of this character,
     /// such as / in file-17/000003. Cannot be changed later
-    #[arg(long, value_name = "CHARACTER", value_parser = delimiter_from_word)]
+    #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
     shard_delimiter: Option<u8>,
     /// Reject undeclared fields
     #[arg(long)]
@@ -137,35 +133,31 @@ struct UpdateArgs {
     #[command(flatten)]
     name: CollectionName,
     /// Field declaration, PATH:TYPE, as for `flotilla collections create`
-    #[arg(long = "field", value_name = "FIELD", value_parser = field_from_word)]
+    #[arg(long = "field", value_name = "FIELD", value_parser = parse_field)]
     fields: Vec<(String, FieldType)>,
     /// Default number of candidates in graph searches (ef), VECTOR:N
-    #[arg(long, value_name = "EF", value_parser = ef_from_word)]
+    #[arg(long, value_name = "EF", value_parser = parse_ef_search)]
     ef_search: Vec<(String, u32)>,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
 }
 
-fn ef_from_word(word: &str) -> Result<(String, u32), String> {
+fn parse_ef_search(word: &str) -> Result<(String, u32), String> {
     let (name, ef) = word.rsplit_once(':').ok_or("expected VECTOR:N")?;
     Ok((name.to_owned(), ef.parse().map_err(|_| format!("`{ef}` is not an integer"))?))
 }
 
-fn vector_from_word(word: &str) -> Result<(String, VectorSpec), String> {
+fn parse_vector(word: &str) -> Result<(String, VectorSpec), String> {
     let parts: Vec<&str> = word.split(':').collect();
     let (name, dims) = match parts.as_slice() {
         [name, dims, ..] if parts.len() <= 4 => (*name, *dims),
         _ => return Err("expected NAME:DIMS[:DISTANCE[:INDEX]]".to_owned()),
     };
-    let (dims, form) = form_from_word(dims)?;
+    let (dims, form) = parse_vector_form(dims)?;
     let distance = match parts.get(2) {
         None => form.distance(),
-        Some(word) => {
-            *DISTANCES.iter().find(|distance| distance_word(**distance) == *word).ok_or_else(|| {
-                format!("unknown distance `{word}`; use {}", DISTANCES.map(distance_word).join(", "))
-            })?
-        }
+        Some(word) => parse_option::<DistanceArg>("distance", word)?.into(),
     };
     let index = match (parts.get(3), form) {
         (Some(word), _) => index_kind(word).map_err(|error| error.to_string())?,
@@ -176,39 +168,47 @@ fn vector_from_word(word: &str) -> Result<(String, VectorSpec), String> {
 }
 
 /// Parses the size of a vector: dimensions, datatype and kind.
-fn form_from_word(word: &str) -> Result<(u32, VectorForm), String> {
+fn parse_vector_form(word: &str) -> Result<(u32, VectorForm), String> {
     if word == VectorForm::Sparse.name() {
         return Ok((0, VectorForm::Sparse));
     }
     let (word, is_multi) = word.strip_suffix("/multi").map_or((word, false), |word| (word, true));
     let (dims, datatype) = word.split_once('/').unwrap_or((word, Datatype::F32.name()));
-    let candidate = DATATYPES.iter().find(|candidate| candidate.name() == datatype);
-    let names = || DATATYPES.map(Datatype::name).join(", ");
-    let datatype = candidate.ok_or_else(|| format!("unknown datatype `{datatype}`; use {}", names()))?;
+    let datatype = parse_option::<DatatypeArg>("datatype", datatype)?.into();
     let dims = dims
         .parse()
         .map_err(|_| format!("the number of dimensions must be a positive integer, got `{dims}`"))?;
-    Ok((dims, if is_multi { VectorForm::Multi(*datatype) } else { VectorForm::Dense(*datatype) }))
+    Ok((dims, if is_multi { VectorForm::Multi(datatype) } else { VectorForm::Dense(datatype) }))
 }
 
-fn field_from_word(word: &str) -> Result<(String, FieldType), String> {
+/// Parses a word with the names of an option of `flotilla import`.
+fn parse_option<T: ValueEnum>(kind: &str, word: &str) -> Result<T, String> {
+    T::from_str(word, false).map_err(|_| {
+        let names = T::value_variants().iter().filter_map(T::to_possible_value);
+        let names: Vec<String> = names.map(|value| value.get_name().to_owned()).collect();
+        format!("unknown {kind} `{word}`; use {}", names.join(", "))
+    })
+}
+
+fn parse_field(word: &str) -> Result<(String, FieldType), String> {
     let (_, last) = word.rsplit_once(':').ok_or("expected PATH:TYPE")?;
     // A type contains at most one colon, but a path may contain several.
     let parse = |(colon, _): (usize, &str)| {
         let (path, kind) = (word.get(..colon)?, word.get(colon + 1..)?);
-        Some((path.to_owned(), FieldType::from_name(kind)?))
+        Some((path, FieldType::from_name(kind)?))
     };
-    word.rmatch_indices(':').take(2).find_map(parse).ok_or_else(|| {
+    let (path, kind) = word.rmatch_indices(':').take(2).find_map(parse).ok_or_else(|| {
         let names: Vec<&str> =
             FieldType::all().map(FieldType::name).filter(|name| !name.contains('/')).collect();
         format!(
             "unknown field type `{last}`; use {}; text types accept the option /ignore_accents",
             names.join(", ")
         )
-    })
+    })?;
+    Ok((field_arg::parse(path)?, kind))
 }
 
-fn delimiter_from_word(word: &str) -> Result<u8, String> {
+fn parse_delimiter(word: &str) -> Result<u8, String> {
     match word.as_bytes() {
         [byte] if byte.is_ascii() && !byte.is_ascii_control() => Ok(*byte),
         _ => Err("expected one ASCII character".to_owned()),
@@ -243,7 +243,7 @@ impl CreateArgs {
     async fn create(self) -> anyhow::Result<()> {
         let strategy = match self.shard_delimiter {
             Some(delimiter) => Strategy::ShardKey { delimiter },
-            None => Strategy::ConsistentHash,
+            None => Strategy::SERVER_DEFAULT,
         };
         let spec = CollectionSpec {
             name: self.name.get().to_owned(),
@@ -288,7 +288,7 @@ async fn list(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
     ]);
     for Collection { spec, replicas, .. } in collections {
         let vectors: Vec<String> =
-            spec.vectors.iter().map(|(name, v)| format!("{name}:{}", size_word(v))).collect();
+            spec.vectors.iter().map(|(name, v)| format!("{name}:{}", format_dims(v))).collect();
         let (partitions, fields) = (spec.partitions.to_string(), spec.fields.len().to_string());
         table.row([spec.name, partitions, replicas.to_string(), vectors.join(" "), fields]);
     }
@@ -308,12 +308,13 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
     let mut table = Table::new(&[("", Align::Left, 30), ("", Align::Left, 100)]);
     let mut row = |name: &str, value: String| table.row([name.to_owned(), value]);
     row("collection", spec.name.clone());
-    row("partitions", spec.partitions.to_string());
-    row("replicas", replicas_words(replicas));
-    row("slots", slots_words(&spec.strategy));
+    let partitions = spec.partitions;
+    row("partitions", format!("{partitions} (by default one per shard node; `flotilla grow` adds more)"));
+    row("replicas", format_replicas(replicas));
+    row("slots", format_slots(&spec.strategy));
     row("undeclared fields", if spec.strict { "rejected" } else { "accepted" }.to_owned());
     for (name, vector) in &spec.vectors {
-        row(&format!("vector {name}"), vector_words(vector));
+        row(&format!("vector {name}"), format_vector(vector));
     }
     for (path, kind) in &spec.fields {
         row(&format!("field {path}"), kind.name().to_owned());
@@ -323,24 +324,24 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
     row("unsealed records", status.growing_records.to_string());
     row("searched by scanning", format!("{} vectors", status.unindexed_vectors));
     let waiting = status.indexing.iter().map(|partition| partition.waiting_vectors).sum();
-    row("indexed", indexed_words(status.index_progress, waiting, status.index_eta_ms));
+    row("indexed", format_index_progress(status.index_progress, waiting, status.index_eta_ms));
     if status.stale_records > 0 {
         row("fields not indexed yet", format!("in {} records", status.stale_records));
     }
     for partition in status.indexing.iter().filter(|partition| partition.waiting_vectors > 0) {
         let rate = partition.vectors_per_second.map(|rate| format!(", {rate:.0}/s")).unwrap_or_default();
-        let indexed = indexed_words(partition.progress, partition.waiting_vectors, partition.eta_ms);
+        let indexed = format_index_progress(partition.progress, partition.waiting_vectors, partition.eta_ms);
         row(&format!("partition {}", partition.partition), format!("{indexed}{rate}"));
     }
     row("on disk", format!("{} bytes", status.disk_bytes));
     if let Some(coverage) = &status.coverage {
-        row("coverage", output::coverage_words(coverage));
+        row("coverage", output::format_coverage(coverage));
     }
     table.render().lines().skip(2).map(|line| format!("{line}\n")).collect()
 }
 
 /// Describes the number of replicas of each partition.
-fn replicas_words(replicas: u32) -> String {
+fn format_replicas(replicas: u32) -> String {
     match replicas {
         1 => "1: the data exists on one node only".to_owned(),
         _ => replicas.to_string(),
@@ -348,7 +349,7 @@ fn replicas_words(replicas: u32) -> String {
 }
 
 /// Describes how keys map to slots.
-fn slots_words(strategy: &Strategy) -> String {
+fn format_slots(strategy: &Strategy) -> String {
     match strategy {
         Strategy::ConsistentHash => format!("{} by the hash of the key", strategy.slots()),
         Strategy::ShardKey { delimiter } => {
@@ -360,18 +361,20 @@ fn slots_words(strategy: &Strategy) -> String {
 }
 
 /// Describes the indexed share of the vectors that need an index. Shows 100 % only if none is pending.
-fn indexed_words(progress: f64, waiting: u64, eta_ms: Option<u64>) -> String {
+fn format_index_progress(progress: f64, waiting: u64, eta_ms: Option<u64>) -> String {
     let percent_max = if waiting > 0 || progress < 1.0 { 99.9 } else { 100.0 };
     let percent = ((progress * 1_000.0).floor() / 10.0).min(percent_max);
     match waiting {
         0 => format!("{percent:.1} %"),
-        1 => format!("{percent:.1} %, 1 vector pending{}", eta_words(eta_ms)),
-        _ => format!("{percent:.1} %, {waiting} vectors pending{}", eta_words(eta_ms)),
+        _ => {
+            let vectors = output::counted(waiting, "vector");
+            format!("{percent:.1} %, {vectors} pending{}", format_eta(eta_ms))
+        }
     }
 }
 
 /// Describes the remaining indexing time.
-fn eta_words(eta_ms: Option<u64>) -> String {
+fn format_eta(eta_ms: Option<u64>) -> String {
     match eta_ms {
         Some(0) => String::new(),
         Some(ms) => format!(", about {} s left", ms.div_ceil(1_000)),
@@ -379,7 +382,7 @@ fn eta_words(eta_ms: Option<u64>) -> String {
     }
 }
 
-fn size_word(vector: &VectorSpec) -> String {
+fn format_dims(vector: &VectorSpec) -> String {
     match vector.form {
         VectorForm::Dense(_) => vector.dims.to_string(),
         VectorForm::Sparse => VectorForm::Sparse.name().to_owned(),
@@ -387,13 +390,13 @@ fn size_word(vector: &VectorSpec) -> String {
     }
 }
 
-fn vector_words(vector: &VectorSpec) -> String {
+fn format_vector(vector: &VectorSpec) -> String {
     let values = match vector.form {
         VectorForm::Dense(datatype) => format!("{} dims of {}", vector.dims, datatype.name()),
         VectorForm::Sparse => return "sparse, dot, inverted index".to_owned(),
         VectorForm::Multi(datatype) => format!("multi-vector of {} dims of {}", vector.dims, datatype.name()),
     };
-    let distance = distance_word(vector.distance);
+    let distance = distance_name(vector.distance);
     match vector.index {
         IndexKind::Flat => format!("{values}, {distance}, flat"),
         IndexKind::Lsh(lsh) => format!("{values}, {distance}, lsh coarse {} fine {}", lsh.coarse, lsh.fine),
@@ -402,12 +405,12 @@ fn vector_words(vector: &VectorSpec) -> String {
             hnsw.m,
             hnsw.ef_construction,
             hnsw.ef_search,
-            quantization_word(&vector.index)
+            quantization_name(&vector.index)
         ),
     }
 }
 
-fn quantization_word(index: &IndexKind) -> &'static str {
+fn quantization_name(index: &IndexKind) -> &'static str {
     match index.quantization() {
         Some(Quantization::Scalar) => "scalar",
         Some(Quantization::Binary) => "binary",
@@ -416,7 +419,7 @@ fn quantization_word(index: &IndexKind) -> &'static str {
     }
 }
 
-fn distance_word(distance: Distance) -> &'static str {
+fn distance_name(distance: Distance) -> &'static str {
     match distance {
         Distance::Cosine => "cosine",
         Distance::Dot => "dot",
@@ -451,11 +454,11 @@ fn spec_json(spec: &CollectionSpec, replicas: u32) -> serde_json::Value {
             IndexKind::Hnsw(hnsw) | IndexKind::Quantized(hnsw, _) => json!({
                 "type": "hnsw", "m": hnsw.m,
                 "ef_construction": hnsw.ef_construction, "ef_search": hnsw.ef_search,
-                "quantization": quantization_word(&vector.index),
+                "quantization": quantization_name(&vector.index),
             }),
         };
         let json = json!({
-            "dims": vector.dims, "distance": distance_word(vector.distance), "index": index,
+            "dims": vector.dims, "distance": distance_name(vector.distance), "index": index,
             "kind": vector.form.name(), "datatype": vector.form.datatype().name(),
         });
         (name.clone(), json)
@@ -499,15 +502,16 @@ mod tests {
 
     #[test]
     fn shard_delimiter_is_parsed_and_shown() {
-        assert_eq!(delimiter_from_word("/"), Ok(b'/'));
+        assert_eq!(parse_delimiter("/"), Ok(b'/'));
         for invalid in ["", "//", "ß", "\n"] {
-            delimiter_from_word(invalid).unwrap_err();
+            parse_delimiter(invalid).unwrap_err();
         }
         let strategy = Strategy::ShardKey { delimiter: b'/' };
         let spec = CollectionSpec { name: "files".into(), strategy, ..Default::default() };
         let status = CollectionStatus::default();
         let text = description(&spec, 1, &status);
         assert!(text.contains("1024 by the hash of the key up to the first `/`"), "{text}");
+        assert!(text.contains("partitions            0 (by default one per shard node"), "{text}");
         assert!(text.contains("replicas              1: the data exists on one node only"), "{text}");
         let json = document(&spec, 3, &status);
         assert_eq!((&json["strategy"], &json["shard_delimiter"]), (&json!("shard_key"), &json!("/")));
@@ -518,43 +522,44 @@ mod tests {
 
     #[test]
     fn index_is_complete_only_without_pending_vectors() {
-        assert_eq!(indexed_words(1.0, 0, Some(0)), "100.0 %");
-        assert_eq!(indexed_words(0.999_99, 3, Some(1_500)), "99.9 %, 3 vectors pending, about 2 s left");
-        assert_eq!(indexed_words(1.0, 1, None), "99.9 %, 1 vector pending, remaining time unknown");
-        assert_eq!(indexed_words(0.25, 0, Some(0)), "25.0 %");
+        assert_eq!(format_index_progress(1.0, 0, Some(0)), "100.0 %");
+        assert_eq!(
+            format_index_progress(0.999_99, 3, Some(1_500)),
+            "99.9 %, 3 vectors pending, about 2 s left"
+        );
+        assert_eq!(format_index_progress(1.0, 1, None), "99.9 %, 1 vector pending, remaining time unknown");
+        assert_eq!(format_index_progress(0.25, 0, Some(0)), "25.0 %");
     }
 
     #[test]
     fn vector_and_field_arguments_are_parsed() {
-        let (name, vector) = vector_from_word("default:384").unwrap();
+        let (name, vector) = parse_vector("default:384").unwrap();
         assert_eq!((name.as_str(), vector.dims, vector.distance), ("default", 384, Distance::Cosine));
-        let (_, vector) = vector_from_word("image:512:dot:flat").unwrap();
+        let (_, vector) = parse_vector("image:512:dot:flat").unwrap();
         assert_eq!((vector.distance, vector.index), (Distance::Dot, IndexKind::Flat));
-        let (_, vector) = vector_from_word("hash:256/bit").unwrap();
+        let (_, vector) = parse_vector("hash:256/bit").unwrap();
         assert_eq!((vector.form, vector.distance), (VectorForm::Dense(Datatype::Bit), Distance::Hamming));
-        let (_, vector) = vector_from_word("small:96/i8:manhattan").unwrap();
+        let (_, vector) = parse_vector("small:96/i8:manhattan").unwrap();
         assert_eq!((vector.form, vector.distance), (VectorForm::Dense(Datatype::I8), Distance::Manhattan));
-        let (_, vector) = vector_from_word("words:sparse").unwrap();
+        let (_, vector) = parse_vector("words:sparse").unwrap();
         assert_eq!((vector.form, vector.dims, vector.index), (VectorForm::Sparse, 0, IndexKind::Flat));
-        let (_, vector) = vector_from_word("tokens:128/f16/multi:dot").unwrap();
+        let (_, vector) = parse_vector("tokens:128/f16/multi:dot").unwrap();
         assert_eq!((vector.form, vector.distance), (VectorForm::Multi(Datatype::F16), Distance::Dot));
         for invalid in
             ["default", "a:x", "a:3/f8", "a:multi", "a:1:near", "a:1:dot:annoy", "a:1:dot:fast:more"]
         {
-            vector_from_word(invalid).unwrap_err();
+            parse_vector(invalid).unwrap_err();
         }
-        assert_eq!(field_from_word("a.b:datetime"), Ok(("a.b".to_owned(), FieldType::Datetime)));
-        assert_eq!(field_from_word("a:text"), Ok(("a".to_owned(), FieldType::Text)));
-        assert_eq!(
-            field_from_word("a:text:english"),
-            Ok(("a".to_owned(), FieldType::TextIn(Language::English)))
-        );
-        assert_eq!(field_from_word("a:b:uuid"), Ok(("a:b".to_owned(), FieldType::Uuid)));
+        assert_eq!(parse_field("a.b:datetime"), Ok(("a.b".to_owned(), FieldType::Datetime)));
+        assert_eq!(parse_field("a:text"), Ok(("a".to_owned(), FieldType::Text)));
+        assert_eq!(parse_field("a:text:english"), Ok(("a".to_owned(), FieldType::TextIn(Language::English))));
+        assert_eq!(parse_field("a:b:uuid"), Ok(("a:b".to_owned(), FieldType::Uuid)));
+        assert_eq!(parse_field("`a:text`:uuid"), Ok(("a:text".to_owned(), FieldType::Uuid)));
         for kind in FieldType::all() {
-            assert_eq!(field_from_word(&format!("a.b:{}", kind.name())), Ok(("a.b".to_owned(), kind)));
+            assert_eq!(parse_field(&format!("a.b:{}", kind.name())), Ok(("a.b".to_owned(), kind)));
         }
-        assert!(field_from_word("a:string").unwrap_err().contains("keyword"));
-        assert!(field_from_word("a:text:klingon").unwrap_err().contains("unknown field type `klingon`"));
-        assert!(field_from_word("a:text:klingon").unwrap_err().contains("text:english, text:finnish"));
+        assert!(parse_field("a:string").unwrap_err().contains("keyword"));
+        assert!(parse_field("a:text:klingon").unwrap_err().contains("unknown field type `klingon`"));
+        assert!(parse_field("a:text:klingon").unwrap_err().contains("text:english, text:finnish"));
     }
 }

@@ -45,7 +45,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Runs the command.
+    /// Runs the command to its end. Must not be called from async code, because most commands start a Tokio runtime.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Command::Ctl(args) => args.run(),

@@ -26,7 +26,7 @@ const NOT_UTF8: &str = "is not valid UTF-8; spreadsheets often need --encoding w
 pub struct Cell {
     /// Content without quotes.
     pub text: String,
-    /// Whether the cell was quoted.
+    /// Whether the cell was quoted. An import skips rows in which all cells are empty and unquoted.
     pub is_quoted: bool,
 }
 
@@ -58,7 +58,7 @@ pub fn delimiter(word: &str) -> Result<u8, String> {
 }
 
 impl<R: BufRead> CsvReader<R> {
-    /// Creates a reader.
+    /// Creates a reader for cells that are separated by the byte `delimiter`.
     pub fn new(source: R, delimiter: u8) -> CsvReader<R> {
         CsvReader { source, delimiter, bytes: Vec::new(), lines: 0, row_line: 0 }
     }

@@ -6,9 +6,6 @@
 mod nodes;
 mod scale;
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use clap::{Args, Subcommand};
 use flotilla_client::Client;
 use flotilla_proto::placement::PlacementMap;
@@ -16,11 +13,10 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use serde_json::json;
 
+use crate::moves::{self, state_name};
 use crate::output::OutputFormat;
 use crate::table::{Align, Table};
 use crate::target::{self, Target};
-
-const POLL: Duration = Duration::from_millis(250);
 
 /// Arguments of `flotilla ctl`.
 #[derive(Args, Debug)]
@@ -92,7 +88,8 @@ enum CtlCommand {
     Replace {
         /// Id of the dead node
         node: u64,
-        /// Id of the node that receives the replicas [default: chosen by free capacity]
+        /// Id of the node that receives the replicas, except those of partitions that already have one there [default: chosen by
+        /// free capacity]
         #[arg(long)]
         by: Option<u64>,
         #[command(flatten)]
@@ -237,9 +234,10 @@ impl CtlArgs {
         if options.dry_run {
             return Ok(());
         }
-        let queued = client.apply(goal, plan.epoch).await?;
+        // While moves start and end, the map changes all the time. So the server plans again, behind the moves that are already queued.
+        let queued = client.apply(goal, 0).await?;
         if options.wait {
-            wait(client, &queued).await?;
+            moves::wait(client, &queued, |_| {}).await?;
             eprintln!("{}", completion_text(queued.len()));
         }
         Ok(())
@@ -263,28 +261,6 @@ async fn control(
 ) -> anyhow::Result<()> {
     let message = v1::ControlRequest { control: control.into(), r#move: id, bytes_per_second: rate };
     Ok(client.control(message).await?)
-}
-
-/// Waits until these moves have finished. Returns an error if one failed.
-async fn wait(client: &Client, ids: &[u64]) -> anyhow::Result<()> {
-    let has_ended = |m: &v1::Move| {
-        matches!(m.state(), v1::MoveState::Done | v1::MoveState::Failed | v1::MoveState::Aborted)
-    };
-    // The server lists only the last moves that have ended, so an earlier response may contain a failure that the last one omits.
-    let mut failures = BTreeMap::new();
-    loop {
-        let moves = client.moves().await?.moves;
-        let awaited: Vec<&v1::Move> = moves.iter().filter(|m| ids.contains(&m.id)).collect();
-        let failed = awaited.iter().filter(|m| has_ended(m) && m.state() != v1::MoveState::Done);
-        failures
-            .extend(failed.map(|m| (m.id, format!("move {}: {} {}", m.id, state_word(m.state()), m.note))));
-        if awaited.iter().all(|m| has_ended(m)) {
-            let failures: Vec<String> = failures.into_values().collect();
-            anyhow::ensure!(failures.is_empty(), "{}", failures.join("; "));
-            return Ok(());
-        }
-        tokio::time::sleep(POLL).await;
-    }
 }
 
 fn join_with_commas<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
@@ -336,17 +312,6 @@ fn partitions_json(map: &PlacementMap) -> serde_json::Value {
     json!({"epoch": map.epoch.0, "partitions": map.partitions().map(partition).collect::<Vec<_>>()})
 }
 
-fn state_word(state: v1::MoveState) -> &'static str {
-    match state {
-        v1::MoveState::Unspecified => "planned",
-        v1::MoveState::Queued => "queued",
-        v1::MoveState::Running => "running",
-        v1::MoveState::Done => "done",
-        v1::MoveState::Failed => "failed",
-        v1::MoveState::Aborted => "aborted",
-    }
-}
-
 /// Formats moves as a table, one row each.
 pub fn moves_table(moves: &[v1::Move]) -> String {
     let (left, right) = (Align::Left, Align::Right);
@@ -376,7 +341,7 @@ pub fn moves_table(moves: &[v1::Move]) -> String {
             change,
             m.bytes.to_string(),
             format!("{:.1}", m.seconds),
-            state_word(m.state()).to_owned(),
+            state_name(m.state()).to_owned(),
             format!("{:.0} %", m.progress * 100.0),
             m.reason.clone(),
             m.note.clone(),
@@ -390,7 +355,7 @@ fn moves_json(moves: &[v1::Move]) -> serde_json::Value {
         json!({
             "move": m.id, "collection": m.collection, "partition": m.partition, "add": m.add, "remove": m.remove,
             "slots": m.slots.len(), "to_partition": m.to_partition, "bytes": m.bytes, "seconds": m.seconds,
-            "state": state_word(m.state()), "progress": m.progress, "reason": m.reason, "note": m.note,
+            "state": state_name(m.state()), "progress": m.progress, "reason": m.reason, "note": m.note,
         })
     };
     moves.iter().map(move_json).collect()

@@ -43,12 +43,13 @@ impl DeleteArgs {
         let result = match &self.records.filter {
             Some(filter) => {
                 let count = self.records.count(&client, filter).await?;
-                ensure!(self.yes, "this would delete {count} records; use --yes to confirm");
+                let records = output::counted(count, "record");
+                ensure!(self.yes, "this would delete {records}; use --yes to confirm");
                 client.delete_filter(collection, filter).await?
             }
             None => client.delete_keys(collection, self.records.keys()).await?,
         };
-        let text = format!("deleted {} records", result.deleted);
+        let text = format!("deleted {}", output::counted(result.deleted, "record"));
         output::print(self.output, &text, &json!({"deleted": result.deleted}))
     }
 }

@@ -1,20 +1,21 @@
 //! `flotilla export`: writes the records of a collection to a file.
 //!
 //! Records are streamed in key order and written page by page, so memory holds only one page, or one row group for Parquet.
-//! Each page reflects the state of its partition when it was read, so the file is not a consistent view of the collection.
-//! After a connection error, the export continues after the last page written.
+//! The pages show each partition in its state at the start of the export. After a connection error, the export continues after
+//! the last page written, in the same state. If the server no longer has this state, the export fails: the file could lack
+//! records that always existed.
 //!
 //! The file is written under a temporary name, synced and then renamed ([`export_output`]), so an incomplete file never
 //! has the final name. JSON Lines and [`parquet`] contain the complete records and the schema, so `flotilla import --create`
 //! restores the collection. [`csv`] is for other programs; the export fails if it cannot represent a value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, Error, ErrorKind, Record, RecordParts, Scan, ScanPage};
 use flotilla_proto::filter::Filter;
@@ -28,9 +29,9 @@ use crate::import::COLLECTION;
 use crate::import::source::Format;
 use crate::output::SummaryArgs;
 use crate::progress::Progress;
-use crate::read_args::{self, ReadArgs};
+use crate::read_args::{ReadArgs, STATE_CHANGED};
 use crate::target::{self, Target};
-use crate::{field_arg, filter_arg, json};
+use crate::{field_arg, filter_arg, json, output};
 
 mod csv;
 mod export_output;
@@ -63,7 +64,8 @@ export reads the records twice, first to find their fields. It fails if CSV cann
 Parquet has a typed column for each declared field. Its column `payload` contains everything else as JSON: undeclared fields,
 lists, and values that the type of their column would change. The columns of vectors are named vector:NAME.
 
-The file gets its final name when it is complete. Records written during the export may or may not be included.")]
+The file gets its final name when it is complete. It contains the records from the start of the export, without later changes. If
+the server loses this state, for example because a node fails, the export ends with an error.")]
 pub struct ExportArgs {
     #[command(flatten)]
     target: Target,
@@ -73,7 +75,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "NAME")]
     collection: String,
     /// Only records that match this filter, as text or JSON
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse)]
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Output format [default: from the file extension; jsonl for standard output]
     #[arg(long, value_enum)]
@@ -96,6 +98,18 @@ pub struct ExportArgs {
     /// Format of the summary
     #[command(flatten)]
     pub summary: SummaryArgs,
+}
+
+/// Lines that the export has printed to standard error. An export to CSV reads the records twice, with the same warnings.
+#[derive(Default)]
+struct PrintedNotes(BTreeSet<String>);
+
+impl PrintedNotes {
+    fn print_once(&mut self, line: &str) {
+        if self.0.insert(line.to_owned()) {
+            eprintln!("{line}");
+        }
+    }
 }
 
 /// An open file in one of the formats.
@@ -141,7 +155,7 @@ impl ExportWriter {
 }
 
 impl ExportArgs {
-    /// Runs the export.
+    /// Writes the records to `--file` or to standard output. Must not be called from async code.
     pub fn run(self) -> anyhow::Result<()> {
         target::run(0, self.connect())
     }
@@ -162,9 +176,10 @@ impl ExportArgs {
         }
         let spec = client.get_collection(&self.collection).await?.0.spec;
         let progress = self.progress(client).await?;
+        let mut notes = PrintedNotes::default();
         // Check the columns before the file is created, since they may be invalid.
         let columns = match format {
-            Format::Csv => Some(self.columns(client, &spec).await?),
+            Format::Csv => Some(self.columns(client, &spec, &mut notes).await?),
             Format::Jsonl | Format::Parquet => None,
         };
         let out = ExportOutput::begin(&self.file)?;
@@ -186,7 +201,7 @@ impl ExportArgs {
             }
             writer.write(records)
         };
-        let missing = self.pages(client, self.record_parts(), write).await?;
+        let missing = self.pages(client, self.record_parts(), &mut notes, write).await?;
         let bytes = writer.finish()?;
         if let Some(progress) = progress {
             progress.finish();
@@ -230,7 +245,12 @@ impl ExportArgs {
         Ok(Some(Progress::new("export", result.count)))
     }
 
-    async fn columns(&self, client: &Client, spec: &CollectionSpec) -> anyhow::Result<Columns> {
+    async fn columns(
+        &self,
+        client: &Client,
+        spec: &CollectionSpec,
+        notes: &mut PrintedNotes,
+    ) -> anyhow::Result<Columns> {
         let vectors: Vec<&String> =
             if self.includes_vectors() { spec.vectors.keys().collect() } else { Vec::new() };
         let key_column = self.key_column.as_deref().unwrap_or("key");
@@ -239,7 +259,7 @@ impl ExportArgs {
         }
         let mut field_paths = csv::FieldPaths::default();
         let add_fields = |records: Vec<Record>| records.iter().try_for_each(|record| field_paths.add(record));
-        self.pages(client, RecordParts::PAYLOAD, add_fields).await?;
+        self.pages(client, RecordParts::PAYLOAD, notes, add_fields).await?;
         field_paths.check()?;
         Columns::seen(key_column, field_paths, spec.fields.keys(), &vectors)
     }
@@ -250,6 +270,7 @@ impl ExportArgs {
         &self,
         client: &Client,
         parts: RecordParts,
+        notes: &mut PrintedNotes,
         mut write: impl FnMut(Vec<Record>) -> anyhow::Result<()>,
     ) -> anyhow::Result<usize> {
         let (mut after, mut attempts) = (String::new(), 0);
@@ -270,7 +291,7 @@ impl ExportArgs {
             };
             let mut pages = pin!(pages);
             while let Some(page) = pages.next().await {
-                let ScanPage { records, next, coverage } = match page {
+                let ScanPage { records, next, coverage, state_changed } = match page {
                     Ok(page) => page,
                     Err(error) => {
                         wait_before_retry(&mut attempts, error).await?;
@@ -278,7 +299,11 @@ impl ExportArgs {
                     }
                 };
                 attempts = 0;
-                read_args::print_warnings(&coverage);
+                if state_changed {
+                    ensure!(self.read.allows_partial(), "{STATE_CHANGED}; run the export again");
+                    notes.print_once(&format!("warning: {STATE_CHANGED}"));
+                }
+                output::warning_lines(&coverage).lines().for_each(|line| notes.print_once(line));
                 missing.extend(coverage.missing.into_iter().map(|part| (part.partition, part.reason)));
                 write(records)?;
                 match next {
@@ -289,7 +314,7 @@ impl ExportArgs {
             bail!("the record stream ended before its last page; run the export again");
         }
         for (partition, reason) in &missing {
-            eprintln!("incomplete: partition {partition} is missing: {reason}");
+            notes.print_once(&format!("incomplete: partition {partition} is missing: {reason}"));
         }
         Ok(missing.len())
     }

@@ -1,5 +1,7 @@
 //! Parses field names in arguments. As in filters, they can be in backquotes, but need not.
 
+use flotilla_proto::filter::text::backquoted_name;
+
 /// Fields of one argument, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldList(Vec<String>);
@@ -17,6 +19,18 @@ pub fn parse(argument: &str) -> Result<String, String> {
         ));
     }
     Ok(path)
+}
+
+/// Splits an argument at the first `separator`. The name of a field in backquotes can contain it.
+pub fn split_once(argument: &str, separator: char) -> Option<(&str, &str)> {
+    let mut is_quoted = false;
+    let is_separator = |c: char| {
+        is_quoted ^= c == '`';
+        c == separator && !is_quoted
+    };
+    // A name can also contain a single backquote.
+    let end = argument.find(is_separator).or_else(|| argument.find(separator))?;
+    Some((argument.get(..end)?, argument.get(end + separator.len_utf8()..)?))
 }
 
 /// Parses a list of fields. A name in backquotes can contain commas. Can be used as clap value parser.
@@ -56,7 +70,7 @@ fn unquoted(argument: &str) -> String {
     }
     loop {
         if let Some(quoted) = rest.strip_prefix('`') {
-            let Some((name, after)) = quoted_name(quoted) else { return argument.to_owned() };
+            let Some((name, after)) = backquoted_name(quoted) else { return argument.to_owned() };
             path.push_str(&name);
             rest = after;
         } else {
@@ -71,22 +85,6 @@ fn unquoted(argument: &str) -> String {
             }
             None if rest.is_empty() => return path,
             None => return argument.to_owned(),
-        }
-    }
-}
-
-/// Splits the text after an opening backquote into the name and the text after the closing one.
-fn quoted_name(text: &str) -> Option<(String, &str)> {
-    let (mut name, mut rest) = (String::new(), text);
-    loop {
-        let (part, after) = rest.split_once('`')?;
-        name.push_str(part);
-        match after.strip_prefix('`') {
-            Some(next) => {
-                name.push('`');
-                rest = next;
-            }
-            None => return Some((name, after)),
         }
     }
 }
@@ -108,6 +106,19 @@ mod tests {
             ("", ""),
         ] {
             assert_eq!(unquoted(argument), expected, "{argument}");
+        }
+    }
+
+    #[test]
+    fn names_in_backquotes_can_contain_the_separator() {
+        for (argument, expected) in [
+            ("a=b=c", Some(("a", "b=c"))),
+            ("`a=b`.c=`=", Some(("`a=b`.c", "`="))),
+            ("a`b=1", Some(("a`b", "1"))),
+            ("`a=b`", Some(("`a", "b`"))),
+            ("a", None),
+        ] {
+            assert_eq!(split_once(argument, '='), expected, "{argument}");
         }
     }
 

@@ -11,11 +11,11 @@ use crate::filter_json::{self, JsonFilterError};
 /// A filter that could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FilterArgError {
-    /// Error in a JSON filter.
+    /// Error in a filter that starts with a brace, and is therefore JSON.
     Json(JsonFilterError),
-    /// Error in a text filter.
+    /// Error in any other filter.
     Text {
-        /// The syntax error.
+        /// The description of the error, with its line and column.
         error: SyntaxError,
         /// The filter line with a caret below the error.
         snippet: String,
@@ -42,6 +42,9 @@ pub fn parse(argument: &str) -> Result<Filter, FilterArgError> {
         return filter_json::parse(argument).map_err(FilterArgError::Json);
     }
     text::parse(argument).map_err(|mut error| {
+        if argument.starts_with("--") {
+            error.what = "this is not a filter; see --help for the options".to_owned();
+        }
         if error.what.ends_with(".` is not a dotted path: a step is empty") {
             error.what.push_str("; field names have no dot at the end, so omit it");
         }
@@ -58,7 +61,7 @@ mod tests {
 
     #[derive(clap::Parser)]
     struct Line {
-        #[arg(long, value_parser = parse)]
+        #[arg(long, allow_hyphen_values = true, value_parser = parse)]
         filter: Filter,
     }
 
@@ -88,6 +91,8 @@ mod tests {
         let text = error_of("cpu >= 8 and on == true");
         let expected = "column 17: use `=` for equality\n  cpu >= 8 and on == true\n                  ^";
         assert!(text.contains(expected), "{text}");
+        let option = error_of("--limt");
+        assert!(option.contains("column 1: this is not a filter; see --help for the options"), "{option}");
         let json = error_of(r#"{"cpu": {"atleast": 8}}"#);
         assert!(json.contains("filter.cpu.atleast: unknown operator `atleast`"), "{json}");
     }

@@ -24,7 +24,7 @@ use flotilla_proto::geo::Region;
 use flotilla_proto::record::Value;
 use serde_json::Value as Json;
 
-use crate::json;
+use crate::json::{self, UniqueNames};
 
 const OPERATORS: [&str; 13] = [
     "eq",
@@ -41,6 +41,10 @@ const OPERATORS: [&str; 13] = [
     "within",
     "within_box",
 ];
+
+/// The error for a filter in the form of Qdrant.
+const QDRANT_FORM: &str = "this is the form of Qdrant; write conditions such as {\"cpu\": {\"gte\": 8}} or {\"state\": \"on\"}, and \
+                           `and`, `or` and `not` instead of `must`, `should` and `must_not`";
 
 /// A filter error and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,11 +65,11 @@ fn fail<T>(path: &str, message: impl Into<String>) -> Result<T, JsonFilterError>
     Err(JsonFilterError { path: path.to_owned(), message: message.into() })
 }
 
-/// Parses a JSON filter.
+/// Parses a JSON filter. Errors contain the position inside the filter.
 pub fn parse(text: &str) -> Result<Filter, JsonFilterError> {
     match serde_json::from_str(text) {
-        Ok(json) => {
-            json::check_integers(&json, text.as_bytes()).or_else(|reason| fail("filter", reason))?;
+        Ok(UniqueNames(json)) => {
+            json::check_numbers(&json, text.as_bytes()).or_else(|reason| fail("filter", reason))?;
             condition("filter", &json)
         }
         Err(error) => {
@@ -84,6 +88,13 @@ fn condition(path: &str, json: &Json) -> Result<Filter, JsonFilterError> {
             format!("expected an object such as {{\"field\": value}}, got {}", type_name(json)),
         );
     };
+    // If fields have these names, their conditions can be separate objects below `and`.
+    let has_operators = |name: &str| entries.get(name).is_some_and(Json::is_object);
+    if entries.contains_key("key")
+        && ["match", "range", "geo_radius", "geo_bounding_box"].into_iter().any(has_operators)
+    {
+        return fail(path, QDRANT_FORM);
+    }
     let parts = entries.iter().map(|(name, json)| entry(path, name, json));
     Ok(all(parts.collect::<Result<_, _>>()?))
 }
@@ -110,6 +121,10 @@ fn entry(path: &str, name: &str, json: &Json) -> Result<Filter, JsonFilterError>
         },
         "keys" => keys(&path, json),
         "" => fail(&path, "the field name is empty"),
+        // A field with such a name is compared with a single value or with operators.
+        "must" | "should" | "must_not" if json.is_array() || json.get("key").is_some() => {
+            fail(&path, QDRANT_FORM)
+        }
         field => field_condition(&path, field, json),
     }
 }
@@ -272,6 +287,13 @@ mod tests {
     }
 
     #[test]
+    fn repeated_names_are_rejected() {
+        // Otherwise only the last condition would apply.
+        let error = parse(r#"{"cpu": {"gte": 8}, "cpu": {"lt": 64}}"#).unwrap_err().to_string();
+        assert!(error.contains("the name `cpu` occurs twice"), "{error}");
+    }
+
+    #[test]
     fn help_text_example_is_valid() {
         let text = r#"{"and":[{"power_state":"on"},{"cpu":{"gte":8}},{"name":{"prefix":"web"}},
             {"not":{"hardware.version":13}},{"tags":{"in":["prod","dmz"]}},{"exists":"owner"}]}"#;
@@ -367,5 +389,24 @@ mod tests {
         }
         let nested = parse(r#"{"hardware": {"version": 1}}"#).unwrap_err().to_string();
         assert!(nested.contains("\"hardware.version\""), "{nested}");
+    }
+
+    #[test]
+    fn qdrant_filters_are_recognized() {
+        for (text, path) in [
+            (r#"{"must": [{"key": "n", "range": {"gte": 5}}]}"#, "filter.must"),
+            (r#"{"must_not": {"key": "n", "match": {"value": 5}}}"#, "filter.must_not"),
+            (r#"{"should": [{"is_empty": {"key": "n"}}]}"#, "filter.should"),
+            (r#"{"and": [{"a": 1}, {"key": "n", "range": {"gte": 5}}]}"#, "filter.and[1]"),
+            (r#"{"key": "n", "match": {"value": 5}}"#, "filter"),
+        ] {
+            assert_eq!(parse(text).unwrap_err().to_string(), format!("{path}: {QDRANT_FORM}"), "{text}");
+        }
+        // Fields can have the same names.
+        assert_eq!(parse(r#"{"must": true}"#), Ok(equal("must", true)));
+        assert_eq!(
+            parse(r#"{"key": "a", "range": 5}"#),
+            Ok(Filter::All(vec![equal("key", "a"), equal("range", 5)]))
+        );
     }
 }

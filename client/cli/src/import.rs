@@ -14,6 +14,7 @@
 //! are checked before the collection is created. If the import still fails, an empty collection is deleted again.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,14 +22,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use clap::{Args, ValueEnum};
-use flotilla_client::{Client, ErrorKind, Filter, WriteMode};
-use flotilla_proto::schema::CollectionSpec;
+use clap::Args;
+use flotilla_client::{Client, ErrorKind};
+use flotilla_proto::schema::{CollectionSpec, Strategy};
 
 use crate::output::SummaryArgs;
 use crate::progress::Progress;
 use crate::target::{self, Target};
-use crate::{files, filter_arg, vector_file};
+use crate::{files, vector_file};
 
 pub mod batches;
 pub mod csv;
@@ -50,18 +51,22 @@ mod row_keys;
 pub mod send;
 pub mod source;
 mod undeclared_fields;
+mod write_mode;
 
 use batches::{Batch, Batches, Vectors};
 pub use jsonl::COLLECTION;
 use named_fields::NamedFields;
-pub use new_collection::index_kind;
+pub use new_collection::{DatatypeArg, DistanceArg, index_kind};
 use new_collection::{SchemaInference, VectorArgs};
 use records::Records;
 use rejects::RejectsFile;
+use replace::ReplaceArgs;
 use resume::{Fingerprint, ImportIdentity, ImportProgress};
 use row_keys::RowKeys;
 use send::{ImportSink, ImportSummary};
 use source::{FormatArgs, ImportSource, SAMPLE_ROWS};
+use undeclared_fields::UndeclaredFields;
+use write_mode::ModeArg;
 
 /// Arguments of `flotilla import`.
 #[derive(Args, Debug)]
@@ -116,16 +121,16 @@ pub struct ImportArgs {
     vectors: Option<PathBuf>,
     /// Record field that contains the vector: a list of numbers, a list of such lists (multi-vector), or {"indices": [...],
     /// "values": [...]} (sparse). The field is removed from the payload
-    #[arg(long, value_name = "FIELD", conflicts_with = "vectors")]
+    #[arg(long, value_name = "FIELD", value_parser = field, conflicts_with = "vectors")]
     vector_field: Option<String>,
-    /// Write records without vectors to a collection with vectors, even if a field seems to contain them
-    #[arg(long, conflicts_with_all = ["vectors", "vector_field"])]
+    /// Write records that lack vectors of the collection. Records that they replace lose these vectors
+    #[arg(long)]
     without_vectors: bool,
     /// Name of the vector in the collection
     #[arg(long, value_name = "NAME", default_value = "default")]
     vector_name: String,
     /// Field or column to use as key: text or an integer [default: a hash of the file and the row number]
-    #[arg(long, value_name = "FIELD")]
+    #[arg(long, value_name = "FIELD", value_parser = field)]
     key: Option<String>,
     /// Use the row number as key, from 0. A second file then replaces the records of the first one
     #[arg(long, conflicts_with_all = ["key", "whole_records"])]
@@ -150,14 +155,8 @@ pub struct ImportArgs {
     /// Time to live of the records, such as 30d, 12h, 90m or 45s [default: unlimited]
     #[arg(long, value_name = "TIME", value_parser = crate::datetime::span)]
     ttl: Option<Duration>,
-    /// Atomically replace all records that match this filter with the records of the file. Each new record must match the
-    /// filter
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse,
-          conflicts_with_all = ["mode", "ttl", "rejects", "keep_going", "resume"])]
-    replace: Option<Filter>,
-    /// With --replace: accept a filter on fields that neither the schema nor any record has
-    #[arg(long, requires = "replace")]
-    allow_unknown_fields: bool,
+    #[command(flatten)]
+    replacement: ReplaceArgs,
     #[command(flatten)]
     run: RunArgs,
     /// Format of the summary
@@ -174,9 +173,6 @@ struct RunArgs {
     /// Stop after this many invalid rows
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     rejects_max: u64,
-    /// Same as --rejects rejects.jsonl
-    #[arg(long = "continue")]
-    keep_going: bool,
     /// Store the progress in this file; if it exists, continue after the last acknowledged row
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
@@ -193,30 +189,13 @@ struct PreparedImport {
     total: Option<u64>,
     /// Name of the input for error messages.
     name: String,
+    /// Fields of the input that the existing collection does not declare.
+    undeclared: UndeclaredFields,
 }
 
-/// Write mode of the command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ModeArg {
-    /// All records
-    Upsert,
-    /// Only records with a new key
-    Insert,
-    /// Only records with an existing key
-    Update,
-    /// All records. Existing ones keep the fields and vectors that the file lacks
-    Merge,
-}
-
-impl From<ModeArg> for WriteMode {
-    fn from(mode: ModeArg) -> WriteMode {
-        match mode {
-            ModeArg::Upsert => WriteMode::Upsert,
-            // Existing records are patched.
-            ModeArg::Insert | ModeArg::Merge => WriteMode::InsertOnly,
-            ModeArg::Update => WriteMode::UpdateOnly,
-        }
-    }
+/// Parses the name of a field. As in the file, dots at its end are removed.
+fn field(name: &str) -> Result<String, Infallible> {
+    Ok(csv::field_name(name).to_owned())
 }
 
 /// Wire value for "use the server's default number of partitions".
@@ -228,17 +207,12 @@ impl ImportArgs {
         target::run(0, self.import())
     }
 
-    async fn import(mut self) -> anyhow::Result<()> {
+    async fn import(self) -> anyhow::Result<()> {
         ensure!(
             self.mode != ModeArg::Merge || self.ttl.is_none(),
             "--ttl has no effect on existing records with --mode merge: remove one of them"
         );
         let source = self.source()?;
-        if source.as_ref().is_some_and(ImportSource::is_csv) {
-            for field in self.key.iter_mut().chain(&mut self.vector_field) {
-                *field = csv::field_name(field).to_owned();
-            }
-        }
         if self.run.dry_run && self.create {
             let prepared = self.prepare(source, None)?;
             return dry_run::run(prepared, true);
@@ -260,6 +234,7 @@ impl ImportArgs {
         let existing = self.existing_collection(&client, resume.as_ref()).await?;
         let is_new = existing.is_none();
         let mut prepared = self.prepare(source, existing)?;
+        std::mem::take(&mut prepared.undeclared).print(&client, &self.collection).await;
         if self.run.dry_run {
             return dry_run::run(prepared, is_new);
         }
@@ -302,16 +277,15 @@ impl ImportArgs {
         prepared: PreparedImport,
         resume: Option<ImportProgress>,
     ) -> anyhow::Result<()> {
-        let PreparedImport { mut batches, spec, total, name } = prepared;
+        let PreparedImport { mut batches, spec, total, name, .. } = prepared;
         let merges = self.mode == ModeArg::Merge;
         // Merged records keep their vectors.
         let (without_vector, has_vectors) = (batches.without_vector(), !merges && !spec.vectors.is_empty());
         let without_vector = || if has_vectors { without_vector.load(Ordering::Relaxed) } else { 0 };
-        if let Some(filter) = self.replace.clone() {
+        if let Some(filter) = &self.replacement.replace {
             let started = Instant::now();
             let progress = Progress::new("replace", total);
-            let result =
-                replace::replace(&client, spec, filter, self.allow_unknown_fields, batches, progress).await?;
+            let result = self.replacement.run(&client, spec, filter, batches, progress).await?;
             return replace::report(&result, without_vector(), started.elapsed().as_secs_f64());
         }
         resume.as_ref().map_or(Ok(()), ImportProgress::create_file)?;
@@ -339,11 +313,11 @@ impl ImportArgs {
         Ok(())
     }
 
-    fn batches(&self, records: Records) -> anyhow::Result<Batches> {
-        let has_keys_or_vectors =
-            self.key.is_some() || self.row_numbers || self.vectors.is_some() || self.vector_field.is_some();
+    fn batches(&self, records: Records, existing: Option<&CollectionSpec>) -> anyhow::Result<Batches> {
+        let has_keys = self.key.is_some() || self.row_numbers;
+        let has_vectors = self.vectors.is_some() || self.vector_field.is_some();
         ensure!(
-            records.collection().is_none() || !has_keys_or_vectors,
+            records.collection().is_none() || !has_keys && !has_vectors,
             "the file was written by `flotilla export` and contains keys and vectors: remove --key, --row-numbers, \
              --vectors and --vector-field"
         );
@@ -352,12 +326,11 @@ impl ImportArgs {
             is_whole || self.key.is_some() || !records.starts_with_whole_record(),
             "the file contains whole records: set --whole-records, or --key if `payload` is a field"
         );
-        let has_vectors = self.vectors.is_some() || self.vector_field.is_some() || self.without_vectors;
-        forgotten_vectors::check_export(&records, self.key.is_some() || self.row_numbers, has_vectors)?;
+        forgotten_vectors::check_export(&records, has_keys, has_vectors || self.without_vectors)?;
         let field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
         let records = records.keyed_by(self.key.as_deref());
         let batches = Batches::new(records, self.open_vectors()?, self.key.clone(), self.batch as usize);
-        Ok(batches.with_vector_field(field).whole(self.form.whole_records))
+        Ok(batches.with_vector_field(field).without_vector_columns(existing).whole(self.form.whole_records))
     }
 
     /// Returns the keys of rows without a key field.
@@ -376,14 +349,13 @@ impl ImportArgs {
     }
 
     fn rejects(&self, resume: Option<&ImportProgress>) -> anyhow::Result<Option<RejectsFile>> {
-        let default_path = self.run.keep_going.then(|| PathBuf::from("rejects.jsonl"));
-        let Some(path) = self.run.rejects.clone().or(default_path) else { return Ok(None) };
-        let is_input = self.records.iter().chain(&self.vectors).any(|input| files::is_same(input, &path));
+        let Some(path) = &self.run.rejects else { return Ok(None) };
+        let is_input = self.records.iter().chain(&self.vectors).any(|input| files::is_same(input, path));
         ensure!(!is_input, "--rejects would overwrite the input {}; set it to another file", path.display());
         let max = self.run.rejects_max;
         match resume.filter(|resume| resume.has_existed()) {
-            Some(resume) => RejectsFile::append(&path, max, resume.rejected()).map(Some),
-            None => RejectsFile::create(&path, max).map(Some),
+            Some(resume) => RejectsFile::append(path, max, resume.rejected()).map(Some),
+            None => RejectsFile::create(path, max).map(Some),
         }
     }
 
@@ -458,7 +430,8 @@ impl ImportArgs {
         }
         let (source, total) = (source.as_ref(), rows.or(vectors));
         let open = || {
-            self.batches(source.map_or_else(|| Ok(Records::empty(total.unwrap_or(0))), ImportSource::open)?)
+            let no_records = || Ok(Records::empty(total.unwrap_or(0)));
+            self.batches(source.map_or_else(no_records, ImportSource::open)?, existing.as_ref())
         };
         let mut batches = open()?;
         if batches.exported_collection().is_none() {
@@ -471,23 +444,25 @@ impl ImportArgs {
         let is_file = source.is_none_or(|source| source.path().is_some());
         let survey = is_file.then(open).transpose()?;
         self.check_named_fields(&mut batches, survey).with_context(|| name.clone())?;
+        let mut undeclared = UndeclaredFields::default();
         if let Some(spec) = &existing {
-            self.check_forgotten_vectors(spec, &mut batches).with_context(|| name.clone())?;
+            let survey = is_file.then(open).transpose()?;
+            self.check_forgotten_vectors(spec, &mut batches, survey).with_context(|| name.clone())?;
             let mut survey = is_file.then(open).transpose()?;
             let is_csv = source.is_some_and(ImportSource::is_csv);
             let first_rows = survey.as_mut().unwrap_or(&mut batches);
-            undeclared_fields::print(spec, first_rows, self.key.as_deref(), is_csv)
+            undeclared = UndeclaredFields::of_first(spec, first_rows, self.key.as_deref(), is_csv)
                 .with_context(|| name.clone())?;
         }
-        let spec = match (existing, batches.exported_collection().cloned()) {
-            (Some(spec), _) => spec,
+        let spec = match (&existing, batches.exported_collection().cloned()) {
+            (Some(spec), _) => spec.clone(),
             (None, Some(collection)) => self.exported_spec(collection).with_context(|| name.clone())?,
             (None, None) => {
                 let survey = is_file.then(open).transpose()?;
                 self.infer_spec(&mut batches, survey, total).with_context(|| name.clone())?
             }
         };
-        Ok(PreparedImport { batches, spec, total, name })
+        Ok(PreparedImport { batches, spec, total, name, undeclared })
     }
 
     /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each field, or else the first
@@ -497,14 +472,28 @@ impl ImportArgs {
         NamedFields::new(key, self.vector_field.as_ref()).check_input(batches, survey)
     }
 
-    /// Rejects fields that seem to contain the vectors of the collection, if no option selects vectors. Reads the first batch.
-    fn check_forgotten_vectors(&self, spec: &CollectionSpec, batches: &mut Batches) -> anyhow::Result<()> {
-        let has_option = self.vectors.is_some() || self.vector_field.is_some() || self.without_vectors;
-        let is_whole = self.form.whole_records || batches.exported_collection().is_some();
-        if has_option || is_whole || spec.vectors.is_empty() {
+    /// Rejects records that lack vectors of the collection, unless an option allows them. Reads `survey` until a record has a
+    /// vector, or else the first rows of `batches`.
+    fn check_forgotten_vectors(
+        &self,
+        spec: &CollectionSpec,
+        batches: &mut Batches,
+        survey: Option<Batches>,
+    ) -> anyhow::Result<()> {
+        if self.without_vectors || spec.vectors.is_empty() {
             return Ok(());
         }
-        batches.look_ahead(1, |batch| forgotten_vectors::check_fields(spec, batch).map(ControlFlow::Continue))
+        let has_vector = self.vectors.is_some() || self.vector_field.is_some();
+        if !has_vector {
+            let check = |rows: &Batch| forgotten_vectors::check_fields(spec, rows).map(ControlFlow::Continue);
+            batches.read_ahead(1, check)?;
+        }
+        match self.mode {
+            // Existing records keep their vectors.
+            ModeArg::Insert | ModeArg::Merge => Ok(()),
+            _ if has_vector => forgotten_vectors::check_others(spec, &self.vector_name),
+            ModeArg::Upsert | ModeArg::Update => forgotten_vectors::check_records(batches, survey),
+        }
     }
 
     fn open_vectors(&self) -> anyhow::Result<Option<Vectors>> {
@@ -534,10 +523,8 @@ impl ImportArgs {
         let settings = self.vector_args.settings()?;
         let vectors = self.open_vectors()?.map(|(name, file)| (name, settings.dense(file.columns())));
         let mut schema = SchemaInference::new(settings, vectors.into_iter().collect());
-        let accepts_invalid_rows = self.run.rejects.is_some()
-            || self.run.keep_going
-            || self.run.resume.is_some()
-            || self.run.dry_run;
+        let accepts_invalid_rows =
+            self.run.rejects.is_some() || self.run.resume.is_some() || self.run.dry_run;
         let progress = Progress::new("checking", total);
         let mut add = |batch: &Batch| {
             progress.advance(batch.rows.end - batch.rows.start);
@@ -555,7 +542,7 @@ impl ImportArgs {
                     add(&batch)?;
                 }
             }
-            None => batches.look_ahead(SAMPLE_ROWS, |batch| add(batch).map(ControlFlow::Continue))?,
+            None => batches.read_ahead(SAMPLE_ROWS, |batch| add(batch).map(ControlFlow::Continue))?,
         }
         progress.finish();
         let (fields, vectors) = schema.finish();
@@ -570,6 +557,7 @@ impl ImportArgs {
             vectors,
             fields,
             partitions,
+            strategy: Strategy::SERVER_DEFAULT,
             ..Default::default()
         })
     }

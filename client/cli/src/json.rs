@@ -1,16 +1,16 @@
 //! Converts values, keys, vectors and records from and to JSON.
 
-use flotilla_proto::record::{Key, Payload, Record, Value, Vector};
+use flotilla_proto::record::{FLOAT_INTEGERS_END, Key, Payload, Record, Value, Vector};
 use serde_json::{Map, Number};
 
+mod rounding;
 mod strict;
 
-pub use strict::{check_integers, object_from};
+pub use rounding::is_rounded;
+pub use strict::{NUMBER_TOO_LARGE, UniqueNames, check_numbers, is_number_too_large, object_from};
 
 /// The types of a key, for error messages.
 pub const KEY_FORMAT: &str = "a key must be text or an integer";
-/// Floats below this number represent each integer exactly.
-pub const FLOAT_INTEGERS_END: u64 = 1 << 53;
 
 /// Converts JSON to a value. Integers outside -2^63 to 2^64 - 1 become floats.
 pub fn value_from(json: serde_json::Value) -> Value {

@@ -1,8 +1,8 @@
 //! The user commands of the `flotilla` command line. They access the database only through `flotilla_client`.
 //!
 //! Each command has a module of the same name. Modules shared by several commands: [`cells`], [`collection_name`],
-//! [`record_selector`], [`csv`], [`datetime`], [`files`], [`filter_arg`], [`filter_json`], [`json`], [`output`], [`progress`],
-//! [`read_args`], [`table`], [`target`], [`vector_file`].
+//! [`record_selector`], [`csv`], [`datetime`], [`field_arg`], [`files`], [`filter_arg`], [`filter_json`], [`json`], [`output`],
+//! [`progress`], [`read_args`], [`table`], [`target`], [`vector_file`].
 
 pub mod aggregate;
 pub mod cells;
@@ -27,6 +27,7 @@ pub mod grow;
 pub mod import;
 pub mod json;
 pub mod keys;
+mod moves;
 pub mod output;
 pub mod patch;
 pub mod plan;

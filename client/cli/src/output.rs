@@ -49,6 +49,11 @@ pub fn print(format: OutputFormat, text: &str, document: &serde_json::Value) -> 
     Ok(())
 }
 
+/// Formats a number with its noun in the singular or plural.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Formats records and their optional scores as a table. If `fields` is empty, shows the first few payload fields. Missing
 /// values appear as a dash.
 pub fn records_table<'a>(
@@ -126,22 +131,22 @@ fn format_cell(value: Option<&Value>, placeholder: &str) -> String {
 }
 
 /// Formats how many partitions responded.
-pub fn coverage_words(coverage: &Coverage) -> String {
+pub fn format_coverage(coverage: &Coverage) -> String {
     let words =
         format!("{} of {} partitions answered", coverage.partitions_answered, coverage.partitions_total);
-    match missing_words(coverage) {
+    match format_missing_partitions(coverage) {
         Some(missing) => format!("{words}; {missing}"),
         None => words,
     }
 }
 
-/// Returns one line for each warning.
+/// Returns the warnings of the server, each as a line that starts with `warning: `.
 pub fn warning_lines(coverage: &Coverage) -> String {
     coverage.warnings.iter().map(|warning| format!("warning: {}\n", one_line(warning))).collect()
 }
 
 /// Lists the partitions that did not respond and why, or returns `None` if all did.
-pub fn missing_words(coverage: &Coverage) -> Option<String> {
+pub fn format_missing_partitions(coverage: &Coverage) -> Option<String> {
     let describe = |missing: &MissingPartition| {
         format!("partition {} is missing: {}", missing.partition, missing.reason)
     };

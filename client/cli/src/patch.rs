@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::output::{self, OutputFormat};
 use crate::record_selector::RecordSelector;
 use crate::target::{self, Target};
-use crate::{json, read_args};
+use crate::{field_arg, json, read_args};
 
 /// Arguments of `flotilla patch`.
 #[derive(Args, Debug)]
@@ -33,11 +33,11 @@ pub struct PatchArgs {
     target: Target,
     #[command(flatten)]
     records: RecordSelector,
-    /// Set a field to a JSON value; repeatable
+    /// Set a field to a JSON value; repeatable. A name with `=` is in backquotes
     #[arg(long, value_name = "PATH=JSON", value_parser = assignment)]
     set: Vec<(String, Value)>,
     /// Remove a field and everything below it; repeatable
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = field_arg::parse)]
     unset: Vec<String>,
     /// Change only records with this version
     #[arg(long, value_name = "N", requires = "key")]
@@ -49,12 +49,17 @@ pub struct PatchArgs {
 
 /// Parses `path=json`.
 fn assignment(argument: &str) -> Result<(String, Value), String> {
-    let (path, text) = argument.split_once('=').ok_or("must be PATH=JSON")?;
-    let value: serde_json::Value = serde_json::from_str(text).map_err(|error| {
-        format!("the value of `{path}` is invalid JSON ({error}); quote text like this: '\"on\"'")
-    })?;
-    json::check_integers(&value, text.as_bytes())?;
-    Ok((path.trim().to_owned(), json::value_from(value)))
+    let (path, text) = field_arg::split_once(argument, '=').ok_or("must be PATH=JSON")?;
+    let path = field_arg::parse(path.trim())?;
+    let json::UniqueNames(value) =
+        serde_json::from_str(text).map_err(|error| match json::is_number_too_large(&error) {
+            true => format!("the value of `{path}`: {}", json::NUMBER_TOO_LARGE),
+            false => {
+                format!("the value of `{path}` is invalid JSON ({error}); quote text like this: '\"on\"'")
+            }
+        })?;
+    json::check_numbers(&value, text.as_bytes())?;
+    Ok((path, json::value_from(value)))
 }
 
 impl PatchArgs {
@@ -110,7 +115,8 @@ impl PatchArgs {
         let document = json!({
             "patched": result.patched, "conflict_count": result.conflict_count, "conflicts": conflicts,
         });
-        let mut text = format!("patched {} records, {} conflicts", result.patched, result.conflict_count);
+        let patched = output::counted(result.patched, "record");
+        let mut text = format!("patched {patched}, {}", output::counted(result.conflict_count, "conflict"));
         for conflict in &result.conflicts {
             text.push_str(&format!("\n  {}: {}", conflict.key, conflict.reason));
         }
@@ -136,5 +142,8 @@ mod tests {
         assert_eq!(assignment("x=18446744073709551615"), Ok(("x".to_owned(), Value::Unsigned(u64::MAX))));
         let error = assignment("x=[36893488147419103233]").unwrap_err();
         assert!(error.starts_with("the integer 36893488147419103233 needs more than 64 bits"), "{error}");
+        assert_eq!(assignment("`a=b`.`c d`=1"), Ok(("a=b.c d".to_owned(), 1.into())));
+        let error = assignment("x=1e400").unwrap_err();
+        assert_eq!(error, "the value of `x`: the number is too large; the maximum is about 1.8e308");
     }
 }

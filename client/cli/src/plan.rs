@@ -167,7 +167,7 @@ fn gib(bytes: f64) -> String {
     format!("{:.2} GiB", bytes / GIB)
 }
 
-fn quantization_word(codes: PlanQuantization) -> &'static str {
+fn quantization_name(codes: PlanQuantization) -> &'static str {
     match codes {
         PlanQuantization::None => "none",
         PlanQuantization::Scalar => "scalar",
@@ -183,7 +183,7 @@ fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> String {
         "{} dimensions, M {}, quantization {}",
         workload.dims,
         workload.m,
-        quantization_word(workload.codes)
+        quantization_name(workload.codes)
     );
     row("vectors", workload.vectors.to_string(), vector_details);
     row("records", workload.records.to_string(), format!("{} bytes each on disk", workload.record_bytes));
@@ -229,7 +229,7 @@ fn as_json(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> serde_j
         "wanted": {
             "vectors": workload.vectors, "dims": workload.dims, "qps": workload.qps, "p99_ms": workload.p99_ms,
             "records": workload.records, "record_bytes": workload.record_bytes, "m": workload.m,
-            "quantization": quantization_word(workload.codes), "replicas": workload.replicas,
+            "quantization": quantization_name(workload.codes), "replicas": workload.replicas,
         },
         "memory_bytes": {
             "formula": estimate.memory_formula, "rule": estimate.memory_rule, "measured": estimate.memory_measured,

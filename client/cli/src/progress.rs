@@ -25,6 +25,8 @@ const BAR_WIDTH_MAX: usize = 30;
 /// A progress display. Several tasks can share it.
 pub struct Progress {
     label: String,
+    /// Name of the items, if the display contains it.
+    noun: Option<&'static str>,
     bar: ProgressBar,
     is_terminal: bool,
     interval: Duration,
@@ -44,6 +46,11 @@ impl Progress {
         Progress::with_bar(label, bar, is_terminal, interval)
     }
 
+    /// Shows the name of the items instead of their rate. This is useful for items that take seconds.
+    pub fn with_noun(self, noun: &'static str) -> Progress {
+        Progress { noun: Some(noun), ..self }
+    }
+
     fn with_bar(label: &str, bar: ProgressBar, is_terminal: bool, interval: Duration) -> Progress {
         // The only element that indicatif shortens to the width of the terminal.
         if let Ok(style) = ProgressStyle::with_template("{wide_msg}") {
@@ -52,6 +59,7 @@ impl Progress {
         bar.set_message(label.to_owned());
         Progress {
             label: label.to_owned(),
+            noun: None,
             bar,
             is_terminal,
             interval,
@@ -77,6 +85,11 @@ impl Progress {
         self.bar.position()
     }
 
+    /// Prints a message above the display.
+    pub fn print(&self, message: &str) {
+        self.bar.suspend(|| eprintln!("{message}"));
+    }
+
     /// Ends the display and prints the total and the duration.
     pub fn finish(&self) {
         let seconds = self.started.elapsed().as_secs_f64();
@@ -84,7 +97,10 @@ impl Progress {
         let done = self.bar.position();
         self.bar.finish_and_clear();
         let rate = done as f64 / seconds.max(1e-9);
-        eprintln!("{}: {done} in {seconds:.1} s ({rate:.0}/s)", self.label);
+        match self.noun {
+            Some(noun) => eprintln!("{}: {done} {noun} in {seconds:.1} s", self.label),
+            None => eprintln!("{}: {done} in {seconds:.1} s ({rate:.0}/s)", self.label),
+        }
     }
 
     fn show_if_due(&self) {
@@ -93,7 +109,11 @@ impl Progress {
             return;
         }
         let (done, total) = (self.bar.position(), self.bar.length());
-        let numbers = format_line(done, total, done as f64 / elapsed.as_secs_f64().max(1e-9));
+        let rate = done as f64 / elapsed.as_secs_f64().max(1e-9);
+        let numbers = match (self.noun, total) {
+            (Some(noun), Some(total)) => format_items(done, total, rate, noun),
+            _ => format_line(done, total, rate),
+        };
         if self.is_terminal {
             let share = total.map(|total| done as f64 / total.max(1) as f64);
             self.bar.set_message(terminal_line(&self.label, &numbers, share));
@@ -123,6 +143,15 @@ fn format_line(done: u64, total: Option<u64>, rate: f64) -> String {
             let remaining_s = total.saturating_sub(done) as f64 / rate;
             format!("{done}/{total}, {rate:.0}/s, {remaining_s:.0} s left")
         }
+    }
+}
+
+/// Formats the progress with the name of the items, and the remaining time.
+fn format_items(done: u64, total: u64, rate: f64, noun: &str) -> String {
+    let items = format!("{done} of {total} {noun}");
+    match done {
+        0 => items,
+        _ => format!("{items}, {:.0} s left", total.saturating_sub(done) as f64 / rate),
     }
 }
 
@@ -236,6 +265,8 @@ mod tests {
         let lines =
             [format_line(0, Some(50), 0.0), format_line(10, Some(50), 5.0), format_line(10, None, 5.0)];
         assert_eq!(lines, ["0/50", "10/50, 5/s, 8 s left", "10, 5/s"]);
+        let lines = [format_items(0, 37, 0.0, "moves"), format_items(4, 37, 0.5, "moves")];
+        assert_eq!(lines, ["0 of 37 moves", "4 of 37 moves, 66 s left"]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use crate::cells::{cell, for_each_leaf, value_at};
 use crate::csv::write_row;
 use crate::field_arg::FieldList;
 use crate::output;
-use crate::read_args::ReadArgs;
+use crate::read_args::{ReadArgs, STATE_CHANGED};
 use crate::target::{self, Target};
 use crate::{field_arg, filter_arg, json};
 
@@ -50,10 +50,10 @@ pub struct QueryArgs {
     #[arg(long, value_name = "NAME")]
     collection: String,
     /// Filter, as text or JSON [default: all records]
-    #[arg(value_name = "FILTER", value_parser = filter_arg::parse, conflicts_with = "filter_option")]
+    #[arg(value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse, conflicts_with = "filter_option")]
     filter: Option<Filter>,
     /// Same as FILTER
-    #[arg(long = "filter", value_name = "FILTER", value_parser = filter_arg::parse)]
+    #[arg(long = "filter", value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter_option: Option<Filter>,
     /// Fields to show, separated by commas; a name with a comma is in backquotes [default: the first few for table, all for json,
     /// declared ones for csv]
@@ -123,7 +123,6 @@ impl QueryArgs {
         Ok(())
     }
 
-    /// Returns the fields of `--fields`.
     fn fields(&self) -> Vec<String> {
         field_arg::all(&self.field_lists)
     }
@@ -186,7 +185,7 @@ impl QueryArgs {
     async fn stream(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<QuerySummary> {
         let fields = self.columns(client).await?;
         let mut summary = QuerySummary { rows: 0, coverage: Coverage::default(), notes: Vec::new() };
-        let (mut has_next, mut omitted) = (false, None);
+        let (mut has_next, mut has_changed, mut omitted) = (false, false, None);
         let has_default_columns = self.output == QueryFormat::Csv && self.field_lists.is_empty();
         if self.output == QueryFormat::Csv {
             let names = ["key"].into_iter().chain(fields.iter().map(String::as_str));
@@ -201,7 +200,7 @@ impl QueryArgs {
                     omitted = field_without_column(record, &fields);
                 }
             }
-            has_next = page.next.is_some();
+            (has_next, has_changed) = (page.next.is_some(), page.state_changed);
             summary.rows += page.records.len() as u64;
             // Only the first page contains warnings.
             let warnings = std::mem::take(&mut summary.coverage.warnings);
@@ -211,7 +210,8 @@ impl QueryArgs {
         let omitted = omitted.map(|path| {
             format!("undeclared fields such as `{path}` have no column; select columns with --fields")
         });
-        summary.notes.extend(limit_note(has_next).into_iter().chain(omitted));
+        let changed = has_changed.then(|| format!("{STATE_CHANGED}; repeat the query"));
+        summary.notes.extend(limit_note(has_next).into_iter().chain(omitted).chain(changed));
         Ok(summary)
     }
 
@@ -258,13 +258,13 @@ impl QueryArgs {
 
     /// Formats the lines below the result: record count, timing and coverage.
     fn summary_lines(&self, summary: &QuerySummary, millis: f64) -> String {
-        let noun = match self.kind() {
-            QueryKind::Records => "records",
-            QueryKind::Count => "counted",
+        let result = match self.kind() {
+            QueryKind::Records => output::counted(summary.rows, "record"),
+            QueryKind::Count => format!("{} counted", summary.rows),
         };
-        let coverage = output::coverage_words(&summary.coverage);
+        let coverage = output::format_coverage(&summary.coverage);
         let mut text = output::warning_lines(&summary.coverage);
-        text.push_str(&format!("{} {noun} in {millis:.1} ms, {coverage}\n", summary.rows));
+        text.push_str(&format!("{result} in {millis:.1} ms, {coverage}\n"));
         summary.notes.iter().for_each(|note| text.push_str(&format!("{note}\n")));
         if self.explain {
             text.push_str(&output::coverage_table(&summary.coverage));
@@ -297,9 +297,9 @@ fn field_without_column(record: &Record, columns: &[String]) -> Option<String> {
             omitted = Some(path.to_owned());
         }
     };
-    // The iteration ends at a field name with a dot.
-    let dotted = for_each_leaf(&record.payload, &is_column, each).err();
-    omitted.or_else(|| dotted.filter(|path| !has_column(path)))
+    // A name with a dot has the same column as a path.
+    let _ = for_each_leaf(&record.payload, &is_column, each);
+    omitted
 }
 
 #[cfg(test)]
@@ -325,6 +325,13 @@ mod tests {
 
     async fn output_of(client: &Client, args: &[&str]) -> String {
         run_query(client, args).await.unwrap().0
+    }
+
+    #[test]
+    fn names_with_dots_do_not_hide_omitted_fields() {
+        let record = Record::new(1).field("a.b", 1).field("c", 2);
+        assert_eq!(field_without_column(&record, &["a.b".to_owned()]).as_deref(), Some("c"));
+        assert_eq!(field_without_column(&record, &["c".to_owned()]).as_deref(), Some("a.b"));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -368,6 +375,9 @@ mod tests {
         assert_eq!(output_of(&client, &["--output", "json", "--limit", "0"]).await.lines().count(), 3);
         assert_eq!(output_of(&client, &["cpu > 4", "--count"]).await, "2\n");
         assert_eq!(output_of(&client, &["--count", "--output", "json"]).await, "{\"count\":3}\n");
+        for args in [&["-5 <= cpu < 8", "--count"][..], &["--count", "--filter", "-5 <= cpu < 8"]] {
+            assert_eq!(output_of(&client, args).await, "1\n");
+        }
 
         let (_, summary) = run_query(&client, &["--explain"]).await.unwrap();
         assert!(summary.starts_with("3 records in 1.2 ms, 2 of 2 partitions answered\n"), "{summary}");

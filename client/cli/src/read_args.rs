@@ -10,6 +10,10 @@ use flotilla_proto::v1::Coverage;
 use crate::output;
 use crate::target::Target;
 
+/// Describes the result of a scan with pages of different states.
+pub const STATE_CHANGED: &str = "the server no longer has the state from the start, because a node failed, keys moved, or the \
+                                 pages were read too slowly. The result may mix records of different states or lack some";
+
 /// Maximum lag of bounded reads without --max-lag-ms.
 const LAG_MS_DEFAULT: u64 = 5_000;
 
@@ -74,6 +78,11 @@ impl ReadArgs {
         }
     }
 
+    /// Whether the result may be incomplete.
+    pub fn allows_partial(&self) -> bool {
+        self.allow_partial
+    }
+
     /// Connects to `target` with these read options.
     pub async fn client(&self, target: &Target) -> anyhow::Result<Client> {
         ensure!(
@@ -92,7 +101,7 @@ pub fn print_warnings(coverage: &Coverage) {
 /// Prints the warnings of a response, and the partitions that did not respond, to standard error.
 pub fn print_missing(coverage: &Coverage) {
     print_warnings(coverage);
-    if let Some(words) = output::missing_words(coverage) {
+    if let Some(words) = output::format_missing_partitions(coverage) {
         eprintln!("incomplete: {words}");
     }
 }

@@ -1,7 +1,7 @@
 //! Options that select records by key or by filter, shared by `patch` and `delete`, and the check of filters before a change.
 
 use anyhow::ensure;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use flotilla_client::{Client, CountResult};
 use flotilla_proto::filter::Filter;
 use flotilla_proto::record::Key;
@@ -11,16 +11,18 @@ use crate::{filter_arg, read_args};
 
 /// Records of a collection, selected by key or by filter.
 #[derive(Args, Debug)]
-#[group(id = "records", required = true, args = ["key", "filter"])]
+// The default group of the struct would also contain the other options, each of which would satisfy it.
+#[group(skip)]
+#[command(group(ArgGroup::new("records").required(true).args(["key", "filter"])))]
 pub struct RecordSelector {
     /// Collection to change
     #[arg(long, value_name = "NAME")]
     pub collection: String,
     /// Record key; repeatable
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     key: Vec<String>,
     /// Select records by filter, as text or JSON
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse)]
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     pub filter: Option<Filter>,
     /// Accept a filter on fields that neither the schema nor any record has
     #[arg(long)]
@@ -54,4 +56,25 @@ pub fn check_warnings(coverage: &Coverage, allow_unknown_fields: bool) -> anyhow
     );
     read_args::print_warnings(coverage);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_selected_by_key_or_filter() {
+        let parse = |options: &str| {
+            let arguments: Vec<String> = options.split(' ').map(str::to_owned).collect();
+            crate::tests::parsed::<RecordSelector>(&arguments).map_err(|error| error.to_string())
+        };
+        assert_eq!(parse("--collection c --key 1 --key 2").unwrap().keys().count(), 2);
+        assert!(parse("--collection c --filter a=1 --allow-unknown-fields").unwrap().filter.is_some());
+        for options in ["--collection c", "--collection c --allow-unknown-fields"] {
+            let error = parse(options).unwrap_err();
+            assert!(error.contains("not provided:\n  <--key <KEY>|--filter <FILTER>>\n"), "{error}");
+        }
+        let error = parse("--collection c --key 1 --filter a=1").unwrap_err();
+        assert!(error.contains("cannot be used with"), "{error}");
+    }
 }

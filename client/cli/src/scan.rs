@@ -36,10 +36,10 @@ pub struct ScanArgs {
     #[arg(long, value_name = "NAME")]
     collection: String,
     /// Only records that match this filter, as text or JSON
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse)]
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Only records with this key prefix
-    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new(), conflicts_with = "order_by")]
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new(), conflicts_with = "order_by")]
     key_prefix: Option<String>,
     /// Page size, 1 to 10,000
     #[arg(long, value_name = "N", default_value_t = 100, conflicts_with = "all")]
@@ -78,6 +78,9 @@ impl ScanArgs {
         let page = client.scan(&self.collection, self.request().limit(self.limit)).await?;
         self.print(&page.records)?;
         read_args::print_missing(&page.coverage);
+        if page.state_changed {
+            print_state_changed();
+        }
         if let Some(next) = page.next {
             eprintln!("next page: --next {next}");
         }
@@ -86,8 +89,13 @@ impl ScanArgs {
 
     async fn scan_all(&self, client: &Client) -> anyhow::Result<()> {
         let mut pages = pin!(client.scan_pages(&self.collection, self.request()).await?);
+        let mut has_changed = false;
         while let Some(page) = pages.next().await {
             let page = page?;
+            if page.state_changed && !has_changed {
+                print_state_changed();
+            }
+            has_changed |= page.state_changed;
             self.print(&page.records)?;
             read_args::print_missing(&page.coverage);
         }
@@ -132,6 +140,11 @@ impl ScanArgs {
     }
 }
 
+/// Prints a warning that the pages of a scan do not show one state.
+fn print_state_changed() {
+    eprintln!("warning: {}; start the scan again", read_args::STATE_CHANGED);
+}
+
 /// Arguments of `flotilla count`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
@@ -148,7 +161,7 @@ pub struct CountArgs {
     #[arg(long, value_name = "NAME")]
     collection: String,
     /// Only records that match this filter, as text or JSON
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse)]
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Output format
     #[arg(long, value_enum, default_value = "json")]

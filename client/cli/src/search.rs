@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use flotilla_client::{
     Client, Fusion, Get, Group, Highlight, Hit, RecommendQuery, RecordParts, Search, SearchResult, TextQuery,
 };
@@ -37,6 +37,7 @@ Filters are text or JSON. Text filters support and, or, not, parentheses, = != <
 between .. and .., is null, exists FIELD, match \"words\", match any \"words\", phrase \"words\", and key = .. for the record key.
 Fields with one of these names need backquotes:
   owner is null or 8 <= cpu < 64 and tags in (\"prod\", \"dmz\") and key != 7
+Datetimes are text such as \"2025-01-31 08:00\". A day, month or year, as in created = 2025, covers the whole period.
 In JSON filters, all entries of an object must match. \"and\", \"or\", \"not\", \"exists\" and \"keys\" are operators. Other
 names are fields, compared with a plain value or with eq, in, gt, gte, lt, lte, prefix, glob, match, match_any or phrase:
   {\"or\":[{\"name\":{\"prefix\":\"web\"}},{\"not\":{\"exists\":\"owner\"}}]}
@@ -64,11 +65,11 @@ pub struct SearchArgs {
     #[arg(long, value_name = "N", default_value_t = 10)]
     limit: u32,
     /// Filter for the hits, as text or JSON
-    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse)]
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Number of candidates in the graph search: more is slower and more accurate [default: the collection's]
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    ef: u32,
+    #[arg(long, value_name = "N")]
+    ef: Option<u32>,
     /// Target recall: the share of the nearest records to find, above 0 to 1. Replaces --ef
     #[arg(long, value_name = "SHARE", conflicts_with_all = ["ef", "exact"])]
     target_recall: Option<f32>,
@@ -100,11 +101,18 @@ pub struct SearchArgs {
 
 /// The query: a vector, examples, words, or a vector and words.
 #[derive(Args, Debug)]
-#[group(required = true, multiple = true)]
+// The default group of the struct would also contain the options that only refine a query.
+#[group(skip)]
+#[command(group(
+    ArgGroup::new("query")
+        .required(true)
+        .multiple(true)
+        .args(["vector", "vector_file", "key", "positive", "text"])
+))]
 struct SearchQueryArgs {
     /// Query vector: a JSON list of numbers, a list of such lists (multi-vector), or {"indices": [...], "values": [...]}
     /// (sparse)
-    #[arg(long, value_name = "JSON", conflicts_with_all = ["vector_file", "key", "positive"])]
+    #[arg(long, value_name = "JSON", allow_hyphen_values = true, conflicts_with_all = ["vector_file", "key", "positive"])]
     vector: Option<String>,
     /// File that contains the query vector as a row: .npy, .fvecs, .fbin or .hdf5 (FILE.hdf5:test selects the dataset `test`)
     #[arg(long, value_name = "FILE", requires = "row", conflicts_with_all = ["key", "positive"])]
@@ -113,17 +121,17 @@ struct SearchQueryArgs {
     #[arg(long, value_name = "N", requires = "vector_file")]
     row: Option<u64>,
     /// Use the vector of the record with this key
-    #[arg(long, value_name = "KEY", conflicts_with = "positive")]
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true, conflicts_with = "positive")]
     key: Option<String>,
     /// Find records similar to this one; repeatable. The query is the mean of all positive examples, shifted away from the
     /// mean of the negative ones
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     positive: Vec<String>,
     /// Find records dissimilar to this one; repeatable
-    #[arg(long, value_name = "KEY", requires = "positive")]
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true, requires = "positive")]
     negative: Vec<String>,
     /// Full-text query on --text-field. Combined with a vector, this is a hybrid search
-    #[arg(long, value_name = "WORDS", requires = "text_field")]
+    #[arg(long, value_name = "WORDS", allow_hyphen_values = true, requires = "text_field")]
     text: Option<String>,
 }
 
@@ -248,7 +256,7 @@ impl SearchArgs {
     }
 
     fn request(&self, query: Search) -> Search {
-        let request = query.vector_name(&self.vector_name).limit(self.limit).ef(self.ef);
+        let request = query.vector_name(&self.vector_name).limit(self.limit).ef(self.ef.unwrap_or(0));
         let request = match &self.filter {
             Some(filter) => request.filter(filter.clone()),
             None => request,
@@ -275,21 +283,23 @@ impl SearchArgs {
     }
 
     fn table(&self, result: &SearchResult, millis: f64) -> String {
-        let coverage = output::coverage_words(&result.coverage);
+        let coverage = output::format_coverage(&result.coverage);
         let table = |hits: &[Hit]| {
             let rows = hits.iter().map(|hit| (&hit.record, Some(hit.score)));
             format!("{}{}", output::records_table(rows, &[]), format_highlights(hits))
         };
         let mut text = match &self.group_by {
             None => {
-                format!("{}\n{} hits in {millis:.1} ms, {coverage}\n", table(&result.hits), result.hits.len())
+                let hits = output::counted(result.hits.len() as u64, "hit");
+                format!("{}\n{hits} in {millis:.1} ms, {coverage}\n", table(&result.hits))
             }
             Some(field) => {
                 let group = |group: &Group| {
                     format!("{field} = {}\n{}\n", json::value_to(&group.value), table(&group.hits))
                 };
-                let groups: String = result.groups.iter().map(group).collect();
-                format!("{groups}{} groups in {millis:.1} ms, {coverage}\n", result.groups.len())
+                let tables: String = result.groups.iter().map(group).collect();
+                let groups = output::counted(result.groups.len() as u64, "group");
+                format!("{tables}{groups} in {millis:.1} ms, {coverage}\n")
             }
         };
         let hits = result.hits.iter().chain(result.groups.iter().flat_map(|group| &group.hits));

@@ -91,7 +91,7 @@ pub struct VectorFileReader<R> {
 /// A matrix in memory, in row-major order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Matrix {
-    /// All values.
+    /// The values of all rows, one row after the other.
     pub data: Vec<f32>,
     /// Number of values per row.
     pub columns: usize,
@@ -201,7 +201,7 @@ impl<R: Read + Seek> VectorFileReader<R> {
         Ok(Self { source, layout, read: 0, bytes: vec![0; row_bytes as usize], block: Vec::new() })
     }
 
-    /// Returns the number of rows.
+    /// Returns the number of rows in the file, including those already read.
     pub fn rows(&self) -> u64 {
         self.layout.rows
     }

@@ -21,12 +21,15 @@ mod file;
 pub mod fuzz;
 pub mod keys;
 pub mod member;
+mod problem_list;
 pub mod reload;
 mod sections;
+mod start_check;
 
 pub use command::ConfigArgs;
 use keys::{KEYS, Key, ValueKind};
-use member::Shard;
+use member::{MemberRole, Shard};
+pub use problem_list::ProblemList;
 pub use sections::*;
 
 /// The value of a key.
@@ -61,13 +64,16 @@ impl std::fmt::Display for Setting {
 pub struct ConfigProblem {
     /// `file:line`, the environment variable or the flag.
     pub location: String,
+    /// The key or section with the problem, which therefore counts as not set. For an unknown key, the most similar known one.
+    /// Empty: the whole file.
+    pub key: String,
     /// Description with the key, the limit and the value.
     pub message: String,
 }
 
 impl ConfigProblem {
-    fn new(location: impl Into<String>, message: impl Into<String>) -> ConfigProblem {
-        ConfigProblem { location: location.into(), message: message.into() }
+    fn new(location: impl Into<String>, key: impl Into<String>, message: impl Into<String>) -> ConfigProblem {
+        ConfigProblem { location: location.into(), key: key.into(), message: message.into() }
     }
 }
 
@@ -77,7 +83,7 @@ pub struct InvalidConfig(pub Vec<ConfigProblem>);
 
 impl std::fmt::Display for InvalidConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (i, ConfigProblem { location, message }) in self.0.iter().enumerate() {
+        for (i, ConfigProblem { location, message, .. }) in self.0.iter().enumerate() {
             write!(f, "{}{location}: {message}", if i == 0 { "" } else { "\n" })?;
         }
         Ok(())
@@ -85,6 +91,34 @@ impl std::fmt::Display for InvalidConfig {
 }
 
 impl std::error::Error for InvalidConfig {}
+
+impl InvalidConfig {
+    /// Whether `other`, the result of a later check, can be a consequence of these problems: it names one of their keys, or one of
+    /// them changes the role of the process.
+    fn may_cause(&self, other: &str) -> bool {
+        let is_cause = |ConfigProblem { key, .. }: &ConfigProblem| {
+            let is_known = keys::find(key).is_some() || keys::is_section(key);
+            let affects_role = MemberRole::KEYS.iter().any(|name| name.starts_with(key.as_str()));
+            key.is_empty() || is_known && (affects_role || other.contains(key.as_str()))
+        };
+        self.0.iter().any(is_cause)
+    }
+}
+
+/// The content of a configuration file, or the reason why it cannot be read. A stream returns its content only once, so the same
+/// text must be used for every step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ConfigText {
+    name: String,
+    content: Result<Vec<u8>, String>,
+}
+
+impl ConfigText {
+    fn read(path: &Path) -> ConfigText {
+        let content = flotilla_node::env::fs::read(path).map_err(|error| error.to_string());
+        ConfigText { name: path.display().to_string(), content }
+    }
+}
 
 /// The keys that were set, each with its location. All other keys have their defaults.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -97,19 +131,37 @@ impl Settings {
         environment: impl Iterator<Item = (String, String)>,
         flags: &[(&'static str, &str, String)],
     ) -> Result<Settings, InvalidConfig> {
+        Settings::parse(file.map(ConfigText::read).as_ref(), environment, flags)
+    }
+
+    /// Like [`Settings::load`], for a file that has already been read.
+    fn parse(
+        file: Option<&ConfigText>,
+        environment: impl Iterator<Item = (String, String)>,
+        flags: &[(&'static str, &str, String)],
+    ) -> Result<Settings, InvalidConfig> {
+        let (settings, invalid) = Settings::parse_valid(file, environment, flags);
+        if invalid.0.is_empty() { Ok(settings) } else { Err(invalid) }
+    }
+
+    /// Like [`Settings::parse`], but also returns the valid keys of an invalid configuration.
+    fn parse_valid(
+        file: Option<&ConfigText>,
+        environment: impl Iterator<Item = (String, String)>,
+        flags: &[(&'static str, &str, String)],
+    ) -> (Settings, InvalidConfig) {
         let mut settings = Settings::default();
         let mut problems = Vec::new();
-        if let Some(path) = file {
-            let name = path.display().to_string();
-            match flotilla_node::env::fs::read(path).map(String::from_utf8) {
-                Ok(Ok(text)) => settings.take_file(&name, &text, &mut problems),
-                Ok(Err(_)) => problems.push(ConfigProblem::new(name, "not UTF-8 text")),
-                Err(error) => problems.push(ConfigProblem::new("--config", error.to_string())),
+        if let Some(ConfigText { name, content }) = file {
+            match content.as_deref().map(std::str::from_utf8) {
+                Ok(Ok(text)) => settings.take_file(name, text, &mut problems),
+                Ok(Err(_)) => problems.push(ConfigProblem::new(name.as_str(), "", "not UTF-8 text")),
+                Err(error) => problems.push(ConfigProblem::new("--config", "", error.as_str())),
             }
         }
         settings.take_environment(environment, &mut problems);
         settings.take_flags(flags, &mut problems);
-        if problems.is_empty() { Ok(settings) } else { Err(InvalidConfig(problems)) }
+        (settings, InvalidConfig(problems))
     }
 
     fn take_file(&mut self, name: &str, text: &str, problems: &mut Vec<ConfigProblem>) {
@@ -141,7 +193,8 @@ impl Settings {
                 }
                 None if variable.starts_with("FLOTILLA_") => {
                     problems.extend(
-                        suggest_variable(&variable).map(|message| ConfigProblem::new(location, message)),
+                        suggest_variable(&variable)
+                            .map(|message| ConfigProblem::new(location, variable, message)),
                     );
                 }
                 None => {}
@@ -153,7 +206,7 @@ impl Settings {
         for (name, flag, text) in flags {
             match keys::find(name) {
                 Some(key) => self.take(key, text, (*flag).to_owned(), problems),
-                None => problems.push(ConfigProblem::new(*flag, format!("unknown key `{name}`"))),
+                None => problems.push(ConfigProblem::new(*flag, *name, format!("unknown key `{name}`"))),
             }
         }
     }
@@ -161,7 +214,9 @@ impl Settings {
     fn take(&mut self, key: &'static Key, text: &str, location: String, problems: &mut Vec<ConfigProblem>) {
         match setting_from_text(key, text) {
             Ok(setting) => drop(self.0.insert(key.name, (setting, location))),
-            Err(error) => problems.push(ConfigProblem::new(location, format!("{}: {error}", key.name))),
+            Err(error) => {
+                problems.push(ConfigProblem::new(location, key.name, format!("{}: {error}", key.name)));
+            }
         }
     }
 

@@ -61,7 +61,7 @@ impl Default for DemoArgs {
 }
 
 impl DemoArgs {
-    /// Runs the demo.
+    /// Runs the demo to its end, or until Ctrl-C with `--keep`. Fails if results differ after the restart.
     pub fn run(self) -> anyhow::Result<()> {
         target::run(0, self.demo())
     }

@@ -14,6 +14,8 @@ use flotilla_node::storage::vector_cache;
 use flotilla_router::node_channel::NodeChannel;
 use flotilla_router::{Router, server as front};
 use flotilla_trace::MetricsPage;
+use futures::future::try_join_all;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -27,6 +29,8 @@ pub struct Options {
     pub node: flotilla_node::server::Options,
     /// Address for other processes; `None` serves only this process.
     pub listen: Option<SocketAddr>,
+    /// Further addresses with the same APIs, for clients of Qdrant.
+    pub qdrant_listen: Vec<SocketAddr>,
     /// Settings of the router.
     pub router: flotilla_router::Options,
     /// Settings of the server port.
@@ -43,6 +47,7 @@ impl Options {
         Options {
             node: flotilla_node::server::Options::new(data_dir),
             listen: None,
+            qdrant_listen: Vec::new(),
             router: flotilla_router::Options::default(),
             server: front::Options::default(),
             security: None,
@@ -57,6 +62,8 @@ impl Options {
     pub fn from_config(config: &Config, data_dir: &Path) -> anyhow::Result<Options> {
         let mut options = Options::new(data_dir.to_owned());
         options.listen = Some(SocketAddr::new(config.server.bind, config.server.port));
+        options.qdrant_listen = config.qdrant_addresses();
+        options.server.http_api = Some(config.qdrant_api());
         configure(&mut options.node, config);
         options.router.limits = config.limits();
         options.router.bounds = config.server.bounds();
@@ -85,7 +92,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.raft.heartbeat_ms = config.raft.heartbeat_ms;
     node.lag.sync_interval_ms = config.replication.sync_interval_ms;
     node.lag.max_lag_ms = config.replication.max_lag_ms;
-    node.equality.every = Duration::from_secs(config.replication.compare_seconds);
+    node.divergence.every = Duration::from_secs(config.replication.compare_seconds);
     node.worker.verify_every = Duration::from_secs(config.storage.verify_seconds);
     node.recall_interval = Duration::from_secs(config.recall_seconds);
     node.defaults = CollectionDefaults {
@@ -95,8 +102,8 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
         index: config.index,
         quantization: config.quantization,
     };
-    node.room.memory_bytes = config.memory.max_heap_mb << 20;
-    node.room.reserve_bytes = config.storage.reserve_bytes;
+    node.resources.memory_bytes = config.memory.max_heap_mb << 20;
+    node.resources.reserve_bytes = config.storage.reserve_bytes;
     node.query_cache = query_cache::Options {
         is_enabled: config.cache.enabled,
         bytes_max: config.cache.query_size_mb.min(config.memory.cache_size_mb) << 20,
@@ -125,6 +132,25 @@ pub struct Embedded {
     running: JoinHandle<anyhow::Result<()>>,
 }
 
+/// Opens the ports of `qdrant.rest_port` and `qdrant.grpc_port`.
+///
+/// # Errors
+/// If an address is not available.
+pub async fn listen_for_qdrant(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
+    let mut listeners = Vec::with_capacity(addresses.len());
+    for address in addresses {
+        match TcpListener::bind(address).await {
+            Ok(listener) => listeners.push(listener),
+            Err(error) => {
+                anyhow::bail!(
+                    "cannot listen on {address}: {error}; see qdrant.rest_port and qdrant.grpc_port"
+                )
+            }
+        }
+    }
+    Ok(listeners)
+}
+
 async fn wait_for_stop(mut stopping: watch::Receiver<bool>) {
     // An error means that the sender was dropped, which also ends the wait.
     let _ = stopping.wait_for(|stop| *stop).await;
@@ -139,12 +165,13 @@ impl Embedded {
         // Open the port first: if it is in use, the folder is not touched.
         let listener = match options.listen {
             Some(address) => {
-                let result = tokio::net::TcpListener::bind(address).await;
+                let result = TcpListener::bind(address).await;
                 Some(result.with_context(|| format!("cannot listen on {address}"))?)
             }
             None => None,
         };
         let address = listener.as_ref().map(|listener| listener.local_addr()).transpose()?;
+        let qdrant_listeners = listen_for_qdrant(&options.qdrant_listen).await?;
         let node = Arc::new(Node::open(options.node).await?);
         let page = MetricsPage::default();
         page.register(Box::new(node.metrics()))?;
@@ -159,22 +186,21 @@ impl Embedded {
         if let Some(telemetry) = &options.telemetry {
             telemetry.register(page.registry())?;
         }
-        let node_channel = NodeChannel::local(node.guarded_routes(), node.shard());
+        let node_channel = NodeChannel::local(node.guarded_routes(), node.shard(), node.maps());
         let router = Router::start(options.router, Some(node_channel), page)?;
         let weak_router = Arc::downgrade(&router);
         let (stopping, _) = watch::channel(false);
         let stop_signal = wait_for_stop(stopping.subscribe());
         let (channel, in_process) =
             front::in_process_until(router.clone(), options.server.clone(), stop_signal);
-        let stop_signal = wait_for_stop(stopping.subscribe());
-        let port = tokio::spawn(async move {
-            match listener {
-                Some(listener) => front::listen(listener, router, server_options, stop_signal).await,
-                None => Ok(()),
-            }
-        });
+        let serve = |listener| {
+            let stop_signal = wait_for_stop(stopping.subscribe());
+            front::listen(listener, router.clone(), server_options.clone(), stop_signal)
+        };
+        let ports: Vec<_> = listener.into_iter().chain(qdrant_listeners).map(serve).collect();
+        let ports = tokio::spawn(try_join_all(ports));
         let running = tokio::spawn(async move {
-            port.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
+            ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
             in_process.await?;
             node.stop().await;
             drop(options.security);

@@ -29,7 +29,7 @@ use self::port::Readiness;
 use self::scale_in::ScaleInPolicy;
 use crate::config::member::{self, BOOTSTRAP_AFTER, Member};
 use crate::config::reload::WatchedConfig;
-use crate::security::{self, Security};
+use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
 use crate::{embedded, up};
 
@@ -98,22 +98,16 @@ pub struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// Converts the arguments of `flotilla up` if its configuration describes a node.
-    pub fn configured(
-        data: Option<PathBuf>,
-        config: Option<PathBuf>,
-        port: Option<u16>,
-        bind: Option<String>,
-        insecure_bind: bool,
-    ) -> NodeArgs {
+    /// Returns the arguments for [`NodeArgs::run_with`] if the configuration of `flotilla up` describes a node.
+    pub fn configured(insecure_bind: bool) -> NodeArgs {
         NodeArgs {
-            data,
-            config,
-            port,
+            data: None,
+            config: None,
+            port: None,
             peer_port: None,
             seed: Vec::new(),
             bootstrap: false,
-            bind,
+            bind: None,
             advertise: None,
             zone: String::new(),
             weight: None,
@@ -126,6 +120,11 @@ impl NodeArgs {
     /// Serves as a shard node, or as a read replica, until the process receives a signal.
     pub fn run(self, is_replica: bool) -> anyhow::Result<()> {
         let watched = WatchedConfig::load(self.config.clone(), self.flags())?;
+        self.run_with(watched, is_replica)
+    }
+
+    /// Like [`NodeArgs::run`], with a configuration that is already loaded.
+    pub fn run_with(self, watched: WatchedConfig, is_replica: bool) -> anyhow::Result<()> {
         let config = watched.config();
         telemetry::set_log_format(config.log.format);
         security::check_bind_address(
@@ -137,6 +136,7 @@ impl NodeArgs {
             anyhow::bail!("no data folder: set --data DIR, or storage.data_dir in the --config file");
         };
         let mut member = self.member(&watched, is_replica)?;
+        config.check_keys(member.kind)?;
         let has_cluster = belongs_to_cluster(&folder);
         if member.kind == member::MemberRole::Replica
             && member.seeds.is_empty()
@@ -186,6 +186,7 @@ impl NodeArgs {
         } else if is_replica || !self.seed.is_empty() {
             member.bootstrap = Bootstrap::Never;
         }
+        member::check_addresses("--seed", &self.seed)?;
         member.seeds.splice(0..0, self.seed.iter().cloned());
         member.host = self.advertise.clone().or(member.host);
         member.weight = self.weight.unwrap_or(member.weight);
@@ -257,14 +258,15 @@ async fn serve(
     let stop = up::stop_signal()?;
     let config = watched.config();
     let is_replica = member.kind == member::MemberRole::Replica;
-    let security = Security::open(&config.security, Some(CertificateRole::Node))?;
+    let bind = config.server.bind;
+    let host = member.host.clone().unwrap_or_else(|| bind.to_string());
+    let identity = MemberIdentity { role: CertificateRole::Node, host: Some(host.clone()) };
+    let security = Security::open(&config.security, Some(&identity))?;
     let name = if is_replica { "flotilla-replica" } else { "flotilla-node" };
     let telemetry = Telemetry::open(&config.telemetry, name)?;
-    let bind = config.server.bind;
     let data = bind_port(SocketAddr::new(bind, config.server.port))?;
     let peers = bind_port(member.peer_address)?;
     let (data_address, peer_address) = (data.local_addr()?, peers.local_addr()?);
-    let host = member.host.clone().unwrap_or_else(|| bind.to_string());
     let advertised =
         |port: u16| if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let mut options = Options::new(folder.clone());
@@ -334,7 +336,13 @@ async fn serve(
         )?;
         out.flush()?;
         drop(out);
-        stop.await;
+        tokio::select! {
+            () = &mut stop => {}
+            replaced = node.wait_replaced() => {
+                node.stop().await;
+                return Err(replaced.into());
+            }
+        }
     }
     tracing::info!("draining");
     config_watcher.abort();

@@ -13,12 +13,16 @@ use clap::Args;
 use flotilla_cli::target;
 use flotilla_router::{Router, server};
 use flotilla_security::tls::CertificateRole;
+use futures::FutureExt as _;
+use futures::future::try_join_all;
 use prometheus::Registry;
 use tokio::net::TcpListener;
 
 use crate::config::Config;
+use crate::config::member::{self, MemberRole};
 use crate::config::reload::WatchedConfig;
-use crate::security::{self, Security};
+use crate::embedded::listen_for_qdrant;
+use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
 use crate::up;
 
@@ -39,7 +43,7 @@ pub struct RouterArgs {
     /// Node that provides the placement map, host:port of its data port; can be repeated [default: cluster.shards]
     #[arg(long, value_name = "HOST:PORT")]
     node: Vec<String>,
-    /// YAML configuration file; a router uses server.*, performance.threads, security.*, hub.*, telemetry.*, log.format, log.slow_ms and cluster.shards
+    /// YAML configuration file; a router uses server.*, qdrant.*, performance.threads, security.*, hub.*, telemetry.*, log.format, log.slow_ms and cluster.shards
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Port of gRPC and HTTP [default: 15010]; 0 selects a free port
@@ -57,24 +61,25 @@ pub struct RouterArgs {
 }
 
 impl RouterArgs {
-    /// Converts the arguments of `flotilla up` if its configuration describes a router.
-    pub fn configured(
-        config: Option<PathBuf>,
-        port: Option<u16>,
-        bind: Option<String>,
-        insecure_bind: bool,
-    ) -> RouterArgs {
-        RouterArgs { node: Vec::new(), config, port, bind, lame_duck: 0, insecure_bind }
+    /// Returns the arguments for [`RouterArgs::run_with`] if the configuration of `flotilla up` describes a router.
+    pub fn configured(insecure_bind: bool) -> RouterArgs {
+        RouterArgs { node: Vec::new(), config: None, port: None, bind: None, lame_duck: 0, insecure_bind }
     }
 
     /// Serves until the process receives a signal.
     pub fn run(self) -> anyhow::Result<()> {
         let watched = WatchedConfig::load(self.config.clone(), self.flags())?;
+        self.run_with(watched)
+    }
+
+    /// Like [`RouterArgs::run`], with a configuration that is already loaded.
+    pub fn run_with(self, watched: WatchedConfig) -> anyhow::Result<()> {
         let config = watched.config();
         telemetry::set_log_format(config.log.format);
         let is_protected = config.security.is_public_api_protected();
         security::check_bind_address(config.server.bind, is_protected, self.insecure_bind)?;
-        security::check_tenant_authentication(&config)?;
+        config.check_keys(MemberRole::Router)?;
+        member::check_addresses("--node", &self.node)?;
         let mut nodes = self.node.clone();
         nodes.extend(watched.member()?.nodes);
         if nodes.is_empty() {
@@ -94,7 +99,8 @@ impl RouterArgs {
     async fn serve(self, watched: WatchedConfig, nodes: Vec<String>) -> anyhow::Result<()> {
         let stop = up::stop_signal()?;
         let config = watched.config();
-        let security = Security::open(&config.security, Some(CertificateRole::Router))?;
+        let identity = MemberIdentity { role: CertificateRole::Router, host: None };
+        let security = Security::open(&config.security, Some(&identity))?;
         let telemetry = Telemetry::open(&config.telemetry, "flotilla-router")?;
         let port = if watched.is_set("server.port") { config.server.port } else { PORT };
         let address = SocketAddr::new(config.server.bind, port);
@@ -102,6 +108,7 @@ impl RouterArgs {
             .await
             .map_err(|error| up::explain_start_error(error.into(), address, Path::new("")))?;
         let address = listener.local_addr()?;
+        let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses()).await?;
         let (limits, bounds) = (config.limits(), config.server.bounds());
         let trust = security.trust.clone();
         let hub = config.hub.clone();
@@ -112,8 +119,11 @@ impl RouterArgs {
         security.register(&registry)?;
         telemetry.register(&registry)?;
         let router = Router::start(options, None, registry)?;
-        let mut server_options =
-            server::Options { lame_duck: Duration::from_secs(self.lame_duck), ..server::Options::default() };
+        let mut server_options = server::Options {
+            lame_duck: Duration::from_secs(self.lame_duck),
+            http_api: Some(config.qdrant_api()),
+            ..server::Options::default()
+        };
         security.guard(&mut server_options);
         let scheme = security::scheme(security.public_tls.as_ref());
         tokio::pin!(stop);
@@ -121,14 +131,18 @@ impl RouterArgs {
         let shutdown_signal = async move {
             let _ = shutdown_requested.await;
         };
+        let shutdown_signal = shutdown_signal.shared();
         let configured_router = router.clone();
         let apply_live_keys = move |config: &Config| {
             configured_router.set_limits(config.limits(), config.server.bounds());
             configured_router.set_slow_query(config.log.slow_query);
         };
         let config_watcher = tokio::spawn(watched.follow(apply_live_keys));
-        let server_task =
-            tokio::spawn(server::listen(listener, router.clone(), server_options, shutdown_signal));
+        let serve = |listener| {
+            server::listen(listener, router.clone(), server_options.clone(), shutdown_signal.clone())
+        };
+        let ports: Vec<_> = std::iter::once(listener).chain(qdrant_listeners).map(serve).collect();
+        let server_task = tokio::spawn(try_join_all(ports));
         tokio::select! {
             ready = router.ready(READY_TIMEOUT) => {
                 ready.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
@@ -145,6 +159,6 @@ impl RouterArgs {
         drop(shutdown);
         let result = server_task.await?.map_err(|error| anyhow::anyhow!("{error}"));
         telemetry.close().await;
-        result.context("the server failed")
+        result.map(drop).context("the server failed")
     }
 }

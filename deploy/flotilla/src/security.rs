@@ -17,17 +17,18 @@ use flotilla_security::credentials::Keys;
 use flotilla_security::jwt::TokenValidator;
 use flotilla_security::reload::{Reload, ReloadTask, start_reloading};
 use flotilla_security::tls::{
-    CertificatePair, CertificateRole, ClientCertificates, TlsClient, TlsClientOptions, TlsServer,
+    CertificatePair, CertificateRole, ClientCertificates, MemberCertificate, TlsClient, TlsClientOptions,
+    TlsServer, role_in_file,
 };
 use flotilla_security::{ClientAuthenticator, ClusterTrust, Reloaded, SecurityMetrics, jwt};
 use prometheus::Registry;
 
-use crate::config::Config;
+use crate::config::{Config, ProblemList};
 
 /// `security.*`
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
-    /// File with API keys.
+    /// File with API keys. `None`: clients cannot use API keys.
     pub api_keys_file: Option<PathBuf>,
     /// Shared secret for tokens with HS256 signature.
     pub jwt_hs_secret_file: Option<PathBuf>,
@@ -51,6 +52,15 @@ pub struct Options {
     pub tls: TlsFiles,
     /// TLS files for connections between cluster members.
     pub peer_tls: TlsFiles,
+}
+
+/// A process of a cluster, as the other members see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberIdentity {
+    /// Whether the process is a node or a router.
+    pub role: CertificateRole,
+    /// Host name or address under which other members connect to a node. `None`: unknown.
+    pub host: Option<String>,
 }
 
 /// The files of a TLS configuration.
@@ -98,6 +108,45 @@ impl Options {
         self.peer_tls.cert_file.is_some()
     }
 
+    /// Checks combinations of keys, without reading files. `serves_api` is whether the process serves the public API.
+    ///
+    /// # Errors
+    /// If a key requires another one. Contains all problems.
+    pub fn check_keys(&self, serves_api: bool) -> anyhow::Result<()> {
+        let mut problems = ProblemList::default();
+        if serves_api {
+            problems.record(self.tls.certificate("security.tls"));
+            problems.record(self.jwt().check_audience().context("security.jwt"));
+        }
+        problems.record(self.peer_certificate());
+        problems.into_result()
+    }
+
+    /// Returns the identity of the cluster member that uses these keys, if they contain credentials of one. The certificate
+    /// determines the role.
+    pub fn configured_member(&self) -> Option<MemberIdentity> {
+        if self.cluster_key_file.is_none() && self.peer_tls.cert_file.is_none() {
+            return None;
+        }
+        let role = self.peer_tls.cert_file.as_deref().and_then(role_in_file);
+        Some(MemberIdentity { role: role.unwrap_or(CertificateRole::Node), host: None })
+    }
+
+    /// Returns a warning if other members may reject the certificate of this cluster member.
+    pub fn certificate_warning(&self) -> Option<String> {
+        let (own, ca_file) = self.peer_certificate().ok()??;
+        let (role, host) = (CertificateRole::Router, None);
+        let warning = MemberCertificate { own: &own, ca_file: &ca_file, role, host }.check().ok()?.warning?;
+        Some(format!("security.peer_tls.cert_file: {}: {warning}", own.cert_file.display()))
+    }
+
+    /// Returns the certificate of a cluster member and the file of its authority, if they are set.
+    fn peer_certificate(&self) -> anyhow::Result<Option<(CertificatePair, PathBuf)>> {
+        let Some(certificate) = self.peer_tls.certificate("security.peer_tls")? else { return Ok(None) };
+        let ca_file = self.peer_tls.ca_file.clone().context("security.peer_tls.ca_file is missing")?;
+        Ok(Some((certificate, ca_file)))
+    }
+
     fn jwt(&self) -> jwt::JwtOptions {
         jwt::JwtOptions {
             hs_secret_file: self.jwt_hs_secret_file.clone(),
@@ -140,8 +189,8 @@ pub struct Security {
     pub public_tls: Option<TlsServer>,
     /// Credentials for calls to other cluster members, and the checks of their credentials.
     pub trust: ClusterTrust,
-    /// TLS of a node's data port and of its peer port.
-    pub member_tls: Option<(TlsServer, TlsServer)>,
+    /// TLS of the ports for members.
+    pub member_tls: MemberTls,
     /// Whether `/metrics` is served without credentials.
     pub metrics_open: bool,
     metrics: SecurityMetrics,
@@ -149,29 +198,32 @@ pub struct Security {
 }
 
 impl Security {
-    /// Reads all files. `role` is the role of the process in a cluster, if it belongs to one. Must be called within a tokio
+    /// Reads all files. `member` is the identity of the process in a cluster, if it belongs to one. Must be called within a tokio
     /// runtime.
     ///
     /// # Errors
-    /// If a file is damaged, or a required key is missing.
-    pub fn open(options: &Options, role: Option<CertificateRole>) -> anyhow::Result<Security> {
+    /// If a file is damaged, a required key is missing, or the other members would reject the certificate. Contains all problems.
+    pub fn open(options: &Options, member: Option<&MemberIdentity>) -> anyhow::Result<Security> {
         let metrics = SecurityMetrics::new()?;
-        let mut watched: Vec<Arc<dyn Reload>> = Vec::new();
+        let (mut watched, mut problems) = (Vec::new(), ProblemList::default());
         let audit = options.audit_file.as_deref();
         let audit = audit.map(|path| AuditLog::open(path, options.audit_bytes_max, &metrics)).transpose();
-        let audit = audit.context("security.audit_file")?;
+        let audit = problems.record(audit.context("security.audit_file")).flatten();
         let recorder = AuditRecorder::new(audit.map(Arc::new), metrics.clone());
-        let is_public = role != Some(CertificateRole::Node);
+        let is_public = member.is_none_or(|member| member.role != CertificateRole::Node);
         let callers = if is_public {
-            callers(options, &recorder, &mut watched)?
+            callers(options, &recorder, &mut watched)
         } else {
-            metrics_readers(options, &recorder, &mut watched)?
+            metrics_readers(options, &recorder, &mut watched)
         };
-        let public_tls = if is_public { public_tls(options, &metrics, &mut watched)? } else { None };
-        let (trust, member_tls) = match role {
-            Some(role) => members(options, role, recorder, &metrics, &mut watched)?,
+        let callers = problems.record(callers).flatten();
+        let public_tls = if is_public { public_tls(options, &metrics, &mut watched) } else { Ok(None) };
+        let public_tls = problems.record(public_tls).flatten();
+        let (trust, member_tls) = match member {
+            Some(member) => members(options, member, recorder, &metrics, &mut watched, &mut problems),
             None => (ClusterTrust::default(), None),
         };
+        problems.into_result()?;
         let metrics_open = options.metrics_open;
         let reload_task = start_reloading(watched, metrics.clone());
         Ok(Security {
@@ -212,11 +264,14 @@ fn callers(
             Keys::parse(bytes.first().map_or(&[], |bytes| bytes.as_slice()))
         })
     };
-    let keys = options.api_keys_file.clone().map(read).transpose().context("security.api_keys_file")?;
+    let mut problems = ProblemList::default();
+    let keys = options.api_keys_file.clone().map(read).transpose();
+    let keys = problems.record(keys.context("security.api_keys_file")).flatten();
     watched.extend(keys.clone().map(|keys| keys as Arc<dyn Reload>));
     let jwt = options.jwt();
-    let tokens =
-        jwt.is_configured().then(|| TokenValidator::open(&jwt)).transpose().context("security.jwt")?;
+    let tokens = jwt.is_configured().then(|| TokenValidator::open(&jwt)).transpose();
+    let tokens = problems.record(tokens.context("security.jwt")).flatten();
+    problems.into_result()?;
     watched.extend(tokens.as_ref().map(TokenValidator::watched));
     let needs_certificate = options.tls.ca_file.is_some();
     if keys.is_none() && tokens.is_none() && !needs_certificate && options.audit_file.is_none() {
@@ -226,7 +281,7 @@ fn callers(
 }
 
 /// Returns the authenticator for the metrics page of a node: the API keys and tokens of the public API. `None` if none are
-/// configured, if their files do not exist on this node, or if `/metrics` is open.
+/// configured, if none of their files exists on this node, or if `/metrics` is open.
 fn metrics_readers(
     options: &Options,
     recorder: &AuditRecorder,
@@ -235,7 +290,15 @@ fn metrics_readers(
     if options.metrics_open || !options.identifies_callers() {
         return Ok(None);
     }
-    let existing = |file: &Option<PathBuf>| file.clone().filter(|file| file.exists());
+    let mut missing = Vec::new();
+    let mut existing = |file: &Option<PathBuf>| {
+        let file = file.clone()?;
+        if file.exists() {
+            return Some(file);
+        }
+        missing.push(file.display().to_string());
+        None
+    };
     let readers = Options {
         api_keys_file: existing(&options.api_keys_file),
         jwt_hs_secret_file: existing(&options.jwt_hs_secret_file),
@@ -245,8 +308,14 @@ fn metrics_readers(
         tls: TlsFiles::default(),
         ..options.clone()
     };
+    if !missing.is_empty() {
+        let files = missing.join(", ");
+        tracing::warn!(
+            files,
+            "/metrics does not accept the credentials in files that do not exist on this node"
+        );
+    }
     if !readers.identifies_callers() {
-        tracing::warn!("/metrics accepts no API keys and tokens: their files do not exist on this node");
         return Ok(None);
     }
     callers(&readers, recorder, watched)
@@ -266,40 +335,62 @@ fn public_tls(
     Ok(Some(server))
 }
 
-/// Returns the credentials of a cluster member and, for a node, the TLS configuration of its data port and its peer port.
+/// TLS of a node's data port and of its peer port. `None` for a router, and without certificates.
+pub type MemberTls = Option<(TlsServer, TlsServer)>;
+
+/// Returns the credentials of a cluster member and, for a node, the TLS configuration of its ports.
 fn members(
     options: &Options,
-    role: CertificateRole,
+    member: &MemberIdentity,
     recorder: AuditRecorder,
     metrics: &SecurityMetrics,
     watched: &mut Vec<Arc<dyn Reload>>,
-) -> anyhow::Result<(ClusterTrust, Option<(TlsServer, TlsServer)>)> {
+    problems: &mut ProblemList,
+) -> (ClusterTrust, MemberTls) {
     let key = options.cluster_key_file.clone().map(ClusterTrust::load_key).transpose();
-    let key = key.context("security.cluster_key_file")?;
+    let key = problems.record(key.context("security.cluster_key_file")).flatten();
     watched.extend(key.clone().map(|key| key as Arc<dyn Reload>));
-    let Some(certificate) = options.peer_tls.certificate("security.peer_tls")? else {
-        return Ok((ClusterTrust::new(key, None, recorder), None));
-    };
-    let ca_file = options.peer_tls.ca_file.clone().context("security.peer_tls.ca_file is missing")?;
+    let tls = problems.record(member_tls(options, member, metrics, watched)).flatten();
+    let (client, servers) = tls.unzip();
+    (ClusterTrust::new(key, client, recorder), servers.flatten())
+}
+
+/// Returns the TLS configuration of a cluster member for its calls and, for a node, for its ports. `None` without certificates.
+fn member_tls(
+    options: &Options,
+    member: &MemberIdentity,
+    metrics: &SecurityMetrics,
+    watched: &mut Vec<Arc<dyn Reload>>,
+) -> anyhow::Result<Option<(TlsClient, MemberTls)>> {
+    let Some((certificate, ca_file)) = options.peer_certificate()? else { return Ok(None) };
     let client_options = TlsClientOptions {
         ca_file: ca_file.clone(),
         own: Some(certificate.clone()),
         expected_role: Some(CertificateRole::Node),
     };
-    let client = TlsClient::new(&client_options).context("security.peer_tls")?;
-    watched.push(client.watched());
-    let mut servers = None;
-    if role == CertificateRole::Node {
-        let server =
-            |clients| TlsServer::new(&certificate, &clients, metrics.clone()).context("security.peer_tls");
-        let (data, peers) = (
-            server(ClientCertificates::Optional(ca_file.clone()))?,
-            server(ClientCertificates::Required(ca_file))?,
-        );
-        watched.extend([data.watched(), peers.watched()]);
-        servers = Some((data, peers));
+    let mut problems = ProblemList::default();
+    let client = problems.record(TlsClient::new(&client_options).context("security.peer_tls"));
+    let (role, host) = (member.role, member.host.as_deref());
+    let requirements = MemberCertificate { own: &certificate, ca_file: &ca_file, role, host };
+    // If a file is missing or damaged, the client has returned the same error.
+    for problem in requirements.check().unwrap_or_default().problems {
+        problems.add(format!("security.peer_tls.cert_file: {}: {problem}", certificate.cert_file.display()));
     }
-    Ok((ClusterTrust::new(key, Some(client), recorder), servers))
+    problems.into_result()?;
+    let Some(client) = client else { return Ok(None) };
+    if let Some(warning) = options.certificate_warning() {
+        tracing::warn!("{warning}");
+    }
+    watched.push(client.watched());
+    if role == CertificateRole::Router {
+        return Ok(Some((client, None)));
+    }
+    let server =
+        |clients| TlsServer::new(&certificate, &clients, metrics.clone()).context("security.peer_tls");
+    let data = server(ClientCertificates::Optional(ca_file.clone()))?;
+    let peers = server(ClientCertificates::Required(ca_file))?;
+    watched.extend([data.watched(), peers.watched()]);
+    Ok(Some((client, Some((data, peers)))))
 }
 
 /// Returns the URL scheme: `https` with TLS, else `http`.

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use flotilla_node::raft::log_filter::is_stopped_heartbeat;
 use flotilla_trace::TARGET;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry::{Context, KeyValue};
@@ -34,6 +35,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
 use tracing::{Metadata, Subscriber};
 use tracing_opentelemetry::OpenTelemetryLayer;
+use tracing_subscriber::filter::{FilterExt as _, filter_fn};
 use tracing_subscriber::layer::{self, Filter, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, reload};
@@ -99,7 +101,9 @@ pub fn log(filter: EnvFilter) {
     };
     let has_colors = log_lines::has_colors(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR"));
     let lines = fmt::layer().event_format(LogLineFormatter::default()).with_ansi(has_colors);
-    let lines = lines.with_writer(std::io::stderr).with_filter(filter);
+    // The hint keeps the level of `filter`.
+    let needed = filter_fn(|line| !is_stopped_heartbeat(line)).with_max_level_hint(LevelFilter::TRACE);
+    let lines = lines.with_writer(std::io::stderr).with_filter(filter.and(needed));
     #[cfg(feature = "tokio-console")]
     let lines = lines.and_then(console_subscriber::spawn());
     tracing_subscriber::registry().with(hops.with_filter(HopFilter)).with(lines).init();

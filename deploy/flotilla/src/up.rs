@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::target;
+use flotilla_node::server::is_join_fault;
 use flotilla_node::storage::Fault;
 
 use crate::config::member;
@@ -56,12 +57,11 @@ impl UpArgs {
         match watched.member()?.kind {
             member::MemberRole::Standalone => {}
             kind @ (member::MemberRole::Shard | member::MemberRole::Replica) => {
-                let UpArgs { data, config, port, bind, insecure_bind } = self;
-                let args = NodeArgs::configured(data, config, port, bind, insecure_bind);
-                return args.run(kind == member::MemberRole::Replica);
+                let args = NodeArgs::configured(self.insecure_bind);
+                return args.run_with(watched, kind == member::MemberRole::Replica);
             }
             member::MemberRole::Router => {
-                return RouterArgs::configured(self.config, self.port, self.bind, self.insecure_bind).run();
+                return RouterArgs::configured(self.insecure_bind).run_with(watched);
             }
         }
         let config = watched.config();
@@ -71,7 +71,7 @@ impl UpArgs {
             config.security.is_public_api_protected(),
             self.insecure_bind,
         )?;
-        security::check_tenant_authentication(&config)?;
+        config.check_keys(member::MemberRole::Standalone)?;
         let Some(folder) = config.storage.data_dir.clone() else {
             anyhow::bail!("no data folder: set --data DIR, or storage.data_dir in the --config file");
         };
@@ -96,7 +96,11 @@ async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
     let options = Options::from_config(&config, &folder)?;
     let scheme =
         security::scheme(options.security.as_ref().and_then(|security| security.public_tls.as_ref()));
-    let running = start(options, listen, &folder).await?;
+    tokio::pin!(stop);
+    let running = tokio::select! {
+        running = start(options, listen, &folder) => running?,
+        () = &mut stop => return Ok(()),
+    };
     let address = running.address().unwrap_or(listen);
     let config_watcher = tokio::spawn(watched.follow(running.config_updater()));
     announce(&format!("{scheme}://{address}"), &folder)?;
@@ -159,8 +163,7 @@ fn explain_open_error(fault: &Fault, folder: &Path) -> Option<String> {
     let path = folder.display();
     match fault {
         Fault::OtherFormat { reason, .. } => Some(format!("the data folder {path} {reason}")),
-        // The node could not join. The folder itself is usable.
-        Fault::Io { file, reason, .. } if file.as_os_str() == "cluster" => Some(reason.clone()),
+        Fault::Io { reason, .. } if is_join_fault(fault) => Some(reason.clone()),
         Fault::Io { reason, .. } => {
             let reason = reason.strip_prefix(&format!("{path}: ")).unwrap_or(reason);
             Some(format!("the data folder {path} cannot be used: {reason}"))

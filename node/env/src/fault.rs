@@ -8,7 +8,7 @@ pub enum Fault {
     /// The content of a file does not match its checksum, or the file is missing or too short.
     #[error("{file}: damaged at byte {offset}: {reason}")]
     Damaged {
-        /// The file.
+        /// Path of the damaged or missing file.
         file: PathBuf,
         /// Approximate offset of the damage, in bytes.
         offset: u64,
@@ -18,7 +18,7 @@ pub enum Fault {
     /// Another version of the program wrote the file in a format that this version cannot read.
     #[error("{file} {reason}")]
     OtherFormat {
-        /// The file.
+        /// Path of the file in the unsupported format.
         file: PathBuf,
         /// The version that wrote the file, and the steps to take. The message is a sentence with the file as its subject.
         reason: String,
@@ -26,7 +26,7 @@ pub enum Fault {
     /// The operating system returned an error.
     #[error("{file}: {reason}")]
     Io {
-        /// The file.
+        /// Path that the failed operation used.
         file: PathBuf,
         /// Message of the operating system.
         reason: String,
@@ -39,7 +39,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Creates a [`Fault::Damaged`].
+    /// Creates a [`Fault::Damaged`]. `offset` is the approximate position of the damage in bytes.
     pub fn damaged(file: impl Into<PathBuf>, offset: u64, reason: impl Into<String>) -> Fault {
         Fault::Damaged { file: file.into(), offset, reason: reason.into() }
     }

@@ -194,7 +194,7 @@ impl File {
         either!(&self.file, file => file.read_at(bytes, offset)).map_err(|error| with_path(&self.path, error))
     }
 
-    /// Writes all `bytes` at `offset`.
+    /// Writes all `bytes` at `offset`, and keeps the current position.
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         check_injected_fault(FileOp::Write, &self.path)?;
         either!(&self.file, file => file.write_all_at(bytes, offset))
@@ -416,7 +416,7 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Creates a hard link.
+/// Creates the additional name `to` for the file `from`.
 pub fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     check_injected_fault(FileOp::Link, to)?;
     simulate!(from, disk => disk.hard_link(from, to));

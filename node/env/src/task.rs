@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -52,6 +53,30 @@ where
     #[cfg(not(any(test, feature = "sim")))]
     let handle = tokio::task::spawn_blocking(work);
     async move { handle.await.map_err(|_| WorkLost) }
+}
+
+/// Units of its budget that a task uses for a short computation. A task with an empty budget lets other tasks run; tokio refills
+/// it to 128 units. So a task runs at most eight short computations in a row.
+const SHORT_WORK_UNITS: usize = 16;
+
+/// Runs a computation of at most about a millisecond on the calling thread: passing it to another thread and back takes about
+/// 50 us of CPU time. The simulator runs it like [`spawn_cpu`], so that it takes time there.
+///
+/// # Errors
+/// [`WorkLost`] if the computation panics.
+pub async fn run_short<T, F>(work: F) -> Result<T, WorkLost>
+where
+    T: Send + 'static,
+    F: FnOnce() -> T + Send + 'static,
+{
+    #[cfg(any(test, feature = "sim"))]
+    if super::sim::hooks().is_some() {
+        return spawn_cpu(work).await;
+    }
+    for _ in 0..SHORT_WORK_UNITS {
+        tokio::task::coop::consume_budget().await;
+    }
+    catch_unwind(AssertUnwindSafe(work)).map_err(|_| WorkLost)
 }
 
 /// Nice value of threads started by [`run_with_low_priority`]. Under contention, normal threads receive about ten times as much CPU time.
@@ -178,6 +203,22 @@ mod tests {
         assert_eq!(spawn_cpu(|| 7).await, Ok(7));
         assert_eq!(spawn(async { 8 }).await.unwrap(), 8);
         assert_eq!(spawn_cpu(|| panic!("on purpose")).await, Err::<(), _>(WorkLost));
+    }
+
+    #[tokio::test]
+    async fn short_work_runs_on_calling_thread() {
+        let caller = thread::current().id();
+        assert_eq!(run_short(move || thread::current().id() == caller).await, Ok(true));
+        assert_eq!(run_short(|| panic!("on purpose")).await, Err::<(), _>(WorkLost));
+    }
+
+    #[tokio::test]
+    async fn short_work_lets_other_tasks_run() {
+        let other = spawn(async {});
+        for _ in 0..9 {
+            assert_eq!(run_short(|| ()).await, Ok(()));
+        }
+        assert!(other.is_finished());
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use std::ops::AddAssign;
 
-/// Purpose of memory.
+/// Category of memory usage, also a label in metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryPurpose {
     /// Vectors that are not sealed yet.
@@ -19,11 +19,11 @@ pub enum MemoryPurpose {
     Log,
     /// Buffers of running reads.
     Scratch,
-    /// Caches.
+    /// Cached search results, vectors and segment data.
     Caches,
 }
 
-/// All purposes.
+/// All purposes, in the order of the values in [`MemoryUsage`].
 pub const PURPOSES: [MemoryPurpose; 6] = [
     MemoryPurpose::Vectors,
     MemoryPurpose::Graph,

@@ -2,16 +2,16 @@
 
 use super::quantized_graph::{self, QuantizedGraph};
 use super::{
-    Backing, Bitset, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, Lsh, Neighbor,
-    PackedCodes, Progress, Rows, Stats, VectorIndex, VectorQuery, lsh,
+    Backing, BaseIndex, Bitset, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, Lsh,
+    Neighbor, PackedCodes, Progress, Rows, Stats, VectorIndex, VectorQuery, lsh,
 };
 
 /// Build parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IndexBuildParams {
-    /// Build a graph.
+    /// Parameters of a graph, the default index.
     Graph(quantized_graph::GraphBuildParams),
-    /// Build an LSH index.
+    /// Parameters of an index with locality-sensitive hashing.
     Lsh(lsh::LshBuildParams),
 }
 
@@ -26,7 +26,7 @@ impl Default for IndexBuildParams {
 pub enum AnyIndex {
     /// A graph, with or without quantized codes.
     Graph(QuantizedGraph),
-    /// An LSH index.
+    /// An index with locality-sensitive hashing.
     Lsh(Lsh),
 }
 
@@ -35,6 +35,31 @@ impl AnyIndex {
         match self {
             AnyIndex::Graph(graph) => Some(graph),
             AnyIndex::Lsh(_) => None,
+        }
+    }
+
+    /// Like [`VectorIndex::build`], but a graph keeps the vertices of `base` and inserts only the other rows. An LSH index is always
+    /// built from all rows.
+    ///
+    /// # Errors
+    /// [`Cancelled`] if `progress` was cancelled before the end.
+    pub fn extend(
+        base: Option<BaseIndex<'_, AnyIndex>>,
+        rows: Rows<'_>,
+        distance: Distance,
+        params: &IndexBuildParams,
+        threads: usize,
+        progress: &Progress,
+    ) -> Result<AnyIndex, Cancelled> {
+        match params {
+            IndexBuildParams::Graph(params) => {
+                let base =
+                    base.and_then(|base| Some(BaseIndex { index: base.index.graph()?, kept: base.kept }));
+                QuantizedGraph::extend(base, rows, distance, params, threads, progress).map(AnyIndex::Graph)
+            }
+            IndexBuildParams::Lsh(params) => {
+                Lsh::build(rows, distance, params, threads, progress).map(AnyIndex::Lsh)
+            }
         }
     }
 
@@ -108,14 +133,7 @@ impl VectorIndex for AnyIndex {
         threads: usize,
         progress: &Progress,
     ) -> Result<AnyIndex, Cancelled> {
-        match params {
-            IndexBuildParams::Graph(params) => {
-                QuantizedGraph::build(rows, distance, params, threads, progress).map(AnyIndex::Graph)
-            }
-            IndexBuildParams::Lsh(params) => {
-                Lsh::build(rows, distance, params, threads, progress).map(AnyIndex::Lsh)
-            }
-        }
+        AnyIndex::extend(None, rows, distance, params, threads, progress)
     }
 
     fn search_distinct(

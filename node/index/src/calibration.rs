@@ -29,7 +29,6 @@ pub const EFFORTS: [usize; 7] = [16, 32, 64, 128, 256, 512, 1024];
 pub const BYTES: usize = 2 * EFFORTS.len();
 /// Number of nearest rows that are compared.
 pub const K: usize = 10;
-/// Number of rows in the sample.
 const SAMPLE_ROWS: usize = 128;
 const RECALL_SCALE: f32 = u16::MAX as f32;
 

@@ -58,7 +58,7 @@ pub use self::product_query::ProductQuery;
 use self::row_query::CodedRowQuery;
 pub use self::scalar_query::ScalarQuery;
 pub use self::sketch_query::SketchQuery;
-use super::distance::code_kernels::{SketchBlock, SketchTable};
+use super::distance::code_kernels::SketchTable;
 use super::distance::prefetch::prefetch;
 use super::distance::product_kernels::CentroidBlock;
 use super::rotation::Rotation;
@@ -70,6 +70,8 @@ const HEADER: usize = 64;
 const LINE: usize = 64;
 /// Length of `add` and `unit` after the bytes of a row.
 const FACTORS: usize = 8;
+/// Cache lines of a code to prefetch: all lines of a scalar code with 384 dims.
+const LINES_AHEAD: usize = 7;
 
 /// Determines which codes are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +142,14 @@ struct RowCode<'a> {
     add: f32,
     /// Factor that converts a product of codes to a dot product.
     unit: f32,
+}
+
+/// The scalar or product codes of all rows. A search looks up their memory once, not for each row, because that takes several calls.
+#[derive(Clone, Copy, Debug)]
+struct RowCodes<'a> {
+    bytes: &'a [u8],
+    /// Length of a row's code in bytes.
+    stride: usize,
 }
 
 /// A query or a row after subtraction of the centre and rotation.
@@ -410,22 +420,17 @@ impl Codes {
         self.bytes().get(start..start + len).unwrap_or_default()
     }
 
-    /// Returns the code of a row. A row that does not exist has an infinite distance.
-    #[inline]
-    fn row(&self, row: u32) -> RowCode<'_> {
-        let exists = (row as usize) < self.header.len;
-        RowCode::read(if exists { self.row_bytes(self.layout.rows, row, self.layout.row) } else { &[] })
+    /// Returns the codes of the rows, without the padding after the last one.
+    fn row_codes(&self) -> RowCodes<'_> {
+        let (start, stride) = (self.layout.rows, self.layout.row);
+        let bytes = self.bytes().get(start..start + self.header.len * stride).unwrap_or_default();
+        RowCodes { bytes, stride }
     }
 
     /// Returns the codebook of each subvector.
-    fn books(&self) -> impl Iterator<Item = &[CentroidBlock]> {
+    fn codebooks(&self) -> impl Iterator<Item = &[CentroidBlock]> {
         let bytes = self.bytes().get(self.layout.codebooks..self.layout.rows).unwrap_or_default();
         codebooks::read(bytes, codebooks::centroid_blocks(self.header.len))
-    }
-
-    #[inline]
-    pub(super) fn prefetch(&self, row: u32) {
-        prefetch(self.row_bytes(self.layout.rows, row, self.layout.row), 7);
     }
 
     /// Returns the sketches of all rows.
@@ -440,24 +445,26 @@ impl Codes {
         prefetch(self.row_bytes(self.layout.sketches, row, self.layout.sketch), 4);
     }
 
-    #[inline]
-    fn all_link_sketches(&self) -> LinkSketches<'_> {
+    /// Returns the sketches of the links of all vertices.
+    pub(super) fn link_sketches(&self) -> LinkSketches<'_> {
         LinkSketches::new(
             self.bytes().get(self.layout.fans..).unwrap_or_default(),
             self.header.dims,
             self.header.blocks,
         )
     }
+}
 
-    /// Returns the links of a vertex with their sketches.
+impl<'a> RowCodes<'a> {
+    /// Returns the code of a row. A row that does not exist has an infinite distance.
     #[inline]
-    pub(super) fn link_sketches(&self, vertex: u32) -> impl Iterator<Item = SketchBlock<'_>> {
-        self.all_link_sketches().blocks_of(vertex)
+    fn row(&self, row: u32) -> RowCode<'a> {
+        RowCode::read(part(self.bytes, row, self.stride))
     }
 
     #[inline]
-    pub(super) fn prefetch_link_sketches(&self, vertex: u32) {
-        self.all_link_sketches().prefetch(vertex);
+    fn prefetch(&self, row: u32) {
+        prefetch(part(self.bytes, row, self.stride), LINES_AHEAD);
     }
 }
 

@@ -28,6 +28,7 @@ mod build;
 mod coded;
 mod format;
 mod layer;
+mod old_graph;
 mod repair;
 mod search;
 mod visited;
@@ -41,7 +42,7 @@ use super::{
 };
 
 pub use super::error::IndexError;
-pub use build::{build, build_by_codes};
+pub use build::{build, extend, extend_by_codes};
 pub use format::Graph;
 #[cfg(any(test, feature = "fuzz"))]
 pub use format::correct_checksums;

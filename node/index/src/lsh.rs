@@ -100,7 +100,7 @@ impl HashFunctions {
     }
 
     /// Returns the signed distances from a vector to the hyperplanes, coarse functions first.
-    fn sides(&self, vector: &[f32]) -> Vec<f32> {
+    fn hyperplane_distances(&self, vector: &[f32]) -> Vec<f32> {
         let mut centred: Vec<f32> =
             vector.iter().zip(&self.centre).map(|(value, mean)| value - mean).collect();
         centred.resize(self.centre.len(), 0.0);
@@ -209,7 +209,7 @@ impl VectorIndex for Lsh {
         let functions = HashFunctions::new(params, Duplicates::new(&duplicates).centre(rows));
         let mut hashed = Vec::with_capacity(rows.len());
         for row in 0..rows.len() as u32 {
-            let (bucket, fine) = functions.hashes(&functions.sides(rows.row(row)));
+            let (bucket, fine) = functions.hashes(&functions.hyperplane_distances(rows.row(row)));
             hashed.push((bucket, row, fine));
             progress.advance(1)?;
         }
@@ -240,7 +240,7 @@ impl VectorIndex for Lsh {
         effort: impl Into<Effort>,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        let sides = self.functions.sides(query.vector);
+        let sides = self.functions.hyperplane_distances(query.vector);
         let (query_bucket, hash) = self.functions.hashes(&sides);
         let effort = effort.into().width.max(k).min(self.rows.len());
         let (collect_count, rerank_count) =

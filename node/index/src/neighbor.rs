@@ -12,7 +12,7 @@ use std::collections::BinaryHeap;
 /// Sorted by distance, then by row. -0 equals 0, and NaN sorts last.
 #[derive(Clone, Copy, Debug)]
 pub struct Neighbor {
-    /// Row number.
+    /// Number of the row in the index, from 0.
     pub row: u32,
     /// The distance; see [`Distance`](super::Distance).
     pub distance: f32,

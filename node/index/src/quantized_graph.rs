@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use super::calibration;
 use super::codes::packed::PackedCodes;
-use super::codes::scan::CodeScan;
+use super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::codes::{CodeBuildParams, CodeKind};
 use super::hnsw;
 use super::{
-    Backing, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError,
-    Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, duplicates,
+    Backing, BaseIndex, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph,
+    IndexError, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, duplicates,
 };
 
 const MAGIC: [u8; 8] = *b"FLQUANT\n";
@@ -85,6 +85,47 @@ impl QuantizedGraph {
         header
     }
 
+    /// Like [`VectorIndex::build`], but keeps the vertices of `base` and inserts only the other rows into the graph.
+    ///
+    /// # Errors
+    /// [`Cancelled`] if `progress` was cancelled before the end.
+    pub fn extend(
+        base: Option<BaseIndex<'_, QuantizedGraph>>,
+        rows: Rows<'_>,
+        distance: Distance,
+        params: &GraphBuildParams,
+        threads: usize,
+        progress: &Progress,
+    ) -> Result<Self, Cancelled> {
+        let base = base.map(|base| BaseIndex { index: &base.index.graph, kept: base.kept });
+        let kind = params.quantization.kind().filter(|_| distance.supports_codes());
+        let Some(kind) = kind else {
+            return Ok(Self {
+                graph: hnsw::extend(base, rows, distance, &params.graph, threads, progress)?,
+                codes: None,
+                calibration: Calibration::default(),
+            });
+        };
+        let (links, seed) = (params.graph.links_max(), params.graph.seed);
+        let duplicate_words = duplicates::find(rows, progress)?;
+        let duplicates = Duplicates::new(&duplicate_words);
+        let code_params = CodeBuildParams { kind, links, seed };
+        let codes = Codes::build(rows, duplicates, distance, code_params, threads, progress)?;
+        let graph = match kind {
+            CodeKind::Scalar => {
+                hnsw::extend_by_codes(base, &codes, &duplicate_words, &params.graph, threads, progress)?
+            }
+            // Distances from scalar codes are faster than from rows. These codes are dropped after the build.
+            CodeKind::Binary | CodeKind::Product => {
+                let code_params = CodeBuildParams { kind: CodeKind::Scalar, links: 0, seed };
+                let bytes = Codes::build(rows, duplicates, distance, code_params, threads, progress)?;
+                hnsw::extend_by_codes(base, &bytes, &duplicate_words, &params.graph, threads, progress)?
+            }
+        };
+        let codes = Some(codes.add_link_sketches(&graph, threads, progress)?);
+        Ok(Self { graph, codes, calibration: Calibration::default() })
+    }
+
     /// Whether the index contains quantized codes.
     pub fn has_codes(&self) -> bool {
         self.codes.is_some()
@@ -134,7 +175,8 @@ impl QuantizedGraph {
         rerank_count: Option<usize>,
     ) -> Option<CodeScan<'a>> {
         let codes = self.codes.as_ref().filter(|codes| codes.dims() == query.rows.dims())?;
-        Some(CodeScan { codes, duplicates: self.graph.duplicates(), query, k, rerank_count })
+        let (duplicates, error_factor) = (self.graph.duplicates(), ERROR_FACTOR);
+        Some(CodeScan { codes, duplicates, query, k, rerank_count, error_factor })
     }
 }
 
@@ -160,32 +202,7 @@ impl VectorIndex for QuantizedGraph {
         threads: usize,
         progress: &Progress,
     ) -> Result<Self, Cancelled> {
-        let kind = params.quantization.kind().filter(|_| distance.supports_codes());
-        let Some(kind) = kind else {
-            return Ok(Self {
-                graph: Graph::build(rows, distance, &params.graph, threads, progress)?,
-                codes: None,
-                calibration: Calibration::default(),
-            });
-        };
-        let (links, seed) = (params.graph.links_max(), params.graph.seed);
-        let duplicate_words = duplicates::find(rows, progress)?;
-        let duplicates = Duplicates::new(&duplicate_words);
-        let code_params = CodeBuildParams { kind, links, seed };
-        let codes = Codes::build(rows, duplicates, distance, code_params, threads, progress)?;
-        let graph = match kind {
-            CodeKind::Scalar => {
-                hnsw::build_by_codes(&codes, &duplicate_words, &params.graph, threads, progress)?
-            }
-            // Distances from scalar codes are faster than from rows. These codes are dropped after the build.
-            CodeKind::Binary | CodeKind::Product => {
-                let code_params = CodeBuildParams { kind: CodeKind::Scalar, links: 0, seed };
-                let bytes = Codes::build(rows, duplicates, distance, code_params, threads, progress)?;
-                hnsw::build_by_codes(&bytes, &duplicate_words, &params.graph, threads, progress)?
-            }
-        };
-        let codes = Some(codes.add_link_sketches(&graph, threads, progress)?);
-        Ok(Self { graph, codes, calibration: Calibration::default() })
+        QuantizedGraph::extend(None, rows, distance, params, threads, progress)
     }
 
     fn search_distinct(
@@ -332,6 +349,30 @@ mod tests {
                 }
             }
             assert!(hits.iter().all(|hits| *hits >= 475), "{quantization:?}: {hits:?} of 500");
+        }
+    }
+
+    #[test]
+    fn extended_index_has_high_recall() {
+        let (sample, queries) =
+            (test_vectors::clustered(5, 3_000, 96, 30), test_vectors::clustered(5, 50, 96, 30));
+        let (rows, kept) = (sample.rows(), (0..2_000).collect::<Vec<u32>>());
+        let old_rows = Rows::new(&sample.data[..2_000 * 96], 96).unwrap();
+        for quantization in [Quantization::None, Quantization::Scalar, Quantization::Binary] {
+            let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
+            let old =
+                QuantizedGraph::build(old_rows, Distance::Cosine, &params, 1, &Progress::new()).unwrap();
+            let (base, progress) = (Some(BaseIndex { index: &old, kept: &kept }), Progress::new());
+            let index = QuantizedGraph::extend(base, rows, Distance::Cosine, &params, 1, &progress).unwrap();
+            assert_eq!((index.len(), progress.done()), (3_000, 1_000));
+            let mut hits = 0;
+            for query in 0..50 {
+                let query = VectorQuery::new(rows, Distance::Cosine, queries.rows().row(query));
+                let found = index.search(&query, 10, 100, &mut Stats::default());
+                let is_found = |row| found.iter().any(|neighbor| neighbor.row == row);
+                hits += query.exact(10).iter().filter(|neighbor| is_found(neighbor.row)).count();
+            }
+            assert!(hits >= 475, "{quantization:?}: {hits} of 500");
         }
     }
 

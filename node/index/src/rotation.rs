@@ -19,7 +19,7 @@ pub struct Rotation {
 }
 
 impl Rotation {
-    /// Creates the rotation for `dims` values and a seed.
+    /// Creates a pseudorandom rotation of `dims` values. Equal arguments give equal rotations.
     pub fn new(dims: usize, seed: u64) -> Rotation {
         let mut state = seed;
         let signs =

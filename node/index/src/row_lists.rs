@@ -31,7 +31,7 @@ impl<'a> RowLists<'a> {
         Self { rows, ends }
     }
 
-    /// Number of lists.
+    /// Number of lists, including empty ones.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
@@ -59,7 +59,7 @@ impl<'a> RowLists<'a> {
         self.ends.partition_point(|end| *end <= row) as u32
     }
 
-    /// Returns the words of a list.
+    /// Returns the values of all rows of a list. Empty if the list does not exist.
     pub fn words(&self, list: u32) -> &'a [f32] {
         let ((start, end), dims) = (self.bounds(list), self.rows.dims());
         self.rows.data().get(start as usize * dims..end as usize * dims).unwrap_or_default()

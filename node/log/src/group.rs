@@ -54,7 +54,6 @@ impl EntrySlot {
     }
 }
 
-/// A cached body.
 #[derive(Clone, Debug)]
 struct CachedBody {
     ticket: u64,

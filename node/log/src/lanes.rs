@@ -30,6 +30,11 @@ pub struct Lanes {
 }
 
 impl Lanes {
+    /// Whether `dir` contains a log. False if its creation never completed.
+    pub fn exists(dir: &Path) -> io::Result<bool> {
+        opening::exists(dir)
+    }
+
     /// Opens the log in `dir`, replays it, and starts one writer loop per lane. Creates the folder if necessary. Blocks on
     /// file I/O.
     ///
@@ -53,6 +58,13 @@ impl Lanes {
             shared.open_group(id)?
         };
         Ok(GroupLog { lane, id, generation })
+    }
+
+    /// Whether the log contains a group, or may have lost its records.
+    pub fn has_group(&self, id: GroupId) -> bool {
+        let shared = self.lane(id).lock();
+        let may_be_lost = || shared.quarantine.unlisted.is_some() && !shared.removed.contains(&id);
+        shared.groups.contains_key(&id) || shared.quarantine.by_group.contains_key(&id) || may_be_lost()
     }
 
     /// Removes a group with its entries and marks, durable on return, and ends its quarantine. Existing handles return
@@ -155,7 +167,7 @@ pub struct GroupLog {
 }
 
 impl GroupLog {
-    /// Returns the number of the group.
+    /// Returns the id with which [`Lanes::group`] opened the log.
     pub fn id(&self) -> GroupId {
         self.id
     }
@@ -280,7 +292,7 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Returns the last entry.
+    /// Reads the last entry. Returns `None` if the log contains no entries.
     pub fn last_entry(&self) -> Result<Option<LogEntry>, Error> {
         match self.state()?.last_index {
             Some(last) => Ok(self.read(last..last.saturating_add(1), u64::MAX)?.pop()),

@@ -79,7 +79,8 @@ pub struct LogEntry {
 pub struct Options {
     /// Lanes of a new folder (default 4, 1 to 256). An existing folder keeps its number.
     pub lanes: usize,
-    /// Size of a segment file in bytes (default 64 MiB, 4 KiB to 1 GiB). A longer record gets its own segment.
+    /// Maximum size of a segment file in bytes (default 64 MiB, 4 KiB to 1 GiB). The first files of a lane are smaller. A
+    /// longer record gets its own segment.
     pub segment_bytes: u64,
     /// Whether to sync (default true). If false, a power failure may lose acknowledged writes; use it for measurements only.
     pub sync: bool,
@@ -124,7 +125,7 @@ pub enum Error {
     /// A write or sync of the lane failed. The lane rejects writes until the node restarts.
     #[error("log lane {lane} is poisoned and rejects writes until the node restarts: {reason}")]
     Poisoned {
-        /// Number of the lane.
+        /// Number of the lane, from 0.
         lane: usize,
         /// The first failure.
         reason: String,
@@ -138,7 +139,7 @@ pub enum Error {
     /// The group may have lost records. Call [`Lanes::remove_group`], then rebuild it from another replica.
     #[error("group {group} is quarantined and must be rebuilt from another replica: {damage}")]
     Quarantined {
-        /// The group.
+        /// The group to remove and rebuild.
         group: GroupId,
         /// The damage that was found.
         damage: Damage,
@@ -146,7 +147,7 @@ pub enum Error {
     /// The index of an appended entry does not follow the last one.
     #[error("group {group} expects the entry with index {expected}, got index {got}")]
     NotContiguous {
-        /// The group.
+        /// The group that rejected the entry.
         group: GroupId,
         /// The index the next entry must have.
         expected: u64,
@@ -156,7 +157,7 @@ pub enum Error {
     /// A truncation would remove purged entries.
     #[error("group {group} is purged up to index {purged} and cannot be truncated to index {index:?}")]
     BelowPurge {
-        /// The group.
+        /// The group that rejected the truncation.
         group: GroupId,
         /// The highest purged index.
         purged: u64,
@@ -188,7 +189,7 @@ pub enum OpenError {
     /// The `FORMAT` file is unreadable or has an unsupported version, or it is missing although lanes contain records.
     #[error("{file}: {reason}")]
     Format {
-        /// The file.
+        /// Path of the file with the problem.
         file: PathBuf,
         /// Description of the problem.
         reason: String,
@@ -256,7 +257,7 @@ pub struct LogStats {
     pub records: u64,
     /// Bytes written, including record headers.
     pub bytes: u64,
-    /// Number of syncs.
+    /// Number of syncs. Several writes can share one.
     pub syncs: u64,
     /// Total duration of all syncs, in microseconds.
     pub sync_micros: u64,

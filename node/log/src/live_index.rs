@@ -18,7 +18,6 @@ pub struct StoredMark {
     pub segment: u32,
 }
 
-/// The marks of a group.
 #[derive(Clone, Debug, Default)]
 pub struct GroupMarks {
     pub vote: Option<StoredMark>,

@@ -31,7 +31,7 @@ pub struct Quarantine {
 /// The state of a lane after the replay of its files.
 #[derive(Debug)]
 pub struct RecoveredLane {
-    pub ledger: LiveIndex,
+    pub live_index: LiveIndex,
     pub groups: HashMap<GroupId, Group>,
     pub segments: BTreeMap<u32, Arc<Segment>>,
     /// Numbers of all segments, including unreadable ones.
@@ -94,7 +94,7 @@ type OpenedSegment = (fs::File, SegmentContent, SegmentHeader);
 impl<'a> LaneReplay<'a> {
     fn new(dir: &'a Path, lane: usize) -> LaneReplay<'a> {
         let out = RecoveredLane {
-            ledger: LiveIndex::default(),
+            live_index: LiveIndex::default(),
             groups: HashMap::new(),
             segments: BTreeMap::new(),
             numbers: BTreeSet::new(),
@@ -128,7 +128,7 @@ impl<'a> LaneReplay<'a> {
         let damage = Damage { file, offset, reason, scope: DamageScope::Lane(self.lane) };
         self.out.damage.push(damage.clone());
         self.lane_damage.get_or_insert(damage);
-        self.out.ledger.clear_removed();
+        self.out.live_index.clear_removed();
     }
 
     fn segment(&mut self, number: u32, is_last: bool) -> io::Result<()> {
@@ -181,7 +181,6 @@ impl<'a> LaneReplay<'a> {
         Ok(header.map(|header| (file, loaded, header)))
     }
 
-    /// Checks that a segment continues the previous one.
     fn check_continues_previous(&mut self, number: u32, header: &SegmentHeader) {
         let Some((previous, end)) = self.previous.take() else { return };
         if previous + 1 != number {
@@ -244,7 +243,7 @@ impl<'a> LaneReplay<'a> {
                 self.out.records += 1;
                 let is_entry = matches!(header.kind, RecordKind::Entry | RecordKind::Moved);
                 let body = if is_entry { Bytes::new() } else { Bytes::copy_from_slice(body) };
-                self.out.ledger.apply(&header, &body, number);
+                self.out.live_index.apply(&header, &body, number);
                 let position =
                     RecordPosition { segment: number, offset: offset as u32, body_len: header.body_len };
                 self.apply(&header, body, EntrySlot::at(position));
@@ -305,14 +304,14 @@ impl<'a> LaneReplay<'a> {
     }
 
     fn finish(mut self, numbers: BTreeSet<u32>) -> RecoveredLane {
-        let expected = self.oldest_recorded.max(self.out.ledger.reclaimed);
+        let expected = self.oldest_recorded.max(self.out.live_index.reclaimed);
         let first = numbers.first().copied();
         if let Some(first) = first.filter(|first| *first > expected) {
             // These segments precede all records that were read, so removals in those records happened after the loss.
-            let removed = std::mem::take(&mut self.out.ledger.removed);
+            let removed = std::mem::take(&mut self.out.live_index.removed);
             let reason = format!("segments {expected} to {} are missing", first - 1);
             self.add_lane_damage(self.dir.to_owned(), 0, reason);
-            self.out.ledger.removed = removed;
+            self.out.live_index.removed = removed;
         }
         self.determine_quarantine();
         self.out.oldest = match first {
@@ -340,11 +339,11 @@ impl<'a> LaneReplay<'a> {
         }
         let Some(damage) = self.lane_damage.clone() else { return };
         for id in self.out.groups.keys() {
-            if !self.out.ledger.removed.contains(id) {
+            if !self.out.live_index.removed.contains(id) {
                 quarantined.entry(*id).or_insert_with(|| damage.clone());
             }
         }
-        self.out.is_resolved = quarantined.is_empty() && !self.out.ledger.removed.is_empty();
+        self.out.is_resolved = quarantined.is_empty() && !self.out.live_index.removed.is_empty();
         if !self.out.is_resolved {
             self.out.quarantine.unlisted = Some(damage);
         }

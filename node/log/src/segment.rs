@@ -27,13 +27,17 @@ pub const SEGMENT_HEADER_BYTES: usize = 64;
 /// Longest valid segment file: the largest configurable segment size plus the longest record.
 const FILE_BYTES_MAX: u64 = (1 << 30) + (65 << 20);
 
+/// Length of the first segment file of a lane. Each further one is [`FILE_GROWTH`] times as long as the previous one, up to
+/// the configured size. An empty log therefore needs little disk space.
+const FIRST_FILE_BYTES: u64 = 1 << 20;
+const FILE_GROWTH: u64 = 4;
+
 /// Largest valid sequence number; higher ones are damage.
 const SEQ_MAX: u64 = 1 << 62;
 
 const MAGIC: &[u8; 8] = b"flotwal\n";
 const VERSION: u32 = 1;
 
-/// Header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     pub lane: u32,
@@ -60,6 +64,11 @@ pub fn path(dir: &Path, number: u32) -> PathBuf {
 pub fn parse_number(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".wal")?;
     (digits.len() == 10).then(|| digits.parse().ok())?
+}
+
+/// Returns the length of a new segment file: `previous` is the length of the segment before it, `max` the configured size.
+pub fn next_file_len(previous: Option<u64>, max: u64) -> u64 {
+    previous.map_or(FIRST_FILE_BYTES, |previous| previous.saturating_mul(FILE_GROWTH)).min(max)
 }
 
 /// Creates a segment with `file_len` preallocated bytes. File and name are durable on return.
@@ -277,6 +286,18 @@ fn next_record(bytes: &[u8], start: usize, seq: u64, salt: u32) -> Option<(usize
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn segment_files_grow_to_the_configured_size() {
+        let (mut lengths, mut previous) = (Vec::new(), None);
+        for _ in 0..5 {
+            previous = Some(next_file_len(previous, 64 << 20));
+            lengths.extend(previous.map(|length| length >> 20));
+        }
+        assert_eq!(lengths, [1, 4, 16, 64, 64]);
+        assert_eq!(next_file_len(None, 4096), 4096);
+        assert_eq!(next_file_len(Some(65 << 20), 64 << 20), 64 << 20, "after a segment for one long record");
+    }
 
     #[test]
     fn header_with_impossible_values_is_rejected() {

@@ -24,7 +24,7 @@ use super::segment::{self, SEGMENT_HEADER_BYTES, Segment};
 pub struct Writer {
     pub lane: Arc<Lane>,
     pub dir: PathBuf,
-    pub ledger: LiveIndex,
+    pub live_index: LiveIndex,
     pub numbers: BTreeSet<u32>,
     /// Number of the oldest segment that must exist.
     pub oldest: u32,
@@ -167,7 +167,7 @@ impl Writer {
         let fields = RecordFields { kind, group, index, seq: self.next_seq, run };
         let header = record::encode(&mut self.staged.bytes, fields, body, self.active.header.salt);
         let segment = self.active.header.number;
-        self.ledger.apply(&header, body, segment);
+        self.live_index.apply(&header, body, segment);
         self.next_seq += 1;
         self.staged.records += 1;
         Ok(RecordPosition { segment, offset: offset as u32, body_len: header.body_len })
@@ -237,8 +237,8 @@ impl Writer {
         if number >= SEGMENT_NUMBER_MAX {
             return Err(io::Error::other("the lane has no segment numbers left"));
         }
-        let len =
-            self.lane.options.segment_bytes.max(SEGMENT_HEADER_BYTES as u64 + size + HEADER_BYTES as u64);
+        let len = segment::next_file_len(Some(self.active.header.file_len), self.lane.options.segment_bytes)
+            .max(SEGMENT_HEADER_BYTES as u64 + size + HEADER_BYTES as u64);
         let lane = self.lane.number as u32;
         let create = || segment::create(&self.dir, lane, number, self.oldest, self.next_seq, len);
         let segment = Arc::new(self.retry_while_disk_full(create).await?);

@@ -21,8 +21,7 @@ use flotilla_proto::record::Value;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_storage::{Fault, SegmentView};
 
-use super::merge::LocatedHit;
-use super::{PartialHit, PartitionSearch, PlanReport, SearchResult, SearchRound, run_round};
+use super::{PartialHit, PartitionSearch, PlanReport, RoundFilter, SearchResult, SearchRound, run_round};
 
 /// Minimum and maximum number of rows per round. The maximum is at least the highest permitted product of groups and group
 /// size.
@@ -34,7 +33,7 @@ const GROWTH: usize = 4;
 const ROUNDS_MAX: u64 = 64;
 
 /// Parameters of a grouped search. The maximum number of groups is the limit of the search.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Grouping {
     /// The field whose values define the groups.
     pub by: GroupBy,
@@ -91,10 +90,12 @@ pub(super) fn search_groups_within(
     let mut stage = grouping.only.clone().map_or(Stage::Open, Stage::Fill);
     let mut plan = PlanReport::default();
     let mut limit = search.limit.saturating_mul(grouping.size).clamp(ROWS_PER_ROUND.0, ROWS_PER_ROUND.1);
+    let search_filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
     while plan.rounds < rounds_max && !matches!(stage, Stage::Done) {
-        let round = SearchRound::new(search);
-        let stage_filter = collector.next_filter(&stage, round.filter);
-        let round = SearchRound { filter: stage_filter.as_ref().or(round.filter), limit, ..round };
+        let stage_filter = collector.next_filter(&stage, search.filter.as_ref());
+        let stage_filter = stage_filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
+        let filter = stage_filter.as_ref().or(search_filter.as_ref());
+        let round = SearchRound { limit, ..SearchRound::new(search, filter) };
         let (rows, report) = run_round(segments, spec, round, cancelled)?;
         let is_exhausted = rows.len() < limit;
         plan.add(report);
@@ -130,7 +131,7 @@ impl GroupCollector<'_> {
     fn add_round(
         &mut self,
         stage: &Stage,
-        rows: Vec<LocatedHit>,
+        hits: Vec<PartialHit>,
         segments: &[&dyn SegmentView],
     ) -> Result<(), Fault> {
         let capacity = match stage {
@@ -144,8 +145,8 @@ impl GroupCollector<'_> {
             Stage::Done => false,
         };
         let mut round: BTreeMap<GroupKey, (Value, Vec<PartialHit>)> = BTreeMap::new();
-        for LocatedHit { hit, segment, row } in rows {
-            for (key, value) in self.grouping.by.groups(&segments[segment].payload(row)?) {
+        for hit in hits {
+            for (key, value) in self.grouping.by.groups(&segments[hit.segment].payload(hit.row)?) {
                 if let Some((_, hits)) = round.get_mut(&key) {
                     if hits.len() < self.grouping.size {
                         hits.push(hit.clone());

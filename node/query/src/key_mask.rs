@@ -35,7 +35,7 @@ impl KeyMask {
         KeyMask { hidden, sealed: Mutex::default() }
     }
 
-    /// Returns the set of hidden keys.
+    /// Returns the keys that reads skip, as passed to [`KeyMask::new`].
     pub fn hidden(&self) -> &KeySet {
         &self.hidden
     }
@@ -203,6 +203,10 @@ impl SegmentView for MaskedSegment<'_> {
 
     fn has_codes(&self, vector: &str) -> bool {
         self.segment.has_codes(vector)
+    }
+
+    fn creates_codes(&self, vector: &str) -> bool {
+        self.segment.creates_codes(vector)
     }
 
     fn has_words(&self, field: &TextField) -> bool {

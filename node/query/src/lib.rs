@@ -12,7 +12,7 @@
 //! fields of all matching rows, segment by segment.
 //!
 //! **Invariants.**
-//! * A filter is evaluated once per segment, to the set of live rows that pass it. Every plan uses this set, so plans differ
+//! * A search evaluates its filter once per segment, to the set of live rows that pass it. Every plan uses this set, so plans differ
 //!   only in cost and recall, and never return a record that the filter rejects.
 //! * A search returns at least `min(limit, matching records that contain the vector)` hits. If a graph search returns too few,
 //!   the segment is searched again exactly. A sparse vector without an index of the query is not a hit.
@@ -23,11 +23,13 @@
 
 pub mod aggregate;
 mod execute;
+mod fingerprint;
 mod group;
 mod key_mask;
 mod merge;
 mod order;
 mod plan;
+mod round_filter;
 mod scan;
 mod text;
 mod unknown_fields;
@@ -41,15 +43,16 @@ use std::time::Duration;
 
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionSpec, VectorForm};
+use flotilla_proto::schema::{self, CollectionSpec, VectorForm};
 use flotilla_storage::{Fault, SegmentView, vectors};
 
+pub use self::execute::candidates_per_hit;
 pub use self::group::{Group, Grouping};
 pub use self::key_mask::{KeyMask, MaskedSegment};
-use self::merge::LocatedHit;
 pub use self::merge::PartialHit;
 pub use self::order::scan_ordered;
 pub use self::plan::SegmentPlan;
+use self::round_filter::RoundFilter;
 pub use self::scan::{KeyRange, PageRow, ROWS_AHEAD, scan};
 pub use self::text::{TextSearch, TextStats, TextStatsRequest, text_stats};
 pub use self::unknown_fields::{UnknownFields, unknown_fields};
@@ -67,6 +70,9 @@ pub struct PartitionSearch {
     pub limit: usize,
     /// Number of candidates that a graph search keeps; at least `limit`.
     pub ef: usize,
+    /// Minimum number of candidates per hit that a graph search by quantized codes keeps, even if `ef` is smaller; 0 if the
+    /// request sets `ef`. `target_recall` and `oversampling` override it.
+    pub candidates_per_hit: usize,
     /// The fraction of the nearest records to find, 0 to 1. Overrides `ef`.
     pub target_recall: Option<f32>,
     /// Number of candidates found by quantized codes to re-rank with the full vectors, as a multiple of `limit`. `None` uses
@@ -89,15 +95,19 @@ pub struct PartitionSearch {
 struct SearchRound<'a> {
     search: &'a PartitionSearch,
     /// Return only records that pass this filter.
-    filter: Option<&'a CompiledFilter>,
+    filter: Option<&'a RoundFilter<'a>>,
     limit: usize,
     /// Use an exact scan instead of a graph search.
     exact: bool,
+    /// Number of live rows in all segments; 0 if only one segment is searched.
+    rows: u64,
+    /// Number of partitions that share the nearest records; see [`partitions_sharing_hits`].
+    partitions: u32,
 }
 
 impl<'a> SearchRound<'a> {
-    fn new(search: &'a PartitionSearch) -> SearchRound<'a> {
-        SearchRound { search, filter: search.filter.as_ref(), limit: search.limit, exact: search.exact }
+    fn new(search: &'a PartitionSearch, filter: Option<&'a RoundFilter<'a>>) -> SearchRound<'a> {
+        SearchRound { search, filter, limit: search.limit, exact: search.exact, rows: 0, partitions: 1 }
     }
 }
 
@@ -187,21 +197,48 @@ pub fn search(
     if let Some(grouping) = &search.grouping {
         return group::search_groups(segments, spec, search, grouping, cancelled);
     }
-    let (hits, plan) = run_round(segments, spec, SearchRound::new(search), cancelled)?;
-    Ok(SearchResult {
-        hits: hits.into_iter().map(|located| located.hit).collect(),
-        plan,
-        ..SearchResult::default()
-    })
+    let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
+    let (hits, plan) = run_round(segments, spec, SearchRound::new(search, filter.as_ref()), cancelled)?;
+    Ok(SearchResult { hits, plan, ..SearchResult::default() })
 }
 
-/// Runs one pass and returns the hits with their positions.
+/// Estimates the duration of a search. Returns `None` if the plan has no cost model for it: for texts, groups, and records with
+/// several vectors or a sparse one.
+pub fn estimated_time(
+    segments: &[&dyn SegmentView],
+    spec: &CollectionSpec,
+    search: &PartitionSearch,
+) -> Option<Duration> {
+    let vector = spec.vectors.get(&search.vector).filter(|vector| !vectors::is_list(vector))?;
+    if search.text.is_some() || search.grouping.is_some() {
+        return None;
+    }
+    let limit = search.limit.saturating_add(search.excluded.len());
+    let (rows, partitions) = (live_rows(segments), partitions_sharing_hits(spec));
+    let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
+    let round = SearchRound { limit, rows, partitions, ..SearchRound::new(search, filter.as_ref()) };
+    let costs = segments.iter().map(|segment| execute::estimated_cost(*segment, &round));
+    Some(plan::duration(costs.fold(0, u64::saturating_add), vectors::words(vector)))
+}
+
+/// Returns the number of live rows in all segments.
+fn live_rows(segments: &[&dyn SegmentView]) -> u64 {
+    segments.iter().map(|segment| u64::from(segment.live())).sum()
+}
+
+/// Returns the number of partitions that share the nearest records of any query equally. It is 1 if similar records may have
+/// similar keys and therefore the same partition.
+pub fn partitions_sharing_hits(spec: &CollectionSpec) -> u32 {
+    if spec.strategy == schema::Strategy::ConsistentHash { spec.partitions.max(1) } else { 1 }
+}
+
+/// Runs one pass.
 fn run_round(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     round: SearchRound<'_>,
     cancelled: &dyn Fn() -> bool,
-) -> Result<(Vec<LocatedHit>, PlanReport), Fault> {
+) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
     let mut plan = PlanReport { rounds: 1, segments: segments.len() as u64, ..PlanReport::default() };
     let search = round.search;
     let vector = spec.vectors.get(&search.vector);
@@ -216,17 +253,21 @@ fn run_round(
     // Excluded records must not reduce the number of hits. The index for sparse vectors is always exact.
     let limit = round.limit.saturating_add(search.excluded.len());
     let is_sparse = vector.is_some_and(|vector| vector.form == VectorForm::Sparse);
-    let round = SearchRound { limit, exact: round.exact || is_sparse, ..round };
+    let (rows, partitions) = (live_rows(segments), partitions_sharing_hits(spec));
+    let round = SearchRound { limit, exact: round.exact || is_sparse, rows, partitions, ..round };
     let mut merge = merge::Merge::new(limit, search.max_distance);
     for (number, segment) in segments.iter().enumerate() {
         if cancelled() {
             return Err(Fault::Cancelled);
         }
         let neighbors = match &search.text {
-            Some(text) => text::segment(*segment, &round, text, merge.bound(), &mut plan)?,
-            None => execute::segment(*segment, &round, &query, &mut plan)?,
+            Some(text) => text::segment(number, *segment, &round, text, merge.bound(), &mut plan)?,
+            None => execute::segment(number, *segment, &round, &query, &mut plan)?,
         };
         merge.add(number, neighbors);
+    }
+    if search.text.is_none() {
+        execute::search_dense_segments(segments, &round, &query, &mut merge, &mut plan, cancelled)?;
     }
     Ok((merge.finish(segments, &search.excluded)?, plan))
 }
@@ -256,9 +297,10 @@ pub fn matching_keys(segments: &[&dyn SegmentView], filter: &CompiledFilter) -> 
 
 /// Scales the query to length 1. A zero vector or one that is not finite is not changed.
 fn normalized(query: &[f32]) -> Vec<f32> {
-    let length = query.iter().map(|v| f64::from(*v) * f64::from(*v)).sum::<f64>().sqrt();
+    let length = schema::squared_length(query).sqrt();
     if length == 0.0 || !length.is_finite() {
         return query.to_vec();
     }
-    query.iter().map(|v| (f64::from(*v) / length) as f32).collect()
+    let scale = length.recip();
+    query.iter().map(|v| (f64::from(*v) * scale) as f32).collect()
 }

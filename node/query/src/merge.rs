@@ -6,8 +6,9 @@ use flotilla_index::Neighbor;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::record::Key;
 use flotilla_storage::{Fault, SegmentView};
+use rustc_hash::FxHashSet;
 
-/// A hit without its payload. Sorted by distance (NaN last, -0 equals 0), then by key.
+/// A hit without its payload. Sorted by distance (NaN last, -0 equals 0), then by key; the other fields are not compared.
 #[derive(Clone, Debug)]
 pub struct PartialHit {
     /// The key of the record.
@@ -16,6 +17,10 @@ pub struct PartialHit {
     pub distance: f32,
     /// The version of the record.
     pub version: LogIndex,
+    /// Index of the record's segment in the view.
+    pub segment: usize,
+    /// Row number of the record in the segment.
+    pub row: u32,
 }
 
 impl Ord for PartialHit {
@@ -74,6 +79,21 @@ impl Merge {
         self.prune();
     }
 
+    /// Adds the neighbours that a repeated search of a segment found.
+    pub(super) fn add_again(&mut self, segment: usize, neighbors: Vec<Neighbor>) {
+        let known: FxHashSet<u32> = self.rows_of(segment).collect();
+        self.add(segment, neighbors.into_iter().filter(|neighbor| !known.contains(&neighbor.row)).collect());
+    }
+
+    /// Returns the number of hits in a segment so far.
+    pub(super) fn hits_in(&self, segment: usize) -> usize {
+        self.rows_of(segment).count()
+    }
+
+    fn rows_of(&self, segment: usize) -> impl Iterator<Item = u32> + '_ {
+        self.found.iter().filter(move |(other, _)| *other == segment).map(|(_, neighbor)| neighbor.row)
+    }
+
     /// Removes neighbours that are further than the last hit. Keeps all ties with it, because only `finish` reads the keys.
     fn prune(&mut self) {
         if self.found.len() <= self.limit {
@@ -92,26 +112,17 @@ impl Merge {
         self,
         segments: &[&dyn SegmentView],
         excluded: &[Key],
-    ) -> Result<Vec<LocatedHit>, Fault> {
+    ) -> Result<Vec<PartialHit>, Fault> {
         let mut hits = Vec::with_capacity(self.found.len());
         for (segment, Neighbor { row, distance }) in self.found {
             let view = segments[segment];
-            let hit = PartialHit { key: view.key(row)?, distance, version: view.version(row) };
-            if !excluded.contains(&hit.key) {
-                hits.push(LocatedHit { hit, segment, row });
+            let (key, version) = (view.key(row)?, view.version(row));
+            if !excluded.contains(&key) {
+                hits.push(PartialHit { key, distance, version, segment, row });
             }
         }
-        hits.sort_unstable_by(|a, b| a.hit.cmp(&b.hit));
+        hits.sort_unstable();
         hits.truncate(self.limit.saturating_sub(excluded.len()));
         Ok(hits)
     }
-}
-
-/// A hit and its position.
-pub(super) struct LocatedHit {
-    pub(super) hit: PartialHit,
-    /// Index of the segment in the view.
-    pub(super) segment: usize,
-    /// Row number in the segment.
-    pub(super) row: u32,
 }

@@ -2,6 +2,8 @@
 //! few.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_index::{Bitset, Neighbor, Stats};
 use flotilla_proto::filter::CompiledFilter;
@@ -27,6 +29,8 @@ pub(super) struct NaiveSegment {
     pub(super) is_indexed: bool,
     /// The graph search finds one of this many accepted rows.
     pub(super) graph_finds_one_in: usize,
+    /// Number of evaluated filters.
+    pub(super) evaluations: Arc<AtomicU64>,
 }
 
 pub(super) fn distance(kind: Distance, a: &[f32], b: &[f32]) -> f32 {
@@ -90,6 +94,7 @@ impl SegmentView for NaiveSegment {
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
+        self.evaluations.fetch_add(1, Ordering::Relaxed);
         let passing = self.live_rows().filter(|(_, row)| filter.matches(&row.key, &row.payload));
         Ok(Bitset::with_rows(self.rows.len(), passing.map(|(number, _)| number)).into())
     }

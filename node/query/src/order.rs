@@ -120,7 +120,7 @@ impl<'a> FirstRows<'a> {
             });
             for (row, rank) in block.iter().zip(&best) {
                 match rank {
-                    _ if column.is_odd(*row) => self.add_decoded(*row)?,
+                    _ if column.is_unindexed(*row) => self.add_decoded(*row)?,
                     Some(rank) => self.rank(*row, *rank)?,
                     None => self.add_without_value(*row)?,
                 }

@@ -20,6 +20,8 @@
 //! for a contiguous one, and 1.1 us for a vertex with codes. The number of visited vertices was within 10 % of `ef * rows /
 //! accepted`, for acceptance rates from 1 to 1/50.
 
+use std::time::Duration;
+
 /// Cost of a scattered sketch.
 const SCATTERED_SKETCH: u64 = 16;
 /// Cost of a sketch in contiguous memory.
@@ -41,6 +43,10 @@ pub(super) const PROBE_ROWS: usize = 32;
 const PROBE_WORTH: u64 = 6;
 /// Weight of the overall acceptance rate against the rate of a probe, in rows.
 const PROBE_PRIOR_ROWS: u64 = 8;
+
+/// Size of the measured vectors in words, and the duration of 10 units of cost with them in nanoseconds.
+const MEASURED_WORDS: u64 = 384;
+const MEASURED_NANOS: u64 = 14;
 
 /// The method used to search a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +95,7 @@ pub(super) struct PlanInput {
     pub(super) is_filtered: bool,
     /// Whether the segment has a graph.
     pub(super) is_indexed: bool,
-    /// Whether the graph has quantized codes.
+    /// Whether the segment has quantized codes, with or without a graph.
     pub(super) has_codes: bool,
     /// Whether the sketches of the accepted rows are in contiguous memory.
     pub(super) is_packed: bool,
@@ -144,17 +150,32 @@ impl PlanInput {
         }
     }
 
-    fn must_be_exact(&self) -> bool {
-        self.exact || !self.is_indexed
+    /// Returns the cost of the method that [`choose`] returns.
+    pub(super) fn cost(&self) -> u64 {
+        match self.scan_cost().0 {
+            _ if self.exact => self.accepted.saturating_mul(SCANNED_VECTOR),
+            scan if self.is_indexed => scan.min(self.graph_cost()),
+            scan => scan,
+        }
     }
+
+    fn can_use_graph(&self) -> bool {
+        self.is_indexed && !self.exact
+    }
+}
+
+/// Converts a cost to a duration, for vectors with this number of words.
+pub(super) fn duration(cost: u64, words: usize) -> Duration {
+    let nanos_per_unit = (words as u64).max(MEASURED_WORDS).saturating_mul(MEASURED_NANOS);
+    Duration::from_nanos(cost.saturating_mul(nanos_per_unit) / (10 * MEASURED_WORDS))
 }
 
 /// Returns the cheapest method.
 pub(super) fn choose(input: &PlanInput) -> SegmentPlan {
     let (cost, step) = input.scan_cost();
     match input.is_filtered {
-        _ if input.must_be_exact() => SegmentPlan::Exact,
-        _ if cost <= input.graph_cost() => step,
+        _ if input.exact => SegmentPlan::Exact,
+        _ if !input.is_indexed || cost <= input.graph_cost() => step,
         false => SegmentPlan::Graph { ef: input.width() },
         true => SegmentPlan::FilteredGraph { ef: input.width() },
     }
@@ -168,7 +189,7 @@ pub(super) fn is_worth_a_probe(input: &PlanInput) -> bool {
     let cheapest = input.graph_cost().min(input.scan_cost().0);
     input.is_filtered
         && input.probe_accepted.is_none()
-        && !input.must_be_exact()
+        && input.can_use_graph()
         && cheapest > probe.saturating_mul(PROBE_WORTH)
 }
 
@@ -238,6 +259,9 @@ mod tests {
             choose(&PlanInput { is_indexed: false, ..plain(1_000_000, 1_000_000, false) }),
             SegmentPlan::Exact
         );
+        let unindexed = PlanInput { is_indexed: false, ..coded(10_000, 10_000, false) };
+        assert_eq!(choose(&unindexed), SegmentPlan::Codes);
+        assert_eq!(choose(&PlanInput { exact: true, ..unindexed }), SegmentPlan::Exact);
         assert_eq!(choose(&plain(1_000_000, 9, true)), SegmentPlan::Exact);
         assert_eq!(choose(&plain(1_000_000, 0, true)), SegmentPlan::Exact);
         assert_eq!(choose(&plain(0, 0, false)), SegmentPlan::Exact);
@@ -251,6 +275,15 @@ mod tests {
         assert_eq!(choose(&many), SegmentPlan::Graph { ef: 3_000 });
         let all = PlanInput { limit: usize::MAX, ..many };
         assert_eq!(choose(&all), SegmentPlan::Exact);
+    }
+
+    #[test]
+    fn cost_is_that_of_chosen_method() {
+        let all = coded(100_000, 100_000, false);
+        assert_eq!(all.cost(), 80_000, "100 vertices");
+        assert_eq!(PlanInput { accepted: 1_800, is_packed: true, ..all }.cost(), 15_000, "packed codes");
+        assert_eq!(PlanInput { exact: true, ..all }.cost(), 10_000_000, "all vectors");
+        assert_eq!(PlanInput { is_indexed: false, accepted: 20, ..all }.cost(), 2_000);
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Compares searches, counts and pages over several segments with a simple implementation over all records.
 
+mod candidates;
 mod groups;
 mod recall;
 mod text;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use flotilla_index::Stats;
 use flotilla_proto::filter::{Bounds, Filter};
@@ -75,6 +77,7 @@ fn segments(rows_max: usize) -> impl Strategy<Value = Vec<NaiveSegment>> {
             distance,
             is_indexed,
             graph_finds_one_in,
+            evaluations: Arc::default(),
         };
         let mut segments: Vec<NaiveSegment> = shapes.into_iter().map(empty).collect();
         for (index, seed) in (0_u64..).zip(seeds) {
@@ -120,6 +123,8 @@ fn naive_hits(segments: &[NaiveSegment], request: &PartitionSearch) -> Vec<Parti
             key: row.key.clone(),
             distance: distance(kind, &request.query, vector),
             version: row.version,
+            segment: 0,
+            row: 0,
         })
         .filter(|hit| request.max_distance.is_none_or(|farthest| hit.distance <= farthest))
         .collect();
@@ -309,7 +314,13 @@ fn row(number: u64, vector: [f32; 2]) -> NaiveRow {
 
 fn segment(rows: std::ops::Range<u64>, is_indexed: bool) -> NaiveSegment {
     let rows = rows.map(|number| row(number, [number as f32, 1.0])).collect();
-    NaiveSegment { rows, distance: Distance::Euclidean, is_indexed, graph_finds_one_in: 1 }
+    NaiveSegment {
+        rows,
+        distance: Distance::Euclidean,
+        is_indexed,
+        graph_finds_one_in: 1,
+        evaluations: Arc::default(),
+    }
 }
 
 fn new_search(limit: usize, filter: Option<&CompiledFilter>) -> PartitionSearch {

@@ -7,6 +7,8 @@
 //!
 //! The search scores every posting of the query's words, so its result is exact.
 
+use std::hash::{Hash as _, Hasher};
+
 use flotilla_index::Neighbor;
 use flotilla_proto::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25};
 use flotilla_storage::{Fault, SegmentView, TermOccurrences, TermQuery, TermStats, TextField, TopWords};
@@ -16,7 +18,7 @@ use super::plan::SegmentPlan;
 use super::{PlanReport, SearchRound};
 
 /// The parameters of a text search.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct TextSearch {
     field: TextField,
     match_mode: MatchMode,
@@ -27,8 +29,8 @@ pub struct TextSearch {
 
 impl TextSearch {
     /// Creates a search in `field`. `match_mode` determines which of the clauses a record must contain. The scores depend on the
-    /// weights of the clauses and on the mean text length of all records, which must be positive. `analyzer` is that
-    /// of the field.
+    /// weights of the clauses and on the mean text length of all records, which must be positive. `analyzer` must be
+    /// the analyzer of the field.
     pub fn new(
         field: &str,
         analyzer: Analyzer,
@@ -43,6 +45,13 @@ impl TextSearch {
             weights: clauses.iter().map(|clause| clause.weight).collect(),
             mean_length,
         }
+    }
+
+    /// Adds the search to a hash. The weights depend on the words, so they distinguish most searches.
+    pub(super) fn hash_into(&self, hasher: &mut impl Hasher) {
+        self.field.name.hash(hasher);
+        self.weights.iter().for_each(|weight| weight.to_bits().hash(hasher));
+        self.mean_length.to_bits().hash(hasher);
     }
 
     fn score(&self, occurrences: &TermOccurrences<'_>) -> f32 {
@@ -122,15 +131,16 @@ pub fn text_stats(
 }
 
 /// Returns the best rows of one segment up to the distance `bound`: at least the limit, if there are enough, including ties
-/// with the last hit. The caller breaks ties by key, unless there are too many.
+/// with the last hit. `position` is that of the segment in the view. The caller breaks ties by key, unless there are too many.
 pub(super) fn segment(
+    position: usize,
     segment: &dyn SegmentView,
     round: &SearchRound<'_>,
     text: &TextSearch,
     bound: Option<f32>,
     plan: &mut PlanReport,
 ) -> Result<Vec<Neighbor>, Fault> {
-    let rows = round.filter.map(|filter| segment.matching(filter)).transpose()?;
+    let rows = round.filter.map(|filter| filter.matching(position, segment)).transpose()?;
     if let Some(rows) = &rows {
         *plan.matches.get_or_insert(0) += rows.count() as u64;
     }

@@ -126,7 +126,8 @@ mod tests {
             is_live,
         };
         let rows = (0..).zip(payloads).map(row).collect();
-        NaiveSegment { rows, distance: Distance::Dot, is_indexed: false, graph_finds_one_in: 1 }
+        let evaluations = Default::default();
+        NaiveSegment { rows, distance: Distance::Dot, is_indexed: false, graph_finds_one_in: 1, evaluations }
     }
 
     fn find(segments: &[NaiveSegment], fields: &[&str]) -> UnknownFields {

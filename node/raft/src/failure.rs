@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flotilla_log::GroupLog;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::PartitionId;
+use flotilla_proto::ids::{META_GROUP, PartitionId};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::error::{Fatal, RaftError};
 
@@ -27,6 +27,17 @@ pub(super) fn stop_error(group: PartitionId, log: &GroupLog, error: &Fatal<Types
     }
 }
 
+/// See [`Group::quorum_lost`].
+fn quorum_error(group: PartitionId, responsive: usize, voters: usize) -> ApiError {
+    let subject = match group {
+        META_GROUP => "the cluster cannot change collections, nodes and replicas: the meta group".to_owned(),
+        group => format!("partition {group}"),
+    };
+    ApiError::Unavailable(format!(
+        "{subject} has lost its quorum: {responsive} of its {voters} voters answer"
+    ))
+}
+
 impl Group {
     /// Rejects writes while the disk is full, instead of queueing them.
     pub fn check_disk_space(&self) -> Result<(), ApiError> {
@@ -38,6 +49,13 @@ impl Group {
             ),
             retry_after: RETRY_FULL,
         })
+    }
+
+    /// Returns the error of a leader that does not reach a majority of the voters.
+    pub(super) fn quorum_lost(&self) -> ApiError {
+        let voters = self.members().voters();
+        let responsive = voters.iter().filter(|node| self.is_responsive(**node)).count();
+        quorum_error(self.id, responsive, voters.len())
     }
 
     /// Returns the error of a stopped group. Only a broken state machine or log counts as data loss: after a poisoned log
@@ -73,5 +91,17 @@ impl Group {
                 std::future::pending::<()>().await;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_quorum_is_described_in_words() {
+        let text = |group| quorum_error(group, 1, 3).to_string();
+        assert_eq!(text(PartitionId(7)), "partition 7 has lost its quorum: 1 of its 3 voters answer");
+        assert!(text(META_GROUP).contains("the meta group has lost its quorum"), "{}", text(META_GROUP));
     }
 }

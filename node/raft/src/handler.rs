@@ -74,24 +74,31 @@ impl RaftHandler for Group {
             .map(|body| decode_entry(body).ok_or_else(decode_error))
             .collect::<Result<_, _>>()?;
         let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
-        let response = self.raft.append_entries(request).await.map_err(|error| self.raft_error(&error))?;
-        encode_response(&response)
+        let response = self.raft.append_entries(request).await;
+        self.end_hibernation();
+        encode_response(&response.map_err(|error| self.raft_error(&error))?)
     }
 
     async fn vote(&self, request: Bytes, pre: bool) -> Result<Bytes, ApiError> {
         let request: VoteRequest<Types> = decode(&request)?;
         // The old leader itself requests a transfer, so its lease does not matter.
-        if clock::now() < self.gate.votes_from && !request.leadership_transfer {
-            return Err(ApiError::Unavailable(format!(
-                "partition {}: the node grants no votes right after its start",
-                self.id
-            )));
+        if !request.leadership_transfer {
+            let reject =
+                |reason: &str| Err(ApiError::Unavailable(format!("partition {}: {reason}", self.id)));
+            if clock::now() < self.gate.votes_from {
+                return reject("the node grants no votes right after its start");
+            }
+            if self.has_hibernating_leader() {
+                return reject("the group hibernates, and its leader responds");
+            }
         }
+        self.wake();
         let response = if pre { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         encode_response(&response.map_err(|error| self.raft_error(&error))?)
     }
 
     async fn transfer(&self, request: Bytes) -> Result<Bytes, ApiError> {
+        self.wake();
         let request: TransferLeaderRequest<Types> = decode(&request)?;
         let response = self.raft.handle_transfer_leader(request).await;
         encode_response(&response.map_err(|error| self.stopped(&error))?)
@@ -119,6 +126,8 @@ impl RaftHandler for Group {
     }
 
     async fn is_removed(&self, node: NodeId) -> Result<bool, ApiError> {
+        // Renews the lease if the group hibernates.
+        let _ = self.read_index().await;
         let term = self.raft.metrics().borrow_watched().current_term;
         let is_leader =
             || self.is_confirmed_leader() && self.raft.metrics().borrow_watched().current_term == term;

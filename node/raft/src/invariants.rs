@@ -24,7 +24,7 @@ use std::io;
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvariantViolation {
-    /// Id of the invariant.
+    /// Id in the table of the module documentation, such as `applied-in-order`.
     pub id: &'static str,
     /// Description of the violation.
     pub found: String,

@@ -20,6 +20,9 @@
 //! before the lease expires. A restarted follower has lost the time of its last acknowledgement, so it grants no vote for the
 //! duration of one lease.
 //!
+//! **Hibernation.** An idle group has no heartbeats and no election timeouts. One message per pair of nodes replaces the heartbeats
+//! of all idle groups (`hibernation`).
+//!
 //! **Errors after a proposal mean an unknown result.** After a command was proposed, every error except a rejection leaves
 //! open whether it is applied. Callers retry with the same request id.
 
@@ -28,8 +31,10 @@ mod failure;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod handler;
+mod hibernation;
 pub mod invariants;
 mod linearizable_reads;
+pub mod log_filter;
 pub mod log_store;
 pub mod machine;
 mod members;
@@ -55,8 +60,10 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
 
 use self::boot_gate::BootGate;
+use self::hibernation::TimerState;
 use self::log_store::LogStore;
 pub use self::members::Members;
 use self::network::Network;
@@ -79,11 +86,13 @@ pub struct Options {
     /// Number of log entries to keep after they are durable in the state machine (default 0, in a cluster 1,000). A follower
     /// that lags no more than this catches up without a snapshot.
     pub entries_kept: u64,
+    /// Time without requests after which a group with several members hibernates, in milliseconds (default 5,000).
+    pub hibernate_after_ms: u64,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { heartbeat_ms: 400, entries_kept: 0 }
+        Options { heartbeat_ms: 400, entries_kept: 0, hibernate_after_ms: 5_000 }
     }
 }
 
@@ -163,6 +172,7 @@ pub struct Group {
     boot_index: LogIndex,
     heartbeat: Duration,
     lease: Duration,
+    hibernate_after: Duration,
     /// The last log index with an effect that is visible to readers.
     published: Arc<AtomicU64>,
     /// The highest commit index that this replica has sent to others.
@@ -171,6 +181,9 @@ pub struct Group {
     transfer_term: AtomicU64,
     /// Whether this replica has requested a membership change since it was opened.
     has_changed_members: AtomicBool,
+    timer: Mutex<TimerState>,
+    /// Whether this leader has hibernated, so that its lease may have expired.
+    may_lack_lease: AtomicBool,
 }
 
 impl Group {
@@ -233,7 +246,7 @@ impl Group {
             peers: context.peers.clone(),
             group: id,
             throttle: context.throttle.clone(),
-            heartbeat_delay_max: Duration::from_millis(context.options.heartbeat_ms / 10),
+            heartbeat: Duration::from_millis(context.options.heartbeat_ms),
             sent_commit_index: Arc::default(),
         };
         let sent_commit_index = network.sent_commit_index.clone();
@@ -254,10 +267,13 @@ impl Group {
             boot_index,
             heartbeat,
             lease: context.options.lease(),
+            hibernate_after: Duration::from_millis(context.options.hibernate_after_ms),
             published,
             sent_commit_index,
             transfer_term: AtomicU64::new(0),
             has_changed_members: AtomicBool::new(false),
+            timer: Mutex::default(),
+            may_lack_lease: AtomicBool::new(false),
         };
         // No other node can be or become the leader, so the election need not wait for a timeout.
         if starts_election || group.members().is_only_voter(node) {
@@ -266,7 +282,7 @@ impl Group {
         Ok(group)
     }
 
-    /// Returns the id of the group.
+    /// Returns the partition id, which identifies the group on all nodes.
     pub fn id(&self) -> PartitionId {
         self.id
     }
@@ -283,6 +299,9 @@ impl Group {
     /// means that the result is unknown: the command may or may not be applied.
     pub async fn propose(&self, command: Bytes) -> Result<Reply, ApiError> {
         self.check_disk_space()?;
+        if self.may_lack_lease.load(Ordering::SeqCst) {
+            self.resume().await;
+        }
         self.proposals.propose(command).await
     }
 
@@ -293,13 +312,15 @@ impl Group {
 
     async fn ready(&self, timeout: Duration) -> Result<(), ApiError> {
         let wait = self.raft.wait(Some(timeout));
-        let not_ready = |e: openraft::metrics::WaitError| {
-            ApiError::Unavailable(format!("partition {} is not ready yet: {e}", self.id))
+        let not_ready = |reason: &str| {
+            ApiError::Unavailable(format!("partition {} is not ready yet: it {reason}", self.id))
         };
-        wait.metrics(|m| m.current_leader.is_some(), "waiting for a leader").await.map_err(not_ready)?;
+        wait.metrics(|m| m.current_leader.is_some(), "waiting for a leader")
+            .await
+            .map_err(|_| not_ready("has no leader"))?;
         wait.applied_index_at_least(Some(self.gate.index), "waiting for the boot index")
             .await
-            .map_err(not_ready)?;
+            .map_err(|_| not_ready("has not applied its log"))?;
         Ok(())
     }
 
@@ -317,7 +338,10 @@ impl Group {
         Box::pin(async move {
             match wait.applied_index_at_least(Some(index), "waiting for the read index").await {
                 Ok(_) => Ok(()),
-                Err(error) => Err(ApiError::Unavailable(format!("partition {}: {error}", self.id))),
+                Err(_) => Err(ApiError::Unavailable(format!(
+                    "partition {} has not applied entry {index} on this node yet",
+                    self.id
+                ))),
             }
         })
     }

@@ -9,8 +9,9 @@
 //!   before it starts.
 //! - A new leader may lack writes that the old leader acknowledged, until it has applied an entry of its own term.
 //!
-//! Without a valid lease the replica asks the Raft core. The only voter of a group needs no lease, because no other node can
-//! become the leader before a membership change. [`Group::change`] records the change before it starts.
+//! Without a valid lease the replica asks the Raft core. After a hibernation it first renews the lease ([`Group::resume`]). The
+//! only voter of a group needs no lease, because no other node can become the leader before a membership change.
+//! [`Group::change`] records the change before it starts.
 //!
 //! Measured on 2026-11-21 with 64 idle partitions: three nodes query the replica lag 690 times per second (computed), and the
 //! Raft cores used 25 % of a node's CPU time (profiled).
@@ -53,13 +54,14 @@ impl Group {
     }
 
     async fn confirmed_read_index(&self) -> Result<LogIndex, ApiError> {
+        self.resume().await;
         let log_id = match self.raft.get_read_log_id(ReadPolicy::LeaseRead).await {
             Ok((log_id, _)) => log_id,
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 return Err(self.not_leader(forward.leader_id));
             }
-            Err(RaftError::APIError(other)) => {
-                return Err(ApiError::Unavailable(format!("partition {}: {other}", self.id)));
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                return Err(self.quorum_lost());
             }
             Err(RaftError::Fatal(error)) => return Err(self.stopped(&error)),
         };

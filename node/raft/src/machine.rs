@@ -77,6 +77,8 @@ pub enum Rejection {
     PartitionFull,
     /// The client has already used the id of the request for another write.
     ReusedId {
+        /// The random number that the client chose.
+        client: u64,
         /// Serial number of the request.
         serial: u64,
     },

@@ -17,16 +17,16 @@ use super::types::LogId;
 
 /// Timeout of a membership change.
 const CHANGE_MAX: Duration = Duration::from_secs(20);
+/// Timeout until a group that has just been opened has read its membership.
+const READ_MAX: Duration = Duration::from_secs(10);
 
 /// Membership of a group, from the view of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Voters. During a joint membership, the voters of both configurations.
-    pub voters: BTreeSet<NodeId>,
+    /// The voters of each active configuration: two during a joint membership (joint consensus), otherwise one.
+    pub configurations: Vec<BTreeSet<NodeId>>,
     /// Learners, which replicate without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// Whether two configurations are active (joint consensus).
-    pub is_joint: bool,
     /// Whether the entry of this membership is committed.
     pub is_committed: bool,
     /// Log id of the entry of this membership.
@@ -34,33 +34,48 @@ pub struct Members {
 }
 
 impl Members {
-    /// Whether `node` is the only voter.
-    pub fn is_only_voter(&self, node: NodeId) -> bool {
-        self.voters.len() == 1 && self.voters.contains(&node)
+    /// Returns the voters. During a joint membership, these are the voters of both configurations.
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        self.configurations.iter().flatten().copied().collect()
     }
 
-    /// Whether no membership change is in progress.
-    pub fn is_settled(&self) -> bool {
-        !self.is_joint && self.is_committed
+    /// Whether two configurations are active (joint consensus).
+    pub fn is_joint(&self) -> bool {
+        self.configurations.len() > 1
+    }
+
+    /// Whether `node` forms a majority alone, because no other node votes.
+    pub fn is_only_voter(&self, node: NodeId) -> bool {
+        self.voters().iter().eq([&node])
     }
 
     /// Whether `node` is a voter or learner.
     pub fn contains(&self, node: NodeId) -> bool {
-        self.voters.contains(&node) || self.learners.contains(&node)
+        self.learners.contains(&node) || self.configurations.iter().any(|voters| voters.contains(&node))
     }
 }
 
 impl Group {
+    /// Whether the log or the state of this replica contains other members. Waits until a new group has read them.
+    pub fn has_other_members(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let wait = self.raft.wait(Some(READ_MAX));
+            let is_read =
+                wait.metrics(|m| m.membership_config.log_id().is_some(), "reading the membership").await;
+            is_read.is_ok() && self.replica_nodes().into_iter().any(|member| member != self.node)
+        })
+    }
+
     /// Returns the current membership.
     pub fn members(&self) -> Members {
         let metrics = self.raft.metrics();
         let current = metrics.borrow_watched();
         let stored = &current.membership_config;
         let membership = stored.membership();
+        let node_ids = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
         Members {
-            voters: membership.voter_ids().map(NodeId).collect(),
+            configurations: membership.get_joint_config().iter().map(node_ids).collect(),
             learners: membership.learner_ids().map(NodeId).collect(),
-            is_joint: membership.get_joint_config().len() > 1,
             is_committed: stored.log_id() == current.committed_membership_config.log_id(),
             log_id: *stored.log_id(),
         }
@@ -69,7 +84,7 @@ impl Group {
     /// Returns the nodes with a replica: voters and learners.
     pub fn replica_nodes(&self) -> Vec<NodeId> {
         let members = self.members();
-        members.voters.into_iter().chain(members.learners).collect()
+        members.voters().into_iter().chain(members.learners).collect()
     }
 
     /// Returns the current leader, if known.
@@ -111,24 +126,19 @@ impl Group {
         self.change(ChangeMembers::AddNodes(members), true).await
     }
 
-    /// Promotes a learner to a voter.
-    pub async fn add_voter(&self, node: NodeId) -> Result<(), ApiError> {
-        self.change(ChangeMembers::AddVoterIds([node.0].into()), true).await
+    /// Removes a learner from the group.
+    pub async fn remove_learner(&self, node: NodeId) -> Result<(), ApiError> {
+        self.change(ChangeMembers::RemoveNodes([node.0].into()), false).await
     }
 
-    /// Removes a voter or learner from the group.
-    pub async fn remove(&self, node: NodeId) -> Result<(), ApiError> {
-        if self.members().voters.contains(&node) {
-            self.change(ChangeMembers::RemoveVoters([node.0].into()), false).await
-        } else {
-            self.change(ChangeMembers::RemoveNodes([node.0].into()), false).await
-        }
-    }
-
-    /// Completes a joint membership change with these voters.
-    pub async fn finish_joint_change(&self, voters: &[NodeId]) -> Result<(), ApiError> {
+    /// Changes the voters in one step, or completes a joint membership. The new voters must be members. With `keeps_removed`, removed
+    /// voters stay in the group as learners.
+    ///
+    /// Before the call, check that a majority of the present and of the new voters responds. Otherwise the group accepts no further
+    /// change until enough of them return.
+    pub async fn set_voters(&self, voters: &BTreeSet<NodeId>, keeps_removed: bool) -> Result<(), ApiError> {
         let voters = voters.iter().map(|node| node.0).collect();
-        self.change(ChangeMembers::ReplaceAllVoters(voters), true).await
+        self.change(ChangeMembers::ReplaceAllVoters(voters), keeps_removed).await
     }
 
     pub(super) fn change(
@@ -146,6 +156,8 @@ impl Group {
     ) -> Result<(), ApiError> {
         // From now on another node may become the leader before this replica's metrics show the new membership.
         self.has_changed_members.store(true, Ordering::SeqCst);
+        self.wake();
+        self.resume().await;
         let precondition =
             Precondition::LastMembershipLogId { last_membership_log_id: self.members().log_id };
         let changing = self.raft.change_membership_if(change, retain, [precondition]);
@@ -174,20 +186,28 @@ impl Group {
         // From now on the lease is invalid, because the others vote before it expires.
         let term = self.raft.metrics().borrow_watched().current_term;
         self.transfer_term.fetch_max(term, Ordering::SeqCst);
+        if self.is_leader() {
+            self.wake();
+        }
         self.raft.trigger().transfer_leader(to.0).await.map_err(|error| self.stopped(&error))
     }
 
-    /// Transfers the leadership to the most up-to-date other voter. Does nothing if this node is not the leader or no other
-    /// voter responds.
-    pub async fn transfer_to_best_follower(&self) -> Result<(), ApiError> {
+    /// Starts a transfer of the leadership to the most up-to-date other voter. Returns false if this node is not the leader or no
+    /// other voter responds.
+    pub async fn transfer_to_best_follower(&self) -> Result<bool, ApiError> {
         if !self.is_leader() {
-            return Ok(());
+            return Ok(false);
         }
-        let others =
-            self.members().voters.into_iter().filter(|node| *node != self.node && self.is_responsive(*node));
+        // Wakes the group, so that the others respond.
+        let _ = self.read_index().await;
+        let others = self
+            .members()
+            .voters()
+            .into_iter()
+            .filter(|node| *node != self.node && self.is_responsive(*node));
         match others.min_by_key(|node| self.lag_of(*node).unwrap_or(u64::MAX)) {
-            Some(next) => self.transfer_leadership(next).await,
-            None => Ok(()),
+            Some(next) => self.transfer_leadership(next).await.map(|()| true),
+            None => Ok(false),
         }
     }
 

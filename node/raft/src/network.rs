@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_env::clock;
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::peer;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -36,12 +37,12 @@ pub(super) type AppendHead = (Vote, Option<LogId>, Option<LogId>);
 pub struct Network {
     /// Connections to the other nodes.
     pub peers: Arc<Peers>,
-    /// The group.
+    /// The group that uses the connections.
     pub group: PartitionId,
     /// Rate limit for snapshots, shared by all groups.
     pub throttle: Arc<Throttle>,
-    /// Maximum delay of a heartbeat without news, so that it can share a message with others.
-    pub heartbeat_delay_max: Duration,
+    /// Interval of the heartbeats.
+    pub heartbeat: Duration,
     /// The highest commit index that this node has sent to other replicas. Their readers may see entries up to this index.
     pub sent_commit_index: Arc<AtomicU64>,
 }
@@ -54,6 +55,8 @@ pub struct Connection {
     received_commit: Option<LogId>,
     /// The last log index that the target acknowledged.
     acknowledged_index: LogIndex,
+    /// Time of the last append.
+    sent_at: Option<clock::Instant>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -65,6 +68,7 @@ impl RaftNetworkFactory<Types> for Network {
             target: NodeId(target),
             received_commit: None,
             acknowledged_index: 0,
+            sent_at: None,
         }
     }
 }
@@ -180,9 +184,12 @@ impl RaftNetworkV2<Types> for Connection {
         let head: AppendHead = (request.vote, request.prev_log_id, request.leader_commit);
         let entries = request.entries.iter().map(encode_entry).collect::<Result<Vec<Bytes>, _>>();
         let entries = entries.map_err(|e| RPCError::Network(NetworkError::new(&io::Error::other(e))))?;
-        let Network { peers, group, heartbeat_delay_max, .. } = &self.network;
+        let Network { peers, group, heartbeat, .. } = &self.network;
         let has_news = !entries.is_empty() || self.received_commit != request.leader_commit;
-        let delay_max = if has_news { Duration::ZERO } else { *heartbeat_delay_max };
+        // A request waits for the first heartbeat after a hibernation. Other heartbeats can wait to share a message.
+        let is_first = self.sent_at.is_some_and(|sent_at| sent_at.elapsed() > *heartbeat * 2);
+        let delay_max = if has_news || is_first { Duration::ZERO } else { *heartbeat / 10 };
+        self.sent_at = Some(clock::now());
         let client = peers.append_client(self.target, has_news.then_some(*group)).map_err(unreachable)?;
         // Store it before sending: a reader on the target may see these entries first, and reads here must then include them.
         let committed = request.leader_commit.map_or(0, |committed| committed.index);

@@ -6,6 +6,9 @@
 //! heartbeats, so that large appends do not delay them; the others are for entries. One more connection is for bulk data
 //! (Raft snapshots and moved rows).
 //!
+//! If many nodes change their addresses at once, the meta group has no quorum to store the new ones. Each node therefore also
+//! uses the addresses that the others announce to it ([`Peers::use_announced_address`]), until the map changes.
+//!
 //! Every call contains the cluster and the intended node ([`Peers::recipient`]). A process that has taken over an address rejects
 //! calls for another node.
 
@@ -13,6 +16,7 @@ pub mod append_queue;
 pub mod connect;
 
 use std::collections::BTreeMap;
+use std::sync::Once;
 use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
@@ -21,11 +25,11 @@ use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
 use flotilla_proto::peer::raft_client::RaftClient;
-use flotilla_proto::placement::PlacementMap;
+use flotilla_proto::placement::{Node, PlacementMap};
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_security::{AuthenticatedChannel, ClusterTrust};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tonic::transport::Endpoint;
 use uuid::Uuid;
 
@@ -45,6 +49,15 @@ pub struct Peers {
     cluster: Uuid,
     trust: ClusterTrust,
     connections: RwLock<BTreeMap<NodeId, PeerConnections>>,
+    announced: Mutex<BTreeMap<NodeId, AnnouncedNode>>,
+    foreign_call_logged: Once,
+}
+
+/// A node with the address that it has announced.
+struct AnnouncedNode {
+    node: Node,
+    /// Its entry in the placement map at that time.
+    former: Node,
 }
 
 struct PeerConnections {
@@ -61,7 +74,14 @@ struct PeerConnections {
 impl Peers {
     /// Creates an empty set of peers. `node` is this node, `trust` contains its credentials.
     pub fn new(node: NodeId, cluster: Uuid, trust: ClusterTrust) -> Peers {
-        Peers { node, cluster, trust, connections: RwLock::default() }
+        Peers {
+            node,
+            cluster,
+            trust,
+            connections: RwLock::default(),
+            announced: Mutex::default(),
+            foreign_call_logged: Once::new(),
+        }
     }
 
     /// Returns the id of this node.
@@ -74,36 +94,82 @@ impl Peers {
         self.cluster
     }
 
+    /// Returns the credentials for other nodes.
+    pub fn trust(&self) -> &ClusterTrust {
+        &self.trust
+    }
+
+    /// Logs the first call for a node of another cluster.
+    pub fn log_foreign_call(&self, cluster: &str) {
+        self.foreign_call_logged.call_once(|| {
+            tracing::warn!(
+                cluster,
+                own_cluster = %self.cluster,
+                "members of another cluster call this node. If it has lost its data folder, it has created a second cluster: stop it, \
+                 delete its new data folder, and start it with --seed HOST:PORT of a member"
+            );
+        });
+    }
+
+    /// Connects to a member at the address that it has announced. `map` is the current placement map; the announced address is
+    /// used until a later map changes the addresses of the member.
+    pub fn use_announced_address(&self, map: &PlacementMap, node: &Node) {
+        let Some(former) = map.node(node.id).filter(|former| former.uuid == node.uuid) else { return };
+        let announced = AnnouncedNode { node: node.clone(), former: former.clone() };
+        let mut all_announced = self.announced.lock();
+        all_announced.insert(node.id, announced);
+        // Only this node: `map` can be older than the one that determined the other connections.
+        self.connect(&mut self.connections.write(), node);
+    }
+
+    /// Returns the peer address that a member has announced, or else the one in its entry of the map.
+    pub fn peer_address(&self, node: &Node) -> String {
+        let announced = self.announced.lock();
+        announced.get(&node.id).map_or(node, |announced| &announced.node).peer_address.clone()
+    }
+
     /// Updates the addresses from a placement map, and removes nodes that are not in it.
     pub fn update_addresses(&self, map: &PlacementMap) {
+        let mut announced = self.announced.lock();
+        announced.retain(|id, AnnouncedNode { former, .. }| {
+            map.node(*id).is_some_and(|node| {
+                node.peer_address == former.peer_address && node.address == former.address
+            })
+        });
         let mut connections = self.connections.write();
         connections.retain(|id, _| map.node(*id).is_some());
-        for node in map.nodes.iter().filter(|node| node.id != self.node) {
-            let is_current = connections
-                .get(&node.id)
-                .is_some_and(|peer| peer.peer_address == node.peer_address && peer.address == node.address);
-            if is_current || node.peer_address.is_empty() {
-                continue;
+        for node in &map.nodes {
+            let node = announced.get(&node.id).map_or(node, |announced| &announced.node);
+            self.connect(&mut connections, node);
+        }
+    }
+
+    /// Creates the connections to another node, unless they exist for its present addresses.
+    fn connect(&self, connections: &mut BTreeMap<NodeId, PeerConnections>, node: &Node) {
+        let is_current = connections
+            .get(&node.id)
+            .is_some_and(|peer| peer.peer_address == node.peer_address && peer.address == node.address);
+        if node.id == self.node || is_current || node.peer_address.is_empty() {
+            return;
+        }
+        match (endpoint(&node.peer_address, &self.trust), endpoint(&node.address, &self.trust)) {
+            (Ok(peer_endpoint), Ok(data_endpoint)) => {
+                let connect = |endpoint| connect::connect_lazy(endpoint, &self.trust);
+                let groups: Vec<AuthenticatedChannel> =
+                    (0..CONNECTIONS).map(|_| connect(&peer_endpoint)).collect();
+                let recipient = || self.recipient(node.id, META_GROUP);
+                let append_queues =
+                    groups.iter().map(|channel| AppendQueue::new(channel.clone(), recipient())).collect();
+                let (peer_address, address) = (node.peer_address.clone(), node.address.clone());
+                let (bulk, data) = (connect(&peer_endpoint), connect(&data_endpoint));
+                let Some(calls) = groups.into_iter().next() else { return };
+                connections.insert(
+                    node.id,
+                    PeerConnections { peer_address, address, calls, append_queues, bulk, data },
+                );
             }
-            match (endpoint(&node.peer_address, &self.trust), endpoint(&node.address, &self.trust)) {
-                (Ok(peer_endpoint), Ok(data_endpoint)) => {
-                    let connect = |endpoint| connect::connect_lazy(endpoint, &self.trust);
-                    let groups: Vec<AuthenticatedChannel> =
-                        (0..CONNECTIONS).map(|_| connect(&peer_endpoint)).collect();
-                    let recipient = || self.recipient(node.id, META_GROUP);
-                    let append_queues =
-                        groups.iter().map(|channel| AppendQueue::new(channel.clone(), recipient())).collect();
-                    let (peer_address, address) = (node.peer_address.clone(), node.address.clone());
-                    let (bulk, data) = (connect(&peer_endpoint), connect(&data_endpoint));
-                    let Some(calls) = groups.into_iter().next() else { continue };
-                    connections.insert(
-                        node.id,
-                        PeerConnections { peer_address, address, calls, append_queues, bulk, data },
-                    );
-                }
-                (Err(error), _) | (_, Err(error)) => {
-                    tracing::warn!(node = node.id.0, %error, "ignoring a node with an invalid address");
-                }
+            (Err(error), _) | (_, Err(error)) => {
+                tracing::warn!(node = node.id.0, %error, "ignoring a node with an invalid address");
             }
         }
     }
@@ -171,8 +237,6 @@ pub fn endpoint(address: &str, trust: &ClusterTrust) -> Result<Endpoint, tonic::
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::placement::Node;
-
     use super::*;
 
     #[tokio::test]
@@ -193,5 +257,29 @@ mod tests {
         assert!(peers.peer(NodeId(1)).is_err() && peers.peer(NodeId(3)).is_err());
         peers.update_addresses(&map(vec![node(3, "127.0.0.1:1")]));
         assert!(peers.peer(NodeId(2)).is_err() && peers.shard(NodeId(3)).is_ok());
+    }
+
+    #[tokio::test]
+    async fn announced_address_is_used_until_the_map_changes() {
+        let peers = Peers::new(NodeId(1), Uuid::nil(), ClusterTrust::default());
+        let node = |uuid, port: u16| {
+            let mut node = Node::new(NodeId(2), Uuid::from_u128(uuid), "127.0.0.1:2");
+            node.peer_address = format!("127.0.0.1:{port}");
+            node
+        };
+        let map = |node| PlacementMap { nodes: vec![node], ..Default::default() };
+        let connected = || peers.with_peer(NodeId(2), |peer| peer.peer_address.clone()).unwrap();
+        peers.update_addresses(&map(node(7, 1)));
+        peers.use_announced_address(&map(node(7, 1)), &node(8, 5));
+        assert_eq!(connected(), "127.0.0.1:1", "the identity differs");
+        peers.use_announced_address(&map(node(7, 1)), &node(7, 5));
+        peers.update_addresses(&map(node(7, 1)));
+        assert_eq!((connected(), peers.peer_address(&node(7, 1))), (node(7, 5).peer_address, connected()));
+        peers.use_announced_address(&map(node(7, 1)), &node(7, 1));
+        let moved = Node { address: "127.0.0.1:3".to_owned(), ..node(7, 1) };
+        peers.update_addresses(&map(moved.clone()));
+        assert_eq!(peers.with_peer(NodeId(2), |peer| peer.address.clone()).unwrap(), moved.address);
+        peers.update_addresses(&map(node(7, 9)));
+        assert_eq!((connected(), peers.peer_address(&node(7, 9))), (node(7, 9).peer_address, connected()));
     }
 }

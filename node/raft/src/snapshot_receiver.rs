@@ -8,15 +8,16 @@
 //! <folder>.old                previous state, exists only between two renames
 //! ```
 //!
-//! The node stops the replica before [`install`] and opens it again afterwards. After a crash in between, [`recover`]
-//! completes the replacement at the next start. An installed state is always committed and never older than the replica's own
-//! state.
+//! The node stops the replica before [`SnapshotReceiver::install`] and opens it again afterwards. After a crash in between,
+//! [`recover`] completes the replacement at the next start. An installed state is always committed and never older than the
+//! replica's own state: during the transfer, the replica may receive and apply entries from the log.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use flotilla_env::fs;
+use flotilla_proto::ids::LogIndex;
 use flotilla_proto::peer;
 
 use super::snapshot_sender::{FILES_MAX, LINKS_INFIX, PIECE_BYTES, checksum};
@@ -40,6 +41,7 @@ pub struct SnapshotReceiver {
     staging: PathBuf,
     files: Vec<peer::SnapshotFile>,
     open: Option<(usize, fs::File)>,
+    is_verified: bool,
 }
 
 fn invalid_input(message: impl Into<String>) -> io::Error {
@@ -85,7 +87,7 @@ impl SnapshotReceiver {
             offsets.push(Self::existing_bytes(&folder.join(&file.path), &staged, file)?);
         }
         remove_unlisted(&staging, &paths)?;
-        Ok((SnapshotReceiver { staging, files, open: None }, offsets))
+        Ok((SnapshotReceiver { staging, files, open: None, is_verified: false }, offsets))
     }
 
     /// Returns the number of bytes that exist: the whole file if the replica or an earlier transfer has it, or the part that
@@ -156,8 +158,11 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Checks the checksums of all files, makes them durable, and marks the state as complete.
-    pub fn finish(mut self) -> io::Result<()> {
+    /// Checks the checksums of all files and makes them durable.
+    pub fn verify(&mut self) -> io::Result<()> {
+        if self.is_verified {
+            return Ok(());
+        }
         self.close()?;
         for file in &self.files {
             let path = self.staging.join(&file.path);
@@ -183,7 +188,28 @@ impl SnapshotReceiver {
             }
             fs::sync_dir(&folder)?;
         }
+        self.is_verified = true;
+        Ok(())
+    }
+
+    /// Verifies the files and marks the state as complete. From then on, [`recover`] installs it after a crash, so the replica must
+    /// not apply entries any more.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.verify()?;
         fs::write_atomic(&self.staging.join(COMPLETE), b"complete\n")
+    }
+
+    /// Replaces the folder of a stopped replica with the received state. Discards the received state instead if the replica has
+    /// applied more than its last entry, `end`: the entries after it may be missing from the log. Returns whether it replaced the
+    /// folder.
+    pub fn install(self, folder: &Path, applied: LogIndex, end: LogIndex) -> io::Result<bool> {
+        if applied >= end {
+            fs::remove_dir_all(&self.staging)?;
+            return Ok(false);
+        }
+        self.finish()?;
+        install(folder)?;
+        Ok(true)
     }
 }
 
@@ -325,6 +351,30 @@ mod tests {
         install(&folder).unwrap();
         assert_eq!(list(&folder).unwrap(), files);
         assert!(!staging_folder(&folder).exists());
+    }
+
+    #[test]
+    fn state_older_than_that_of_the_replica_is_discarded() {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, folder) = (dir.path().join("source"), dir.path().join("7"));
+        sample(&source);
+        let files = list(&source).unwrap();
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join("newer"), b"newer").unwrap();
+        for (applied, is_installed) in [(65, false), (64, false), (63, true)] {
+            let (mut receiver, offsets) = SnapshotReceiver::open(&folder, files.clone()).unwrap();
+            deliver(&mut receiver, &source, &files, &offsets, usize::MAX);
+            receiver.verify().unwrap();
+            recover(&folder).unwrap();
+            assert!(
+                folder.join("newer").exists(),
+                "a crash before the replica stops must not install the state"
+            );
+            assert_eq!(receiver.install(&folder, applied, 64).unwrap(), is_installed);
+            assert_eq!(folder.join("newer").exists(), !is_installed);
+            assert!(!staging_folder(&folder).exists());
+        }
+        assert_eq!(list(&folder).unwrap(), files);
     }
 
     #[test]

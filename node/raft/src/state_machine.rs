@@ -41,7 +41,6 @@ pub struct StateMachine {
 /// The durable state at a mark, as the content of a snapshot.
 #[derive(Clone, Debug)]
 pub struct DurableState {
-    /// The mark.
     pub(super) mark: Mark,
     /// Hard links to the files, if the snapshot is sent.
     pub(super) links: Option<Arc<SnapshotLinks>>,

@@ -200,6 +200,36 @@ async fn machine_fault_stops_group_with_data_loss() {
     log.close().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_without_other_members_hibernates_until_another_node_calls() {
+    use super::handler::RaftHandler as _;
+    let folder = tempfile::tempdir().expect("cannot create a folder");
+    let log = lanes(folder.path());
+    let group = open(&log, SumMachine::default()).await;
+    group.read_fence_when_ready().await;
+    let hibernating = async {
+        while !group.is_hibernating() {
+            group.update_timer();
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), hibernating).await.expect("the group hibernates");
+    let reply = group.propose(one()).await.expect("proposed");
+    assert!(matches!(reply, Reply::Written { affected: 1, .. }));
+    group.read_fence().await.expect("a hibernating leader serves reads");
+    assert!(group.is_hibernating());
+    let vote = group.raft.metrics().borrow_watched().vote;
+    let request =
+        openraft::raft::VoteRequest::<Types> { vote, last_log_id: None, leadership_transfer: false };
+    let request = network::encode(&request).expect("encodes");
+    let _ = group.vote(request, true).await;
+    group.update_timer();
+    assert!(!group.is_hibernating(), "it stays awake for a time");
+    group.propose(one()).await.expect("proposed");
+    group.stop().await;
+    log.close().await;
+}
+
 impl Group {
     async fn read_fence_when_ready(&self) {
         self.wait_ready(Duration::from_secs(20)).await.expect("ready");

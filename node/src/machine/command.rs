@@ -28,7 +28,7 @@ pub struct Command {
     pub collection: CollectionId,
     /// The client's request, for deduplication. Without it, every proposal of the command is applied.
     pub request: Option<RequestId>,
-    /// The operation.
+    /// The operation that every replica applies.
     pub body: Operation,
 }
 
@@ -64,7 +64,7 @@ pub enum Operation {
     },
     /// Deletes all records that match the filter, unless `layout` has changed.
     DeleteMatching {
-        /// The filter.
+        /// Selects the records to delete.
         filter: Filter,
         /// The declared fields that the leader used to interpret the filter.
         fields: BTreeMap<String, FieldType>,
@@ -106,7 +106,7 @@ pub enum Operation {
     WithRecordLimit {
         /// Maximum number of records in the partition.
         records_max: u64,
-        /// The rows.
+        /// The rows to write, with or without conditions.
         rows: LimitedRows,
     },
 }

@@ -96,7 +96,8 @@ impl DedupWindow {
         let client = self.clients.get(&request.client)?;
         match client.done.get(&request.serial) {
             Some(reply) if reply.is_of_other_write(request) => {
-                Some(Reply::Rejected(Rejection::ReusedId { serial: request.serial }))
+                let RequestId { client, serial, .. } = request;
+                Some(Reply::Rejected(Rejection::ReusedId { client, serial }))
             }
             Some(&StoredReply { count: WriteCount { affected, inserted }, log_index, .. }) => {
                 Some(Reply::Written { affected, inserted, log_index })
@@ -202,7 +203,6 @@ pub struct Dedup {
 pub type WindowId = Option<usize>;
 
 impl Dedup {
-    /// Returns the window that contains the key.
     pub fn window_id(&self, key: &[u8]) -> WindowId {
         self.pieces.iter().position(|piece| piece.area.contains(key))
     }
@@ -218,7 +218,7 @@ impl Dedup {
     }
 
     /// Returns the reply to `request` if this window contains it or it is too old; `None` if it is new.
-    pub fn seen(&self, window: WindowId, request: RequestId) -> Option<Reply> {
+    pub fn find_reply(&self, window: WindowId, request: RequestId) -> Option<Reply> {
         self.window(window).reply_to(request)
     }
 
@@ -228,7 +228,7 @@ impl Dedup {
     }
 
     /// Returns the rejected records of `request`, which this window contains; `None` if they were evicted.
-    pub fn refused(&self, window: WindowId, request: RequestId) -> Option<&RejectedRecords> {
+    pub fn find_rejected_records(&self, window: WindowId, request: RequestId) -> Option<&RejectedRecords> {
         self.window(window).rejections(request)
     }
 

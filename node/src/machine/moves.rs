@@ -1,8 +1,8 @@
 //! The state of slot moves in a partition's state machine.
 //!
 //! ```text
-//! source A: Begin ─> (Shipped)* ─> Freeze ─> HandOver ─> meta commits ─> End{given} ─> Drop* ─> settled
-//! target B: BeginImport ─> Import* ─> (the last: complete) ─> meta commits ─> EndImport{taken} ─> settled
+//! source A: Begin ─> (Shipped)* ─> Freeze ─> HandOver ─> meta commits ─> End{committed} ─> Drop* ─> settled
+//! target B: BeginImport ─> Import* ─> (the last: complete) ─> meta commits ─> EndImport{committed} ─> settled
 //! ```
 //!
 //! Every step is a command in the log, so all replicas have the same state, and a restart loses nothing. A step can arrive
@@ -57,7 +57,7 @@ pub enum MoveStep {
     Shipped {
         /// The ID of the move.
         id: u64,
-        /// The log index.
+        /// The last log index of A that B has received.
         upto: LogIndex,
     },
     /// A: rejects writes to the area from now on.
@@ -75,7 +75,7 @@ pub enum MoveStep {
         /// The ID of the move.
         id: u64,
         /// Whether the move was committed.
-        given_away: bool,
+        is_committed: bool,
     },
     /// B: begins to receive an area.
     BeginImport {
@@ -99,7 +99,7 @@ pub enum MoveStep {
         /// The ID of the move.
         id: u64,
         /// Whether the move was committed.
-        taken: bool,
+        is_committed: bool,
     },
     /// Deletes rows of an area that was given away, or that an aborted move left behind.
     Drop {
@@ -162,7 +162,7 @@ pub struct SlotMoves {
     /// Keys that the partition received by moves and still owns.
     pub received: KeySet,
     /// Keys that the partition gave away by moves and did not receive again.
-    pub given: KeySet,
+    pub moved_away: KeySet,
     /// Increases whenever the right to write some key changes.
     pub layout: u64,
 }
@@ -170,7 +170,7 @@ pub struct SlotMoves {
 /// A move of an area to another partition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OutgoingMove {
-    /// The ID of the move.
+    /// ID of the move in the placement map.
     pub id: u64,
     /// The target partition.
     pub to: PartitionId,
@@ -195,7 +195,7 @@ pub struct OutgoingMove {
 /// A move of an area to this partition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct IncomingMove {
-    /// The ID of the move.
+    /// ID of the move in the placement map.
     pub id: u64,
     /// The source partition.
     pub from: PartitionId,
@@ -228,8 +228,11 @@ impl SlotMoves {
         let leaving = outgoing.map_or(&KeySet::Empty, |o| &o.area);
         OwnershipDiff {
             not_owned: self.received.union(leaving).union(&dropping).union(incoming),
-            incomplete: self.given.union(handed_over).union(incomplete.map_or(&KeySet::Empty, |i| &i.area)),
-            write_closed: self.given.union(frozen).union(incoming).union(&dropping),
+            incomplete: self
+                .moved_away
+                .union(handed_over)
+                .union(incomplete.map_or(&KeySet::Empty, |i| &i.area)),
+            write_closed: self.moved_away.union(frozen).union(incoming).union(&dropping),
             write_paused: frozen.clone(),
             ownership_version: self.layout,
             generation: 0,
@@ -263,7 +266,7 @@ impl SlotMoves {
             }
             return Ok(is_new);
         }
-        if self.given.overlaps(&new.area) {
+        if self.moved_away.overlaps(&new.area) {
             return Err(StepRejection::Ended);
         }
         let is_incoming = self.incoming.as_ref().is_some_and(|incoming| incoming.area.overlaps(&new.area));
@@ -296,13 +299,13 @@ impl SlotMoves {
     }
 
     /// Applies [`MoveStep::End`]. Returns the area if the partition gives it away.
-    pub(super) fn end(&mut self, id: u64, given_away: bool) -> Option<KeySet> {
+    pub(super) fn end(&mut self, id: u64, is_committed: bool) -> Option<KeySet> {
         let ended = self.outgoing.take_if(|o| o.id == id)?;
         self.layout += 1;
-        if !given_away {
+        if !is_committed {
             return None;
         }
-        self.given = self.given.union(&ended.area);
+        self.moved_away = self.moved_away.union(&ended.area);
         self.received = self.received.difference(&ended.area);
         self.dropping.push((id, ended.area.clone()));
         Some(ended.area)
@@ -364,16 +367,16 @@ impl SlotMoves {
     }
 
     /// Applies [`MoveStep::EndImport`]. Returns false if the move was committed but the import is incomplete.
-    pub(super) fn end_import(&mut self, id: u64, taken: bool) -> bool {
+    pub(super) fn end_import(&mut self, id: u64, is_committed: bool) -> bool {
         let Some(incoming) = self.incoming.take_if(|i| i.id == id) else { return true };
-        if taken && incoming.cursor != ImportCursor::Complete {
+        if is_committed && incoming.cursor != ImportCursor::Complete {
             self.incoming = Some(incoming);
             return false;
         }
         self.layout += 1;
-        if taken {
+        if is_committed {
             self.received = self.received.union(&incoming.area);
-            self.given = self.given.difference(&incoming.area);
+            self.moved_away = self.moved_away.difference(&incoming.area);
         } else {
             self.dropping.push((id, incoming.area));
         }

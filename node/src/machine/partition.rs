@@ -65,7 +65,7 @@ pub struct PartitionMachine {
     replaces: PartitionReplacements,
     /// Whether `replaces` has changed since the last publish.
     has_new_replacements: bool,
-    ledger: Arc<PublishedState>,
+    published_state: Arc<PublishedState>,
     /// Log index of the last publish.
     applied: LogIndex,
     signals: WorkerSignals,
@@ -90,11 +90,11 @@ impl PartitionMachine {
     ) -> Result<PartitionMachine, Fault> {
         let PersistedState { mark, dedup, digest, moves, touched, replaces } =
             decode(&store, &restored.machine)?;
-        let ledger = PublishedState::default();
-        *ledger.dedup.lock() = dedup;
-        *ledger.touched.lock() = touched;
-        ledger.moves.send_replace(Arc::new(moves.clone()));
-        ledger.replaces.send_replace(Arc::new(replaces.summary()));
+        let published_state = PublishedState::default();
+        *published_state.dedup.lock() = dedup;
+        *published_state.touched.lock() = touched;
+        published_state.moves.send_replace(Arc::new(moves.clone()));
+        published_state.replaces.send_replace(Arc::new(replaces.summary()));
         let presence = OwnershipDiff { generation: replaces.generation, ..moves.presence() };
         store.set_presence(presence.clone());
         store.restore_digest(digest);
@@ -108,15 +108,15 @@ impl PartitionMachine {
             has_new_moves: false,
             replaces,
             has_new_replacements: false,
-            ledger: Arc::new(ledger),
+            published_state: Arc::new(published_state),
             applied: restored.applied,
             signals,
         })
     }
 
     /// Returns the published state of moves and replacements.
-    pub fn ledger(&self) -> Arc<PublishedState> {
-        self.ledger.clone()
+    pub fn published_state(&self) -> Arc<PublishedState> {
+        self.published_state.clone()
     }
 
     fn apply_operation(&mut self, index: LogIndex, command: Command) -> Result<Reply, Fault> {
@@ -229,12 +229,12 @@ impl PartitionMachine {
     /// Encodes the machine's state for the manifest.
     #[cfg(not(feature = "sim"))]
     fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
-        self.encode_with(&self.ledger.dedup.lock())
+        self.encode_with(&self.published_state.dedup.lock())
     }
 
     /// Encodes the machine's state with these deduplication windows.
     fn encode_with(&self, dedup: &Dedup) -> Result<Vec<u8>, postcard::Error> {
-        let touched = self.ledger.touched.lock();
+        let touched = self.published_state.touched.lock();
         persisted_state::encode(&self.mark, dedup, self.store.digest(), &self.moves, &touched, &self.replaces)
     }
 }
@@ -262,10 +262,10 @@ impl Machine for PartitionMachine {
         self.mark = mark;
         self.store.publish(index);
         if std::mem::take(&mut self.has_new_moves) {
-            self.ledger.moves.send_replace(Arc::new(self.moves.clone()));
+            self.published_state.moves.send_replace(Arc::new(self.moves.clone()));
         }
         if std::mem::take(&mut self.has_new_replacements) {
-            self.ledger.replaces.send_replace(Arc::new(self.replaces.summary()));
+            self.published_state.replaces.send_replace(Arc::new(self.replaces.summary()));
         }
         if self.store.needs_seal() && !self.store.is_full() { self.freeze() } else { Ok(()) }
     }

@@ -60,7 +60,7 @@ mod tests {
         let digest = Digest::default();
         let bytes = encode(b"mark", &dedup, digest, &moves, &touched, &replaces).unwrap();
         let decoded = PersistedState::decode(&bytes).unwrap();
-        assert_eq!(decoded.dedup.refused(None, id), Some(&rejected));
+        assert_eq!(decoded.dedup.find_rejected_records(None, id), Some(&rejected));
         assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (b"mark".to_vec(), dedup, digest));
         assert_eq!((decoded.moves, decoded.touched, decoded.replaces), (moves, touched, replaces));
         assert!((0..bytes.len()).all(|len| PersistedState::decode(&bytes[..len]).is_err()));

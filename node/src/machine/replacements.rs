@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 pub enum ReplacementStep {
     /// Begins to stage records. The reply contains the partition's generation in `affected`.
     Begin {
-        /// The ID of the replacement.
+        /// Identifies this attempt of the client's request.
         id: ReplacementId,
         /// The first epoch with a placement map that contains the replacement.
         epoch: Epoch,
@@ -45,7 +45,7 @@ pub enum ReplacementStep {
     },
     /// Stages records.
     Stage {
-        /// The ID of the replacement.
+        /// Identifies this attempt of the client's request.
         id: ReplacementId,
         /// Sequence number of the parts for this partition, from 1.
         sequence: u64,
@@ -54,9 +54,9 @@ pub enum ReplacementStep {
     },
     /// Applies a committed replacement, which begins this generation. Replacements are applied one at a time, in order.
     Settle {
-        /// The ID of the replacement.
+        /// Identifies the committed attempt of the client's request.
         id: ReplacementId,
-        /// The generation.
+        /// The partition's generation after this step.
         generation: u64,
     },
     /// Discards replacements that will not be committed.
@@ -69,7 +69,7 @@ pub enum ReplacementStep {
 /// The staged records of a replacement.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StagedReplacement {
-    /// The ID of the replacement.
+    /// Identifies this attempt of the client's request.
     pub id: ReplacementId,
     /// The first epoch with a placement map that contains the replacement.
     pub epoch: Epoch,
@@ -88,7 +88,7 @@ pub struct StagedReplacement {
 /// The result of a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedReplacement {
-    /// The ID of the replacement.
+    /// Identifies the committed attempt of the client's request.
     pub id: ReplacementId,
     /// Number of records written.
     pub written: u64,
@@ -100,7 +100,7 @@ pub struct AppliedReplacement {
     pub index: LogIndex,
 }
 
-/// The replacements of a partition.
+/// The staged and the applied replacements of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PartitionReplacements {
     /// The partition's generation: the number of the collection's committed replacements, up to the last one applied here.

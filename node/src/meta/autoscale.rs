@@ -95,7 +95,7 @@ pub struct LoadReport {
     pub queued: u64,
 }
 
-/// An observation of the cluster.
+/// Size and load of the cluster at one time: the input of a recommendation.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterObservation {
     /// Time of the observation, since any fixed moment.
@@ -135,7 +135,7 @@ pub enum ScaleReason {
     Replicas,
     /// The configured minimum.
     Minimum,
-    /// Low load.
+    /// Low CPU usage, which permits one node less.
     LowLoad,
 }
 
@@ -153,14 +153,14 @@ pub enum ScaleInBlocker {
 /// The recommended number of shard nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScaleDecision {
-    /// Number of nodes.
+    /// Number of shard nodes that the cluster should have.
     pub nodes: u32,
     /// Determining condition.
     pub reason: ScaleReason,
     /// Explanation for operators.
     pub note: String,
     /// Condition that blocks scaling in, if any.
-    pub hold: Option<ScaleInBlocker>,
+    pub scale_in_blocker: Option<ScaleInBlocker>,
 }
 
 impl ScaleReason {
@@ -238,7 +238,7 @@ impl Autoscaler {
         history.adopt_members(observation, self.options.up_after);
         let is_bulk = history.is_bulk(observation, &self.options);
         let assessment = Assessment { observation, options: &self.options, is_bulk };
-        history.decision.hold = assessment.hold();
+        history.decision.scale_in_blocker = assessment.scale_in_blocker();
         history.scale_out(&assessment);
         history.scale_in(&assessment);
         (history.at, history.records) = (observation.at, observation.records);
@@ -315,15 +315,18 @@ impl AutoscalerHistory {
     }
 
     fn decide(&mut self, nodes: u32, reason: ScaleReason, note: String) {
-        let hold = self.decision.hold;
-        self.decision = ScaleDecision { nodes, reason, note, hold };
+        let scale_in_blocker = self.decision.scale_in_blocker;
+        self.decision = ScaleDecision { nodes, reason, note, scale_in_blocker };
         (self.shortage_since, self.low_load_since) = (None, None);
     }
 }
 
 fn keep_members(members: u32) -> ScaleDecision {
-    let note = format!("no reason to change the {members} shard nodes");
-    ScaleDecision { nodes: members, reason: ScaleReason::Members, note, hold: None }
+    let note = match members {
+        1 => "no reason to change the only shard node".to_owned(),
+        _ => format!("no reason to change the {members} shard nodes"),
+    };
+    ScaleDecision { nodes: members, reason: ScaleReason::Members, note, scale_in_blocker: None }
 }
 
 /// An observation with the thresholds.
@@ -334,7 +337,7 @@ struct Assessment<'a> {
 }
 
 impl Assessment<'_> {
-    fn hold(&self) -> Option<ScaleInBlocker> {
+    fn scale_in_blocker(&self) -> Option<ScaleInBlocker> {
         if self.is_bulk {
             return Some(ScaleInBlocker::BulkLoad);
         }
@@ -440,7 +443,7 @@ impl Assessment<'_> {
     /// Returns the explanation why `nodes`, fewer than now, are sufficient; `None` if they are not.
     fn scale_in_reason(&self, nodes: u32) -> Option<String> {
         let Options { cpu_up, cpu_down, p99, queue, .. } = *self.options;
-        if nodes == 0 || self.hold().is_some() || self.shortage(nodes).is_some() {
+        if nodes == 0 || self.scale_in_blocker().is_some() || self.shortage(nodes).is_some() {
             return None;
         }
         let usage = self.usage(ScaleReason::Cpu, nodes.saturating_add(1))?;

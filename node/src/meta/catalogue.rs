@@ -6,14 +6,15 @@
 //!
 //! Submodules: [`nodes`] (membership), [`collections`] (collections and partitions), [`moves`] (moves of replicas and
 //! slots), [`replica_placement`] (choice of nodes for replicas), [`replacements`] (atomic replacements of records), [`tenants`] (owners and
-//! limits), [`fleet`] (requested number of nodes).
+//! limits), [`scaling`] (requested number of nodes).
 
 mod collections;
-pub mod fleet;
 pub mod moves;
 mod nodes;
 pub mod replacements;
 pub mod replica_placement;
+pub mod scaling;
+mod shared_map;
 mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,17 +22,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId};
-use flotilla_proto::placement::{CollectionPlacement, Node, NodeState, PlacementMap, ReplacementId};
+use flotilla_proto::placement::{CollectionPlacement, CommittedReplacement, Node, ReplacementId};
 use flotilla_proto::schema::{CollectionSpec, FieldType};
 use flotilla_proto::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use self::fleet::FleetTarget;
 use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
+use self::scaling::ScaleTarget;
+use self::shared_map::SharedMap;
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 5;
 
 /// A change of the catalogue, as stored in the meta group's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,16 +65,19 @@ pub enum Change {
         /// Name of the collection.
         name: String,
     },
-    /// Opens a node for new replicas, or marks it as draining.
-    SetNodeState {
-        /// The node.
+    /// Marks a node as draining and queues the moves of its replicas, as [`Change::QueueMoves`] does. If the moves are rejected, the
+    /// state of the node does not change either.
+    Drain {
+        /// The node to drain.
         node: NodeId,
-        /// Its new state.
-        state: NodeState,
+        /// Epoch of the map that the plan used.
+        epoch: Epoch,
+        /// The moves of the plan, in order.
+        moves: Vec<PlannedMove>,
     },
     /// Removes a node without voting replicas from the cluster for good.
     RemoveNode {
-        /// The node.
+        /// The node to remove. It cannot join again.
         node: NodeId,
     },
     /// Records the voters of the meta group.
@@ -81,24 +86,24 @@ pub enum Change {
     QueueMoves {
         /// Epoch of the map that the plan used.
         epoch: Epoch,
-        /// The moves.
+        /// The moves of the plan, in order.
         moves: Vec<PlannedMove>,
     },
     /// Starts a queued move.
     StartMove {
-        /// Id of the move.
+        /// Id of the move, as returned in [`Outcome::Moves`].
         id: u64,
     },
     /// Ends a running move.
     EndMove {
-        /// Id of the move.
+        /// Id of the move, as returned in [`Outcome::Moves`].
         id: u64,
         /// Reason of the failure; `None` on success.
         failure: Option<String>,
     },
     /// Reports the progress of a move.
     ReportMove {
-        /// Id of the move.
+        /// Id of the move, as returned in [`Outcome::Moves`].
         id: u64,
         /// Progress in thousandths.
         permille: u16,
@@ -122,20 +127,20 @@ pub enum Change {
     ReadEpoch,
     /// A step of an atomic replacement of records.
     Replace {
-        /// Id of the collection.
+        /// The collection that contains the records.
         collection: CollectionId,
-        /// Id of the replacement.
+        /// Identifies this attempt of the client's request.
         id: ReplacementId,
         /// The step.
         turn: ReplacementPhase,
     },
-    /// Sets the limits of each tenant class.
+    /// Replaces the limits of all tenant classes.
     SetTenantClasses(ClassLimits),
-    /// Changes the class of a tenant.
+    /// Moves a tenant to another class, which determines its limits.
     SetTenantClass {
         /// Name of the tenant.
         tenant: String,
-        /// Its new class.
+        /// The class that determines the limits from now on.
         class: TenantClass,
     },
     /// The tenants that have reached their storage limit; replaces the former set.
@@ -170,7 +175,7 @@ pub enum Outcome {
     Placement(CollectionPlacement),
     /// First epoch that contains the change.
     Epoch(Epoch),
-    /// Id of the node.
+    /// Id of the added or updated node.
     Node(NodeId),
     /// Ids of the queued moves.
     Moves(Vec<u64>),
@@ -178,8 +183,8 @@ pub enum Outcome {
     Replaced {
         /// First epoch that contains the step.
         epoch: Epoch,
-        /// Generation that the commit created; 0 before the commit.
-        generation: u64,
+        /// The committed replacement; `None` before the commit.
+        committed: Option<CommittedReplacement>,
     },
 }
 
@@ -225,13 +230,13 @@ impl From<ChangeError> for ApiError {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Catalogue {
     /// The placement map, as the rest of the cluster sees it.
-    pub map: PlacementMap,
+    pub map: SharedMap,
     /// Queued, running and recently ended moves.
     pub moves: MoveList,
     /// Limits of each tenant class.
     pub classes: ClassLimits,
     /// The requested number of shard nodes.
-    pub fleet: FleetTarget,
+    pub scaling: ScaleTarget,
     next_partition: u64,
     next_node: u64,
     /// Identities of removed nodes, which cannot join again.
@@ -241,10 +246,10 @@ pub struct Catalogue {
 impl Default for Catalogue {
     fn default() -> Catalogue {
         Catalogue {
-            map: PlacementMap::default(),
+            map: SharedMap::default(),
             moves: MoveList::default(),
             classes: ClassLimits::default(),
-            fleet: FleetTarget::default(),
+            scaling: ScaleTarget::default(),
             next_partition: 1,
             next_node: 1,
             removed_nodes: BTreeMap::new(),
@@ -286,7 +291,7 @@ impl Catalogue {
             Change::Create { id, spec, alive, owner } => self.create(id, spec, &alive, owner),
             Change::Update { name, add_fields, ef_search } => self.update(&name, add_fields, ef_search),
             Change::Delete { name } => self.delete(&name),
-            Change::SetNodeState { node, state } => self.set_node_state(node, state),
+            Change::Drain { node, epoch, moves } => self.drain(node, epoch, moves),
             Change::RemoveNode { node } => self.remove_node(node),
             Change::SetVoters(voters) => self.set_voters(voters),
             Change::QueueMoves { epoch, moves } => self.queue(epoch, moves),
@@ -312,8 +317,7 @@ impl Catalogue {
     }
 
     fn position(&self, name: &str) -> Result<usize, ChangeError> {
-        let found = self.map.collections.iter().position(|c| c.spec.name == name);
-        found.ok_or_else(|| ChangeError::NoCollection(name.to_owned()))
+        self.map.position(name).ok_or_else(|| ChangeError::NoCollection(name.to_owned()))
     }
 }
 

@@ -1,9 +1,9 @@
 //! The Raft state machine of the meta group.
 //!
 //! The catalogue is stored in three places: in memory, in the derived store (one batch per publish, with the log position),
-//! and in the file `CATALOGUE` (replaced atomically before the log behind it is purged). On boot the machine loads the newer
-//! of the two stored copies and replays the log from there. It ignores a derived store that is ahead of the log. Deleting
-//! the derived store loses no data.
+//! and in the file `CATALOGUE` (replaced atomically before the log behind it is purged). A large catalogue is not written to the
+//! derived store with each publish. On boot the machine loads the newer of the two stored copies and replays the log from there. It
+//! ignores a derived store that is ahead of the log. Deleting the derived store loses no data.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,10 +22,13 @@ use super::derived::{self, DerivedStore};
 use crate::machine::{Machine, Reply};
 
 /// Format of the file `CATALOGUE`. Files with another format are rejected.
-const FORMAT: u32 = 6;
+const FORMAT: u32 = 7;
 const MAGIC: &[u8; 8] = b"FLOTCATA";
 const STATE: &str = "catalogue";
 const CATALOGUE: &str = "CATALOGUE";
+/// Average number of bytes that the machine writes to the derived store for each publish. Larger catalogues are written less
+/// often, and the next boot replays the changes since then.
+const DERIVED_BYTES_PER_CHANGE: usize = 64 << 10;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct CatalogueState {
@@ -53,7 +56,6 @@ impl PublishedCatalogue {
         self.map.subscribe()
     }
 
-    /// The current map.
     pub fn map(&self) -> Arc<PlacementMap> {
         self.map.borrow().clone()
     }
@@ -68,7 +70,7 @@ impl PublishedCatalogue {
         self.map.send_if_modified(|map| {
             let is_newer = map.epoch < catalogue.map.epoch;
             if is_newer {
-                *map = Arc::new(catalogue.map.clone());
+                *map = catalogue.map.share();
             }
             is_newer
         });
@@ -80,6 +82,10 @@ pub struct MetaMachine {
     state: CatalogueState,
     durable_mark: Vec<u8>,
     derived: Box<dyn DerivedStore>,
+    /// Size of the state that was last written to the derived store.
+    derived_bytes: usize,
+    /// Number of publishes since then.
+    derived_age: usize,
     file: PathBuf,
     published: PublishedCatalogue,
 }
@@ -113,7 +119,7 @@ impl MetaMachine {
             (None, None) => CatalogueState::default(),
         };
         published.publish(&state.catalogue);
-        Ok(MetaMachine { state, durable_mark, derived, file, published })
+        Ok(MetaMachine { state, durable_mark, derived, derived_bytes: 0, derived_age: 0, file, published })
     }
 }
 
@@ -172,9 +178,14 @@ impl Machine for MetaMachine {
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {
         self.state.applied = index;
         self.state.mark = mark;
-        // If the derived store fails, the next boot only replays more of the log.
-        if let Err(error) = self.derived.apply_batch(&[(STATE, encode(&self.state)?)]) {
-            tracing::warn!(error, "could not write the catalogue to the derived store");
+        self.derived_age += 1;
+        if self.derived_age * DERIVED_BYTES_PER_CHANGE >= self.derived_bytes {
+            let state = encode(&self.state)?;
+            (self.derived_bytes, self.derived_age) = (state.len(), 0);
+            // If the derived store fails, the next boot only replays more of the log.
+            if let Err(error) = self.derived.apply_batch(&[(STATE, state)]) {
+                tracing::warn!(error, "could not write the catalogue to the derived store");
+            }
         }
         self.published.publish(&self.state.catalogue);
         Ok(())
@@ -212,13 +223,13 @@ mod tests {
     use super::super::catalogue::Change;
     use super::*;
 
-    fn introduce(id: u64) -> Bytes {
+    fn add_node_command(id: u64) -> Bytes {
         let node = Node::new(NodeId(0), uuid::Uuid::from_u128(id.into()), "inproc");
         Change::AddNode(node).encode().unwrap()
     }
 
     fn step(machine: &mut MetaMachine, index: LogIndex) {
-        machine.apply(index, &introduce(index)).unwrap();
+        machine.apply(index, &add_node_command(index)).unwrap();
         machine.publish(index, vec![index as u8]).unwrap();
     }
 
@@ -242,6 +253,23 @@ mod tests {
         let rebuilt = MetaMachine::open(folder.path(), Some(3), PublishedCatalogue::default()).unwrap();
         assert_eq!((rebuilt.boot_mark(), rebuilt.durable_mark()), (vec![2], vec![2]));
         assert_eq!(rebuilt.published.watch().borrow().nodes.len(), 2);
+    }
+
+    #[test]
+    fn large_catalogue_is_not_written_with_each_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
+        step(&mut machine, 1);
+        machine.derived_bytes = 3 * DERIVED_BYTES_PER_CHANGE;
+        let written = |machine: &MetaMachine| {
+            let bytes = machine.derived.get(STATE).unwrap();
+            postcard::from_bytes::<CatalogueState>(&bytes).unwrap().applied
+        };
+        let applied = (2..7).map(|index| {
+            step(&mut machine, index);
+            written(&machine)
+        });
+        assert_eq!(applied.collect::<Vec<_>>(), [1, 1, 4, 5, 6]);
     }
 
     #[test]
@@ -273,8 +301,8 @@ mod tests {
         }
         let limits = Limits { max_collections: 3, ..TenantClass::Default.limits() };
         catalogue.classes.0.insert(TenantClass::Default, limits);
-        catalogue.fleet.target = Some(3);
-        catalogue.fleet.leaving.insert(NodeId(4));
+        catalogue.scaling.target = Some(3);
+        catalogue.scaling.leaving.insert(NodeId(4));
         machine.checkpoint().unwrap();
         let read = read_file(&folder.path().join(CATALOGUE)).unwrap().expect("it was just written");
         assert_eq!(read.catalogue, machine.state.catalogue);

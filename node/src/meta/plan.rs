@@ -1,13 +1,18 @@
 //! Plans the moves for an operator's goal. Pure functions, so that a plan can be shown before it is applied.
+//!
+//! [`plan_behind`] takes the moves into account that have not ended. So a repeated request does not queue the same moves again.
+
+mod open_moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::ids::{NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, Node, NodeKind, Partition, PlacementMap};
+use flotilla_proto::placement::{CollectionPlacement, Node, NodeKind, NodeState, Partition, PlacementMap};
 use flotilla_proto::ring;
 use flotilla_proto::schema::Strategy;
 
+pub use self::open_moves::plan_behind;
 use super::catalogue::moves::{MoveKind, PlannedMove};
 use super::catalogue::replica_placement::{self, PlacementLoad};
 
@@ -18,7 +23,8 @@ pub enum Goal {
     Rebalance,
     /// Moves all replicas away from this node.
     Drain(NodeId),
-    /// Moves all replicas of the first node to the second, or to any node with capacity.
+    /// Moves all replicas of the first node to the second, or to any node with capacity. Other nodes also receive the replicas of
+    /// partitions that already have one on the second node.
     Replace(NodeId, Option<NodeId>),
     /// Moves a replica of the partition from the first node to the second.
     Move(PartitionId, NodeId, NodeId),
@@ -37,6 +43,24 @@ pub struct PlanInput {
     pub free: BTreeMap<NodeId, u64>,
 }
 
+impl PlanInput {
+    /// Returns whether a majority of the replicas responds. Otherwise, the replicas of the partition cannot change.
+    pub fn has_quorum(&self, partition: &Partition) -> bool {
+        let responsive = partition.replicas.iter().filter(|node| self.alive.contains(node)).count();
+        responsive * 2 > partition.replicas.len()
+    }
+
+    /// Returns the reachable nodes that accept replicas.
+    pub fn available_nodes<'a>(&self, map: &'a PlacementMap) -> Vec<&'a Node> {
+        map.nodes.iter().filter(|node| node.accepts_replicas() && self.alive.contains(&node.id)).collect()
+    }
+
+    fn partitions_without_quorum(&self, map: &PlacementMap) -> BTreeSet<PartitionId> {
+        let without_quorum = map.partitions().filter(|(_, partition)| !self.has_quorum(partition));
+        without_quorum.map(|(_, partition)| partition.id).collect()
+    }
+}
+
 /// The resulting plan.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
@@ -45,65 +69,99 @@ pub struct Plan {
     /// Risks, and parts of the goal that are not possible.
     pub warnings: Vec<String>,
     /// Number of replicas that must leave a node but that no other node can accept.
-    pub unmovable: usize,
+    pub without_target: usize,
+    /// Number of replicas that must leave a node but that cannot move, because their partitions have lost their quorum.
+    pub without_quorum: usize,
+    /// Ids of earlier moves that serve the same goal and have not ended.
+    pub open_moves: Vec<u64>,
+    /// Ids of earlier moves that the goal makes impossible: abort them, because later moves of the same partitions wait for them.
+    pub impossible_moves: Vec<u64>,
 }
 
 impl Plan {
+    /// Whether the plan moves all replicas that the goal requires.
+    pub fn is_complete(&self) -> bool {
+        self.without_target == 0 && self.without_quorum == 0
+    }
+
     /// Checks that applying the plan reaches `goal`. Otherwise a drained node would stay in the state `draining` forever. A
     /// replacement only has to move some replicas, because each of them restores redundancy.
     ///
     /// # Errors
-    /// The reason, and what the operator can do.
+    /// The reason and the next step for the operator.
     pub fn check_possible(&self, goal: &Goal) -> Result<(), ApiError> {
+        let has_effect = !self.moves.is_empty() || !self.open_moves.is_empty();
         let (field, node) = match goal {
-            Goal::Drain(node) if self.unmovable > 0 => ("drain", node),
-            Goal::Replace(node, _) if self.unmovable > 0 && self.moves.is_empty() => ("replace.node", node),
+            Goal::Drain(node) if !self.is_complete() => ("drain", node),
+            Goal::Replace(node, _) if !self.is_complete() && !has_effect => ("replace.node", node),
             _ => return Ok(()),
         };
-        let reason = format!(
-            "nothing was changed, because no other node can accept {} of the replicas of node {node}: every active node that \
-             answers already has one of the same partition. Add a shard node first",
-            self.unmovable
-        );
-        Err(Violation::new(field, reason).into())
+        let count =
+            |replicas| if replicas == 1 { "1 replica".to_owned() } else { format!("{replicas} replicas") };
+        let mut reasons = Vec::new();
+        if self.without_target > 0 {
+            let replicas = count(self.without_target);
+            reasons
+                .push(format!("no other node can receive {replicas} of node {node}. Add a shard node first"));
+        }
+        if self.without_quorum > 0 {
+            let replicas = count(self.without_quorum);
+            reasons.push(format!(
+                "{replicas} of node {node} cannot move, because most replicas of the same partition do not answer. Start their nodes, \
+                 or delete the collection"
+            ));
+        }
+        Err(Violation::new(field, format!("nothing was changed: {}", reasons.join(". "))).into())
     }
 }
 
 /// Maximum number of moves in one plan.
 const MOVES_MAX: usize = 5_000;
 
-/// Returns the plan for `goal`.
+/// Returns the moves that reach `goal`, without queuing them.
 pub fn plan(map: &PlacementMap, goal: &Goal, input: &PlanInput) -> Result<Plan, ApiError> {
-    let mut planner = Planner { map, input, loads: replica_placement::loads(map), planned: Plan::default() };
+    plan_from(map, input.partitions_without_quorum(map), goal, input)
+}
+
+/// As [`plan`], from a map that the cluster will have later. `without_quorum` contains the partitions that cannot change, because
+/// most of their present replicas do not respond.
+fn plan_from(
+    map: &PlacementMap,
+    without_quorum: BTreeSet<PartitionId>,
+    goal: &Goal,
+    input: &PlanInput,
+) -> Result<Plan, ApiError> {
+    let loads = replica_placement::loads(map);
+    let mut planner = Planner { map, without_quorum, input, loads, planned: Plan::default() };
     match *goal {
         Goal::Rebalance => planner.rebalance(),
         Goal::Drain(node) => {
-            planner.find_node(node, "drain")?;
+            planner.find_leaving_node(node, "drain")?;
             planner.drain_node(node, None, "drain");
         }
-        Goal::Replace(node, successor) => {
-            planner.find_node(node, "replace.node")?;
-            if let Some(successor) = successor {
-                let successor_node = planner.find_node(successor, "replace.new_node")?;
-                if !successor_node.accepts_replicas() || successor == node {
-                    return Err(Violation::new(
-                        "replace.new_node",
-                        format!("node {successor} cannot take over: choose another active node"),
-                    )
-                    .into());
-                }
-            }
-            planner.drain_node(node, successor, "replace");
+        Goal::Replace(node, None) => {
+            planner.find_leaving_node(node, "replace.node")?;
+            planner.drain_node(node, None, "replace");
         }
+        Goal::Replace(node, Some(successor)) => planner.replace_by(node, successor)?,
         Goal::Move(partition, from, to) => planner.move_replica(partition, from, to)?,
         Goal::Rebuild(partition, node) => planner.rebuild(partition, node)?,
     }
     planner.check_space();
+    if let Goal::Replace(node, _) = goal
+        && !planner.planned.is_complete()
+        && !planner.planned.moves.is_empty()
+    {
+        planner.planned.warnings.push(format!(
+            "node {node} keeps these replicas and cannot be removed yet: run the command again when they can move"
+        ));
+    }
     Ok(planner.planned)
 }
 
 struct Planner<'a> {
     map: &'a PlacementMap,
+    without_quorum: BTreeSet<PartitionId>,
     input: &'a PlanInput,
     loads: BTreeMap<NodeId, PlacementLoad>,
     planned: Plan,
@@ -115,13 +173,15 @@ impl<'a> Planner<'a> {
         self.map.node(node).ok_or_else(unknown)
     }
 
-    /// Reachable nodes that accept replicas.
-    fn open_nodes(&self) -> Vec<&'a Node> {
-        self.map
-            .nodes
-            .iter()
-            .filter(|node| node.accepts_replicas() && self.input.alive.contains(&node.id))
-            .collect()
+    /// Returns the node whose replicas will move. Adds a warning if it can have none.
+    fn find_leaving_node(&mut self, node: NodeId, field: &str) -> Result<&'a Node, ApiError> {
+        let found = self.find_node(node, field)?;
+        if found.role == NodeKind::Replica {
+            self.planned.warnings.push(format!(
+                "node {node} is a read replica, so no replica has to move: stop its process, and remove the node"
+            ));
+        }
+        Ok(found)
     }
 
     fn push(
@@ -148,13 +208,86 @@ impl<'a> Planner<'a> {
         });
     }
 
+    /// Moves all replicas away from `node`: to `successor`, except those of partitions that already have a replica there.
+    ///
+    /// # Errors
+    /// The reason why `successor` cannot receive any of them.
+    fn replace_by(&mut self, node: NodeId, successor: NodeId) -> Result<(), ApiError> {
+        const FIELD: &str = "replace.new_node";
+        let replaced = self.find_leaving_node(node, "replace.node")?;
+        let target = self.find_node(successor, FIELD)?;
+        let reject = |reason: &str| -> Result<(), ApiError> {
+            let reason = format!(
+                "node {successor} cannot receive the replicas of node {node}: {reason}. Choose another node, or none to let the \
+                 cluster choose"
+            );
+            Err(Violation::new(FIELD, reason).into())
+        };
+        if successor == node {
+            return reject("it is the same node");
+        }
+        if let Some(reason) = exclusion_reason(target) {
+            return reject(reason);
+        }
+        if !self.input.alive.contains(&successor) {
+            return reject("it does not answer");
+        }
+        let leaving: Vec<&Partition> = self
+            .map
+            .partitions()
+            .map(|(_, partition)| partition)
+            .filter(|partition| partition.target_replicas().contains(&node))
+            .collect();
+        let (present, moving): (Vec<&Partition>, Vec<&Partition>) =
+            leaving.into_iter().partition(|partition| partition.target_replicas().contains(&successor));
+        if moving.is_empty() && !present.is_empty() {
+            return reject("it already has a replica of the same partitions");
+        }
+        let bytes: u64 = moving.iter().filter_map(|partition| self.input.bytes.get(&partition.id)).sum();
+        if let Some(free) = self.missing_space(successor, bytes) {
+            return reject(&format!("they need {bytes} bytes, and it has only {free} free"));
+        }
+        if !present.is_empty() {
+            self.planned.warnings.push(format!(
+                "node {successor} already has a replica of {} of the {} partitions: the cluster chooses other nodes for them",
+                present.len(),
+                present.len() + moving.len()
+            ));
+        }
+        let is_worse =
+            |partition: &&&Partition| !self.keeps_zones(&partition.target_replicas(), replaced, target);
+        let same_zone = moving.iter().filter(is_worse).count();
+        self.warn_of_zone(target, same_zone);
+        self.drain_node(node, Some(successor), "replace");
+        Ok(())
+    }
+
+    /// Adds a warning if this number of partitions will have two replicas in the zone of `target`.
+    fn warn_of_zone(&mut self, target: &Node, partitions: usize) {
+        if partitions > 0 {
+            self.planned.warnings.push(format!(
+                "node {} is in zone `{}`, which already has a replica of {partitions} of the partitions: a failure of this zone \
+                 would affect both replicas",
+                target.id, target.zone
+            ));
+        }
+    }
+
     /// Moves all replicas away from `node`: to `successor`, if possible.
     fn drain_node(&mut self, node: NodeId, successor: Option<NodeId>, reason: &str) {
-        let candidates: Vec<&Node> =
-            self.open_nodes().into_iter().filter(|candidate| candidate.id != node).collect();
+        let mut candidates = self.input.available_nodes(self.map);
+        candidates.retain(|candidate| candidate.id != node);
         for (collection, partition) in self.map.partitions() {
             let replicas = partition.target_replicas();
             if !replicas.contains(&node) {
+                continue;
+            }
+            if self.without_quorum.contains(&partition.id) {
+                self.planned.without_quorum += 1;
+                self.planned.warnings.push(format!(
+                    "partition {} of `{}` has lost its quorum: its replica on node {node} cannot move until more of its nodes answer",
+                    partition.id, collection.spec.name
+                ));
                 continue;
             }
             let target = successor
@@ -163,18 +296,12 @@ impl<'a> Planner<'a> {
             match target {
                 Some(target) => self.push(collection, partition, Some(target), Some(node), reason),
                 None => {
-                    self.planned.unmovable += 1;
+                    self.planned.without_target += 1;
                     self.planned.warnings.push(format!(
                         "no node can accept the replica of partition {} of `{}` from node {node}",
                         partition.id, collection.spec.name
                     ));
                 }
-            }
-            if replicas.len() == 2 && !self.input.alive.contains(&node) {
-                self.planned.warnings.push(format!(
-                    "partition {} has 2 replicas and one is down: its replicas cannot change until that node is back",
-                    partition.id
-                ));
             }
         }
     }
@@ -193,7 +320,7 @@ impl<'a> Planner<'a> {
     }
 
     fn balance_one_replica(&mut self, replicas: &mut BTreeMap<PartitionId, Vec<NodeId>>) -> bool {
-        let mut open = self.open_nodes();
+        let mut open = self.input.available_nodes(self.map);
         let fill = |node: &Node, extra: f64| {
             (self.loads.get(&node.id).map_or(0.0, |load| load.replicas) + extra) / node.weight
         };
@@ -204,7 +331,7 @@ impl<'a> Planner<'a> {
                     break;
                 }
                 let moved = self.map.partitions().find(|(_, p)| {
-                    p.change.is_none()
+                    !self.without_quorum.contains(&p.id)
                         && replicas.get(&p.id).is_some_and(|nodes| {
                             nodes.contains(&full.id)
                                 && !nodes.contains(&empty.id)
@@ -253,11 +380,23 @@ impl<'a> Planner<'a> {
                 format!("node {to} already has a replica of partition {id}"),
             ));
         }
-        if !target.accepts_replicas() {
+        if let Some(reason) = exclusion_reason(target) {
             return Err(invalid(
                 "move_replica.to",
-                format!("node {to} does not accept replicas: choose another active node"),
+                format!("node {to} cannot receive the replica: {reason}. Choose another node"),
             ));
+        }
+        if !self.input.alive.contains(&to) {
+            self.planned.warnings.push(format!("node {to} does not answer, so the move waits for it"));
+        }
+        if self.without_quorum.contains(&id) {
+            self.planned.warnings.push(format!(
+                "partition {id} has lost its quorum, so the move waits until more of its nodes answer"
+            ));
+        }
+        if let Some(source) = self.map.node(from) {
+            let is_worse = !self.keeps_zones(&partition.target_replicas(), source, target);
+            self.warn_of_zone(target, usize::from(is_worse));
         }
         self.push(collection, partition, Some(to), Some(from), "move");
         Ok(())
@@ -282,6 +421,11 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
+    /// Returns the free space of a node in bytes if its disk is too small for this many further bytes.
+    fn missing_space(&self, node: NodeId, bytes: u64) -> Option<u64> {
+        self.input.free.get(&node).copied().filter(|free| *free < bytes.saturating_mul(6) / 5)
+    }
+
     /// Adds a warning for each disk that is too small for the new replicas.
     fn check_space(&mut self) {
         let mut incoming: BTreeMap<NodeId, u64> = BTreeMap::new();
@@ -291,13 +435,21 @@ impl<'a> Planner<'a> {
             }
         }
         for (node, bytes) in incoming {
-            if let Some(free) = self.input.free.get(&node).filter(|free| **free < bytes.saturating_mul(6) / 5)
-            {
-                self.planned
-                    .warnings
-                    .push(format!("node {node} would receive {bytes} bytes but has only {free} free"));
+            if let Some(free) = self.missing_space(node, bytes) {
+                self.planned.warnings.push(format!(
+                    "node {node} would receive {bytes} bytes but has only {free} free, so moves wait for space"
+                ));
             }
         }
+    }
+}
+
+/// Returns why a node accepts no voting replicas; `None` if it does.
+fn exclusion_reason(node: &Node) -> Option<&'static str> {
+    match (node.role, node.state) {
+        (NodeKind::Replica, _) => Some("it is a read replica, which never votes"),
+        (NodeKind::Shard, NodeState::Draining) => Some("it is draining"),
+        (NodeKind::Shard, NodeState::Active) => None,
     }
 }
 
@@ -344,106 +496,4 @@ fn even_ranges(slots: &[u16], partitions: usize) -> Vec<u16> {
 }
 
 #[cfg(test)]
-mod tests {
-    use flotilla_proto::ids::Epoch;
-    use flotilla_proto::schema::CollectionSpec;
-
-    use super::*;
-
-    fn map(nodes: u64, partitions: &[&[u64]]) -> PlacementMap {
-        let nodes: Vec<Node> =
-            (1..=nodes).map(|id| Node::new(NodeId(id), uuid::Uuid::from_u128(id.into()), "h:1")).collect();
-        let partition = |(n, replicas): (usize, &&[u64])| {
-            Partition::new(PartitionId(n as u64 + 1), replicas.iter().map(|id| NodeId(*id)).collect())
-        };
-        let collection = CollectionPlacement {
-            id: uuid::Uuid::nil(),
-            spec: CollectionSpec::default(),
-            epoch: Epoch(1),
-            partitions: partitions.iter().enumerate().map(partition).collect(),
-            slots: Vec::new(),
-            slot_move: None,
-            replacements: Default::default(),
-            tenancy: None,
-        };
-        PlacementMap { nodes, collections: vec![collection], ..Default::default() }
-    }
-
-    fn plan_input(map: &PlacementMap) -> PlanInput {
-        PlanInput { alive: map.nodes.iter().map(|node| node.id).collect(), ..PlanInput::default() }
-    }
-
-    #[test]
-    fn rebalance_fills_new_nodes() {
-        let before = map(4, &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2], &[1, 2, 3]]);
-        let planned = plan(&before, &Goal::Rebalance, &plan_input(&before)).unwrap();
-        assert_eq!(planned.moves.len(), 3, "{planned:?}");
-        assert!(
-            planned.moves.iter().all(|m| matches!(m.kind, MoveKind::Replica { add: Some(NodeId(4)), .. }))
-        );
-        let balanced = map(3, &[&[1, 2, 3], &[2, 3, 1]]);
-        assert_eq!(plan(&balanced, &Goal::Rebalance, &plan_input(&balanced)), Ok(Plan::default()));
-    }
-
-    #[test]
-    fn drain_moves_replicas_or_warns() {
-        let before = map(4, &[&[1, 2, 3], &[4, 1, 2]]);
-        let planned = plan(&before, &Goal::Drain(NodeId(1)), &plan_input(&before)).unwrap();
-        let kinds: Vec<&MoveKind> = planned.moves.iter().map(|m| &m.kind).collect();
-        let moved = |partition, add| MoveKind::Replica {
-            partition: PartitionId(partition),
-            add: Some(NodeId(add)),
-            remove: Some(NodeId(1)),
-        };
-        assert_eq!(kinds, [&moved(1, 4), &moved(2, 3)]);
-        let small = map(3, &[&[1, 2, 3]]);
-        let planned = plan(&small, &Goal::Drain(NodeId(1)), &plan_input(&small)).unwrap();
-        assert!(planned.moves.is_empty() && planned.warnings[0].contains("no node can accept"));
-    }
-
-    #[test]
-    fn impossible_goals_are_refused() {
-        let check = |map: &PlacementMap, goal: Goal| {
-            plan(map, &goal, &plan_input(map))
-                .unwrap()
-                .check_possible(&goal)
-                .map_err(|error| error.to_string())
-        };
-        let full = map(3, &[&[1, 2, 3], &[3, 1, 2]]);
-        for goal in [
-            Goal::Drain(NodeId(3)),
-            Goal::Replace(NodeId(3), None),
-            Goal::Replace(NodeId(3), Some(NodeId(1))),
-        ] {
-            let error = check(&full, goal.clone()).unwrap_err();
-            assert!(error.contains("2 of the replicas of node 3"), "{goal:?}: {error}");
-        }
-        let partly = map(4, &[&[1, 2, 3, 4], &[1, 2, 3]]);
-        assert!(check(&partly, Goal::Drain(NodeId(3))).unwrap_err().contains("accept 1 of"));
-        assert_eq!(check(&partly, Goal::Replace(NodeId(3), None)), Ok(()));
-        assert_eq!(check(&map(3, &[&[1, 2]]), Goal::Drain(NodeId(3))), Ok(()), "the node has no replicas");
-        assert_eq!(check(&map(4, &[&[1, 2, 3]]), Goal::Drain(NodeId(3))), Ok(()));
-    }
-
-    #[test]
-    fn invalid_goals_name_their_field() {
-        let map = map(2, &[&[1]]);
-        let input = plan_input(&map);
-        let error_of = |goal| plan(&map, &goal, &input).unwrap_err().to_string();
-        assert!(error_of(Goal::Drain(NodeId(9))).contains("drain: node 9 does not exist"));
-        assert!(error_of(Goal::Move(PartitionId(1), NodeId(2), NodeId(1))).contains("move_replica.from"));
-        assert!(
-            error_of(Goal::Move(PartitionId(7), NodeId(1), NodeId(2))).contains("move_replica.partition")
-        );
-    }
-
-    #[test]
-    fn plan_warns_of_full_disks() {
-        let map = map(2, &[&[1]]);
-        let mut input = plan_input(&map);
-        input.bytes.insert(PartitionId(1), 1_000);
-        input.free.insert(NodeId(2), 1_100);
-        let planned = plan(&map, &Goal::Drain(NodeId(1)), &input).unwrap();
-        assert!(planned.warnings[0].contains("1000 bytes but has only 1100 free"), "{planned:?}");
-    }
-}
+mod tests;

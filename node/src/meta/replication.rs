@@ -1,47 +1,55 @@
-//! Adds replicas when a cluster grows. Pure functions.
+//! Adds missing replicas. Pure functions.
 //!
 //! A collection with the replication factor 0 has the default number of replicas, [`REPLICATION_FACTOR_DEFAULT`]. A smaller cluster
-//! creates it with one replica per node. Its partitions get the missing replicas when the cluster has enough nodes for all of
-//! them. A second replica alone would not help: with two, each write needs both nodes. The number never decreases.
+//! creates it with one replica per node. A partition can also lose a replica: the rebuild of a damaged one first removes it, and an
+//! operator can abort the move that adds it again.
+//!
+//! Partitions get their missing replicas when the cluster has enough nodes for all of them. A second replica alone would not help:
+//! with two, each write needs both nodes. With enough nodes, an added replica also never takes the last node that a drained one can
+//! move to. The number never decreases.
+//!
+//! [`REPLICATION_FACTOR_DEFAULT`]: flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT;
-use flotilla_proto::placement::{Node, NodeKind, PlacementMap};
+use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_proto::placement::{CollectionPlacement, Node, NodeKind, Partition, PlacementMap};
 
-use super::catalogue::moves::{MoveKind, PlannedMove};
+use super::catalogue::moves::{Move, MoveKind, MoveState, PlannedMove};
 use super::catalogue::replica_placement;
 use super::plan::PlanInput;
 
 /// Maximum number of queued additions. Later plans contain the others.
 const ADDITIONS_MAX: usize = 1_000;
 
-/// Returns the moves that add missing replicas to collections with the default number of replicas. Skips the partitions in
-/// `moving`, which have open moves.
+/// Returns the moves that add the missing replicas. Skips the partitions in `moving`, which have open moves.
 pub fn missing_replicas(
     map: &PlacementMap,
     input: &PlanInput,
     moving: &BTreeSet<PartitionId>,
 ) -> Vec<PlannedMove> {
-    let is_available = |node: &&Node| node.accepts_replicas() && input.alive.contains(&node.id);
-    let nodes: Vec<&Node> = map.nodes.iter().filter(is_available).collect();
-    let replicas_wanted = REPLICATION_FACTOR_DEFAULT as usize;
-    if nodes.len() < replicas_wanted {
+    let nodes = input.available_nodes(map);
+    let replicas_wanted = |collection: &CollectionPlacement| {
+        replica_placement::full_replica_count(collection.spec.replication_factor)
+    };
+    let can_grow = |(collection, partition): &(&CollectionPlacement, &Partition)| {
+        let wanted = replicas_wanted(collection);
+        partition.replicas.len() < wanted
+            && wanted <= nodes.len()
+            && partition.change.is_none()
+            && !moving.contains(&partition.id)
+            && input.has_quorum(partition)
+    };
+    let mut growing = map.partitions().filter(can_grow).peekable();
+    if growing.peek().is_none() {
         return Vec::new();
     }
     let additions_max = ADDITIONS_MAX.saturating_sub(moving.len());
     let mut moves = Vec::new();
     let mut loads = replica_placement::loads(map);
-    for (collection, partition) in map.partitions() {
-        if collection.spec.replication_factor != 0
-            || partition.change.is_some()
-            || moving.contains(&partition.id)
-        {
-            continue;
-        }
+    for (collection, partition) in growing {
         let mut replicas = partition.replicas.clone();
-        while replicas.len() < replicas_wanted
+        while replicas.len() < replicas_wanted(collection)
             && moves.len() < additions_max
             && let Some(node) = replica_placement::best_node(map, &nodes, &replicas, &loads)
         {
@@ -58,21 +66,36 @@ pub fn missing_replicas(
     moves
 }
 
-/// Whether a move adds a replica to a collection with the default number of replicas, on a node that cannot accept it any more. Abort
-/// such a move: the next plan selects another node.
-pub fn needs_other_node(map: &PlacementMap, planned: &PlannedMove, is_lost: bool) -> bool {
-    let MoveKind::Replica { add: Some(node), remove: None, .. } = planned.kind else { return false };
-    let has_default =
-        map.collection_by_id(planned.collection).is_some_and(|c| c.spec.replication_factor == 0);
-    // Read replicas copy all partitions, so no other node can replace them.
-    let is_unavailable = |node: &Node| node.role == NodeKind::Shard && (is_lost || !node.accepts_replicas());
-    has_default && map.node(node).is_none_or(is_unavailable)
+/// Returns the moves to nodes that cannot accept the replica any more, if a later plan selects another node. Abort them, because they
+/// block all later moves of their partitions.
+///
+/// `leaving` contains the nodes that a scale-in request drains. `is_lost` returns whether a node has not responded for a long time.
+pub fn impossible_moves<'a>(
+    map: &PlacementMap,
+    leaving: &BTreeSet<NodeId>,
+    open_moves: impl Iterator<Item = &'a Move>,
+    is_lost: impl Fn(NodeId) -> bool,
+) -> Vec<u64> {
+    let is_impossible = |m: &&Move| {
+        let MoveKind::Replica { add: Some(node), remove, .. } = m.planned.kind else { return false };
+        let is_lost = is_lost(node);
+        if let Some(source) = remove {
+            // The scale-in plans its own moves again. All others wait for the node, or for the operator.
+            return is_lost && (leaving.contains(&node) || leaving.contains(&source));
+        }
+        // Read replicas copy all partitions, so no other node can replace them.
+        let is_unavailable =
+            |node: &Node| node.role == NodeKind::Shard && (is_lost || !node.accepts_replicas());
+        // A running addition to a draining node ends first. The plan of the drain then moves the replica away.
+        (is_lost || m.state == MoveState::Queued) && map.node(node).is_none_or(is_unavailable)
+    };
+    open_moves.filter(is_impossible).map(|m| m.id).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::{Epoch, NodeId};
-    use flotilla_proto::placement::{CollectionPlacement, NodeState, Partition};
+    use flotilla_proto::ids::Epoch;
+    use flotilla_proto::placement::NodeState;
     use flotilla_proto::schema::CollectionSpec;
 
     use super::*;
@@ -115,7 +138,13 @@ mod tests {
         assert_eq!(additions(&map(2, 0), &[]), [], "two replicas would not survive the loss of a node");
         assert_eq!(additions(&map(3, 0), &[]), [(1, 2), (1, 3), (2, 2), (2, 3)]);
         assert_eq!(additions(&map(3, 0), &[1]), [(2, 2), (2, 3)], "partition 1 has an open move");
+        let mut lost = map(4, 0);
+        lost.collections[0].partitions[0].replicas = vec![NodeId(9)];
+        assert_eq!(additions(&lost, &[]), [(2, 2), (2, 3)], "no replica of partition 1 answers");
         assert_eq!(additions(&map(3, 1), &[]), [], "the user chose one replica");
+        assert_eq!(additions(&map(3, 3), &[]), [(1, 2), (1, 3), (2, 2), (2, 3)], "two replicas were lost");
+        assert_eq!(additions(&map(4, 5), &[]), [], "the user chose five replicas");
+        assert_eq!(additions(&map(5, 5), &[2]), [(1, 2), (1, 3), (1, 4), (1, 5)]);
         let mut draining = map(3, 0);
         draining.nodes[2].state = NodeState::Draining;
         assert_eq!(additions(&draining, &[]), []);
@@ -126,25 +155,49 @@ mod tests {
         assert_eq!(additions(&complete, &[]), []);
     }
 
+    fn open_move(state: MoveState, add: u64, remove: Option<u64>) -> Move {
+        let kind = MoveKind::Replica {
+            partition: PartitionId(1),
+            add: Some(NodeId(add)),
+            remove: remove.map(NodeId),
+        };
+        let planned = PlannedMove { collection: uuid::Uuid::nil(), kind, bytes: 0, reason: String::new() };
+        Move { id: 7, planned, state, permille: 0, note: String::new() }
+    }
+
     #[test]
     fn additions_need_an_available_node() {
-        let needs = |map: &PlacementMap, add: u64, remove: Option<u64>, is_lost: bool| {
-            let kind = MoveKind::Replica {
-                partition: PartitionId(1),
-                add: Some(NodeId(add)),
-                remove: remove.map(NodeId),
-            };
-            let planned =
-                PlannedMove { collection: uuid::Uuid::nil(), kind, bytes: 0, reason: String::new() };
-            needs_other_node(map, &planned, is_lost)
+        let is_impossible = |map: &PlacementMap, state, add: u64, remove: Option<u64>, is_lost: bool| {
+            let open = open_move(state, add, remove);
+            impossible_moves(map, &BTreeSet::new(), [&open].into_iter(), |_| is_lost) == [7]
+        };
+        let needs = |map: &PlacementMap, add, remove, is_lost| {
+            is_impossible(map, MoveState::Queued, add, remove, is_lost)
         };
         let mut changed = map(4, 0);
         (changed.nodes[2].state, changed.nodes[3].role) = (NodeState::Draining, NodeKind::Replica);
         assert!(!needs(&changed, 2, None, false) && needs(&changed, 2, None, true));
         assert!(needs(&changed, 3, None, false), "the node is draining");
+        assert!(!is_impossible(&changed, MoveState::Running, 3, None, false), "the addition ends first");
         assert!(!needs(&changed, 4, None, true), "a read replica");
         assert!(needs(&changed, 5, None, false), "the node was removed");
         assert!(!needs(&changed, 3, Some(1), false), "the replica of node 1 must move");
-        assert!(!needs(&map(3, 3), 3, None, true), "only an operator adds the replica again");
+        assert!(needs(&map(3, 3), 3, None, true), "a fixed number of replicas");
+    }
+
+    #[test]
+    fn scale_in_does_not_wait_for_lost_nodes() {
+        let map = map(4, 3);
+        let is_impossible = |leaving: &[u64], lost: u64| {
+            let leaving = leaving.iter().copied().map(NodeId).collect();
+            [MoveState::Queued, MoveState::Running].map(|state| {
+                let open = open_move(state, 4, Some(3));
+                impossible_moves(&map, &leaving, [&open].into_iter(), |node| node.0 == lost) == [7]
+            })
+        };
+        assert_eq!(is_impossible(&[4], 4), [true; 2], "the new node leaves");
+        assert_eq!(is_impossible(&[3], 4), [true; 2], "the replica can leave for another node");
+        assert_eq!(is_impossible(&[3, 4], 3), [false; 2], "the new node responds");
+        assert_eq!(is_impossible(&[], 4), [false; 2], "the operator decides");
     }
 }

@@ -17,7 +17,7 @@ use crate::machine::moves::{ImportCursor, MoveStep, SlotMoves};
 pub(super) fn pending_import_end(moves: &SlotMoves, owned: &Ownership) -> Option<MoveStep> {
     let incoming = moves.incoming.as_ref()?;
     let is_due = incoming.cursor == ImportCursor::Complete && incoming.area.is_subset(&owned.area);
-    is_due.then_some(MoveStep::EndImport { id: incoming.id, taken: true })
+    is_due.then_some(MoveStep::EndImport { id: incoming.id, is_committed: true })
 }
 
 /// Validates a write and returns its command.
@@ -116,7 +116,7 @@ fn check_matching(
     filter: &Filter,
 ) -> Result<(), ApiError> {
     CompiledFilter::new(filter, spec)?;
-    if !moves.received.is_subset(&owned.area) || moves.given.overlaps(&owned.area) {
+    if !moves.received.is_subset(&owned.area) || moves.moved_away.overlaps(&owned.area) {
         return Err(owned.stale());
     }
     Ok(())

@@ -11,9 +11,9 @@ use super::{ReadTerms, Replica};
 /// An aggregation request, already validated against the collection.
 #[derive(Debug)]
 pub struct AggregateQuery {
-    /// The aggregations by name.
+    /// The requested aggregations, each with its name in the response.
     pub aggregations: Vec<NamedAggregation>,
-    /// The filter.
+    /// Selects the records; `None`: all.
     pub filter: Option<CompiledFilter>,
 }
 

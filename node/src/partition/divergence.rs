@@ -61,9 +61,9 @@ pub type OnDivergent = Arc<dyn Fn(PartitionId, NodeId) + Send + Sync>;
 /// A request for the digest of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DigestQuery {
-    /// The partition.
+    /// The partition of the replica.
     pub partition: PartitionId,
-    /// The log index of the digest.
+    /// Log index of the state that the digest covers.
     pub index: LogIndex,
     /// Whether to compute the digest from all stored records.
     pub deep: bool,
@@ -76,11 +76,11 @@ pub struct DigestQuery {
 /// Sends digest requests to other nodes.
 pub trait DigestSource: Send + Sync {
     /// Returns the digest of the replica on `node`.
-    fn ask(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>>;
+    fn request_digest(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>>;
 }
 
 impl DigestSource for Peers {
-    fn ask(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>> {
+    fn request_digest(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>> {
         async move {
             let mut request = tonic::Request::new(peer::DigestRequest {
                 to: Some(self.recipient(node, query.partition)),
@@ -100,7 +100,7 @@ impl DigestSource for Peers {
 /// The digests of a partition's replicas at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DigestComparison {
-    /// The log index.
+    /// Log index of the compared states.
     pub index: LogIndex,
     /// The leader, which requested the digests.
     pub leader: NodeId,
@@ -160,7 +160,7 @@ impl Replica {
                     if node == self.group.node() {
                         return Ok(self.digest_at(index, deep).await?.to_string());
                     }
-                    source.ask(node, query).await
+                    source.request_digest(node, query).await
                 };
                 let timed_out = |_| {
                     Err(ApiError::DeadlineExceeded(format!("no digest within {} ms", timeout.as_millis())))
@@ -180,7 +180,7 @@ impl Replica {
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         match self.group.propose(command).await? {
             Reply::Written { log_index, .. } => Ok(log_index),
-            Reply::Rejected(rejection) => Err(self.rejection_to_refusal(rejection)),
+            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
             other => Err(ApiError::Internal(format!(
                 "partition {} returned an unexpected reply: {other:?}",
                 self.id
@@ -258,7 +258,7 @@ impl DivergenceChecker {
         on_divergent: OnDivergent,
     ) -> DivergenceChecker {
         let help =
-            "replicas found to differ from the others of their partition, counted by the partition's leader";
+            "Replicas found to differ from the others of their partition, counted by the partition's leader";
         let opts = Opts::new("flotilla_replica_divergence_total", help);
         let divergences = IntCounterVec::new(opts, &["partition"]).ok();
         DivergenceChecker {
@@ -340,7 +340,7 @@ impl DivergenceChecker {
         } else {
             let majority = Some(majority.to_owned());
             let query = DigestQuery { partition, index, deep: false, majority, timeout: DIGEST_TIMEOUT };
-            self.source.ask(node, query).await.map(drop)
+            self.source.request_digest(node, query).await.map(drop)
         };
         if let Err(error) = result {
             tracing::warn!(partition = partition.0, node = node.0, %error, "could not notify a divergent replica");

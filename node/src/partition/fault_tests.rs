@@ -131,7 +131,7 @@ async fn read_of_damaged_data_quarantines_replica() {
     let keys: Vec<Key> = (0..120).map(Key::Number).collect();
     let result = replica.get(keys, ALL, linearizable_terms()).await;
     assert!(is_data_loss(&result, "payload"), "{result:?}");
-    assert!(is_data_loss(&count(&node, 1).await, "restore a backup"));
+    assert!(is_data_loss(&count(&node, 1).await, "flotilla export --allow-partial"));
     assert!(is_data_loss(&upsert(&replica, 0..1).await, "quarantined"));
     wait_stopped(&replica).await;
     assert_eq!(count(&node, 2).await.unwrap(), 120);

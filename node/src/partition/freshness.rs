@@ -124,6 +124,7 @@ impl Replica {
 
     async fn wait_for_writes_before(&self, time: Instant) -> Result<(), ApiError> {
         let mut answers = self.lag.answers();
+        self.lag.request_answers();
         loop {
             answers.borrow_and_update();
             let (is_applied, required) = self.lag.with_lag(self.group.applied(), |lag| {
@@ -140,6 +141,8 @@ impl Replica {
     /// Returns the maximum lag in time, if it is known, and the lag in log entries.
     pub fn lag_stats(&self) -> (Option<Duration>, u64) {
         let applied = self.group.applied();
-        self.lag.with_lag(applied, |lag| lag.stats(applied, clock::now()))
+        let (lag, entries) = self.lag.with_lag(applied, |lag| lag.stats(applied, clock::now()));
+        // The lag is not measured while the group hibernates. Its members then regularly agree that they have no lag.
+        (lag.into_iter().chain(self.group.time_since_agreement()).min(), entries)
     }
 }

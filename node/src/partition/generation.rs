@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::placement::CommittedReplacement;
 use flotilla_storage::View;
 
 use super::freshness::ReadFreshness;
@@ -30,7 +31,7 @@ impl Replica {
     /// Waits until this replica has applied the replacements committed in the caller's map. The leader proposes them first.
     async fn wait_for_generation(&self, owned: &Ownership, timeout: Duration) -> Result<(), ApiError> {
         let required = owned.replaces.generation;
-        let mut state = self.ledger.replaces.subscribe();
+        let mut state = self.published_state.replaces.subscribe();
         if self.group.is_leader() {
             self.apply_committed_replacements(owned).await?;
         }
@@ -49,14 +50,14 @@ impl Replica {
     /// Proposes the replacements that the caller's map contains as committed, in their order. Requires leadership.
     pub(crate) async fn apply_committed_replacements(&self, owned: &Ownership) -> Result<(), ApiError> {
         let required = owned.replaces.generation;
-        for (generation, id) in &owned.replaces.committed {
+        for CommittedReplacement { generation, id, .. } in owned.replaces.committed.iter().copied() {
             let is_due = {
-                let state = self.ledger.replaces.borrow();
-                let is_staged = state.staged.iter().any(|(staged, ..)| staged == id);
-                *generation > state.generation && (is_staged || *generation == required)
+                let state = self.published_state.replaces.borrow();
+                let is_staged = state.staged.iter().any(|(staged, ..)| *staged == id);
+                generation > state.generation && (is_staged || generation == required)
             };
             if is_due {
-                self.replace_step(ReplacementStep::Settle { id: *id, generation: *generation }).await?;
+                self.replace_step(ReplacementStep::Settle { id, generation }).await?;
             }
         }
         Ok(())

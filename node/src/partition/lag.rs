@@ -3,7 +3,9 @@
 //! Every [`Options::sync_interval_ms`], a node sends one request to each node that leads some of its partitions, and receives
 //! the read index of each partition. Writes that were acknowledged before the request was sent are at or below that log
 //! index. Once the replica has applied it, the replica lags by at most the time since the request was **sent**, measured with
-//! its own clock. A leader also asks itself, so that it can bound the age of its state after it is cut off.
+//! its own clock. For replicas without writes and waiting reads, one request per second is sufficient. A leader also asks
+//! itself, so that it can bound the age of its state after it is cut off. For a hibernating group, only replicas with waiting reads
+//! send requests.
 //!
 //! [`Lag`] does the bookkeeping without I/O, [`ReplicaLag`] adds notifications, and [`measure_lag`] sends the requests.
 
@@ -29,6 +31,11 @@ use super::registry::Registry;
 const PENDING_ANSWERS_MAX: usize = 128;
 /// Timeout of a request. The next round then asks the node again.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Minimum time between two requests for an idle replica.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A replica is idle after this time without a write or a read that waited for the leader's answer.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// Settings of the lag measurement.
 #[derive(Clone, Copy, Debug)]
@@ -106,11 +113,23 @@ impl Lag {
 pub struct ReplicaLag {
     lag: Mutex<Lag>,
     answers: watch::Sender<()>,
+    activity: Mutex<Activity>,
+}
+
+/// The activity of a replica, which determines how often its leader is asked.
+#[derive(Debug)]
+struct Activity {
+    applied: LogIndex,
+    active_at: Instant,
+    asked_at: Option<Instant>,
+    /// Time of the last read that waited for the leader's answer.
+    awaited_at: Option<Instant>,
 }
 
 impl Default for ReplicaLag {
     fn default() -> ReplicaLag {
-        ReplicaLag { lag: Mutex::default(), answers: watch::Sender::new(()) }
+        let activity = Activity { applied: 0, active_at: clock::now(), asked_at: None, awaited_at: None };
+        ReplicaLag { lag: Mutex::default(), answers: watch::Sender::new(()), activity: Mutex::new(activity) }
     }
 }
 
@@ -119,6 +138,31 @@ impl ReplicaLag {
     pub fn answered(&self, sent_at: Instant, index: LogIndex) {
         self.lag.lock().record_answer(sent_at, index);
         self.answers.send_replace(());
+    }
+
+    /// Requests answers at the full rate, because a read waits for one.
+    pub fn request_answers(&self) {
+        let (mut activity, now) = (self.activity.lock(), clock::now());
+        (activity.active_at, activity.awaited_at) = (now, Some(now));
+    }
+
+    /// Whether a read may be waiting for the leader's answer.
+    fn is_awaited(&self, now: Instant) -> bool {
+        self.activity.lock().awaited_at.is_some_and(|at| now - at < IDLE_INTERVAL)
+    }
+
+    /// Whether to ask the leader now, for a replica that has applied the log up to `applied`.
+    fn is_due(&self, applied: LogIndex, now: Instant) -> bool {
+        let mut activity = self.activity.lock();
+        if activity.applied != applied {
+            (activity.applied, activity.active_at) = (applied, now);
+        }
+        let is_idle = now - activity.active_at >= IDLE_AFTER;
+        if is_idle && activity.asked_at.is_some_and(|asked_at| now - asked_at < IDLE_INTERVAL) {
+            return false;
+        }
+        activity.asked_at = Some(now);
+        true
     }
 
     /// Returns a receiver that is notified of each new answer.
@@ -163,7 +207,7 @@ pub async fn measure_lag(registry: Arc<Registry>, peers: Arc<Peers>, options: Op
             if pending.insert(leader) {
                 let (registry, peers) = (registry.clone(), peers.clone());
                 requests.push(Box::pin(async move {
-                    ask_leader(&registry, &peers, leader, replicas).await;
+                    update_lag(&registry, &peers, leader, replicas).await;
                     leader
                 }));
             }
@@ -177,23 +221,29 @@ pub async fn measure_lag(registry: Arc<Registry>, peers: Arc<Peers>, options: Op
     }
 }
 
+/// Returns the replicas that need a new read index now, grouped by leader.
 fn by_leader(registry: &Registry) -> BTreeMap<NodeId, Vec<Arc<Replica>>> {
     let mut leaders: BTreeMap<NodeId, Vec<Arc<Replica>>> = BTreeMap::new();
+    let now = clock::now();
     for replica in registry.serving() {
-        if let Some(leader) = replica.leader() {
+        let Some(leader) = replica.leader() else { continue };
+        // Reads on the leader do not use the measured lag.
+        let is_needed =
+            !replica.group().is_hibernating() || leader != registry.node() && replica.lag().is_awaited(now);
+        if is_needed && replica.lag().is_due(replica.group().applied(), now) {
             leaders.entry(leader).or_default().push(replica);
         }
     }
     leaders
 }
 
-async fn ask_leader(registry: &Registry, peers: &Peers, leader: NodeId, replicas: Vec<Arc<Replica>>) {
+async fn update_lag(registry: &Registry, peers: &Peers, leader: NodeId, replicas: Vec<Arc<Replica>>) {
     let sent_at = clock::now();
     let partitions: Vec<PartitionId> = replicas.iter().map(|replica| replica.id()).collect();
     let indexes = if leader == peers.node() {
         registry.read_indexes(&partitions).await
     } else {
-        match tokio::time::timeout(RESPONSE_TIMEOUT, ask_peer(peers, leader, &partitions)).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, fetch_read_indexes(peers, leader, &partitions)).await {
             Ok(Ok(indexes)) => indexes,
             Ok(Err(error)) => {
                 tracing::debug!(leader = leader.0, %error, "a leader did not return its read indexes");
@@ -207,7 +257,7 @@ async fn ask_leader(registry: &Registry, peers: &Peers, leader: NodeId, replicas
     }
 }
 
-async fn ask_peer(
+async fn fetch_read_indexes(
     peers: &Peers,
     leader: NodeId,
     partitions: &[PartitionId],
@@ -258,6 +308,16 @@ mod tests {
         }
         assert_eq!(lag.stats(7, at(start, 99_950)), (Some(Duration::from_millis(50)), 0));
         assert!(lag.waiting.is_empty());
+    }
+
+    #[test]
+    fn leaders_of_idle_replicas_are_asked_once_per_second() {
+        let (start, lag) = (clock::now(), ReplicaLag::default());
+        let requests =
+            |from: u64, applied| (0..100).filter(|n| lag.is_due(applied, at(start, from + n * 100))).count();
+        assert_eq!(requests(0, 5), 100, "it was just active");
+        assert_eq!(requests(10_000, 5), 10);
+        assert_eq!(requests(20_000, 6), 100, "a write arrived");
     }
 
     #[test]

@@ -35,8 +35,8 @@ impl MoveSource for Replica {
         self.store.view()
     }
 
-    fn ledger(&self) -> Arc<PublishedState> {
-        self.ledger.clone()
+    fn published_state(&self) -> Arc<PublishedState> {
+        self.published_state.clone()
     }
 }
 
@@ -61,7 +61,7 @@ impl Replica {
         // Like other writes, imports wait while background work is too far behind.
         self.wait_for_capacity().await?;
         let result = Replica::propose_move_step(self, step).await?;
-        let moves = self.ledger.moves();
+        let moves = self.published_state.moves();
         let cursor = moves.incoming.as_ref().map(|incoming| incoming.cursor.clone());
         Ok(result.and_then(|_| cursor.ok_or(StepRejection::Ended)))
     }

@@ -25,9 +25,9 @@ use std::time::Duration;
 use flotilla_proto::ids::PartitionId;
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::CollectionSpec;
-use flotilla_query::{KeyMask, PartialHit, SearchResult};
+use flotilla_query::{KeyMask, PartialHit, PartitionSearch, SearchResult};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::stripe::{CacheEntry, CacheStripe};
@@ -35,6 +35,8 @@ use crate::resources::{PressureStep, ResourceLimits};
 
 /// Number of stripes, each with its own lock.
 const STRIPES: usize = 16;
+/// Memory of a decoded filter or text query, in bytes per encoded byte; an upper bound.
+const DECODED_BYTES_PER_BYTE: usize = 8;
 /// The cache uses at most 1/8 of the process's memory limit.
 const MEMORY_LIMIT_DIVISOR: u64 = 8;
 
@@ -59,16 +61,26 @@ impl Default for Options {
 #[derive(Clone, Debug)]
 pub struct CacheKey {
     partition: PartitionId,
-    bytes: Arc<[u8]>,
+    search: Arc<PartitionSearch>,
     hash: u64,
+    /// Approximate size of the search in bytes.
+    bytes: u64,
     spec: Arc<CollectionSpec>,
 }
 
 impl CacheKey {
-    /// Creates the cache key of the encoded request `bytes` to a partition, interpreted with the specification `spec`.
-    pub fn new(partition: PartitionId, bytes: Vec<u8>, spec: Arc<CollectionSpec>) -> CacheKey {
-        let hash = xxh3_64_with_seed(&bytes, partition.0);
-        CacheKey { partition, bytes: bytes.into(), hash, spec }
+    /// Creates the cache key of a search in a partition. The search was converted with the specification `spec` from a request
+    /// with `encoded_bytes` bytes.
+    pub fn new(
+        partition: PartitionId,
+        search: Arc<PartitionSearch>,
+        encoded_bytes: usize,
+        spec: Arc<CollectionSpec>,
+    ) -> CacheKey {
+        let hash = xxh3_64_with_seed(&search.fingerprint().to_le_bytes(), partition.0);
+        let vector_bytes = size_of_val(&*search.query);
+        let other_bytes = encoded_bytes.saturating_sub(vector_bytes).saturating_mul(DECODED_BYTES_PER_BYTE);
+        CacheKey { partition, search, hash, bytes: (vector_bytes + other_bytes) as u64, spec }
     }
 
     /// Whether `spec` is still the specification that the request was interpreted with.
@@ -80,11 +92,11 @@ impl CacheKey {
         self.hash == other.hash
             && self.partition == other.partition
             && Arc::ptr_eq(&self.spec, &other.spec)
-            && self.bytes == other.bytes
+            && self.search == other.search
     }
 
     fn bytes(&self) -> u64 {
-        self.bytes.len() as u64
+        self.bytes
     }
 }
 
@@ -109,7 +121,6 @@ impl CachedState {
 }
 
 pub(super) enum CacheLookup {
-    /// The cached result.
     Hit(Arc<SearchResult>),
     /// Another caller is computing the result.
     Pending(PendingResult),
@@ -119,25 +130,20 @@ pub(super) enum CacheLookup {
 
 /// Waits for a result that another caller computes.
 pub(super) struct PendingResult {
-    result_receiver: watch::Receiver<Option<Arc<SearchResult>>>,
+    result_receiver: oneshot::Receiver<Arc<SearchResult>>,
     _alive: Arc<()>,
 }
 
 impl PendingResult {
     /// Returns the result; `None` if the computation failed and the caller must look it up again.
-    pub async fn answer(mut self) -> Option<Arc<SearchResult>> {
-        let result = self.result_receiver.wait_for(Option::is_some).await;
-        result.ok().and_then(|result| result.clone())
+    pub async fn answer(self) -> Option<Arc<SearchResult>> {
+        self.result_receiver.await.ok()
     }
 }
 
 /// A computation that other callers can wait for.
 pub(super) struct InFlight {
-    cache: Arc<QueryCache>,
-    key: CacheKey,
-    state: CachedState,
-    number: u64,
-    result_sender: watch::Sender<Option<Arc<SearchResult>>>,
+    writer: InFlightWriter,
     alive: Arc<()>,
 }
 
@@ -149,8 +155,7 @@ impl InFlight {
 
     /// Starts the computation. The returned value does not count as a waiting caller.
     pub fn start(self) -> InFlightWriter {
-        let InFlight { cache, key, state, number, result_sender, .. } = self;
-        InFlightWriter { cache, key, state, number, result_sender }
+        self.writer
     }
 }
 
@@ -160,22 +165,34 @@ pub(super) struct InFlightWriter {
     key: CacheKey,
     state: CachedState,
     number: u64,
-    result_sender: watch::Sender<Option<Arc<SearchResult>>>,
+    is_complete: bool,
 }
 
 impl InFlightWriter {
     /// Sends the result to the waiting callers and adds it to the cache, if the search was seen before.
-    pub fn complete(self, result: &Arc<SearchResult>) {
+    pub fn complete(mut self, result: &Arc<SearchResult>) {
         let CacheKey { hash, .. } = self.key;
-        let entry = CacheEntry::new(self.key.clone(), self.state.clone(), result.clone());
-        self.cache.stripe(hash).lock().insert(entry, self.cache.stripe_bytes_max());
-        self.result_sender.send_replace(Some(result.clone()));
+        let mut stripe = self.cache.stripe(hash).lock();
+        if stripe.is_repeated(hash) {
+            let entry = CacheEntry::new(self.key.clone(), self.state.clone(), result.clone());
+            stripe.insert(entry, self.cache.stripe_bytes_max());
+        }
+        let waiting = stripe.finish(hash, self.number);
+        drop(stripe);
+        self.is_complete = true;
+        for result_sender in waiting {
+            // Fails if the caller does not wait any more.
+            let _ = result_sender.send(result.clone());
+        }
     }
 }
 
 impl Drop for InFlightWriter {
     fn drop(&mut self) {
-        self.cache.stripe(self.key.hash).lock().finish(self.key.hash, self.number);
+        if !self.is_complete {
+            // Dropping the senders wakes the waiting callers, after the lock is released.
+            let _waiting = self.cache.stripe(self.key.hash).lock().finish(self.key.hash, self.number);
+        }
     }
 }
 
@@ -191,10 +208,10 @@ pub struct QueryCacheStats {
     /// Size of the stored results in bytes.
     pub bytes: u64,
     /// Number of stored results.
-    pub answers: u64,
+    pub entries: u64,
 }
 
-/// The query cache.
+/// Stores search results, and reuses them for identical searches of the same state.
 #[derive(Debug)]
 pub struct QueryCache {
     options: Options,
@@ -255,13 +272,12 @@ impl QueryCache {
             return CacheLookup::Pending(pending);
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
-        let (result_sender, result_receiver) = watch::channel(None);
         let (number, alive) = (self.flights.fetch_add(1, Ordering::Relaxed), Arc::new(()));
         let entry = InFlightEntry {
-            question: key.clone(),
-            scene: state.clone(),
+            key: key.clone(),
+            state: state.clone(),
             number,
-            told: result_receiver,
+            waiting: Vec::new(),
             alive: Arc::downgrade(&alive),
         };
         if !stripe.start(entry) {
@@ -269,7 +285,8 @@ impl QueryCache {
         }
         drop(stripe);
         let (cache, key, state) = (self.clone(), key.clone(), state.clone());
-        CacheLookup::Miss(Some(InFlight { cache, key, state, number, result_sender, alive }))
+        let writer = InFlightWriter { cache, key, state, number, is_complete: false };
+        CacheLookup::Miss(Some(InFlight { writer, alive }))
     }
 
     /// Removes all results.
@@ -290,7 +307,7 @@ impl QueryCache {
         for stripe in &self.stripes {
             let stripe = stripe.lock();
             stats.bytes += stripe.bytes();
-            stats.answers += stripe.len();
+            stats.entries += stripe.len();
         }
         stats
     }
@@ -299,10 +316,11 @@ impl QueryCache {
 /// The entry of a running computation, which callers use to wait for it.
 #[derive(Debug)]
 pub(super) struct InFlightEntry {
-    question: CacheKey,
-    scene: CachedState,
+    key: CacheKey,
+    state: CachedState,
     number: u64,
-    told: watch::Receiver<Option<Arc<SearchResult>>>,
+    /// The callers that wait for the result.
+    waiting: Vec<oneshot::Sender<Arc<SearchResult>>>,
     alive: Weak<()>,
 }
 

@@ -66,6 +66,11 @@ impl Drop for QuotaReservation {
 }
 
 impl StorageQuotas {
+    /// Random id of this process.
+    pub fn boot(&self) -> u64 {
+        self.boot
+    }
+
     /// Reserves bytes for a write of the tenant.
     ///
     /// # Errors

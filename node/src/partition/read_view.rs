@@ -16,8 +16,8 @@ use super::{Ownership, Replica};
 /// Requirements for the state that a read uses.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadTerms<'a> {
-    /// Log index of the view that answered an earlier request, such as the search that returned the requested hits; 0 for
-    /// none. If this view is not stored any more, the read uses a newer one.
+    /// Log index of the view that answered an earlier request, such as the search that returned the requested hits, or the
+    /// first page of a scan; 0 for none. If this view is not stored any more, the read uses a newer one.
     pub at: LogIndex,
     /// The required freshness.
     pub fresh: ReadFreshness,
@@ -51,11 +51,16 @@ impl Replica {
         Ok(ReadView { view, ownership_filter })
     }
 
-    /// Returns the view for a read, with the caller's generation.
+    /// Returns the view for a read: the requested one, or one of the caller's generation.
+    ///
+    /// The requested view can belong to an earlier generation. The caller received it together with the views of all other
+    /// partitions, at one epoch, so all of them belong to the same generation. In these views, the pages of a scan show the
+    /// records from before a replacement. A newer view has another log index, which informs the caller.
     pub(super) async fn view_for(&self, terms: ReadTerms<'_>) -> Result<View, ApiError> {
         let ReadTerms { at: log_index, fresh, owned } = terms;
         let mut view = self.view_at(log_index, fresh).await?;
-        if view.presence().generation < owned.replaces.generation {
+        let is_requested = log_index != 0 && view.at == log_index;
+        if !is_requested && view.presence().generation < owned.replaces.generation {
             let fresh = ReadFreshness { log_index_min: fresh.log_index_min.max(log_index), ..fresh };
             view = Box::pin(self.view_of_generation(fresh, owned)).await?;
         }

@@ -87,13 +87,16 @@ impl RecallSample {
         self.recall.strong_count() == 0
     }
 
-    /// Compares the results and adds the recall to the average. Hits at the distance of the last exact hit count as correct.
-    pub(super) fn compare(&self, result: &SearchResult, exact: &SearchResult) {
-        let Some(furthest) = exact.hits.last() else { return };
+    /// Compares the results and adds the recall to the average. Hits at the distance of the last exact hit count as correct. If
+    /// several `partitions` share the hits of the collection, only this partition's share is compared: searches do not return
+    /// the others.
+    pub(super) fn compare(&self, result: &SearchResult, exact: &SearchResult, partitions: u32) {
+        let share = exact.hits.len().div_ceil(partitions.max(1) as usize);
+        let Some(furthest) = exact.hits[..share].last() else { return };
         let is_correct = |distance: f32| distance <= furthest.distance || distance.is_nan();
         let correct = result.hits.iter().filter(|hit| is_correct(hit.distance)).count();
         if let Some(recall) = self.recall.upgrade() {
-            recall.add_sample((correct as f64 / exact.hits.len() as f64).min(1.0));
+            recall.add_sample((correct as f64 / share as f64).min(1.0));
         }
     }
 }
@@ -110,6 +113,8 @@ mod tests {
             key: Key::Number(key),
             distance: *distance,
             version: 1,
+            segment: 0,
+            row: 0,
         };
         SearchResult { hits: (0..).zip(distances).map(hit).collect(), ..SearchResult::default() }
     }
@@ -119,15 +124,15 @@ mod tests {
         let recall = RecallMonitor::new(RecallSampling::new(Duration::from_secs(3_600)));
         let sample = recall.sample().unwrap();
         assert!(recall.sample().is_none());
-        sample.compare(&result_of(&[1.0, 2.0, 9.0]), &result_of(&[1.0, 2.0, 3.0, 4.0]));
+        sample.compare(&result_of(&[1.0, 2.0, 9.0]), &result_of(&[1.0, 2.0, 3.0, 4.0]), 1);
         assert_eq!(recall.stats(), (Some(0.5), 1));
-        sample.compare(&result_of(&[4.0; 4]), &result_of(&[1.0, 2.0, 3.0, 4.0]));
+        sample.compare(&result_of(&[4.0; 4]), &result_of(&[1.0, 2.0, 3.0, 4.0]), 1);
         assert_eq!(
             recall.stats(),
             (Some(0.55), 2),
             "ties are correct, and the newest sample has a weight of 0.1"
         );
-        sample.compare(&result_of(&[]), &result_of(&[]));
+        sample.compare(&result_of(&[]), &result_of(&[]), 1);
         assert_eq!(recall.stats().1, 2);
         drop(sample);
         assert!(recall.sample().is_none(), "the interval has not passed");
@@ -141,5 +146,13 @@ mod tests {
         drop(running);
         assert!(other.sample().is_some());
         assert!(RecallMonitor::new(RecallSampling::new(Duration::ZERO)).sample().is_none());
+    }
+
+    #[test]
+    fn only_the_share_of_the_partition_is_compared() {
+        let recall = RecallMonitor::new(RecallSampling::new(Duration::from_nanos(1)));
+        let exact = result_of(&[1.0, 2.0, 3.0, 4.0]);
+        recall.sample().unwrap().compare(&result_of(&[1.0, 2.0, 9.0]), &exact, 2);
+        assert_eq!(recall.stats(), (Some(1.0), 1));
     }
 }

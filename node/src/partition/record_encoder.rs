@@ -6,15 +6,51 @@ use bytes::Bytes;
 use flotilla_proto::convert::{FieldEncoder, RecordWithoutPayload, ValueEncoder, encode_record};
 use flotilla_proto::record::{Key, Vector};
 use flotilla_proto::schema::CollectionSpec;
-use flotilla_storage::payload_reader::{self, FieldCallback, InvalidPayload, ValueHead, each_field};
-use flotilla_storage::{Fault, SegmentView, encode_payload};
+use flotilla_query::ROWS_AHEAD;
+use flotilla_storage::payload_reader::{self, FieldCallback, InvalidPayload, ValueHead, for_each_field};
+use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, encode_payload};
 
 use super::RecordParts;
 
 /// Size in bytes at which the encoder starts a new buffer. The records of a page share few allocations this way.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Initial buffer capacity per record, in bytes.
-const RECORD_BYTES: usize = 64;
+const RECORD_BYTES: usize = 256;
+
+/// A row of a view: the key of its record, the index of its segment, and its row number.
+pub(super) type RowPosition<'a> = (&'a Key, usize, u32);
+
+/// Encodes the requested parts of these rows of `view`, in the same order. Omits the rest once the records have `bytes_max` bytes
+/// in total.
+pub(super) fn encode_rows<'a>(
+    view: &View,
+    spec: &CollectionSpec,
+    parts: &RecordParts,
+    rows: impl ExactSizeIterator<Item = RowPosition<'a>> + Clone,
+    bytes_max: usize,
+) -> Result<Vec<Bytes>, Fault> {
+    let segments: Vec<&dyn SegmentView> = view.segments().collect();
+    let mut encoder = RecordEncoder::new(spec, parts, rows.len());
+    let prefetch = |(_, segment, row): RowPosition<'_>, part| segments[segment].prefetch(row, part);
+    // Prefetches the first rows together, so that their cache misses overlap.
+    rows.clone().take(2 * ROWS_AHEAD).for_each(|row| prefetch(row, PrefetchPart::PartOffsets));
+    rows.clone().take(ROWS_AHEAD).for_each(|row| prefetch(row, PrefetchPart::Parts));
+    let mut offsets_ahead = rows.clone().skip(2 * ROWS_AHEAD);
+    let mut parts_ahead = rows.clone().skip(ROWS_AHEAD);
+    for (key, segment, row) in rows {
+        if let Some(ahead) = offsets_ahead.next() {
+            prefetch(ahead, PrefetchPart::PartOffsets);
+        }
+        if let Some(ahead) = parts_ahead.next() {
+            prefetch(ahead, PrefetchPart::Parts);
+        }
+        encoder.add(segments[segment], row, key)?;
+        if encoder.bytes() >= bytes_max {
+            break;
+        }
+    }
+    Ok(encoder.finish())
+}
 
 pub(super) struct RecordEncoder<'a> {
     spec: &'a CollectionSpec,
@@ -22,6 +58,8 @@ pub(super) struct RecordEncoder<'a> {
     buffer: Vec<u8>,
     ends: Vec<usize>,
     records: Vec<Bytes>,
+    /// Total size of `records` in bytes.
+    record_bytes: usize,
 }
 
 impl<'a> RecordEncoder<'a> {
@@ -29,7 +67,12 @@ impl<'a> RecordEncoder<'a> {
     pub fn new(spec: &'a CollectionSpec, parts: &'a RecordParts, count: usize) -> RecordEncoder<'a> {
         let buffer = Vec::with_capacity(count.saturating_mul(RECORD_BYTES).min(BUFFER_BYTES));
         let (ends, records) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        RecordEncoder { spec, parts, buffer, ends, records }
+        RecordEncoder { spec, parts, buffer, ends, records, record_bytes: 0 }
+    }
+
+    /// Returns the total size of the added records in bytes.
+    fn bytes(&self) -> usize {
+        self.record_bytes + self.buffer.len()
     }
 
     /// Encodes the record in this row.
@@ -63,6 +106,7 @@ impl<'a> RecordEncoder<'a> {
 
     fn finish_buffer(&mut self) {
         let buffer = Bytes::from(std::mem::take(&mut self.buffer));
+        self.record_bytes += buffer.len();
         let mut start = 0;
         self.records.extend(self.ends.drain(..).map(|end| {
             let record = buffer.slice(start..end);
@@ -88,7 +132,7 @@ fn payload(
         Some(fields) if !fields.has_whole_fields_only() => {
             let projected = encode_payload(&fields.apply(segment.payload(row)?));
             let projected = projected.map_err(|_| segment.payload_fault(row))?;
-            each_field(&projected, |_| true, each).map_err(|_| segment.payload_fault(row))
+            for_each_field(&projected, |_| true, each).map_err(|_| segment.payload_fault(row))
         }
         fields => segment.fields(row, fields, each),
     }
@@ -141,7 +185,7 @@ mod tests {
             RecordWithoutPayload { key: &Key::Number(1), vectors: None, version: 0, expires_at_ms: None };
         let mut out = Vec::new();
         let fields = |out: &mut FieldEncoder<'_>| {
-            each_field(stored, is_wanted, &mut |name, value| encode_field(name, value, out))
+            for_each_field(stored, is_wanted, &mut |name, value| encode_field(name, value, out))
         };
         encode_record(record, fields, &mut out)?;
         Ok(out)

@@ -4,9 +4,12 @@
 //! their Raft groups do not contain this node any more ([`removal`]). [`folders`] selects the folder of each replica; tenants
 //! can have separate ones.
 //!
+//! A node that runs alone opens its replicas on first use ([`opening`]).
+//!
 //! A replica that cannot be opened is **quarantined**: requests to it fail with the reason. The other replicas serve.
 
 mod folders;
+mod opening;
 mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,17 +20,20 @@ use std::time::Duration;
 use flotilla_env::{clock, fs, task};
 use flotilla_log::Lanes;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_proto::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
 use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::schema::CollectionSpec;
+use flotilla_raft::GroupStart;
 use flotilla_raft::handler::RaftHandler;
+use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
 use flotilla_raft::snapshot_sender::Throttle;
-use flotilla_raft::{GroupStart, snapshot_receiver};
+use flotilla_storage::Fault;
 use futures::StreamExt as _;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use self::folders::{ReplicaFolders, removal_name};
+use self::opening::{ClosedReplica, has_single_node};
 use super::query_cache::QueryCache;
 use super::quota::StorageQuotas;
 use super::{Replica, ReplicaContext};
@@ -39,6 +45,10 @@ const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 enum ReplicaEntry {
+    /// Not open. The next request opens it.
+    Closed(ClosedReplica),
+    /// Being opened on use, or closed after a time without use. The channel closes at the end.
+    InTransition(watch::Receiver<()>),
     Opening,
     Serving(Arc<Replica>),
     Quarantined(String),
@@ -50,7 +60,7 @@ pub struct Registry {
     folders: ReplicaFolders,
     lanes: Arc<Lanes>,
     shared: ReplicaContext,
-    replicas: RwLock<BTreeMap<PartitionId, ReplicaEntry>>,
+    replicas: Arc<RwLock<BTreeMap<PartitionId, ReplicaEntry>>>,
     applied_epoch: watch::Sender<Epoch>,
     /// Whether the placement map is at least as new as this process. Until then, the registry creates no replicas.
     is_map_current: watch::Sender<bool>,
@@ -72,7 +82,7 @@ impl Registry {
             folders,
             lanes,
             shared,
-            replicas: RwLock::default(),
+            replicas: Arc::default(),
             applied_epoch,
             is_map_current,
             change_lock,
@@ -85,12 +95,12 @@ impl Registry {
     }
 
     /// Returns the memory and disk limits of the node.
-    pub fn room(&self) -> &Arc<ResourceLimits> {
+    pub fn resources(&self) -> &Arc<ResourceLimits> {
         &self.shared.resources
     }
 
-    /// Returns the query cache.
-    pub fn answers(&self) -> &Arc<QueryCache> {
+    /// Returns the query cache, which all replicas of the node share.
+    pub fn query_cache(&self) -> &Arc<QueryCache> {
         &self.shared.query_cache
     }
 
@@ -151,7 +161,7 @@ impl Registry {
     /// Opens and closes replicas according to `map`. If the map may be stale (`is_fresh` is false), it neither creates nor
     /// removes replicas: the map may lack newer partitions that already contain acknowledged writes.
     pub async fn reconcile(&self, map: &PlacementMap, is_fresh: bool) {
-        let assigned: BTreeMap<PartitionId, &CollectionPlacement> = map
+        let mut assigned: BTreeMap<PartitionId, &CollectionPlacement> = map
             .collections
             .iter()
             .flat_map(|c| c.partitions.iter().map(move |p| (p, c)))
@@ -164,6 +174,13 @@ impl Registry {
             // Removes only partitions that no longer exist. For those on other nodes, `remove_departed` asks the leader first.
             self.remove_unknown(&map.partitions().map(|(_, partition)| partition.id).collect()).await;
         }
+        if is_fresh && has_single_node(map) {
+            self.add_closed(map);
+            let replicas = self.replicas.read();
+            assigned.retain(|id, _| !matches!(replicas.get(id), Some(ReplicaEntry::Closed(_))));
+        } else {
+            self.open_all_closed();
+        }
         futures::stream::iter(assigned)
             .for_each_concurrent(CONCURRENT_OPENS_MAX, |(id, collection)| {
                 self.open_or_update(id, collection, is_fresh)
@@ -173,24 +190,23 @@ impl Registry {
     }
 
     async fn open_or_update(&self, id: PartitionId, collection: &CollectionPlacement, is_fresh: bool) {
-        let spec = Arc::new(collection.spec.clone());
-        let entry = self.replicas.read().get(&id).cloned();
-        match entry {
+        match self.opened_entry(id).await {
             Some(ReplicaEntry::Serving(replica)) => {
-                if *replica.spec() != *spec {
-                    replica.set_spec(spec);
+                if *replica.spec() != collection.spec {
+                    replica.set_spec(Arc::new(collection.spec.clone()));
                 }
                 replica.apply_placement(collection);
             }
             Some(_) => {}
             None => {
-                let folder = self.folders.assign(id, collection.tenancy.as_ref());
-                // A stale map may contain a replica that has moved to another node since.
-                let folder_exists = fs::exists(&folder).unwrap_or(true);
                 if is_fresh {
                     self.finish_removal(id).await;
                 }
+                let folder = self.folders.assign(id, collection.tenancy.as_ref());
+                // A stale map may contain a replica that has moved to another node since.
+                let folder_exists = fs::exists(&folder).unwrap_or(true);
                 if folder_exists || is_fresh {
+                    let spec = Arc::new(collection.spec.clone());
                     self.open(id, collection.id, spec, self.start_mode(collection, id)).await;
                 }
                 if let Some(ReplicaEntry::Serving(replica)) = self.replicas.read().get(&id) {
@@ -220,18 +236,17 @@ impl Registry {
         self.replicas.write().insert(id, ReplicaEntry::Opening);
         let folder = self.folder_of(id);
         let opened = Replica::open(id, start, collection, spec, folder, &self.lanes, &self.shared).await;
-        let entry = match opened {
-            Ok(replica) => ReplicaEntry::Serving(Arc::new(replica)),
-            Err(fault) => {
-                tracing::error!(partition = id.0, %fault, "could not open a replica: it is quarantined");
-                ReplicaEntry::Quarantined(fault.to_string())
-            }
-        };
-        self.replicas.write().insert(id, entry);
+        self.replicas.write().insert(id, ReplicaEntry::of(id, opened));
     }
 
-    /// Replaces the replica's state with a received Raft snapshot, and reopens the replica.
-    pub async fn install(&self, id: PartitionId) -> Result<(), ApiError> {
+    /// Replaces the replica's state with a received Raft snapshot that ends with the entry `end`, unless the replica has applied
+    /// more by now. Reopens the replica.
+    pub async fn install(
+        &self,
+        id: PartitionId,
+        received: SnapshotReceiver,
+        end: LogIndex,
+    ) -> Result<(), ApiError> {
         let _guard = self.change_lock.lock().await;
         let entry = self.replicas.read().get(&id).cloned();
         let Some(ReplicaEntry::Serving(replica)) = entry else {
@@ -239,8 +254,8 @@ impl Registry {
         };
         self.replicas.write().insert(id, ReplicaEntry::Opening);
         replica.stop().await;
-        let folder = self.folder_of(id);
-        let installed = task::spawn_cpu(move || snapshot_receiver::install(&folder)).await;
+        let (folder, applied) = (self.folder_of(id), replica.group().applied());
+        let installed = task::spawn_cpu(move || received.install(&folder, applied, end)).await;
         if let Ok(Err(error)) = &installed {
             tracing::error!(partition = id.0, %error, "could not install a Raft snapshot");
         }
@@ -250,7 +265,7 @@ impl Registry {
             reopened.copy_ownership_from(&replica);
         }
         match installed {
-            Ok(Ok(())) => Ok(()),
+            Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(ApiError::Unavailable(format!(
                 "could not install the Raft snapshot of partition {id}: {error}"
             ))),
@@ -261,10 +276,10 @@ impl Registry {
     }
 
     /// Returns the handler for Raft calls from the partition's other replicas.
-    pub fn door(&self, id: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
+    pub fn raft_handler(&self, id: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
         let entry = self.replicas.read().get(&id).cloned();
         match entry {
-            Some(entry) => entry.serving(id).map(|replica| replica.door()),
+            Some(entry) => entry.serving(id).map(|replica| replica.raft_handler()),
             None => Err(ApiError::Unavailable(format!("this node has no replica of partition {id}"))),
         }
     }
@@ -278,8 +293,7 @@ impl Registry {
         let unwanted: Vec<PartitionId> =
             self.replicas.read().keys().filter(|id| !existing.contains(id)).copied().collect();
         for id in unwanted {
-            let entry = self.replicas.write().remove(&id);
-            if let Some(ReplicaEntry::Serving(replica)) = entry {
+            if let Some(ReplicaEntry::Serving(replica)) = self.take_entry(id).await {
                 replica.stop().await;
             }
             self.remove_files(id).await;
@@ -314,11 +328,12 @@ impl Registry {
             snapshot_receiver::remove_auxiliary_folders(&path)?;
             fs::remove_dir_all(&removal_name(&path))
         });
-        let removed = removed.await;
-        if let Ok(Err(error)) = removed
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
-            tracing::warn!(folder = %folder.display(), %error, "could not remove the files of a dropped partition");
+        match removed.await {
+            Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!(folder = %folder.display(), %error, "could not remove the files of a dropped partition");
+            }
+            Ok(_) => self.folders.mark_removed(id),
+            Err(_) => {}
         }
     }
 
@@ -331,19 +346,32 @@ impl Registry {
         }
     }
 
-    /// Returns the replica of a partition. Waits up to `timeout` until this node has applied the placement map of `epoch`.
+    /// Returns the replica of a partition, and opens it if necessary. Waits up to `timeout` until this node has applied the
+    /// placement map of `epoch`.
     pub async fn replica(
         &self,
         id: PartitionId,
         epoch: Epoch,
         timeout: Duration,
     ) -> Result<Option<Arc<Replica>>, ApiError> {
-        if let Some(entry) = self.replicas.read().get(&id) {
-            return entry.clone().serving(id).map(Some);
+        let entry = {
+            let replicas = self.replicas.read();
+            let entry = replicas.get(&id);
+            if let Some(ReplicaEntry::Serving(replica)) = entry {
+                // Under the lock, so that the replica is not closed in the meantime.
+                replica.mark_used();
+            }
+            entry.cloned()
+        };
+        match entry {
+            Some(ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_)) => {}
+            Some(entry) => return entry.serving(id).map(Some),
+            None => self.wait_for_epoch(epoch, timeout).await?,
         }
-        self.wait_for_epoch(epoch, timeout).await?;
-        let entry = self.replicas.read().get(&id).cloned();
-        entry.map(|entry| entry.serving(id)).transpose()
+        match tokio::time::timeout(timeout, self.open_on_use(id)).await {
+            Ok(entry) => entry.map(|entry| entry.serving(id)).transpose(),
+            Err(_) => Err(opening_error(id)),
+        }
     }
 
     /// Waits until this node has applied the placement map of `epoch` or a later one.
@@ -364,7 +392,9 @@ impl Registry {
         match entry {
             Some(ReplicaEntry::Serving(replica)) => replica.quarantine(reason),
             Some(ReplicaEntry::Quarantined(_)) => {}
-            Some(ReplicaEntry::Opening) | None => return false,
+            Some(ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_) | ReplicaEntry::Opening) | None => {
+                return false;
+            }
         }
         true
     }
@@ -374,7 +404,7 @@ impl Registry {
         let entries = self.replicas.read();
         let serving = |entry: &ReplicaEntry| match entry {
             ReplicaEntry::Serving(replica) if replica.quarantine_reason().is_none() => Some(replica.clone()),
-            ReplicaEntry::Serving(_) | ReplicaEntry::Quarantined(_) | ReplicaEntry::Opening => None,
+            _ => None,
         };
         entries.values().filter_map(serving).collect()
     }
@@ -384,7 +414,7 @@ impl Registry {
         let mut stored: BTreeMap<String, u64> = BTreeMap::new();
         for replica in self.serving() {
             if let Some(tenancy) = &replica.ownership().tenancy {
-                *stored.entry(tenancy.tenant.clone()).or_default() += replica.status().disk_bytes;
+                *stored.entry(tenancy.tenant.clone()).or_default() += replica.status().stored_bytes;
             }
         }
         stored
@@ -398,18 +428,22 @@ impl Registry {
             ReplicaEntry::Serving(replica) => {
                 replica.quarantine_reason().map(|reason| (*id, reason.to_owned()))
             }
-            ReplicaEntry::Opening => None,
+            ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_) | ReplicaEntry::Opening => None,
         };
         entries.iter().filter_map(to_reason).collect()
     }
 
     /// Stops all replicas.
     pub async fn stop(&self) {
-        let entries = std::mem::take(&mut *self.replicas.write());
-        let serving = entries.into_values().filter_map(|entry| match entry {
-            ReplicaEntry::Serving(replica) => Some(replica),
-            ReplicaEntry::Quarantined(_) | ReplicaEntry::Opening => None,
-        });
+        // From now on, requests open no replicas. Those that are being opened must be stopped, too.
+        self.replicas.write().retain(|_, entry| !matches!(entry, ReplicaEntry::Closed(_)));
+        let ids: Vec<PartitionId> = self.replicas.read().keys().copied().collect();
+        let mut serving = Vec::with_capacity(ids.len());
+        for id in ids {
+            if let Some(ReplicaEntry::Serving(replica)) = self.take_entry(id).await {
+                serving.push(replica);
+            }
+        }
         futures::stream::iter(serving)
             .for_each_concurrent(CONCURRENT_OPENS_MAX, |replica| async move { replica.stop().await })
             .await;
@@ -417,13 +451,26 @@ impl Registry {
 }
 
 impl ReplicaEntry {
+    /// Returns the entry for a replica after the attempt to open it.
+    fn of(id: PartitionId, opened: Result<Replica, Fault>) -> ReplicaEntry {
+        match opened {
+            Ok(replica) => ReplicaEntry::Serving(Arc::new(replica)),
+            Err(fault) => {
+                tracing::error!(partition = id.0, %fault, "could not open a replica: it is quarantined");
+                ReplicaEntry::Quarantined(fault.to_string())
+            }
+        }
+    }
+
     fn serving(self, id: PartitionId) -> Result<Arc<Replica>, ApiError> {
         match self {
             ReplicaEntry::Serving(replica) => match replica.quarantine_reason() {
                 None => Ok(replica),
                 Some(reason) => Err(quarantined(id, reason)),
             },
-            ReplicaEntry::Opening => Err(opening_error(id)),
+            ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_) | ReplicaEntry::Opening => {
+                Err(opening_error(id))
+            }
             ReplicaEntry::Quarantined(reason) => Err(quarantined(id, &reason)),
         }
     }
@@ -450,6 +497,6 @@ fn opening_error(id: PartitionId) -> ApiError {
 pub(super) fn quarantined(id: PartitionId, reason: &str) -> ApiError {
     ApiError::DataLoss(format!(
         "partition {id} is quarantined on this node: {reason}; use another replica, from which this one is rebuilt; \
-         without another replica, restore a backup"
+         without another replica, save the other partitions with `flotilla export --allow-partial`"
     ))
 }

@@ -59,7 +59,7 @@ impl Replica {
         owned: &Ownership,
     ) -> Result<Option<AppliedReplacement>, ApiError> {
         self.apply_committed_replacements(owned).await?;
-        let state = self.ledger.replaces.borrow().clone();
+        let state = self.published_state.replaces.borrow().clone();
         Ok(state.done.iter().rev().find(|replaced| replaced.id == id).copied())
     }
 
@@ -86,7 +86,7 @@ impl Replica {
         match self.propose(None, Operation::Replace(step)).await? {
             Reply::Written { affected, log_index, .. } => Ok((affected, log_index)),
             Reply::Rejected(Rejection::Replace(rejection)) => Err(self.replacement_error(rejection)),
-            Reply::Rejected(rejection) => Err(self.rejection_to_refusal(rejection)),
+            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
             other => Err(ApiError::Internal(format!(
                 "partition {} returned an unexpected reply: {other:?}",
                 self.id

@@ -11,14 +11,14 @@ use flotilla_proto::ids::LogIndex;
 use flotilla_proto::order::OrderBy;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::KeyRange;
-use flotilla_storage::{Fault, PrefetchPart, SegmentView, View};
+use flotilla_storage::{Fault, View};
 
 use super::read_view::ReadView;
-use super::record_encoder::RecordEncoder;
+use super::record_encoder::encode_rows;
 use super::{ReadTerms, RecordParts, Replica};
 
-/// A page with at most this number of records is encoded on the calling task.
-const INLINE_ROWS_MAX: usize = 16;
+/// At most this number of records are encoded on the calling task.
+pub(super) const INLINE_ROWS_MAX: usize = 16;
 
 /// A filter that examines at most this number of index values (about 0.1 ms) runs on the calling task. Measured on 2026-11-23
 /// with one core and an equality filter that matches one of 500,000 rows: see `benches/results/2026-11-23-records.txt`.
@@ -34,13 +34,13 @@ fn is_cheap(view: &View, filter: &CompiledFilter) -> bool {
 /// A request for a page of records.
 #[derive(Debug)]
 pub struct ScanQuery {
-    /// The filter.
+    /// Selects the records; `None`: all.
     pub filter: Option<CompiledFilter>,
     /// Sort order and start of the page.
     pub start: ScanStart,
     /// Maximum number of records.
     pub limit: usize,
-    /// Parts of the records to return.
+    /// Determines whether the page contains payloads and vectors.
     pub parts: RecordParts,
     /// Whether to keep the view for the following pages.
     pub keep_view: bool,
@@ -49,13 +49,13 @@ pub struct ScanQuery {
 /// Sort order of a page, and the end of the previous page.
 #[derive(Debug)]
 pub enum ScanStart {
-    /// By key.
+    /// By key, within this range.
     Key(KeyRange),
     /// By a field, then by key.
     Field(OrderBy, Option<Vec<u8>>),
 }
 
-/// A page of records.
+/// Encoded records in the requested order, with the log index of their state.
 #[derive(Debug)]
 pub struct RecordPage {
     /// The records, encoded for the wire.
@@ -118,24 +118,13 @@ impl PageReader {
     }
 
     fn read(&self, found: &PageRows) -> Result<Vec<Bytes>, Fault> {
-        let segments: Vec<&dyn SegmentView> = self.read.view.segments().collect();
-        let mut reader = RecordEncoder::new(&self.spec, &self.scan.parts, found.rows.len());
-        let prefetch = |row: Option<&flotilla_query::PageRow>, part| {
-            if let Some((_, segment, row)) = row {
-                segments[*segment].prefetch(*row, part);
-            }
-        };
-        for (index, (key, segment, row)) in found.rows.iter().enumerate() {
-            prefetch(found.rows.get(index + 2 * flotilla_query::ROWS_AHEAD), PrefetchPart::PartOffsets);
-            prefetch(found.rows.get(index + flotilla_query::ROWS_AHEAD), PrefetchPart::Parts);
-            reader.add(segments[*segment], *row, key)?;
-        }
-        Ok(reader.finish())
+        let rows = found.rows.iter().map(|(key, segment, row)| (key, *segment, *row));
+        encode_rows(&self.read.view, &self.spec, &self.scan.parts, rows, usize::MAX)
     }
 }
 
 impl Replica {
-    /// Returns a page of records.
+    /// Returns the next records in the order of [`ScanQuery::start`], at most [`ScanQuery::limit`].
     pub async fn scan(&self, scan: ScanQuery, terms: ReadTerms<'_>) -> Result<RecordPage, ApiError> {
         let read = self.read_view(terms).await?;
         let (log_index, kept_view) = (read.view.at, scan.keep_view.then(|| read.view.clone()));
@@ -155,8 +144,8 @@ impl Replica {
             }
         };
         let PageRows { positions, has_more, .. } = found;
-        if let Some(view) = kept_view.filter(|_| has_more) {
-            self.views.insert_for_scan(&view);
+        if let Some(view) = kept_view.filter(|_| has_more || !records.is_empty()) {
+            self.views.insert_for_scan(&view, has_more);
         }
         Ok(RecordPage { records, positions, has_more, at: log_index })
     }

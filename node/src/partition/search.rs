@@ -1,43 +1,60 @@
 //! Searches one partition.
+//!
+//! Short searches run on the thread that received the call, because passing them to another thread and back takes a considerable
+//! part of their time. The planner's cost model estimates the duration ([`ViewSearch::is_short`]). It assumes that the data is in
+//! memory. If a short search takes long nevertheless, the next ones run on CPU threads until one of them is fast again.
+//!
+//! If the caller needs the records of the hits, [`Replica::hit_records`] reads them from the searched view. The hits contain the
+//! positions of their rows, so that no lookup by key is necessary.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_env::{clock, task};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::LogIndex;
+use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::{PartitionSearch, SearchResult, TextStats, TextStatsRequest};
-use flotilla_storage::Fault;
+use flotilla_storage::{Fault, SegmentView, View};
 
 use super::query_cache::{CacheKey, CacheLookup, CachedState, InFlight};
 use super::read_view::ReadView;
-use super::{ReadTerms, Replica};
+use super::record_encoder::encode_rows;
+use super::scan::INLINE_ROWS_MAX;
+use super::{ReadTerms, RecordParts, Replica};
+
+/// Maximum estimated duration of a short search.
+const SHORT_SEARCH_MAX: Duration = Duration::from_millis(1);
+/// A short search that takes longer than this probably reads from the disk.
+const COLD_SEARCH_MICROS: u64 = 5_000;
+/// Once the records have this size in bytes, [`Replica::hit_records`] omits the others. The rest of the message is reserved for
+/// the last record, which can exceed this size, and for the hits.
+const HIT_RECORDS_BYTES: usize = MESSAGE_BYTES_MAX / 4;
 
 impl Replica {
     /// Returns the nearest records of this partition. With a `cache_key`, the result may come from the query cache.
     pub async fn search(
         &self,
-        search: PartitionSearch,
+        search: Arc<PartitionSearch>,
         cache_key: Option<CacheKey>,
         terms: ReadTerms<'_>,
     ) -> Result<PartitionSearchResult, ApiError> {
         let started = clock::now();
         let read = self.read_view(terms).await?;
-        let log_index = read.view.at;
+        let view = read.view.clone();
         let view_search = Arc::new(ViewSearch { read, spec: self.store.spec(), search });
         let in_flight = match cache_key
-            .filter(|cache_key| self.answers.is_active() && cache_key.uses_spec(&view_search.spec))
+            .filter(|cache_key| self.query_cache.is_active() && cache_key.uses_spec(&view_search.spec))
         {
             Some(cache_key) => match self.look_up_cache(&cache_key, &view_search).await {
                 CacheOutcome::Answered(result) => {
-                    self.room.load().record_search(started.elapsed());
+                    self.resources.load().record_search(started.elapsed());
                     self.sample_recall(view_search, &result);
-                    return Ok(PartitionSearchResult {
-                        answer: result,
-                        at: log_index,
-                        cache_duration: Some(started.elapsed()),
-                    });
+                    let cache_duration = Some(started.elapsed());
+                    return Ok(PartitionSearchResult { answer: result, view, cache_duration });
                 }
                 CacheOutcome::Compute(in_flight) => in_flight,
             },
@@ -45,9 +62,11 @@ impl Replica {
         };
         let alive = in_flight.as_ref().map_or_else(Arc::default, InFlight::waiter_handle);
         let computation = in_flight.map(InFlight::start);
+        let is_short = view_search.is_short();
+        let runs_here = is_short && !self.is_cold.load(Ordering::Relaxed);
         let running_search = view_search.clone();
         let result = self
-            .compute_shared(alive, move |cancelled| {
+            .compute_shared(alive, runs_here, move |cancelled| {
                 let compute_start = clock::now();
                 let mut result = running_search.run(&running_search.search, cancelled)?;
                 result.plan.set_times(compute_start.duration_since(started), compute_start.elapsed());
@@ -58,9 +77,38 @@ impl Replica {
                 Ok(result)
             })
             .await?;
-        self.room.load().record_search(started.elapsed());
+        if is_short {
+            self.is_cold.store(result.plan.micros > COLD_SEARCH_MICROS, Ordering::Relaxed);
+        }
+        self.resources.load().record_search(started.elapsed());
         self.sample_recall(view_search, &result);
-        Ok(PartitionSearchResult { answer: result, at: log_index, cache_duration: None })
+        Ok(PartitionSearchResult { answer: result, view, cache_duration: None })
+    }
+
+    /// Returns the encoded records of the hits from `offset` on, in the searched state and in the order of the hits. Omits the
+    /// last ones if all together are too large for one message. Returns no records if `parts` selects nothing.
+    pub async fn hit_records(
+        &self,
+        found: &PartitionSearchResult,
+        offset: usize,
+        parts: RecordParts,
+    ) -> Result<Vec<Bytes>, ApiError> {
+        if !parts.payload && !parts.vectors {
+            return Ok(Vec::new());
+        }
+        let PartitionSearchResult { answer, view, .. } = found.clone();
+        let count = answer.hits.len().saturating_sub(offset);
+        let runs_here = count <= INLINE_ROWS_MAX && !self.is_cold.load(Ordering::Relaxed);
+        let spec = self.store.spec();
+        let read = move || {
+            let hits = answer.hits.get(offset..).unwrap_or_default();
+            let rows = hits.iter().map(|hit| (&hit.key, hit.segment, hit.row));
+            encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES)
+        };
+        match runs_here {
+            true => read().map_err(|fault| self.read_failed(&fault)),
+            false => self.compute(move |_| read()).await,
+        }
     }
 
     /// Looks up the result in the cache. If another caller is computing it, waits for that.
@@ -70,7 +118,7 @@ impl Replica {
             ownership_filter: view_search.read.ownership_filter.clone(),
         };
         loop {
-            match self.answers.find(cache_key, &state) {
+            match self.query_cache.find(cache_key, &state) {
                 CacheLookup::Hit(result) => return CacheOutcome::Answered(result),
                 CacheLookup::Pending(pending) => {
                     if let Some(result) = pending.answer().await {
@@ -100,7 +148,7 @@ impl Replica {
 
     /// Compares the result with an exact scan if a recall sample is due. The caller does not wait for the comparison.
     fn sample_recall(&self, view_search: Arc<ViewSearch>, result: &Arc<SearchResult>) {
-        let PartitionSearch { exact, grouping, text, .. } = &view_search.search;
+        let PartitionSearch { exact, grouping, text, .. } = &*view_search.search;
         if *exact || grouping.is_some() || text.is_some() {
             return;
         }
@@ -108,9 +156,10 @@ impl Replica {
         let (result, partition, quarantine) = (result.clone(), self.id, self.quarantine.clone());
         drop(task::spawn(async move {
             let compared = task::spawn_cpu(move || {
-                let exact = PartitionSearch { exact: true, ..view_search.search.clone() };
+                let exact = PartitionSearch { exact: true, ..(*view_search.search).clone() };
                 let exact = view_search.run(&exact, &|| sample.is_canceled())?;
-                sample.compare(&result, &exact);
+                let partitions = flotilla_query::partitions_sharing_hits(&view_search.spec);
+                sample.compare(&result, &exact, partitions);
                 Ok::<_, Fault>(())
             });
             match compared.await {
@@ -127,13 +176,13 @@ impl Replica {
     }
 }
 
-/// Result of a search.
+/// Result of a search, with the searched state.
 #[derive(Clone, Debug)]
 pub struct PartitionSearchResult {
     /// The hits.
     pub answer: Arc<SearchResult>,
-    /// The view's log index.
-    pub at: LogIndex,
+    /// The searched view.
+    pub view: View,
     /// Time to get the result, if it came from the query cache or another caller's computation.
     pub cache_duration: Option<Duration>,
 }
@@ -147,11 +196,88 @@ enum CacheOutcome {
 struct ViewSearch {
     read: ReadView,
     spec: Arc<CollectionSpec>,
-    search: PartitionSearch,
+    search: Arc<PartitionSearch>,
 }
 
 impl ViewSearch {
+    /// Whether the search is short. A request may search all partitions of the collection one after the other on the same thread, so
+    /// the limit applies to all of them together.
+    fn is_short(&self) -> bool {
+        let ReadView { view, ownership_filter } = &self.read;
+        let segments: Vec<&dyn SegmentView> = view.segments().collect();
+        let time = flotilla_query::estimated_time(&segments, &self.spec, &self.search);
+        let total = time.map(|time| time.saturating_mul(self.spec.partitions));
+        ownership_filter.is_none() && total.is_some_and(|total| total <= SHORT_SEARCH_MAX)
+    }
+
     fn run(&self, search: &PartitionSearch, cancelled: &dyn Fn() -> bool) -> Result<SearchResult, Fault> {
         self.read.with_segments(|segments| flotilla_query::search(segments, &self.spec, search, cancelled))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::test_node::*;
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_searches_with_little_work_are_short() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = ReplicaTestNode::open(dir.path(), 1).await;
+        let replica = node.replica(1).await.unwrap();
+        upsert(&replica, 0..20).await.unwrap();
+        let read = replica.read_view(linearizable_terms()).await.unwrap();
+        let is_short = |partitions, vector: &str| {
+            let spec = Arc::new(CollectionSpec { partitions, ..(*replica.spec()).clone() });
+            let (vector, query) = (vector.to_owned(), vec![1.0, 0.0]);
+            let search = PartitionSearch { vector, query, limit: 5, ef: 10, ..PartitionSearch::default() };
+            ViewSearch { read: read.clone(), spec, search: Arc::new(search) }.is_short()
+        };
+        assert!(is_short(1, "default"), "20 vectors");
+        assert!(!is_short(1_000, "default"), "20,000 vectors in all partitions");
+        assert!(!is_short(1, "other"));
+        drop(replica);
+        node.close().await;
+    }
+
+    /// Maximum number of allocations of a search in a partition with one segment.
+    const ALLOCATIONS_MAX: u64 = 60;
+    /// Maximum number of further allocations for the records of the hits.
+    const RECORD_ALLOCATIONS_MAX: u64 = 8;
+
+    #[test]
+    fn short_search_stays_within_allocation_budget() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (node, replica) = runtime.block_on(async {
+            let node = ReplicaTestNode::open(dir.path(), 1).await;
+            let replica = node.replica(1).await.unwrap();
+            upsert(&replica, 0..20).await.unwrap();
+            (node, replica)
+        });
+        let (vector, query) = ("default".to_owned(), vec![1.0, 0.0]);
+        let search =
+            Arc::new(PartitionSearch { vector, query, limit: 5, ef: 10, ..PartitionSearch::default() });
+        let run_search = |payload| {
+            runtime.block_on(async {
+                let found = replica.search(search.clone(), None, linearizable_terms()).await.unwrap();
+                let parts = RecordParts { payload, ..RecordParts::default() };
+                let records = replica.hit_records(&found, 0, parts).await.unwrap();
+                assert_eq!((found.answer.hits.len(), records.len()), (5, if payload { 5 } else { 0 }));
+            });
+        };
+        // Background tasks of the partition can run during a search, so the lowest number counts.
+        let count_allocations = |payload| {
+            let counts = (0..20).map(|_| allocation_counter::measure(|| run_search(payload)).count_total);
+            counts.min().unwrap()
+        };
+        let (keys, records) = (count_allocations(false), count_allocations(true));
+        assert!(keys <= ALLOCATIONS_MAX, "{keys} allocations");
+        assert!(
+            records <= keys + RECORD_ALLOCATIONS_MAX,
+            "{records} allocations with records, {keys} without"
+        );
+        drop(replica);
+        runtime.block_on(node.close());
     }
 }

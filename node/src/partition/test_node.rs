@@ -49,8 +49,8 @@ pub struct ReplicaTestNode {
     pub lanes: Arc<Lanes>,
     pub registry: Arc<Registry>,
     pub permits: worker::WorkPermits,
-    pub room: Arc<ResourceLimits>,
-    pub answers: Arc<QueryCache>,
+    pub resources: Arc<ResourceLimits>,
+    pub query_cache: Arc<QueryCache>,
     /// Contains [`READ_PERMITS`] permits.
     pub reads: Arc<Semaphore>,
 }
@@ -102,9 +102,9 @@ impl ReplicaTestNode {
     /// Opens only the log, without a placement map.
     pub fn empty(dir: &Path, worker: worker::Options) -> ReplicaTestNode {
         let lanes = Lanes::open(&dir.join("log"), log_options()).unwrap().0;
-        let room = Arc::<ResourceLimits>::default();
-        let permits = worker::WorkPermits::new(room.clone());
-        let answers = Arc::new(QueryCache::new(query_cache::Options::default(), room.clone()));
+        let resources = Arc::<ResourceLimits>::default();
+        let permits = worker::WorkPermits::new(resources.clone());
+        let query_cache = Arc::new(QueryCache::new(query_cache::Options::default(), resources.clone()));
         let reads = Arc::new(Semaphore::new(READ_PERMITS as usize));
         let shared = ReplicaContext {
             store: store::Options {
@@ -123,12 +123,12 @@ impl ReplicaTestNode {
             work_permits: permits.clone(),
             worker,
             recall: recall::RecallSampling::new(Duration::from_nanos(1)),
-            query_cache: answers.clone(),
-            resources: room.clone(),
+            query_cache: query_cache.clone(),
+            resources: resources.clone(),
             quotas: Arc::default(),
         };
         let registry = Arc::new(Registry::new(dir.join("partitions"), lanes.clone(), shared));
-        ReplicaTestNode { lanes, registry, permits, room, answers, reads }
+        ReplicaTestNode { lanes, registry, permits, resources, query_cache, reads }
     }
 
     pub async fn replica(&self, id: u64) -> Result<Arc<Replica>, ApiError> {

@@ -1,8 +1,10 @@
 mod backpressure;
 mod expiry;
+mod opening;
 mod query_cache;
 mod record_parts;
 mod resource_limits;
+mod scans;
 mod simulated_cluster;
 mod slot_moves;
 mod stale_map;

@@ -38,7 +38,28 @@ impl Replica {
         self.store
             .usage()
             .with(MemoryPurpose::Scratch, reads * bytes_per_read)
-            .with(MemoryPurpose::Caches, self.answers.bytes_of(self.id))
+            .with(MemoryPurpose::Caches, self.query_cache.bytes_of(self.id))
+    }
+
+    /// Records that a request uses the replica.
+    pub(super) fn mark_used(&self) {
+        // Usually it is set. Writing it again would slow down other threads that read it.
+        if !self.was_used.load(Ordering::Relaxed) {
+            self.was_used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a request has used the replica since the last call.
+    pub(super) fn take_was_used(&self) -> bool {
+        self.was_used.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether the replica has neither records nor work that continues without requests.
+    pub(super) fn is_empty_and_quiet(&self) -> bool {
+        self.group.is_hibernating()
+            && self.status().records == 0
+            && self.published_state.moves().is_settled()
+            && self.published_state.replaces.borrow().staged.is_empty()
     }
 
     /// Returns the size of the growing segment in bytes.

@@ -1,7 +1,12 @@
 //! Stores recently used views by log index. Their number and age are limited, because a view keeps its segments alive.
 //!
 //! The newest views are stored for the second phase of a search. The views of **scans** are stored separately, for as long as
-//! their pages are requested: otherwise writes between two pages would soon evict them.
+//! their pages are requested: otherwise writes between two pages would soon evict them. A page can contain the last records of
+//! the partition although the scan has more pages, because the router may return some of these records only on the next page.
+//! So the view is stored then, too, but it is evicted before the views of scans that continue, and never replaces one of them.
+//!
+//! Expired views are dropped even without further reads. Otherwise they would keep the files of merged segments in
+//! idle partitions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,58 +15,96 @@ use flotilla_env::clock;
 use flotilla_proto::ids::LogIndex;
 use flotilla_storage::View;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 const VIEWS_MAX: usize = 64;
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of stored views of scans. The least recently used one is evicted first.
+/// Maximum number of stored views of scans. The least recently used one without further records is evicted first. A view without
+/// further records evicts no others.
 const SCANS_MAX: usize = 32;
 /// Time that the view of a scan is stored after its last use.
 const SCAN_IDLE_MAX: Duration = Duration::from_secs(60);
 
-type TimedViews = VecDeque<(clock::Instant, View)>;
+/// A stored view.
+struct StoredView {
+    /// Time of the last use.
+    used: clock::Instant,
+    view: View,
+    /// Whether the partition has more records for the scan that uses the view.
+    has_more: bool,
+}
+
+impl StoredView {
+    fn new(view: View, has_more: bool) -> StoredView {
+        StoredView { used: clock::now(), view, has_more }
+    }
+}
+
+/// Ordered by last use.
+type TimedViews = VecDeque<StoredView>;
 
 #[derive(Default)]
 pub struct ViewCache {
     recent: Mutex<TimedViews>,
-    /// Ordered by last use.
     scans: Mutex<TimedViews>,
+    stored: Notify,
 }
 
 impl ViewCache {
     /// Stores the view and returns it. A stored view with the same log index stays, because both have the same content.
     pub fn insert(&self, view: View) -> View {
         let mut views = self.recent.lock();
-        while views.front().is_some_and(|(since, _)| since.elapsed() > AGE_MAX) {
-            views.pop_front();
-        }
-        if views.back().is_none_or(|(_, newest)| newest.at != view.at) {
+        drop_expired(&mut views, AGE_MAX);
+        if views.back().is_none_or(|newest| newest.view.at != view.at) {
             if views.len() == VIEWS_MAX {
                 views.pop_front();
             }
-            views.push_back((clock::now(), view.clone()));
+            if views.is_empty() {
+                self.stored.notify_one();
+            }
+            views.push_back(StoredView::new(view.clone(), false));
         }
         view
     }
 
-    /// Stores the view for the next pages of a scan.
-    pub fn insert_for_scan(&self, view: &View) {
+    /// Stores the view for the next pages of a scan. `has_more` specifies whether the partition has more records for them.
+    pub fn insert_for_scan(&self, view: &View, has_more: bool) {
         let mut scans = self.scans.lock();
-        drop_expired(&mut scans);
-        scans.retain(|(_, stored)| stored.at != view.at);
+        drop_expired(&mut scans, SCAN_IDLE_MAX);
+        let index = scans.iter().position(|stored| stored.view.at == view.at);
+        // Another scan can use the same view and have more records.
+        let had_more = index.and_then(|index| scans.remove(index)).is_some_and(|stored| stored.has_more);
+        let has_more = has_more || had_more;
         if scans.len() == SCANS_MAX {
-            scans.pop_front();
+            match scans.iter().position(|stored| !stored.has_more) {
+                Some(evicted) => drop(scans.remove(evicted)),
+                None if has_more => drop(scans.pop_front()),
+                None => return,
+            }
         }
-        scans.push_back((clock::now(), view.clone()));
+        scans.push_back(StoredView::new(view.clone(), has_more));
+        self.stored.notify_one();
     }
 
-    /// Drops the views of abandoned scans.
-    pub fn drop_expired_scans(&self) {
-        drop_expired(&mut self.scans.lock());
+    /// Waits until a view is stored.
+    pub async fn wait_for_view(&self) {
+        self.stored.notified().await;
+    }
+
+    /// Drops expired views. Returns whether other views remain.
+    pub fn drop_expired(&self) -> bool {
+        let has_remaining = |views: &Mutex<TimedViews>, age_max| {
+            let mut views = views.lock();
+            drop_expired(&mut views, age_max);
+            !views.is_empty()
+        };
+        let has_recent = has_remaining(&self.recent, AGE_MAX);
+        has_remaining(&self.scans, SCAN_IDLE_MAX) || has_recent
     }
 
     /// Drops views of searches that are older than `age_max`. With `all`, also drops the views of scans.
     pub fn evict(&self, age_max: Duration, all: bool) {
-        self.recent.lock().retain(|(since, _)| since.elapsed() < age_max);
+        self.recent.lock().retain(|stored| stored.used.elapsed() < age_max);
         if all {
             self.scans.lock().clear();
         }
@@ -74,14 +117,72 @@ impl ViewCache {
         }
         let find = |views: &Mutex<TimedViews>| {
             let views = views.lock();
-            views.iter().rev().find(|(_, view)| view.at == log_index).map(|(_, view)| view.clone())
+            views.iter().rev().find(|stored| stored.view.at == log_index).map(|stored| stored.view.clone())
         };
         find(&self.scans).or_else(|| find(&self.recent))
     }
 }
 
-fn drop_expired(scans: &mut TimedViews) {
-    while scans.front().is_some_and(|(used, _)| used.elapsed() > SCAN_IDLE_MAX) {
-        scans.pop_front();
+fn drop_expired(views: &mut TimedViews, age_max: Duration) {
+    while views.front().is_some_and(|stored| stored.used.elapsed() > age_max) {
+        views.pop_front();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_storage::store::{self, Store};
+
+    use super::*;
+
+    fn open(dir: &std::path::Path) -> Store {
+        let spec = Arc::new(CollectionSpec::default());
+        Store::open(dir, spec, store::Options::default()).unwrap().0
+    }
+
+    #[test]
+    fn views_of_continuing_scans_are_evicted_last() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, views) = (open(dir.path()), ViewCache::default());
+        let insert = |log_index: LogIndex, has_more| {
+            store.publish(log_index);
+            views.insert_for_scan(&store.view(), has_more);
+        };
+        let is_stored = |log_index| views.find(log_index).is_some();
+        insert(1, true);
+        insert(2, false);
+        // Another scan reads its last records in the same view.
+        views.insert_for_scan(&views.find(1).unwrap(), false);
+        (3..100).for_each(|log_index| insert(log_index, false));
+        assert!(is_stored(1) && !is_stored(2) && is_stored(99));
+        (100..130).for_each(|log_index| insert(log_index, true));
+        assert!(is_stored(1) && is_stored(129) && !is_stored(98));
+        (130..132).for_each(|log_index| insert(log_index, true));
+        assert!(!is_stored(1), "the least recently used one");
+        insert(132, false);
+        assert!(is_stored(100) && !is_stored(132), "the view of a finished scan evicts no others");
+        assert_eq!(views.scans.lock().len(), SCANS_MAX);
+    }
+
+    #[test]
+    fn expired_views_are_dropped_without_reads() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, views) = (open(dir.path()), ViewCache::default());
+        assert!(!views.drop_expired());
+        views.insert(store.view());
+        views.insert_for_scan(&store.view(), true);
+        let expire = |views: &Mutex<TimedViews>, age| {
+            for stored in views.lock().iter_mut() {
+                stored.used = clock::now().before(age);
+            }
+        };
+        expire(&views.scans, SCAN_IDLE_MAX * 2);
+        assert!(views.drop_expired());
+        assert_eq!((views.recent.lock().len(), views.scans.lock().len()), (1, 0));
+        expire(&views.recent, AGE_MAX * 2);
+        assert!(!views.drop_expired());
     }
 }

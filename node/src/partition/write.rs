@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::checked_records::CheckedRecords;
+use flotilla_proto::content_hash::reused_id_error;
 use flotilla_proto::filter::Filter;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::patch::{Patch, PayloadEdit};
@@ -18,7 +19,7 @@ use crate::machine::{RejectedRecord, Rejection, Reply};
 /// Records to write.
 #[derive(Debug)]
 pub struct RecordBatch {
-    /// The records.
+    /// The records to insert or replace.
     pub records: Vec<Record>,
     /// Set if a router in this process has already validated the records. Contains the specification that it used.
     pub checked: Option<CheckedRecords>,
@@ -47,14 +48,14 @@ pub enum WriteOperation {
     DeleteFilter(Filter),
 }
 
-/// Result of a write.
+/// Numbers of changed and rejected records, and the log index of the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteResult {
     /// Number of records written or deleted.
     pub affected: u64,
     /// Number of written records whose key did not exist before.
     pub inserted: u64,
-    /// The log index of the write.
+    /// Log index of the write, which is also the version of the written records.
     pub log_index: LogIndex,
     /// Rejected records, each with its position in the request.
     pub refused: Vec<(u32, RejectedRecord)>,
@@ -75,7 +76,7 @@ impl Replica {
     /// # Errors
     /// [`ApiError::Exhausted`] if memory or disk space is short, or the background work does not catch up in time.
     pub(super) async fn wait_for_capacity(&self) -> Result<(), ApiError> {
-        self.room.check_write_capacity()?;
+        self.resources.check_write_capacity()?;
         self.worker.wait_while_behind().await.map_err(|error| self.check_serving().err().unwrap_or(error))
     }
 
@@ -87,14 +88,14 @@ impl Replica {
         owned: &Ownership,
     ) -> Result<WriteResult, ApiError> {
         self.check_serving()?;
-        if let Some(step) = admit::pending_import_end(&self.ledger.moves(), owned) {
+        if let Some(step) = admit::pending_import_end(&self.published_state.moves(), owned) {
             let _result = self.propose_move_step(step).await?;
         }
-        if self.ledger.replaces.borrow().generation < owned.replaces.generation {
+        if self.published_state.replaces.borrow().generation < owned.replaces.generation {
             self.apply_committed_replacements(owned).await?;
         }
         let adds_rows = write.adds_rows();
-        let body = admit::admit(&self.store.spec(), &self.ledger.moves(), owned, write)?;
+        let body = admit::admit(&self.store.spec(), &self.published_state.moves(), owned, write)?;
         let body = admit::apply_tenant_limits(body, &self.ownership())?;
         if adds_rows {
             self.wait_for_capacity().await?;
@@ -111,7 +112,7 @@ impl Replica {
             }
             Reply::Rejected(Rejection::Moved) => Err(owned.stale()),
             Reply::Rejected(Rejection::PartitionFull) => Err(self.record_limit_error()),
-            Reply::Rejected(rejection) => Err(self.rejection_to_refusal(rejection)),
+            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
             other => Err(ApiError::Internal(format!(
                 "partition {} returned an unexpected reply: {other:?}",
                 self.id
@@ -164,7 +165,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn rejection_to_refusal(&self, rejection: Rejection) -> ApiError {
+    pub(super) fn rejection_to_error(&self, rejection: Rejection) -> ApiError {
         match rejection {
             Rejection::OtherIncarnation => ApiError::NotFound("collection", self.collection.to_string()),
             Rejection::TooOld { serial, forgotten } => ApiError::Aborted(format!(
@@ -174,12 +175,12 @@ impl Replica {
             Rejection::ResultForgotten { serial } => ApiError::Aborted(format!(
                 "request {serial} was applied, but the list of its rejected records was discarded; read the records to check them"
             )),
-            Rejection::ReusedId { serial } => {
-                let reason = format!(
-                    "{serial} is the number of another write of this client; increase it with each write. Other partitions may \
-                     have applied their part of this write"
+            Rejection::ReusedId { client, serial } => {
+                let effect = format!(
+                    "Partition {} has changed nothing; others may have applied their part of this write",
+                    self.id
                 );
-                Violation::new("request.serial", reason).into()
+                reused_id_error(client, serial, &effect).into()
             }
             Rejection::LimitExceeded { field, reason } => Violation::new(field, reason).into(),
             Rejection::Unreadable(reason) => {

@@ -17,7 +17,7 @@ const BUCKETS: usize = 60;
 const FIRST_MICROS: f64 = 100.0;
 const BUCKET_GROWTH: f64 = 1.25;
 
-/// The load of the node.
+/// Durations of recent searches, and the number of waiting reads.
 #[derive(Debug)]
 pub struct NodeLoadStats {
     waiting: AtomicU64,

@@ -5,9 +5,10 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_proto::api_error::ApiError;
 use futures::future::BoxFuture;
+use prometheus::IntCounter;
 
 use super::Node;
-use crate::meta::catalogue::{Change, Outcome, fleet};
+use crate::meta::catalogue::{Change, Outcome, scaling};
 
 /// Progress of the decommissioning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,8 +56,13 @@ impl Node {
     pub fn shard_nodes_min(&self) -> BoxFuture<'_, Result<u32, ApiError>> {
         Box::pin(async {
             self.meta.read_fence().await?;
-            Ok(fleet::floor(&self.meta.map()))
+            Ok(scaling::floor(&self.meta.map()))
         })
+    }
+
+    /// Counts a failed update of the Kubernetes policy that contains the minimum number of shard nodes.
+    pub fn record_policy_failure(&self) {
+        self.policy_failures.iter().for_each(IntCounter::inc);
     }
 
     async fn change_and_report(
@@ -77,8 +83,8 @@ impl Node {
         let node = map.node(self.id()).ok_or_else(|| ApiError::NotFound("node", self.id().to_string()))?;
         Ok(DecommissionStatus {
             is_leaving: !node.accepts_replicas(),
-            replicas: fleet::voting_replicas(&map, node.id),
-            is_released: fleet::is_released(&map, node),
+            replicas: scaling::voting_replicas(&map, node.id),
+            is_released: scaling::is_released(&map, node),
         })
     }
 }

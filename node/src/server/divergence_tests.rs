@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::partition::freshness::{Consistency, ReadFreshness};
-use crate::partition::{ReadTerms, WriteOperation};
+use crate::partition::{ReadTerms, Replica, WriteOperation};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LINEARIZABLE: ReadFreshness =
@@ -28,7 +28,7 @@ async fn start(dir: &std::path::Path, seeds: &[SocketAddr]) -> (Arc<Node>, Socke
     options.log.lanes = 1;
     options.log.segment_bytes = 1 << 20;
     options.raft.heartbeat_ms = 150;
-    options.equality.every = Duration::ZERO;
+    options.divergence.every = Duration::ZERO;
     options.cluster = Some(ClusterOptions {
         peer_address: address.to_string(),
         seeds: seeds.iter().map(ToString::to_string).collect(),
@@ -87,7 +87,7 @@ impl Cluster {
             let serving: Vec<_> =
                 self.nodes.iter().filter_map(|node| node.registry.serving().pop()).collect();
             let index = serving.iter().position(|replica| replica.group().is_leader())?;
-            let is_complete = serving.len() == 3 && serving[index].group().members().voters.len() == 3;
+            let is_complete = serving.len() == 3 && serving[index].group().members().voters().len() == 3;
             is_complete.then(|| (self.nodes[index].clone(), serving[index].clone()))
         };
         eventually("a leader of three replicas", find).await
@@ -129,7 +129,7 @@ async fn divergent_replica_is_detected_and_rebuilt() {
                 let comparison = leader.compare_digests(deep, TIMEOUT).await.ok()?;
                 assert_eq!(comparison.divergent(), [divergent.id()], "{comparison:?}");
             }
-            node.equality.check_partition(&leader, leader.group().replica_nodes()).await.ok()?;
+            node.divergence_checker.check_partition(&leader, leader.group().replica_nodes()).await.ok()?;
             let quarantined = divergent.registry.quarantined();
             assert!(quarantined[0].1.contains("differs from the other replicas"), "{quarantined:?}");
             let result = divergent.registry.replica(leader.id(), Default::default(), TIMEOUT).await;
@@ -137,7 +137,8 @@ async fn divergent_replica_is_detected_and_rebuilt() {
             Some(())
         })
         .await;
-        let counted = |node: &Arc<Node>| node.equality.divergences().unwrap().with_label_values(&["1"]).get();
+        let counted =
+            |node: &Arc<Node>| node.divergence_checker.divergences().unwrap().with_label_values(&["1"]).get();
         assert_eq!(cluster.nodes.iter().map(counted).sum::<u64>(), round);
         cluster.wait_equal().await;
         assert!(divergent.registry.quarantined().is_empty(), "the replica is rebuilt");

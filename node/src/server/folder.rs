@@ -3,7 +3,7 @@
 //! The file `NODE` contains the format, the version of the pinned hash and the node's identity. Once the node is a member,
 //! it also contains the cluster id and the node id. A process holds `LOCK` while it uses the folder. The folder is portable:
 //! stop the process, copy the folder, start it elsewhere. It belongs to one cluster for good; its data is invalid in any
-//! other.
+//! other. A member that has lost its log does not start.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 /// Format of the data folder; no other format is read. It covers all files, log entries and machine states in the folder.
 /// Raise it with each incompatible change of any of them.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 7;
 
 /// The cluster that a data folder belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,6 @@ impl DataFolder {
         Ok(DataFolder { path: path.to_owned(), uuid, membership, _lock: lock })
     }
 
-    /// Path of the folder.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -97,9 +96,18 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Opens the log of the folder, and logs what its recovery dropped.
+    /// Opens the log of the folder, and logs what its recovery dropped. Call it before [`DataFolder::bind`], so that the folder of
+    /// every member contains a log.
+    ///
+    /// # Errors
+    /// Also if a member has lost its log: it could vote twice in a term, or create a second meta group.
     pub async fn open_log(&self, options: flotilla_log::Options) -> Result<Arc<Lanes>, Fault> {
         let path = self.path().join("log");
+        if let Some(membership) = self.membership
+            && !Lanes::exists(&path).map_err(|error| io_fault(&path, &error))?
+        {
+            return Err(lost_log(path, membership.id));
+        }
         let log_dir = path.clone();
         let opened =
             task::spawn_cpu(move || Lanes::open(&log_dir, options)).await.map_err(|_| Fault::Cancelled)?;
@@ -113,6 +121,15 @@ impl DataFolder {
         }
         Ok(lanes)
     }
+}
+
+fn lost_log(path: PathBuf, id: NodeId) -> Fault {
+    let reason = format!(
+        "its write-ahead log is missing, which contains the latest writes and votes. Move the folder `log` back; an old copy lacks \
+         acknowledged writes. If other nodes have replicas, you can instead delete the whole data folder, start the node with --seed, \
+         and then run: flotilla ctl replace {id}"
+    );
+    Fault::Io { file: path, reason, is_full: false }
 }
 
 fn io_fault(path: &Path, error: &io::Error) -> Fault {
@@ -176,6 +193,20 @@ mod tests {
         assert!(belongs_to_cluster(dir.path()));
         let folder = DataFolder::open(dir.path()).unwrap();
         assert_eq!((folder.uuid(), folder.membership()), (uuid, Some(membership)));
+    }
+
+    #[tokio::test]
+    async fn member_without_its_log_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut folder = DataFolder::open(dir.path()).unwrap();
+        let options = flotilla_log::Options::default;
+        folder.open_log(options()).await.unwrap().close().await;
+        folder.bind(Membership { cluster: Uuid::from_u128(5), id: NodeId(3) }).unwrap();
+        folder.open_log(options()).await.unwrap().close().await;
+        std::fs::remove_dir_all(dir.path().join("log")).unwrap();
+        let error = folder.open_log(options()).await.err().expect("refused").to_string();
+        assert!(error.contains("log is missing") && error.contains("ctl replace 3"), "{error}");
+        assert!(!dir.path().join("log").exists());
     }
 
     #[test]

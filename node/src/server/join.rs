@@ -1,5 +1,7 @@
 //! Joining a cluster: a new node receives its id from a member, and a known node announces its present address.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
@@ -12,8 +14,7 @@ use flotilla_proto::peer::peer_client::PeerClient;
 use flotilla_proto::peer::peer_server::PeerServer;
 use flotilla_proto::placement::{Node, PlacementMap};
 use flotilla_proto::ring::HASH_VERSION;
-use flotilla_raft::peers::connect;
-use flotilla_raft::peers::endpoint;
+use flotilla_raft::peers::{Peers, connect, endpoint};
 use flotilla_security::ClusterTrust;
 use flotilla_storage::Fault;
 use tokio::sync::watch;
@@ -22,11 +23,21 @@ use tonic::{Code, Status};
 
 use super::folder::Membership;
 use super::{ClusterOptions, guarded};
+use crate::meta::MetaGroup;
+use crate::meta::catalogue::Change;
+use crate::partition::registry::Registry;
 use crate::service::JoiningPeerService;
+use crate::service::former_process::{FORMER_PROCESS_FIELD, FORMER_PROCESS_TIMEOUT, check_former_process};
 
 /// Timeout of a call to one member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(200);
+/// Interval at which a node checks whether it was paused.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of different reasons that a joining node logs.
+const LOGGED_REASONS_MAX: usize = 16;
+/// File name in the fault of a node that could not join its cluster.
+const JOIN_FAULT_FILE: &str = "cluster";
 
 /// Answer of a member.
 pub(super) struct Joined {
@@ -75,32 +86,39 @@ impl SeedCluster {
 #[derive(Debug)]
 pub(super) enum JoinError {
     /// No member added the node: retry.
-    NoAnswer {
-        /// The reason of the last seed that belongs to a cluster, or else of the last one that did not answer.
-        reason: String,
-        /// The cluster of the called seeds.
-        cluster: SeedCluster,
-    },
+    NoAnswer(NoAnswer),
     /// A member rejected the node for good.
     Rejected(String),
-    /// The node was a member, and was removed from the cluster.
+    /// The node cannot join again: the cluster has removed it, or another process runs with a copy of its data folder.
     Removed(String),
+}
+
+/// The result of calls to members that did not add the node.
+#[derive(Debug)]
+pub(super) struct NoAnswer {
+    /// The cluster of the called seeds.
+    cluster: SeedCluster,
+    /// Whether calls fail until an operator corrects the address of a seed, or the credentials of one side.
+    is_permanent: bool,
+    /// The reason of the last seed that belongs to a cluster, or else of the last one that did not answer. A permanent reason has
+    /// priority.
+    reason: String,
 }
 
 /// Why the cluster does not accept this member.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Refusal {
+pub(super) struct JoinRejection {
     removal: watch::Sender<Option<String>>,
     rejection: watch::Sender<Option<String>>,
 }
 
-impl Refusal {
-    /// Records that the cluster has removed this node. Such a node can only stop, because it cannot rejoin.
+impl JoinRejection {
+    /// Records that the cluster has removed this node, or that another process runs as this node. This process can only stop.
     pub fn report_removal(&self, reason: String) {
         self.removal.send_replace(Some(reason));
     }
 
-    /// Waits until the cluster has removed this node. Returns the reason as an error.
+    /// Waits until this process must stop. Returns the reason as an error.
     pub async fn removed(&self) -> ApiError {
         let mut removal = self.removal.subscribe();
         // The sender exists as long as `self`, so the wait cannot fail.
@@ -117,30 +135,33 @@ impl Refusal {
 impl super::Node {
     /// Returns why the present members reject this node, for example because they belong to another cluster.
     pub fn rejection(&self) -> Option<String> {
-        self.refusal.rejection.borrow().clone()
+        self.join_rejection.rejection.borrow().clone()
     }
 }
 
-fn request(node: &Node, membership: Option<Membership>) -> peer::JoinRequest {
+fn request(node: &Node, membership: Option<Membership>, boot: u64) -> peer::JoinRequest {
     peer::JoinRequest {
         node: Some(node_to_wire(node)),
         cluster: membership.map(|membership| membership.cluster.to_string()).unwrap_or_default(),
         hash_version: u32::from(HASH_VERSION),
+        boot,
     }
 }
 
 /// Calls these members (`host:port`) one after the other until one of the own cluster answers. Resolves each address again.
+/// `boot` identifies this process, if the node is a member.
 pub(super) async fn call_members(
     addresses: &[String],
     node: &Node,
     membership: Option<Membership>,
+    boot: u64,
     trust: &ClusterTrust,
 ) -> Result<Joined, JoinError> {
-    let (mut reason, mut cluster) = ("the seeds belong to no cluster yet".to_owned(), SeedCluster::Absent);
-    let mut record = |found: SeedCluster, error: String| {
-        cluster = cluster.max(found);
-        if found == cluster {
-            reason = error;
+    let reason = "the seeds belong to no cluster yet".to_owned();
+    let mut no_answer = NoAnswer { cluster: SeedCluster::Absent, is_permanent: false, reason };
+    let mut record = |cluster: SeedCluster, is_permanent: bool, reason: String| {
+        if (cluster, is_permanent) >= (no_answer.cluster, no_answer.is_permanent) {
+            no_answer = NoAnswer { cluster, is_permanent, reason };
         }
     };
     let mut other_cluster = None;
@@ -151,7 +172,7 @@ pub(super) async fn call_members(
         };
         let call = async {
             let mut client = PeerClient::new(connect::connect_lazy(&endpoint, trust));
-            let mut message = tonic::Request::new(request(node, membership));
+            let mut message = tonic::Request::new(request(node, membership, boot));
             message.set_timeout(RESPONSE_TIMEOUT);
             client.join(message).await
         };
@@ -173,21 +194,26 @@ pub(super) async fn call_members(
                 } else {
                     SeedCluster::Unknown
                 };
-                record(found, format!("{address}: {}", api_error::status_text(&status)));
+                let is_denied = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
+                let rejection = trust.certificate_rejection(address, &status).await;
+                let is_permanent = is_denied || rejection.is_some();
+                let reason = rejection.unwrap_or_else(|| api_error::status_text(&status));
+                record(found, is_permanent, format!("{address}: {reason}"));
             }
             Err(_) => {
                 let error = format!("{address}: no response within {} s", RESPONSE_TIMEOUT.as_secs());
-                record(SeedCluster::Unknown, error);
+                record(SeedCluster::Unknown, false, error);
             }
         }
     }
-    Err(other_cluster.map_or(JoinError::NoAnswer { reason, cluster }, JoinError::Rejected))
+    Err(other_cluster.map_or(JoinError::NoAnswer(no_answer), JoinError::Rejected))
 }
 
-/// Returns the reason if the cluster does not contain this node any more.
+/// Returns the reason if the cluster does not contain this node any more, or if another process runs as this node.
 fn removal_reason(status: &Status) -> Option<String> {
     let violation = api_error::violation(status)?;
-    matches!(violation.field.as_str(), "node.uuid" | "node.id").then_some(violation.description)
+    let is_final = matches!(violation.field.as_str(), "node.uuid" | "node.id" | FORMER_PROCESS_FIELD);
+    is_final.then_some(violation.description)
 }
 
 fn joined(response: peer::JoinResponse) -> Result<Joined, String> {
@@ -200,13 +226,16 @@ fn joined(response: peer::JoinResponse) -> Result<Joined, String> {
 /// Calls the seeds until one adds this node or the time is up. `None`: this node must create a cluster.
 pub(super) async fn join_cluster(node: &Node, options: &ClusterOptions) -> Result<Option<Joined>, Fault> {
     let started = clock::now();
-    let mut logged_reason = String::new();
+    let mut logged_reasons = BTreeSet::new();
     loop {
-        let (reason, cluster) = match call_members(&options.seeds, node, None, &options.trust).await {
-            Ok(joined) => return Ok(Some(joined)),
-            Err(JoinError::Rejected(reason) | JoinError::Removed(reason)) => return Err(join_fault(reason)),
-            Err(JoinError::NoAnswer { reason, cluster }) => (reason, cluster),
-        };
+        let NoAnswer { cluster, is_permanent, reason } =
+            match call_members(&options.seeds, node, None, 0, &options.trust).await {
+                Ok(joined) => return Ok(Some(joined)),
+                Err(JoinError::Rejected(reason) | JoinError::Removed(reason)) => {
+                    return Err(join_fault(reason));
+                }
+                Err(JoinError::NoAnswer(no_answer)) => no_answer,
+            };
         if cluster.allows(options.bootstrap, started.elapsed()) {
             tracing::info!(reason, "no seed belongs to a cluster: this node creates one");
             return Ok(None);
@@ -215,9 +244,16 @@ pub(super) async fn join_cluster(node: &Node, options: &ClusterOptions) -> Resul
         if started.elapsed() >= options.join_timeout {
             return Err(join_fault(format!("no member accepted this node: {reason}")));
         }
-        if reason != logged_reason {
-            tracing::info!(reason, "this node has not joined a cluster yet: retrying");
-            logged_reason = reason;
+        // Once each, because the reasons can alternate.
+        if logged_reasons.len() < LOGGED_REASONS_MAX && logged_reasons.insert(reason.clone()) {
+            if is_permanent {
+                tracing::error!(
+                    reason,
+                    "this node cannot join the cluster until the configuration is corrected"
+                );
+            } else {
+                tracing::info!(reason, "this node has not joined a cluster yet: retrying");
+            }
         }
         clock::sleep(PAUSE).await;
     }
@@ -233,6 +269,138 @@ fn waiting_for(bootstrap: Bootstrap, cluster: SeedCluster) -> &'static str {
     }
 }
 
+/// Announces this node's address until its own map contains it. From then on the map is not older than the process.
+pub(super) async fn announce(
+    meta: Arc<MetaGroup>,
+    registry: Arc<Registry>,
+    member: Node,
+    membership: Membership,
+    seeds: Vec<String>,
+    peers: Arc<Peers>,
+    join_rejection: JoinRejection,
+) {
+    let (mut is_logged, mut is_rejected) = (false, false);
+    let boot = registry.quotas().boot();
+    loop {
+        let result = match meta.group().leader() {
+            // The leader may have only the former address of this node, so members are also called directly.
+            Some(_) => announce_to_leader(&meta, &peers, &member, boot).await,
+            None => Err(ApiError::Unavailable("the meta group has no known leader".to_owned())),
+        };
+        let result = match result {
+            Ok(()) => meta.read_epoch().await.map_err(|reason| reason.to_string()),
+            Err(ApiError::Invalid(violation)) if violation.field == FORMER_PROCESS_FIELD => {
+                return join_rejection.report_removal(violation.description);
+            }
+            Err(error) => {
+                let reason = error.to_string();
+                let map = meta.map();
+                let others = map.nodes.iter().filter(|node| node.id != member.id);
+                let others =
+                    others.map(|node| peers.peer_address(node)).filter(|address| !address.is_empty());
+                let addresses: Vec<String> = seeds.iter().cloned().chain(others).collect();
+                match call_members(&addresses, &member, Some(membership), boot, peers.trust()).await {
+                    Ok(joined) => {
+                        registry.learn_addresses(&joined.map);
+                        Ok(joined.map.epoch)
+                    }
+                    Err(JoinError::Removed(reason)) => return join_rejection.report_removal(reason),
+                    Err(
+                        JoinError::Rejected(reason)
+                        | JoinError::NoAnswer(NoAnswer { is_permanent: true, reason, .. }),
+                    ) => {
+                        if !std::mem::replace(&mut is_rejected, true) {
+                            tracing::error!(reason, "the cluster does not accept this node");
+                        }
+                        join_rejection.set_rejection(Some(reason.clone()));
+                        Err(reason)
+                    }
+                    Err(JoinError::NoAnswer(_)) => Err(reason),
+                }
+            }
+        };
+        match result {
+            Ok(epoch) => {
+                join_rejection.set_rejection(None);
+                is_rejected = false;
+                let mut maps = meta.watch();
+                let id = member.id;
+                let _ = maps.wait_for(|map| map.epoch >= epoch && map.node(id).is_some()).await;
+                log_former_nodes(&meta.map(), &member);
+                registry.mark_map_current();
+                tokio::select! {
+                    reason = wait_for_successor(maps, &member) => return join_rejection.report_removal(reason),
+                    // A second process can have joined meanwhile. The members then reject this one.
+                    () = wait_for_pause() => is_logged = false,
+                }
+            }
+            Err(reason) => {
+                if !is_rejected && !std::mem::replace(&mut is_logged, true) {
+                    tracing::info!(reason, "could not announce this node to the cluster yet: retrying");
+                }
+                clock::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Waits until the map contains another address for this node. Then a second process with a copy of the data folder has joined while
+/// this one was paused or cut off. Returns the reason to stop this process, because both have the same votes and log. Call it only
+/// after the map contains the address of this process.
+async fn wait_for_successor(mut maps: watch::Receiver<Arc<PlacementMap>>, member: &Node) -> String {
+    let is_replaced = |map: &Arc<PlacementMap>| {
+        map.node(member.id).is_some_and(|node| node.peer_address != member.peer_address)
+    };
+    let address_of = |map: watch::Ref<'_, Arc<PlacementMap>>| {
+        map.node(member.id).map(|node| node.peer_address.clone()).unwrap_or_default()
+    };
+    let address = maps.wait_for(is_replaced).await.ok().map(address_of);
+    let Some(address) = address else {
+        // The node is stopping.
+        return std::future::pending().await;
+    };
+    format!("another process runs as node {} at {address}, with a copy of this data folder", member.id)
+}
+
+/// Waits until this process has been paused for so long that another one with a copy of its data folder can have joined.
+async fn wait_for_pause() {
+    loop {
+        let begun = clock::now();
+        clock::sleep(PAUSE_CHECK_INTERVAL).await;
+        if begun.elapsed() >= PAUSE_CHECK_INTERVAL + FORMER_PROCESS_TIMEOUT {
+            return;
+        }
+    }
+}
+
+/// Announces this node through the leader of the meta group.
+async fn announce_to_leader(
+    meta: &MetaGroup,
+    peers: &Peers,
+    member: &Node,
+    boot: u64,
+) -> Result<(), ApiError> {
+    // The map in a copied data folder can be old.
+    let map = tokio::time::timeout(PAUSE * 5, meta.read_map(PAUSE * 5)).await;
+    let map =
+        map.map_err(|_| ApiError::Unavailable("the leader of the meta group does not answer".to_owned()))??;
+    check_former_process(&map, peers, member, boot).await?;
+    meta.submit(Change::AddNode(member.clone()), PAUSE * 5).await.map(drop)
+}
+
+/// Logs the other nodes that the map contains at the address of this one. Only an operator can replace them: their data folders may
+/// still exist.
+fn log_former_nodes(map: &PlacementMap, member: &Node) {
+    let has_address = |other: &&Node| other.id != member.id && other.peer_address == member.peer_address;
+    for former in map.nodes.iter().filter(has_address) {
+        let id = former.id;
+        tracing::warn!(
+            "node {id} had the address of this node before. If it has lost its data folder, rebuild its replicas with `flotilla ctl \
+             replace {id} --wait`, and then remove it with `flotilla ctl remove {id}`"
+        );
+    }
+}
+
 /// Services for other nodes until this node is open, with access control. They answer that this node belongs to no cluster.
 pub fn joining_peer_routes(trust: &ClusterTrust) -> Routes {
     let routes = Routes::new(PeerServer::new(JoiningPeerService));
@@ -240,12 +408,24 @@ pub fn joining_peer_routes(trust: &ClusterTrust) -> Routes {
 }
 
 pub(super) fn join_fault(reason: String) -> Fault {
-    Fault::Io { file: "cluster".into(), reason, is_full: false }
+    Fault::Io { file: JOIN_FAULT_FILE.into(), reason, is_full: false }
+}
+
+/// Whether a node could not join its cluster. Its data folder itself is usable.
+pub fn is_join_fault(fault: &Fault) -> bool {
+    matches!(fault, Fault::Io { file, .. } if file.as_os_str() == JOIN_FAULT_FILE)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn join_fault_differs_from_other_faults() {
+        assert!(is_join_fault(&join_fault("no member answers".to_owned())));
+        let full = Fault::Io { file: "/data/cluster".into(), reason: "disk full".to_owned(), is_full: true };
+        assert!(!is_join_fault(&full));
+    }
 
     #[test]
     fn cluster_is_created_only_without_another_one() {

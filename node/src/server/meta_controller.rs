@@ -11,12 +11,13 @@ use flotilla_proto::placement::NodeKind;
 use flotilla_proto::tenant::ClassLimits;
 use flotilla_raft::peers::Peers;
 
+use super::membership_step::MembershipStep;
 use super::tenant_quotas::{TenantQuotas, storage_by_tenant};
 use crate::meta::MetaGroup;
 use crate::meta::autoscale::{self, Autoscaler, ClusterObservation};
 use crate::meta::catalogue::Change;
-use crate::meta::catalogue::fleet;
 use crate::meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState};
+use crate::meta::catalogue::scaling;
 use crate::meta::growth::{self, GrowthThresholds};
 use crate::meta::replication;
 use crate::partition::registry::Registry;
@@ -30,8 +31,6 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 const UNREACHABLE_VOTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of replicas that are copied to one node at the same time.
 const INCOMING_REPLICAS_MAX: usize = 2;
-/// Maximum log lag, in entries, of a node that becomes a voter of the meta group.
-const LAG_MAX: u64 = 100;
 
 /// Runs the tasks of the meta leader: see the module.
 pub(super) struct MetaController {
@@ -104,7 +103,7 @@ impl MetaController {
             for result in [
                 self.reconcile_meta_group(state).await,
                 self.update_tenant_classes().await,
-                self.abort_impossible_additions(state).await,
+                self.abort_impossible_moves(state).await,
                 self.start_moves(state).await,
                 self.survey(state).await,
             ] {
@@ -122,10 +121,10 @@ impl MetaController {
         }
     }
 
-    /// Adds every node to the meta group and adjusts its voters, one change at a time.
+    /// Adds every node to the meta group and adjusts its voters, one step at a time. Records the voters in the map.
     async fn reconcile_meta_group(&self, state: &mut LeaderState) -> Result<(), ApiError> {
         let group = self.meta.group();
-        let (map, members, node_id) = (self.meta.map(), group.members(), group.node());
+        let (map, members) = (self.meta.map(), group.members());
         for node in &map.nodes {
             if group.is_responsive(node.id) {
                 state.last_heard.insert(node.id, clock::now());
@@ -137,60 +136,29 @@ impl MetaController {
         let is_alive = |node: NodeId| {
             state.last_heard.get(&node).is_some_and(|at| at.elapsed() < UNREACHABLE_VOTER_TIMEOUT)
         };
-        let target_voters = self.meta.read_catalogue(|catalogue| catalogue.desired_voters(is_alive));
-        let target_voters = if target_voters.is_empty() { vec![node_id] } else { target_voters };
-        if members.is_joint {
-            return group.finish_joint_change(&target_voters).await;
-        }
-        if let Some(added) = map.nodes.iter().find(|node| !members.contains(node.id)) {
-            return group.add_learner(added.id).await;
-        }
-        let is_up_to_date = |node: NodeId| group.lag_of(node).is_some_and(|lag| lag < LAG_MAX);
-        if let Some(added) = target_voters.iter().find(|node| {
-            !members.voters.contains(node) && group.is_responsive(**node) && is_up_to_date(**node)
-        }) {
-            return group.add_voter(*added).await;
-        }
-        let has_all = target_voters.iter().all(|node| members.voters.contains(node));
-        if let Some(removed) =
-            members.voters.iter().find(|node| !target_voters.contains(node)).filter(|_| has_all)
-        {
-            if *removed == node_id {
-                let successor =
-                    target_voters.iter().find(|node| group.is_responsive(**node) && is_up_to_date(**node));
-                return match successor {
-                    Some(successor) => group.transfer_leadership(*successor).await,
-                    None => Ok(()),
-                };
+        let target = self.meta.read_catalogue(|catalogue| {
+            catalogue.desired_meta_group(&members.voters(), group.node(), is_alive)
+        });
+        match MembershipStep::decide(&target, &group, &members) {
+            MembershipStep::UpToDate if target.replicas != map.meta => {
+                self.meta.change(Change::SetVoters(target.replicas)).await.map(drop)
             }
-            return group.remove(*removed).await;
+            MembershipStep::Wait(reason) => Err(ApiError::Unavailable(reason)),
+            step => step.perform(&group, true).await,
         }
-        let is_unknown = |node: &&NodeId| map.node(**node).is_none();
-        if let Some(removed) = members.learners.iter().find(is_unknown) {
-            return group.remove(*removed).await;
-        }
-        let voters: Vec<NodeId> = members.voters.iter().copied().collect();
-        if has_all && voters != map.meta {
-            return self.meta.change(Change::SetVoters(voters)).await.map(drop);
-        }
-        Ok(())
     }
 
-    /// Aborts the automatic additions of replicas to nodes that cannot accept them any more. They would block all later moves of
-    /// their partitions.
-    async fn abort_impossible_additions(&self, state: &LeaderState) -> Result<(), ApiError> {
+    /// Aborts moves to nodes that cannot accept the replica any more, if a later plan selects another node.
+    async fn abort_impossible_moves(&self, state: &LeaderState) -> Result<(), ApiError> {
         let map = self.meta.map();
-        let is_impossible = |m: &&Move| {
-            let MoveKind::Replica { add: Some(node), .. } = m.planned.kind else { return false };
+        let is_lost = |node: NodeId| {
             let last_heard = state.last_heard.get(&node);
-            let is_lost = last_heard.is_some_and(|at| at.elapsed() >= UNREACHABLE_VOTER_TIMEOUT);
-            // A running addition to a draining node ends first. The plan of the drain then moves the replica away.
-            (is_lost || m.state == MoveState::Queued)
-                && replication::needs_other_node(&map, &m.planned, is_lost)
+            last_heard.is_some_and(|at| at.elapsed() >= UNREACHABLE_VOTER_TIMEOUT)
         };
-        let impossible: Vec<u64> = self
-            .meta
-            .read_catalogue(|catalogue| catalogue.moves.open().filter(is_impossible).map(|m| m.id).collect());
+        let impossible = self.meta.read_catalogue(|catalogue| {
+            let (leaving, open_moves) = (&catalogue.scaling.leaving, catalogue.moves.open());
+            replication::impossible_moves(&map, leaving, open_moves, is_lost)
+        });
         for id in impossible {
             self.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await?;
         }
@@ -282,7 +250,7 @@ impl MetaController {
     /// Updates the recommended number of shard nodes.
     fn update_recommendation(&self, state: &mut LeaderState, status: &CollectedStatus) {
         let map = self.meta.map();
-        let members = fleet::active_shard_nodes(&map);
+        let members = scaling::active_shard_nodes(&map);
         if members == 0 || !self.meta.group().is_confirmed_leader() {
             // No node has joined yet, or this leader has not applied its log yet. It would recommend 0 nodes.
             return;
@@ -300,7 +268,7 @@ impl MetaController {
                 .values()
                 .fold(0, |sum, waiting| sum.saturating_add(*waiting)),
             replicas: replicas.sum(),
-            replicas_per_partition_max: fleet::replicas_per_partition_max(&map),
+            replicas_per_partition_max: scaling::replicas_per_partition_max(&map),
             is_moving: self.meta.read_catalogue(|catalogue| catalogue.moves.open().next().is_some()),
         };
         let decision = state.autoscaler.observe(&observation);
@@ -318,7 +286,7 @@ impl MetaController {
 
     /// Collects the status of all nodes, periodically and when their number changes. Rebuilds failed replicas.
     async fn survey(&self, state: &mut LeaderState) -> Result<(), ApiError> {
-        let members = fleet::active_shard_nodes(&self.meta.map());
+        let members = scaling::active_shard_nodes(&self.meta.map());
         if members == state.members && state.last_survey.is_some_and(|at| at.elapsed() < SURVEY_INTERVAL) {
             return Ok(());
         }

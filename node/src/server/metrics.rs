@@ -1,7 +1,7 @@
 //! Prometheus metrics of the node, read at each scrape.
 
-mod fleet;
 mod resources;
+mod scaling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use flotilla_proto::tenant::{TENANT_OTHER, TENANTS_NAMED_MAX};
 use flotilla_trace::LatencyHistograms;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{GaugeVec, IntCounterVec, IntGaugeVec, Opts};
+use prometheus::{GaugeVec, IntCounter, IntCounterVec, IntGaugeVec, Opts};
 
-use self::fleet::FleetMetrics;
 use self::resources::ResourceMetrics;
+use self::scaling::ScalingMetrics;
+pub(super) use self::scaling::policy_failures;
 use crate::meta::MetaGroup;
 use crate::partition::registry::Registry;
 
@@ -29,7 +30,7 @@ pub struct NodeMetrics {
     divergences: Option<IntCounterVec>,
     recall: Option<GaugeVec>,
     resources: Option<ResourceMetrics>,
-    fleet: Option<FleetMetrics>,
+    scaling: Option<ScalingMetrics>,
     tenants: Option<IntGaugeVec>,
     timings: Option<LatencyHistograms>,
 }
@@ -57,31 +58,31 @@ enum ReplicaMetric {
 }
 
 const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 18] = [
-    (ReplicaMetric::Records, "partition_records", "live records of the partition"),
-    (ReplicaMetric::Segments, "partition_segments", "sealed segments"),
-    (ReplicaMetric::Growing, "partition_growing_records", "records in growing segments"),
-    (ReplicaMetric::Unindexed, "partition_unindexed_vectors", "vectors searched by scanning"),
-    (ReplicaMetric::DiskBytes, "partition_disk_bytes", "size of the partition's files in bytes"),
-    (ReplicaMetric::MemoryBytes, "partition_memory_bytes", "memory in bytes, without memory-mapped files"),
+    (ReplicaMetric::Records, "partition_records", "Live records of the partition"),
+    (ReplicaMetric::Segments, "partition_segments", "Sealed segments"),
+    (ReplicaMetric::Growing, "partition_growing_records", "Records in growing segments"),
+    (ReplicaMetric::Unindexed, "partition_unindexed_vectors", "Vectors searched by scanning"),
+    (ReplicaMetric::DiskBytes, "partition_disk_bytes", "Size of the partition's files in bytes"),
+    (ReplicaMetric::MemoryBytes, "partition_memory_bytes", "Memory in bytes, without memory-mapped files"),
     (
         ReplicaMetric::IndexPermille,
         "partition_index_progress_permille",
-        "share of indexed vectors, in thousandths",
+        "Share of indexed vectors, in thousandths",
     ),
     (
         ReplicaMetric::Waiting,
         "partition_waiting_vectors",
-        "vectors that wait for their index; writes are delayed while there are more than index.backlog_max",
+        "Vectors that wait for their index; writes are delayed while there are more than index.backlog_max",
     ),
     (
         ReplicaMetric::Stale,
         "partition_stale_records",
-        "records in segments without an index for the current type of a field; filters on that field scan them",
+        "Records in segments without an index for the current type of a field; filters on that field scan them",
     ),
     (
         ReplicaMetric::IndexEta,
         "partition_index_eta_seconds",
-        "estimated time until all vectors are indexed; absent if unknown",
+        "Estimated time until all vectors are indexed; absent if unknown",
     ),
     (
         ReplicaMetric::IsLeader,
@@ -89,20 +90,20 @@ const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 18] = [
         "1 if the replica on this node considers itself the leader of the partition, else 0",
     ),
     (ReplicaMetric::Term, "raft_term", "Raft term of the partition"),
-    (ReplicaMetric::LogIndex, "raft_log_index", "last index in the Raft log"),
-    (ReplicaMetric::AppliedIndex, "raft_applied_index", "last applied log index"),
-    (ReplicaMetric::PurgedIndex, "raft_purged_index", "log index up to which the log is purged"),
+    (ReplicaMetric::LogIndex, "raft_log_index", "Last index in the Raft log"),
+    (ReplicaMetric::AppliedIndex, "raft_applied_index", "Last applied log index"),
+    (ReplicaMetric::PurgedIndex, "raft_purged_index", "Log index up to which the log is purged"),
     (
         ReplicaMetric::Lag,
         "replica_lag_seconds",
-        "maximum delay of the replica behind its leader; absent if unknown",
+        "Maximum delay of the replica behind its leader; absent if unknown",
     ),
     (
         ReplicaMetric::LagEntries,
         "replica_lag_entries",
-        "acknowledged log entries that this replica has not applied yet",
+        "Acknowledged log entries that this replica has not applied yet",
     ),
-    (ReplicaMetric::RecallSamples, "recall_samples", "searches compared with an exact scan since the start"),
+    (ReplicaMetric::RecallSamples, "recall_samples", "Searches compared with an exact scan since the start"),
 ];
 
 fn gauge(name: &str, help: &str, label: &str) -> Option<IntGaugeVec> {
@@ -129,22 +130,23 @@ impl NodeMetrics {
         lanes: Arc<Lanes>,
         divergences: Option<IntCounterVec>,
         timings: Option<LatencyHistograms>,
+        policy_failures: Option<IntCounter>,
     ) -> NodeMetrics {
         let partition = REPLICA_METRICS
             .iter()
             .filter_map(|(metric, name, help)| Some((*metric, by_partition(name, help)?)))
             .collect();
-        let help = "log lanes: segments, queued_bytes and lanes_* are current values, the others count since the start";
+        let help = "Log lanes: segments, queued_bytes and lanes_* are current values, the others count since the start";
         let log = gauge("log", help, "figure");
         let help =
             "1 if the replica on this node is quarantined and rejects requests until it is rebuilt, else 0";
         let quarantined = gauge("replica_quarantined", help, "partition");
-        let help = "mean share of the nearest records that searches return, over the last searches compared with an exact scan";
+        let help = "Mean share of the nearest records that searches return, over the last searches compared with an exact scan";
         let recall = GaugeVec::new(Opts::new("flotilla_recall_at_k", help), &["partition"]).ok();
         let resources = ResourceMetrics::new(registry.clone(), lanes.clone());
-        let help = "bytes stored on this node by tenant; tenants beyond the 100 largest are summed up";
+        let help = "Bytes stored on this node by tenant; tenants beyond the 100 largest are summed up";
         let tenants = gauge("tenant_storage_bytes", help, "tenant");
-        let fleet = FleetMetrics::new(meta);
+        let scaling = ScalingMetrics::new(meta, policy_failures);
         NodeMetrics {
             registry,
             lanes,
@@ -154,7 +156,7 @@ impl NodeMetrics {
             divergences,
             recall,
             resources,
-            fleet,
+            scaling,
             tenants,
             timings,
         }
@@ -266,7 +268,7 @@ impl Collector for NodeMetrics {
             self.log.iter().chain(&self.quarantined).chain(&self.tenants).flat_map(|gauge| gauge.desc());
         let node = node.chain(self.recall.iter().flat_map(|gauge| gauge.desc()));
         let node = node.chain(self.resources.iter().flat_map(|resources| resources.desc()));
-        let node = node.chain(self.fleet.iter().flat_map(|fleet| fleet.desc()));
+        let node = node.chain(self.scaling.iter().flat_map(|scaling| scaling.desc()));
         partition.chain(node).chain(self.divergences.iter().flat_map(|counter| counter.desc())).collect()
     }
 
@@ -277,7 +279,7 @@ impl Collector for NodeMetrics {
             self.log.iter().chain(&self.quarantined).chain(&self.tenants).flat_map(|gauge| gauge.collect());
         let node = node.chain(self.recall.iter().flat_map(|gauge| gauge.collect()));
         let node = node.chain(self.resources.iter().flat_map(|resources| resources.collect()));
-        let node = node.chain(self.fleet.iter().flat_map(|fleet| fleet.collect()));
+        let node = node.chain(self.scaling.iter().flat_map(|scaling| scaling.collect()));
         partition.chain(node).chain(self.divergences.iter().flat_map(|counter| counter.collect())).collect()
     }
 }

@@ -51,7 +51,7 @@ impl PressureController {
         read_permits: Arc<Semaphore>,
         withheld_permits_max: u32,
     ) -> PressureController {
-        let (resources, folder) = (registry.room().clone(), folder.to_owned());
+        let (resources, folder) = (registry.resources().clone(), folder.to_owned());
         PressureController {
             resources,
             registry,
@@ -117,7 +117,7 @@ impl PressureController {
         }
         let replicas = self.registry.serving();
         if now >= PressureStep::DropCaches {
-            self.registry.answers().clear();
+            self.registry.query_cache().clear();
             VectorCache::existing().into_iter().for_each(VectorCache::clear);
             replicas.iter().for_each(|replica| replica.drop_caches());
         }

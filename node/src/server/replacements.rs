@@ -20,8 +20,8 @@ use crate::meta::catalogue::Change;
 use crate::meta::catalogue::replacements::ReplacementPhase;
 use crate::partition::{Ownership, Replica};
 
-/// A replacement is closed if no part arrives for this time. Routers send a part more often than that, if necessary an empty
-/// one.
+/// A replacement is closed if a partition receives no part for this time. Routers send a part more often than that, if necessary
+/// an empty one.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -36,8 +36,14 @@ enum ReplacementAction {
     Wait(Vec<(ReplacementId, u64)>),
 }
 
-/// Returns the next action. A map that is older than a staged replacement cannot cancel it.
-fn next_action(epoch: Epoch, map: &Replacements, summary: &ReplacementSummary) -> ReplacementAction {
+/// Returns the next action. A map that is older than a staged replacement cannot cancel it. `has_slots` is whether the partition
+/// owns slots: partitions that were added during a replacement own none and do not take part in it.
+fn next_action(
+    epoch: Epoch,
+    map: &Replacements,
+    summary: &ReplacementSummary,
+    has_slots: bool,
+) -> ReplacementAction {
     if map.generation > summary.generation {
         return ReplacementAction::Apply;
     }
@@ -47,7 +53,11 @@ fn next_action(epoch: Epoch, map: &Replacements, summary: &ReplacementSummary) -
     if !cancelled.is_empty() {
         return ReplacementAction::Discard(cancelled);
     }
-    ReplacementAction::Wait(summary.staged.iter().map(|(id, _, sequence)| (*id, *sequence)).collect())
+    let staged = summary.staged.iter().map(|(id, _, sequence)| (*id, *sequence));
+    // If the router failed before this partition received the first step, the replacement must be closed as well.
+    let is_staged = |id: ReplacementId| summary.staged.iter().any(|(staged, ..)| *staged == id);
+    let not_begun = map.open.iter().filter(|open| has_slots && !is_staged(open.id)).map(|open| (open.id, 0));
+    ReplacementAction::Wait(staged.chain(not_begun).collect())
 }
 
 /// Finishes abandoned replacements: see the module.
@@ -68,12 +78,16 @@ impl ReplacementReconciler {
         self.last_parts.lock().retain(|(partition, _), _| is_led(*partition));
     }
 
-    /// Performs the next action for a partition that this node leads.
-    pub async fn reconcile(&self, replica: &Replica) {
+    /// Performs the next action for a partition that this node leads. Returns true if there was none.
+    pub async fn reconcile(&self, replica: &Replica) -> bool {
         let map = self.meta.map();
-        let Some((placement, _)) = map.partition(replica.id()) else { return };
-        let summary = replica.ledger().replaces.borrow().clone();
-        let result = match next_action(map.epoch, &placement.replacements, &summary) {
+        let Some((placement, _)) = map.partition(replica.id()) else { return false };
+        let summary = replica.published_state().replaces.borrow().clone();
+        let has_open = !placement.replacements.open.is_empty();
+        let has_slots = has_open && !placement.owned_keys(replica.id()).is_empty();
+        let action = next_action(map.epoch, &placement.replacements, &summary, has_slots);
+        let is_idle = action == ReplacementAction::Wait(Vec::new());
+        let result = match action {
             ReplacementAction::Apply => {
                 replica.apply_committed_replacements(&Ownership::of(placement, replica.id())).await
             }
@@ -88,6 +102,7 @@ impl ReplacementReconciler {
         if let Err(error) = result {
             tracing::debug!(partition = replica.id().0, %error, "a replacement must wait: retrying");
         }
+        is_idle
     }
 
     /// Returns the replacements that received no part for [`IDLE_MAX`].
@@ -123,6 +138,8 @@ impl ReplacementReconciler {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_proto::placement::{CommittedReplacement, OpenReplacement};
+
     use super::*;
 
     #[test]
@@ -133,14 +150,32 @@ mod tests {
             staged: vec![(a, Epoch(7), 4), (b, Epoch(9), 2)],
             ..ReplacementSummary::default()
         };
-        let mut map =
-            Replacements { generation: 3, committed: vec![(3, (9, 9))], open: vec![(a, 0), (b, 0)] };
-        assert_eq!(next_action(Epoch(9), &map, &summary), ReplacementAction::Wait(vec![(a, 4), (b, 2)]));
+        let committed =
+            |generation, id| CommittedReplacement { generation, id, request: id, content_hash: 0 };
+        let open = |id| OpenReplacement { id, request: id, opened_ms: 0 };
+        let mut map = Replacements {
+            generation: 3,
+            committed: vec![committed(3, (9, 9))],
+            open: vec![open(a), open(b)],
+        };
+        assert_eq!(
+            next_action(Epoch(9), &map, &summary, true),
+            ReplacementAction::Wait(vec![(a, 4), (b, 2)])
+        );
+        map.open.push(open((1, 3)));
+        assert_eq!(
+            next_action(Epoch(9), &map, &summary, true),
+            ReplacementAction::Wait(vec![(a, 4), (b, 2), ((1, 3), 0)])
+        );
+        assert_eq!(
+            next_action(Epoch(9), &map, &summary, false),
+            ReplacementAction::Wait(vec![(a, 4), (b, 2)])
+        );
         map.open.clear();
-        assert_eq!(next_action(Epoch(8), &map, &summary), ReplacementAction::Discard(vec![a]));
-        assert_eq!(next_action(Epoch(9), &map, &summary), ReplacementAction::Discard(vec![a, b]));
-        map.committed.push((4, a));
+        assert_eq!(next_action(Epoch(8), &map, &summary, true), ReplacementAction::Discard(vec![a]));
+        assert_eq!(next_action(Epoch(9), &map, &summary, true), ReplacementAction::Discard(vec![a, b]));
+        map.committed.push(committed(4, a));
         map.generation = 4;
-        assert_eq!(next_action(Epoch(9), &map, &summary), ReplacementAction::Apply);
+        assert_eq!(next_action(Epoch(9), &map, &summary, true), ReplacementAction::Apply);
     }
 }

@@ -47,7 +47,6 @@ impl NodeQuotas {
 }
 
 impl TenantQuotas {
-    /// Returns the next message to each node.
     pub fn next_messages(&self) -> BTreeMap<NodeId, peer::StatusRequest> {
         let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         let to_wire =

@@ -1,5 +1,7 @@
 //! Reads and moves on three nodes in one process, connected over TCP.
 
+mod hibernation;
+
 use std::time::Duration;
 
 use flotilla_port::{PortKind, PortLimits, Ports};
@@ -10,6 +12,7 @@ use flotilla_proto::record::{Key, Record};
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::shard_client::ShardClient;
+use flotilla_proto::shard::shard_server::Shard as _;
 use flotilla_proto::{shard, v1};
 use prost::Message as _;
 use tokio::sync::watch;
@@ -19,6 +22,7 @@ use tonic::{Code, Request, Status};
 use super::*;
 use crate::meta::catalogue::Change;
 use crate::meta::catalogue::moves::{MoveKind, PlannedMove};
+use crate::service::former_process::check_former_process;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -42,6 +46,7 @@ impl TestNode {
         let mut options = Options::new(folder.path().to_owned());
         options.address = address.clone();
         options.raft.entries_kept = 1_000;
+        options.raft.hibernate_after_ms = 500;
         options.log.segment_bytes = 1 << 20;
         let join_timeout = TIMEOUT;
         let peer_address_given = peer_address.clone();
@@ -238,6 +243,42 @@ async fn disconnected_replica_rejects_bounded_reads() {
     isolated.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_running_node_stops_without_successors() {
+    let cluster = TestCluster::new().await;
+    let (leader, followers) = cluster.roles(&[0, 1, 2]).await;
+    for follower in &followers {
+        cluster.members[*follower].end().await;
+    }
+    let last = &cluster.members[leader].node;
+    let (replicas, meta) = (last.registry.serving(), last.meta.group());
+    let has_successor = || {
+        let mut ids = followers.iter().map(|follower| cluster.members[*follower].node.id());
+        ids.any(|id| meta.is_responsive(id) || replicas[0].group().is_responsive(id))
+    };
+    let silence = async {
+        while has_successor() {
+            clock::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, silence).await.expect("the stopped nodes do not respond");
+    let started = clock::now();
+    last.transfer_leaderships(TIMEOUT).await;
+    assert!(started.elapsed() < TIMEOUT / 2, "{:?}", started.elapsed());
+    cluster.members[leader].end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_policy_updates_are_counted() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::open(Options::new(folder.path().to_owned())).await.unwrap();
+    node.record_policy_failure();
+    let families = prometheus::core::Collector::collect(&node.metrics());
+    let family = families.iter().find(|family| family.name() == "flotilla_scale_in_policy_failures_total");
+    assert_eq!(family.unwrap().get_metric()[0].get_counter().get_value(), 1.0);
+    node.stop().await;
+}
+
 /// After an aborted move, the map assigns the replica to other nodes while it is still a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_is_deleted_only_after_its_group_removed_it() {
@@ -259,8 +300,10 @@ async fn replica_is_deleted_only_after_its_group_removed_it() {
     let queued = async {
         loop {
             for meta in cluster.members.iter().map(|member| &member.node.meta) {
-                let queue = Change::QueueMoves { epoch: meta.map().epoch, moves: vec![removal.clone()] };
-                if meta.group().is_leader() && meta.change(queue).await.is_ok() {
+                // The cluster would add the replica again to a node that is not draining.
+                let (epoch, moves) = (meta.map().epoch, vec![removal.clone()]);
+                let drain = Change::Drain { node: node_id, epoch, moves };
+                if meta.group().is_leader() && meta.change(drain).await.is_ok() {
                     return;
                 }
             }
@@ -276,6 +319,20 @@ async fn replica_is_deleted_only_after_its_group_removed_it() {
     };
     tokio::time::timeout(TIMEOUT, deleted).await.expect("the group removes the replica");
     assert!(registry.serving().is_empty());
+    cluster.end().await;
+}
+
+/// The map can contain the address of this node for another one, for example after the loss of a data folder.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_the_replica_refers_to_the_others() {
+    let cluster = TestCluster::new().await;
+    let seed = cluster.members[0].node.map().nodes[0].peer_address.clone();
+    let (other, _) = TestNode::start(vec![seed]).await;
+    for consistency in [v1::Consistency::Linearizable, v1::Consistency::Any] {
+        let status = other.count(cluster.target_with(consistency, 0, 0), TIMEOUT).await.unwrap_err();
+        assert_eq!(retry_action(&status), RetryAction::TryNode(None), "{status:?}");
+    }
+    other.end().await;
     cluster.end().await;
 }
 
@@ -316,6 +373,33 @@ async fn call_with_newer_epoch_waits_for_the_map() {
     cluster.end().await;
 }
 
+/// Otherwise the other partitions could answer the same request with the older placement, and records could be missing or appear
+/// twice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_newer_placement_rejects_the_call() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::open(Options::new(folder.path().to_owned())).await.unwrap();
+    let spec =
+        CollectionSpec { name: "vms".into(), partitions: 1, replication_factor: 1, ..Default::default() };
+    let mut placement = node.meta.create(spec, None).await.unwrap();
+    let partition = placement.partitions[0].id;
+    let target = shard::Target {
+        collection_id: placement.id.to_string(),
+        partition: partition.0,
+        epoch: placement.epoch.0,
+        fresh: None,
+    };
+    let count = || Request::new(shard::CountRequest { target: Some(target.clone()), filter: None });
+    assert_eq!(node.shard().count(count()).await.unwrap().into_inner().count, 0);
+    let replica = node.registry.replica(partition, placement.epoch, TIMEOUT).await.unwrap().unwrap();
+    placement.epoch.0 += 1;
+    replica.apply_placement(&placement);
+    let status = node.shard().count(count()).await.unwrap_err();
+    assert!(matches!(retry_action(&status), RetryAction::RefreshPlacement(_)), "{status:?}");
+    drop(replica);
+    node.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_finds_its_cluster_behind_an_address_of_another_one() {
     let (own, own_address) = TestNode::start(Vec::new()).await;
@@ -324,7 +408,7 @@ async fn member_finds_its_cluster_behind_an_address_of_another_one() {
     let member = own.node.map().node(own.node.id()).unwrap().clone();
     let call = async |addresses: &[String]| {
         let trust = ClusterTrust::default();
-        let joined = join::call_members(addresses, &member, Some(membership), &trust).await;
+        let joined = join::call_members(addresses, &member, Some(membership), 0, &trust).await;
         joined.map(|joined| joined.membership)
     };
     let others = [other_address];
@@ -333,4 +417,49 @@ async fn member_finds_its_cluster_behind_an_address_of_another_one() {
     assert!(error.starts_with("Rejected") && error.contains("belongs to cluster"), "{error}");
     own.end().await;
     other.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_process_of_a_member_is_rejected() {
+    let (first, seed) = TestNode::start(Vec::new()).await;
+    let (second, _) = TestNode::start(vec![seed.clone()]).await;
+    let (id, boot) = (second.node.id(), second.node.registry.quotas().boot());
+    let member = second.node.map().node(id).unwrap().clone();
+    let mut moved = member.clone();
+    moved.peer_address = "127.0.0.1:1".to_owned();
+    let membership = Membership { cluster: first.node.peers.cluster(), id };
+    let other_boot = boot.wrapping_add(1);
+    let joined =
+        join::call_members(&[seed], &moved, Some(membership), other_boot, &ClusterTrust::default()).await;
+    let error = format!("{:?}", joined.map(|joined| joined.membership).unwrap_err());
+    assert!(error.starts_with("Removed") && error.contains("another process runs as node 2 at"), "{error}");
+    assert_ne!(first.node.map().node(id).unwrap().peer_address, moved.peer_address);
+    let check = async |boot| check_former_process(&first.node.map(), &first.node.peers, &moved, boot).await;
+    check(boot).await.expect("a process can have two addresses");
+    // A process that was paused during the check stops once it receives the map.
+    first.node.meta.submit(Change::AddNode(moved.clone()), TIMEOUT).await.unwrap();
+    // Otherwise the leader may send the map only to the new address.
+    first.node.peers.use_announced_address(&first.node.map(), &member);
+    let replaced = tokio::time::timeout(TIMEOUT, second.node.wait_replaced()).await.unwrap().to_string();
+    assert!(replaced.contains("another process runs as node 2 at 127.0.0.1:1"), "{replaced}");
+    second.end().await;
+    check(other_boot).await.expect("the former process has ended");
+    first.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shard_id_of_a_running_node_is_rejected() {
+    let (first, seed) = TestNode::start(Vec::new()).await;
+    let mut member = first.node.map().node(first.node.id()).unwrap().clone();
+    member.ordinal = Some(4);
+    first.node.meta.submit(Change::AddNode(member.clone()), TIMEOUT).await.unwrap();
+    let new = Member { id: NodeId(0), uuid: uuid::Uuid::from_u128(9), ..member };
+    let joined = join::call_members(&[seed], &new, None, 0, &ClusterTrust::default()).await;
+    let error = format!("{:?}", joined.map(|joined| joined.membership).unwrap_err());
+    assert!(error.starts_with("Rejected"), "{error}");
+    assert!(
+        error.contains("node 1 has the shard id 4 and is running: start this node with another"),
+        "{error}"
+    );
+    first.end().await;
 }

@@ -25,7 +25,6 @@ const UNANSWERED_MAX: usize = 512;
 /// Maximum number of buffered result messages.
 const BUFFERED_RESULTS_MAX: usize = 4;
 
-/// Stream of results.
 pub type AppendResults = Pin<Box<dyn Stream<Item = Result<peer::Appended, Status>> + Send>>;
 
 /// Serves one stream until the sender ends it or this node shuts down.

@@ -32,6 +32,13 @@ impl peer_server::Peer for JoiningPeerService {
         not_a_member()
     }
 
+    async fn hibernate(
+        &self,
+        _: Request<peer::HibernateRequest>,
+    ) -> Result<Response<peer::HibernateResponse>, Status> {
+        not_a_member()
+    }
+
     async fn digest(
         &self,
         _: Request<peer::DigestRequest>,

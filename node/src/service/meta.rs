@@ -7,7 +7,7 @@ use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{
     collection_to_wire, fields_from_wire, limits_to_wire, map_to_wire, spec_from_wire, tenancy_from_wire,
 };
-use flotilla_proto::limits::PARTITIONS_DEFAULT;
+use flotilla_proto::limits::PARTITIONS_MAX;
 use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::schema::{Hnsw, IndexKind, Quantization};
 use flotilla_proto::shard::{self, meta_server};
@@ -19,8 +19,8 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
 use super::moves::MovePlanner;
-use super::replace::change_from_wire;
-use super::{fleet, node_status, time_left, with_timeout};
+use super::replace::{change_from_wire, outcome_to_wire};
+use super::{node_status, scaling, time_left, with_timeout};
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::{Outcome, Owner};
 use crate::partition::registry::Registry;
@@ -34,10 +34,10 @@ pub struct MetaService {
     defaults: CollectionDefaults,
 }
 
-/// Defaults for new collections.
+/// Settings of new collections that do not specify them.
 #[derive(Clone, Copy, Debug)]
 pub struct CollectionDefaults {
-    /// Number of partitions.
+    /// Number of partitions; 0: one per shard node, so one on a single node.
     pub partitions: u32,
     /// Number of voting replicas per partition; 0: one per node, up to the default replication factor.
     pub replication_factor: u32,
@@ -52,7 +52,7 @@ pub struct CollectionDefaults {
 impl Default for CollectionDefaults {
     fn default() -> CollectionDefaults {
         CollectionDefaults {
-            partitions: PARTITIONS_DEFAULT,
+            partitions: 0,
             replication_factor: 0,
             is_range: false,
             index: IndexKind::default(),
@@ -62,15 +62,16 @@ impl Default for CollectionDefaults {
 }
 
 impl CollectionDefaults {
-    fn fill(&self, spec: &mut v1::CollectionSpec) {
-        if spec.partitions == 0 {
-            spec.partitions = self.partitions;
-        }
+    /// Sets the missing values of `spec`. `shard_nodes` is the number of nodes that accept replicas.
+    fn fill(&self, spec: &mut v1::CollectionSpec, shard_nodes: usize) {
         if spec.replication_factor == 0 {
             spec.replication_factor = self.replication_factor;
         }
         if self.is_range && spec.strategy() == v1::Strategy::Unspecified && spec.shard_delimiter.is_empty() {
             spec.set_strategy(v1::Strategy::Range);
+        }
+        if spec.partitions == 0 {
+            spec.partitions = partitions_for(spec, self.partitions, shard_nodes);
         }
         let is_list = |vector: &v1::VectorParams| {
             matches!(vector.kind(), v1::VectorKind::Sparse | v1::VectorKind::Multi)
@@ -101,6 +102,15 @@ impl CollectionDefaults {
             }
         }
     }
+}
+
+/// Returns the configured number of partitions, or else one per shard node: each search asks every partition, so more than that would
+/// only cost CPU time. With strategy `range`, there cannot be more partitions than ranges.
+fn partitions_for(spec: &v1::CollectionSpec, configured: u32, shard_nodes: usize) -> u32 {
+    let wanted = if configured == 0 { shard_nodes } else { configured as usize };
+    let ranges = spec.split_points.len() + 1;
+    let partitions = if spec.strategy() == v1::Strategy::Range { wanted.min(ranges) } else { wanted };
+    partitions.clamp(1, PARTITIONS_MAX as usize) as u32
 }
 
 impl MetaService {
@@ -145,7 +155,7 @@ impl meta_server::Meta for MetaService {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(with_timeout(time_left(&request), fleet::status(&self.meta)).await?))
+        Ok(Response::new(with_timeout(time_left(&request), scaling::status(&self.meta)).await?))
     }
 
     async fn scale(&self, request: Request<v1::ScaleRequest>) -> Result<Response<v1::ScaleResponse>, Status> {
@@ -153,7 +163,7 @@ impl meta_server::Meta for MetaService {
         let to = request.into_inner().to;
         let status = with_timeout(timeout, async {
             self.mover.scale(to).await?;
-            fleet::status(&self.meta).await
+            scaling::status(&self.meta).await
         })
         .await?;
         Ok(Response::new(v1::ScaleResponse { status: Some(status) }))
@@ -166,7 +176,8 @@ impl meta_server::Meta for MetaService {
         let timeout = time_left(&request);
         let shard::CreateRequest { spec, tenancy } = request.into_inner();
         let mut spec = spec.ok_or_else(|| Violation::new("spec", "is missing"))?;
-        self.defaults.fill(&mut spec);
+        let shard_nodes = self.meta.map().nodes.iter().filter(|node| node.accepts_replicas()).count();
+        self.defaults.fill(&mut spec, shard_nodes);
         let spec = spec_from_wire(spec)?;
         let owner = tenancy.map(tenancy_from_wire).transpose()?;
         let owner = owner.map(|Tenancy { tenant, class, isolation, .. }| Owner { tenant, class, isolation });
@@ -215,14 +226,14 @@ impl meta_server::Meta for MetaService {
     ) -> Result<Response<shard::ReplaceResponse>, Status> {
         let timeout = time_left(&request);
         let change = change_from_wire(&request.into_inner())?;
-        let (epoch, generation) = with_timeout(timeout, async {
+        let response = with_timeout(timeout, async {
             match self.meta.change(change).await? {
-                Outcome::Replaced { epoch, generation } => Ok((epoch, generation)),
+                Outcome::Replaced { epoch, committed } => Ok(outcome_to_wire(epoch, committed)),
                 other => Err(ApiError::Internal(format!("unexpected outcome of a replacement: {other:?}"))),
             }
         })
         .await?;
-        Ok(Response::new(shard::ReplaceResponse { epoch: epoch.0, generation }))
+        Ok(Response::new(response))
     }
 
     async fn lease(
@@ -285,9 +296,26 @@ mod tests {
         let vector = v1::VectorParams { dims: 4, index: index.into(), ..Default::default() };
         let vectors = [("a".to_owned(), vector)].into();
         let mut spec = v1::CollectionSpec { name: "c".into(), vectors, ..Default::default() };
-        defaults.fill(&mut spec);
-        assert_eq!(spec.partitions, defaults.partitions);
+        defaults.fill(&mut spec, 1);
         spec.vectors.remove("a").unwrap()
+    }
+
+    #[test]
+    fn default_partitions_follow_shard_nodes() {
+        let partitions = |defaults: CollectionDefaults, spec: &v1::CollectionSpec, shard_nodes| {
+            let mut spec = spec.clone();
+            defaults.fill(&mut spec, shard_nodes);
+            spec.partitions
+        };
+        let (defaults, spec) = (CollectionDefaults::default(), v1::CollectionSpec::default());
+        assert_eq!([0, 1, 3, 1_000].map(|nodes| partitions(defaults, &spec, nodes)), [1, 1, 3, 256]);
+        assert_eq!(partitions(CollectionDefaults { partitions: 7, ..defaults }, &spec, 3), 7);
+        assert_eq!(partitions(defaults, &v1::CollectionSpec { partitions: 5, ..spec.clone() }, 3), 5);
+        let by_range = CollectionDefaults { is_range: true, ..defaults };
+        assert_eq!(partitions(by_range, &spec, 3), 1, "there is one range");
+        assert_eq!(partitions(CollectionDefaults { partitions: 7, ..by_range }, &spec, 3), 1);
+        let two_ranges = v1::CollectionSpec { split_points: vec![v1::Key::default()], ..spec };
+        assert_eq!(partitions(by_range, &two_ranges, 3), 2);
     }
 
     #[test]

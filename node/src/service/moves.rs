@@ -1,14 +1,15 @@
 //! Converts an operator's goal into moves, and queues them.
 //!
-//! A plan is computed from the map and the status of the nodes. Applying a plan computes it again, and fails if the map has
-//! changed since. Growing a collection adds the partitions first and then queues slot moves.
+//! A plan is computed from the map, the open moves and the status of the nodes. Applying a plan computes it again. If the request
+//! contains the epoch of a map, it fails if the map has changed since. Growing a collection adds the partitions first and then queues
+//! slot moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, NodeState, Partition, PlacementMap};
+use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_proto::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_proto::schema::Strategy;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal as WireGoal;
@@ -18,11 +19,11 @@ use super::node_status;
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
 use crate::meta::catalogue::{Change, Outcome};
-use crate::meta::plan::{self, Goal, PlanInput};
+use crate::meta::plan::{self, Goal, Plan, PlanInput};
 use crate::meta::replication;
 use crate::partition::registry::Registry;
 
-/// Maximum number of attempts to queue slot moves while the map changes.
+/// Maximum number of attempts to queue moves while the map changes.
 const ATTEMPTS_MAX: u32 = 20;
 /// Copy rate in bytes per second that plans assume if there is no rate limit.
 const ASSUMED_BYTES_PER_SECOND: u64 = 64 << 20;
@@ -36,7 +37,6 @@ pub struct MovePlanner {
     peers: Arc<Peers>,
 }
 
-/// Goal of a request.
 enum RequestedGoal {
     Replicas(Goal),
     Leave(NodeId),
@@ -79,8 +79,14 @@ impl MovePlanner {
         let map = self.meta.map();
         let (moves, warnings) = match goal_from_wire(&request) {
             RequestedGoal::Replicas(goal) => {
-                let planned = plan::plan(&map, &goal, &plan_input)?;
-                (planned.moves, planned.warnings)
+                let (_, Plan { moves, mut warnings, open_moves, .. }) =
+                    self.plan_replicas(&goal, &plan_input)?;
+                if !open_moves.is_empty() {
+                    let count = open_moves.len();
+                    warnings
+                        .push(format!("earlier moves for the same purpose have not finished yet: {count}"));
+                }
+                (moves, warnings)
             }
             RequestedGoal::Leave(node) => (Vec::new(), vec![self.removal_warning(&map, node)?]),
             RequestedGoal::Grow(name, partitions) => {
@@ -92,9 +98,9 @@ impl MovePlanner {
                 )
             }
         };
-        let rate = self.rate();
+        let (names, rate) = (collection_names(&map), self.rate());
         let moves: Vec<v1::Move> =
-            moves.iter().map(|planned_move| planned_to_wire(planned_move, &map, rate)).collect();
+            moves.iter().map(|planned_move| planned_to_wire(planned_move, &names, rate)).collect();
         Ok(v1::PlanResponse {
             epoch: map.epoch.0,
             bytes: moves.iter().map(|m| m.bytes).sum(),
@@ -129,38 +135,23 @@ impl MovePlanner {
 
     /// Applies a plan.
     pub async fn apply(&self, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, ApiError> {
-        let moves = self.carry_out(request).await?;
+        let moves = self.execute_plan(request).await?;
         Ok(v1::ApplyResponse { moves, epoch: self.meta.map().epoch.0 })
     }
 
-    /// Makes the changes of a plan, queues its moves and returns their ids.
-    async fn carry_out(&self, request: v1::ApplyRequest) -> Result<Vec<u64>, ApiError> {
+    /// Makes the changes of a plan. Returns the ids of its moves, including earlier ones that serve the same goal and have not ended.
+    async fn execute_plan(&self, request: v1::ApplyRequest) -> Result<Vec<u64>, ApiError> {
         let goal = goal_from_wire(&request.plan.unwrap_or_default());
         let plan_input = self.plan_input().await?;
         let map = self.meta.map();
-        if request.epoch != 0 && request.epoch != map.epoch.0 {
-            let reason = format!(
-                "the plan is for map epoch {}, but the map is at epoch {}: plan again",
-                request.epoch, map.epoch
-            );
-            return Err(ApiError::Aborted(reason));
-        }
-        let mut drained = None;
-        let moves = match goal {
+        check_epoch(request.epoch, map.epoch)?;
+        match goal {
             RequestedGoal::Replicas(goal) => {
-                let planned = plan::plan(&map, &goal, &plan_input)?;
-                planned.check_possible(&goal)?;
-                if let Goal::Drain(node) | Goal::Replace(node, _) = goal {
-                    let state = NodeState::Draining;
-                    self.meta.change(Change::SetNodeState { node, state }).await?;
-                    drained =
-                        map.node(node).filter(|node| node.state == NodeState::Active).map(|node| node.id);
-                }
-                planned.moves
+                self.queue_replica_moves(&goal, request.epoch, &plan_input).await
             }
             RequestedGoal::Leave(node) => {
                 self.meta.change(Change::RemoveNode { node }).await?;
-                Vec::new()
+                Ok(Vec::new())
             }
             RequestedGoal::Grow(name, partitions) => {
                 let placement = find_collection(&map, &name)?;
@@ -180,23 +171,73 @@ impl MovePlanner {
                 } else {
                     self.meta.change_collection(grow).await?
                 };
-                return self.queue_slots(grown.id, &plan_input).await;
+                self.queue_slots(grown.id, &plan_input).await
             }
-        };
-        if moves.is_empty() {
-            return Ok(Vec::new());
         }
-        let epoch = self.meta.map().epoch;
-        match self.meta.change(Change::QueueMoves { epoch, moves }).await {
-            Ok(Outcome::Moves(moves)) => Ok(moves),
-            Ok(other) => Err(ApiError::Internal(format!("unexpected outcome: {other:?}"))),
-            Err(error) => {
-                // Without moves, the node would stay in the state `draining`.
-                if let Some(node) = drained {
-                    let state = NodeState::Active;
-                    self.meta.change(Change::SetNodeState { node, state }).await?;
+    }
+
+    /// Plans a goal behind the open moves. Returns the epoch of the map that the plan uses.
+    fn plan_replicas(&self, goal: &Goal, plan_input: &PlanInput) -> Result<(Epoch, Plan), ApiError> {
+        let (map, open) = self.meta.read_catalogue(|catalogue| {
+            (catalogue.map.share(), catalogue.moves.open().cloned().collect::<Vec<Move>>())
+        });
+        Ok((map.epoch, plan::plan_behind(&open, map, goal, plan_input)?))
+    }
+
+    /// Queues the moves that a goal still requires. Returns their ids, and those of the open moves that serve the same goal.
+    async fn queue_replica_moves(
+        &self,
+        goal: &Goal,
+        mut requested_epoch: u64,
+        plan_input: &PlanInput,
+    ) -> Result<Vec<u64>, ApiError> {
+        let (epoch, planned) = self.plan_replicas(goal, plan_input)?;
+        check_epoch(requested_epoch, epoch)?;
+        planned.check_possible(goal)?;
+        for id in planned.impossible_moves {
+            match self.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await {
+                Ok(outcome) => requested_epoch = epoch_after_abort(requested_epoch, &outcome),
+                // The move has ended in the meantime.
+                Err(ApiError::Aborted(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.queue(|| {
+            let (epoch, planned) = self.plan_replicas(goal, plan_input)?;
+            check_epoch(requested_epoch, epoch)?;
+            planned.check_possible(goal)?;
+            let is_complete = planned.is_complete();
+            let Plan { moves, open_moves, .. } = planned;
+            let change = match *goal {
+                // One command for both changes: if its outcome is unknown, the state of the node still matches its moves.
+                Goal::Drain(node) | Goal::Replace(node, _) if is_complete => {
+                    Some(Change::Drain { node, epoch, moves })
                 }
-                Err(error)
+                _ if moves.is_empty() => None,
+                // A node that keeps some of its replicas also keeps its state.
+                _ => Some(Change::QueueMoves { epoch, moves }),
+            };
+            Ok((open_moves, change))
+        })
+        .await
+    }
+
+    /// Makes the change that `plan` returns. Returns the ids of its moves, after those that `plan` returns. Plans again if the map
+    /// changes meanwhile.
+    async fn queue(
+        &self,
+        plan: impl Fn() -> Result<(Vec<u64>, Option<Change>), ApiError>,
+    ) -> Result<Vec<u64>, ApiError> {
+        let mut attempts = 0;
+        loop {
+            let (open_moves, change) = plan()?;
+            let Some(change) = change else { return Ok(open_moves) };
+            attempts += 1;
+            match self.meta.change(change).await {
+                Ok(Outcome::Moves(moves)) => return Ok([open_moves, moves].concat()),
+                Ok(other) => return Err(ApiError::Internal(format!("unexpected outcome: {other:?}"))),
+                Err(ApiError::Aborted(_)) if attempts < ATTEMPTS_MAX => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -204,7 +245,7 @@ impl MovePlanner {
     /// Queues the remaining moves away from draining nodes. Periodic calls continue a scale-in request after failed or
     /// aborted moves.
     pub async fn queue_draining_moves(&self, plan_input: &PlanInput) -> Result<(), ApiError> {
-        let draining = self.meta.read_catalogue(|catalogue| catalogue.fleet.leaving.clone());
+        let draining = self.meta.read_catalogue(|catalogue| catalogue.scaling.leaving.clone());
         let moving = self.partitions_with_open_moves();
         for node in draining {
             let map = self.meta.map();
@@ -226,8 +267,7 @@ impl MovePlanner {
         Ok(())
     }
 
-    /// Queues the replicas that collections with the default number of replicas lack, because the cluster had fewer nodes when
-    /// they were created.
+    /// Queues the additions of missing replicas.
     pub async fn queue_missing_replicas(&self, plan_input: &PlanInput) -> Result<(), ApiError> {
         let (moving, map) = (self.partitions_with_open_moves(), self.meta.map());
         let moves = replication::missing_replicas(&map, plan_input, &moving);
@@ -236,7 +276,7 @@ impl MovePlanner {
         }
         let replicas = moves.len();
         self.meta.change(Change::QueueMoves { epoch: map.epoch, moves }).await?;
-        tracing::info!(replicas, "adding replicas, because the cluster has more nodes now");
+        tracing::info!(replicas, "adding missing replicas");
         Ok(())
     }
 
@@ -275,37 +315,31 @@ impl MovePlanner {
         expected
     }
 
-    /// Queues the slot moves that balance a collection, behind the open moves. Plans again if the map changes meanwhile.
+    /// Queues the slot moves that balance a collection, behind the open moves. Returns only the new ones.
     async fn queue_slots(
         &self,
         collection: CollectionId,
         plan_input: &PlanInput,
     ) -> Result<Vec<u64>, ApiError> {
-        let mut attempts = 0;
-        loop {
+        self.queue(|| {
             let map = self.meta.map();
             let not_found = || ApiError::NotFound("collection", collection.to_string());
             let placement = map.collection_by_id(collection).ok_or_else(not_found)?;
             let moves = slot_moves(&self.after_open_moves(placement), plan_input);
-            if moves.is_empty() {
-                return Ok(Vec::new());
-            }
-            attempts += 1;
-            match self.meta.change(Change::QueueMoves { epoch: map.epoch, moves }).await {
-                Ok(Outcome::Moves(moves)) => return Ok(moves),
-                Ok(other) => return Err(ApiError::Internal(format!("unexpected outcome: {other:?}"))),
-                Err(ApiError::Aborted(_)) if attempts < ATTEMPTS_MAX => {}
-                Err(error) => return Err(error),
-            }
-        }
+            let is_balanced = moves.is_empty();
+            let change = Change::QueueMoves { epoch: map.epoch, moves };
+            Ok((Vec::new(), (!is_balanced).then_some(change)))
+        })
+        .await
     }
 
     /// Returns all recorded moves.
     pub async fn moves(&self) -> Result<v1::MovesResponse, ApiError> {
         self.meta.read_fence().await?;
         let (map, rate) = (self.meta.map(), self.rate());
+        let names = collection_names(&map);
         Ok(self.meta.read_catalogue(|catalogue| v1::MovesResponse {
-            moves: catalogue.moves.all().map(|m| move_to_wire(m, &map, rate)).collect(),
+            moves: catalogue.moves.all().map(|m| move_to_wire(m, &names, rate)).collect(),
             paused: catalogue.moves.is_paused,
             bytes_per_second: catalogue.moves.bytes_per_second,
             epoch: catalogue.map.epoch.0,
@@ -354,7 +388,7 @@ impl MovePlanner {
         let can_spare = map.partition(partition).is_some_and(|(_, p)| p.replicas.len() >= 3 || !is_voter(p));
         if !can_spare {
             return Err(ApiError::Unavailable(format!(
-                "partition {partition} has fewer than 3 replicas: none can be rebuilt before another one is added"
+                "partition {partition} has fewer than 3 replicas: add a replica before you rebuild this one"
             )));
         }
         let planned = plan::plan(&map, &Goal::Rebuild(partition, node), &PlanInput::default())?;
@@ -364,6 +398,23 @@ impl MovePlanner {
 
 fn find_collection<'a>(map: &'a PlacementMap, name: &str) -> Result<&'a CollectionPlacement, ApiError> {
     map.collection(name).ok_or_else(|| ApiError::NotFound("collection", name.to_owned()))
+}
+
+/// Rejects a plan for another map. `requested` is 0 for a plan that is made now.
+fn check_epoch(requested: u64, current: Epoch) -> Result<(), ApiError> {
+    if requested != 0 && requested != current.0 {
+        let reason =
+            format!("the plan is for map epoch {requested}, but the map is at epoch {current}: plan again");
+        return Err(ApiError::Aborted(reason));
+    }
+    Ok(())
+}
+
+/// Returns the epoch that a plan requires after it has aborted a move. The abort of a running move raises the epoch by one. After a
+/// larger increase, the map also contains another change, so the plan remains outdated.
+fn epoch_after_abort(requested: u64, outcome: &Outcome) -> u64 {
+    let next = requested.saturating_add(1);
+    if requested != 0 && *outcome == Outcome::Epoch(Epoch(next)) { next } else { requested }
 }
 
 fn check_growth(placement: &CollectionPlacement, partitions: u32) -> Result<(), ApiError> {
@@ -412,12 +463,14 @@ fn slot_moves(placement: &CollectionPlacement, plan_input: &PlanInput) -> Vec<Pl
     moves.into_iter().map(planned).collect()
 }
 
-fn planned_to_wire(planned_move: &PlannedMove, map: &PlacementMap, rate: u64) -> v1::Move {
+/// Returns the names of all collections. There can be thousands of them and of moves, so a search for each move would take long.
+fn collection_names(map: &PlacementMap) -> BTreeMap<CollectionId, &str> {
+    map.collections.iter().map(|collection| (collection.id, collection.spec.name.as_str())).collect()
+}
+
+fn planned_to_wire(planned_move: &PlannedMove, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1::Move {
     let mut wire = v1::Move {
-        collection: map
-            .collection_by_id(planned_move.collection)
-            .map(|c| c.spec.name.clone())
-            .unwrap_or_default(),
+        collection: names.get(&planned_move.collection).copied().unwrap_or_default().to_owned(),
         bytes: planned_move.bytes,
         seconds: planned_move.bytes as f64 / rate.max(1) as f64,
         reason: planned_move.reason.clone(),
@@ -438,7 +491,7 @@ fn planned_to_wire(planned_move: &PlannedMove, map: &PlacementMap, rate: u64) ->
     wire
 }
 
-fn move_to_wire(m: &Move, map: &PlacementMap, rate: u64) -> v1::Move {
+fn move_to_wire(m: &Move, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1::Move {
     let state = match m.state {
         MoveState::Queued => v1::MoveState::Queued,
         MoveState::Running => v1::MoveState::Running,
@@ -451,6 +504,55 @@ fn move_to_wire(m: &Move, map: &PlacementMap, rate: u64) -> v1::Move {
         state: state.into(),
         progress: f64::from(m.permille) / 1000.0,
         note: m.note.clone(),
-        ..planned_to_wire(&m.planned, map, rate)
+        ..planned_to_wire(&m.planned, names, rate)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_proto::placement::Node;
+    use flotilla_proto::schema::CollectionSpec;
+
+    use super::*;
+    use crate::meta::catalogue::{Catalogue, decode_outcome};
+
+    fn apply(catalogue: &mut Catalogue, change: &Change) -> Outcome {
+        let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
+        decode_outcome(&reply).unwrap().unwrap()
+    }
+
+    #[test]
+    fn plan_remains_valid_after_its_own_aborts() {
+        let mut catalogue = Catalogue::default();
+        for n in 1..=2 {
+            apply(&mut catalogue, &Change::AddNode(Node::new(NodeId(0), uuid::Uuid::from_u128(n), "h:1")));
+        }
+        let spec =
+            CollectionSpec { name: "a".into(), partitions: 2, replication_factor: 1, ..Default::default() };
+        let id = uuid::Uuid::nil();
+        apply(&mut catalogue, &Change::Create { id, spec, alive: vec![NodeId(1)], owner: None });
+        let to_node_2 = |partition| PlannedMove {
+            collection: id,
+            kind: MoveKind::Replica { partition, add: Some(NodeId(2)), remove: Some(NodeId(1)) },
+            bytes: 0,
+            reason: String::new(),
+        };
+        let moves = [1, 2].map(|partition| to_node_2(PartitionId(partition))).into();
+        let epoch = catalogue.map.epoch;
+        apply(&mut catalogue, &Change::QueueMoves { epoch, moves });
+        apply(&mut catalogue, &Change::StartMove { id: 1 });
+        let mut requested = catalogue.map.epoch.0;
+        for id in [1, 2] {
+            let outcome = apply(&mut catalogue, &Change::ControlMoves(MoveControl::Abort(Some(id))));
+            requested = epoch_after_abort(requested, &outcome);
+            assert_eq!(check_epoch(requested, catalogue.map.epoch), Ok(()), "move {id}");
+        }
+        let later = Outcome::Epoch(Epoch(requested + 2));
+        assert_eq!(
+            epoch_after_abort(requested, &later),
+            requested,
+            "the map has also changed in another way"
+        );
+        assert_eq!(epoch_after_abort(0, &Outcome::Epoch(Epoch(1))), 0, "the request contains no epoch");
     }
 }

@@ -20,10 +20,10 @@ const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// Number of log entries that a responding follower may lack before it counts as behind.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
 
-/// The collected status.
+/// The combined status of all reachable nodes.
 #[derive(Clone, Debug, Default)]
 pub struct CollectedStatus {
-    /// Input for plans.
+    /// The part of the status that plans for moves use.
     pub plan_input: PlanInput,
     /// Replicas that do not serve: (partition, node, reason).
     pub failed_replicas: Vec<(PartitionId, NodeId, String)>,
@@ -33,7 +33,7 @@ pub struct CollectedStatus {
     pub records: BTreeMap<PartitionId, u64>,
     /// Accepted writes of tenants on each node.
     pub accepted_writes: BTreeMap<NodeId, AcceptedWrites>,
-    /// Stored bytes of each partition, in files and in memory.
+    /// Size of the live records of each partition, in files and in memory.
     pub stored_bytes: BTreeMap<PartitionId, u64>,
     /// Number of vectors that wait for their index: the maximum over the replicas of each partition.
     pub waiting_vectors: BTreeMap<PartitionId, u64>,
@@ -149,13 +149,18 @@ pub fn own_status(
             records: status.records,
             quarantined: String::new(),
             waiting_vectors: status.waiting_vectors,
-            stored_bytes: status.disk_bytes + status.growing_bytes,
+            stored_bytes: status.stored_bytes,
         }
     };
     let mut replicas: Vec<peer::ReplicaStatus> = registry.serving().iter().map(status).collect();
     replicas.extend(registry.quarantined().into_iter().map(|(partition, quarantined)| peer::ReplicaStatus {
         partition: partition.0,
         quarantined,
+        ..Default::default()
+    }));
+    replicas.extend(registry.unused().into_iter().map(|partition| peer::ReplicaStatus {
+        partition: partition.0,
+        is_leader: true,
         ..Default::default()
     }));
     peer::StatusResponse {
@@ -166,6 +171,7 @@ pub fn own_status(
         load: Some(load(registry, meta)),
         boot,
         tenants,
+        cluster: peers.cluster().to_string(),
     }
 }
 
@@ -174,10 +180,12 @@ pub fn own_status(
 pub fn leaderships(registry: &Registry, meta: &MetaGroup, peers: &Peers) -> shard::NodeResponse {
     let mut leads: Vec<u64> =
         meta.group().is_confirmed_leader().then_some(META_GROUP.0).into_iter().collect();
+    // This node has the only replicas of these partitions.
+    leads.extend(registry.unused().into_iter().map(|partition| partition.0));
     let mut replicas_behind: BTreeMap<NodeId, u64> = BTreeMap::new();
     for replica in registry.serving() {
         let group = replica.group();
-        if group.is_confirmed_leader() {
+        if group.is_active_leader() {
             leads.push(replica.id().0);
         }
         // Also after the loss of the quorum, the leader still has the progress of its followers.
@@ -205,7 +213,7 @@ fn is_behind(group: &Group, node: NodeId) -> bool {
 }
 
 fn load(registry: &Registry, meta: &MetaGroup) -> peer::NodeLoad {
-    let resources = registry.room();
+    let resources = registry.resources();
     let (used, limit) = resources.memory();
     let p99 = resources.load().p99().unwrap_or_default();
     peer::NodeLoad {

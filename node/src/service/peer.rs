@@ -1,4 +1,4 @@
-//! gRPC service for other nodes, besides Raft: joining, changes of the catalogue, read indexes, digests and status.
+//! gRPC service for other nodes, besides Raft: joining, changes of the catalogue, read indexes, hibernation, digests and status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use flotilla_proto::ring::HASH_VERSION;
 use flotilla_raft::peers::Peers;
 use tonic::{Request, Response, Status};
 
+use super::former_process::{check_former_process, check_ordinal};
 use super::raft::check_target;
 use super::{digests, node_status, time_left, with_timeout};
 use crate::meta::MetaGroup;
@@ -34,7 +35,7 @@ impl PeerService {
         PeerService { registry, meta, peers }
     }
 
-    async fn introduce(&self, request: peer::JoinRequest) -> Result<peer::JoinResponse, ApiError> {
+    async fn add_node(&self, request: peer::JoinRequest) -> Result<peer::JoinResponse, ApiError> {
         let node = request.node.ok_or_else(|| Violation::new("node", "is missing"))?;
         let cluster = self.peers.cluster().to_string();
         if !request.cluster.is_empty() && request.cluster != cluster {
@@ -51,6 +52,11 @@ impl PeerService {
         }
         let mut node = node_from_wire(node)?;
         node.state = NodeState::Active;
+        let map = self.meta.map();
+        check_former_process(&map, &self.peers, &node, request.boot).await?;
+        check_ordinal(&map, &self.peers, &node).await?;
+        // The meta group may need this address to elect a leader, which then stores it.
+        self.peers.use_announced_address(&self.meta.map(), &node);
         // Until the first node is in the map, a new node would get the first node's id.
         if node.id == NodeId(0) && self.meta.map().nodes.is_empty() {
             return Err(ApiError::Unavailable(
@@ -87,7 +93,7 @@ impl peer_server::Peer for PeerService {
         request: Request<peer::JoinRequest>,
     ) -> Result<Response<peer::JoinResponse>, Status> {
         let timeout = time_left(&request);
-        Ok(Response::new(with_timeout(timeout, self.introduce(request.into_inner())).await?))
+        Ok(Response::new(with_timeout(timeout, self.add_node(request.into_inner())).await?))
     }
 
     async fn read_indexes(
@@ -101,6 +107,17 @@ impl peer_server::Peer for PeerService {
         let partitions: Vec<PartitionId> = partitions.into_iter().map(PartitionId).collect();
         let indexes = self.registry.read_indexes(&partitions).await;
         Ok(Response::new(peer::ReadIndexesResponse { indexes }))
+    }
+
+    async fn hibernate(
+        &self,
+        request: Request<peer::HibernateRequest>,
+    ) -> Result<Response<peer::HibernateResponse>, Status> {
+        let peer::HibernateRequest { to, groups } = request.into_inner();
+        check_target(&self.peers, to.as_ref())?;
+        let from = NodeId(to.map_or(0, |to| to.from));
+        let accepted = self.registry.accept_hibernation(from, &groups);
+        Ok(Response::new(peer::HibernateResponse { accepted }))
     }
 
     async fn digest(

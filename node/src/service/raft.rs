@@ -28,7 +28,11 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns the group of a call. Returns an error if the call is for another node or cluster.
 pub(super) fn check_target(peers: &Peers, to: Option<&peer::To>) -> Result<PartitionId, ApiError> {
     let to = to.ok_or_else(|| flotilla_proto::api_error::Violation::new("to", "is missing"))?;
-    if to.cluster != peers.cluster().to_string() || to.node != peers.node().0 {
+    let is_foreign = to.cluster != peers.cluster().to_string();
+    if is_foreign {
+        peers.log_foreign_call(&to.cluster);
+    }
+    if is_foreign || to.node != peers.node().0 {
         return Err(ApiError::Unavailable(format!(
             "this is node {} of cluster {}, not node {} of cluster {}",
             peers.node(),
@@ -50,8 +54,8 @@ pub(super) struct RaftGroups {
 impl RaftGroups {
     pub fn group(&self, group: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
         match group {
-            META_GROUP => Ok(self.meta.door()),
-            group => self.registry.door(group),
+            META_GROUP => Ok(self.meta.raft_handler()),
+            group => self.registry.raft_handler(group),
         }
     }
 }
@@ -87,7 +91,7 @@ impl RaftService {
         if group == META_GROUP { meta.folder().to_owned() } else { registry.folder_of(group) }
     }
 
-    /// Receives the pieces of an offered snapshot, and replaces the state of the replica with it.
+    /// Receives the pieces of an offered snapshot, and replaces the state of the replica with it, unless the replica is newer.
     async fn receive(&self, mut pieces: Streaming<peer::SnapshotPiece>) -> Result<Bytes, Status> {
         let _permit = self.permits.try_acquire().map_err(|_| {
             ApiError::Unavailable(format!("already receiving {INCOMING_SNAPSHOTS_MAX} snapshots: retry"))
@@ -111,19 +115,19 @@ impl RaftService {
             result.map_err(|e| Status::internal(e.to_string()))?;
             piece = next_piece(&mut pieces).await?;
         }
-        let finished = task::spawn_cpu(move || inbox.finish()).await;
-        finished
+        let verifying = task::spawn_cpu(move || inbox.verify().map(|()| inbox)).await;
+        let inbox = verifying
             .map_err(|e| Status::internal(e.to_string()))?
             .map_err(|e| Status::internal(e.to_string()))?;
         let end = handler::offer_end(&head)?;
-        tracing::info!(group = group.0, end, "received a snapshot: restarting the replica from it");
+        tracing::info!(group = group.0, end, "received a snapshot: restarting the replica");
         // Runs in its own task: the installation must complete even if the sender cancels the call.
         let groups = self.groups.clone();
         let installing = task::spawn(async move {
             if group == META_GROUP {
-                groups.meta.install().await.map_err(|error| ApiError::Internal(error.to_string()))
+                groups.meta.install(inbox, end).await.map_err(|error| ApiError::Internal(error.to_string()))
             } else {
-                groups.registry.install(group).await
+                groups.registry.install(group, inbox, end).await
             }
         });
         installing.await.map_err(|error| Status::internal(error.to_string()))??;

@@ -5,9 +5,11 @@ use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::filter_from_wire;
 use flotilla_proto::ids::Epoch;
 use flotilla_proto::limits::BATCH_MAX;
+use flotilla_proto::placement::{CommittedReplacement, ReplacementId};
 use flotilla_proto::schema::check_max;
 use flotilla_proto::shard::replace_request::Turn as WireTurn;
 use flotilla_proto::shard::{self, replace_step::Step};
+use flotilla_proto::v1;
 
 use super::write::records_from_wire;
 use crate::machine::command::RequestId;
@@ -37,21 +39,26 @@ pub(super) async fn step(
             let (affected, log_index) = replica.replace_stage(id, sequence, &records, owned).await?;
             Ok(shard::WriteResponse { affected, log_index, ..Default::default() })
         }
-        Step::Settle(shard::ReplaceSettle {}) => {
-            let applied = replica.replace_settle(id, owned).await?;
-            let applied = applied.ok_or_else(|| {
-                ApiError::Aborted(
+        Step::Settle(shard::ReplaceSettle { is_retry }) => {
+            let generation = owned.replaces.generation;
+            match replica.replace_settle(id, owned).await? {
+                Some(applied) => Ok(shard::WriteResponse {
+                    affected: applied.written,
+                    inserted: applied.inserted,
+                    removed: applied.removed,
+                    log_index: applied.index,
+                    generation,
+                    ..Default::default()
+                }),
+                // The partition is newer than the replacement. It got its records from others, which report them.
+                None if is_retry && owned.replaces.committed_by_id(id).is_some() => {
+                    let (_, log_index) = replica.log_positions();
+                    Ok(shard::WriteResponse { log_index, generation, ..Default::default() })
+                }
+                None => Err(ApiError::Aborted(
                     "the replacement was applied, but its result has already been dropped".to_owned(),
-                )
-            })?;
-            Ok(shard::WriteResponse {
-                affected: applied.written,
-                inserted: applied.inserted,
-                removed: applied.removed,
-                log_index: applied.index,
-                generation: owned.replaces.generation,
-                ..Default::default()
-            })
+                )),
+            }
         }
     }
 }
@@ -62,11 +69,35 @@ pub(super) fn change_from_wire(request: &shard::ReplaceRequest) -> Result<Change
         .collection_id
         .parse()
         .map_err(|_| Violation::new("collection_id", format!("`{}` is not an id", request.collection_id)))?;
-    let id = request.id.as_ref().ok_or_else(|| Violation::new("id", "is missing"))?;
     let phase = match request.turn() {
-        WireTurn::Open => ReplacementPhase::Open { now_ms: clock::unix_millis() },
-        WireTurn::Commit => ReplacementPhase::Commit { settled: request.settled },
+        WireTurn::Open => {
+            let request = id_from_wire("request", request.request)?;
+            ReplacementPhase::Open { now_ms: clock::unix_millis(), request }
+        }
+        WireTurn::Commit => {
+            ReplacementPhase::Commit { settled: request.settled, content_hash: request.content_hash }
+        }
         WireTurn::Close => ReplacementPhase::Close,
     };
-    Ok(Change::Replace { collection, id: (id.client, id.serial), turn: phase })
+    Ok(Change::Replace { collection, id: id_from_wire("id", request.id)?, turn: phase })
+}
+
+fn id_from_wire(field: &str, id: Option<v1::RequestId>) -> Result<ReplacementId, Violation> {
+    let id = id.ok_or_else(|| Violation::new(field, "is missing"))?;
+    Ok((id.client, id.serial))
+}
+
+/// Converts the outcome of a step of a replacement.
+pub(super) fn outcome_to_wire(
+    epoch: Epoch,
+    committed: Option<CommittedReplacement>,
+) -> shard::ReplaceResponse {
+    let id =
+        |committed: CommittedReplacement| v1::RequestId { client: committed.id.0, serial: committed.id.1 };
+    shard::ReplaceResponse {
+        epoch: epoch.0,
+        generation: committed.map_or(0, |committed| committed.generation),
+        id: committed.map(id),
+        content_hash: committed.map_or(0, |committed| committed.content_hash),
+    }
 }

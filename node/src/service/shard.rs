@@ -9,8 +9,8 @@ use flotilla_env::clock::{self, Instant};
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{
-    aggregations_from_wire, check_search_effort, filter_from_wire, key_from_wire, key_to_wire,
-    placement_to_wire, value_from_wire, value_to_wire, vector_from_wire,
+    aggregations_from_wire, check_search_effort, filter_from_wire, key_from_wire, placement_to_wire,
+    value_from_wire, vector_from_wire,
 };
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::group::{GroupBy, group_size};
@@ -24,13 +24,14 @@ use flotilla_proto::schema::{CollectionSpec, Hnsw, check_key_prefix, check_max, 
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::shard::{self, shard_server};
 use flotilla_proto::v1;
-use flotilla_query::{Grouping, KeyRange, PartitionSearch, UnknownFields};
+use flotilla_query::{Grouping, KeyRange, PartitionSearch, UnknownFields, candidates_per_hit};
 use flotilla_storage::vectors;
 use flotilla_trace::LatencyHistograms;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::fulltext::{text_from_wire, text_stats_request_from_wire, text_stats_to_wire};
+use super::search_result::search_result_to_wire;
 use super::write::{write_from_wire, written_to_wire};
 use super::{replace, time_left, with_timeout};
 use crate::machine::command::RequestId;
@@ -38,9 +39,7 @@ use crate::meta::MetaGroup;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::query_cache::CacheKey;
 use crate::partition::registry::Registry;
-use crate::partition::{
-    AggregateQuery, Ownership, PartitionSearchResult, ReadTerms, RecordParts, Replica, ScanQuery, ScanStart,
-};
+use crate::partition::{AggregateQuery, Ownership, ReadTerms, RecordParts, Replica, ScanQuery, ScanStart};
 
 /// Maximum time that a call waits for a newer map. After that, the caller should use another node.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -148,36 +147,62 @@ impl ShardService {
         flotilla_trace::record_target(id.0, &collection);
         let map_timeout = timeout.min(MAP_WAIT_MAX);
         self.wait_for_epoch(collection, Epoch(target.epoch), map_timeout).await?;
-        let replica = self.registry.replica(id, Epoch(target.epoch), timeout).await?;
+        let replica = self.registry.replica(id, Epoch(target.epoch), map_timeout).await?;
         let map = self.meta.map();
-        let placement = map.collection_by_id(collection);
+        // The lookup by name is faster than the one by id.
+        let named = replica.as_ref().and_then(|replica| map.collection(&replica.spec().name));
+        let placement =
+            named.filter(|placement| placement.id == collection).or_else(|| map.collection_by_id(collection));
         let is_current = placement.is_some_and(|p| {
             p.epoch.0 <= target.epoch && p.partitions.iter().any(|partition| partition.id == id)
         });
         match (replica, placement) {
             (Some(replica), Some(placement)) if is_current && replica.collection() == collection => {
-                // This node receives the map before its replicas follow it.
-                if *replica.spec() != placement.spec {
-                    self.registry.wait_for_epoch(placement.epoch, map_timeout).await?;
-                }
                 let mut owned = replica.ownership();
                 if owned.epoch != placement.epoch {
+                    // This node receives the map before its replicas follow it.
+                    if *replica.spec() != placement.spec {
+                        self.registry.wait_for_epoch(placement.epoch, map_timeout).await?;
+                    }
                     replica.apply_placement(placement);
                     owned = replica.ownership();
                 }
+                // The replica can have applied a newer placement than `map` contains. Other partitions may still answer this
+                // request with the caller's placement.
+                if owned.epoch.0 > target.epoch {
+                    return Err(self.stale_epoch(collection, target.epoch));
+                }
                 Ok((replica, owned))
             }
-            (_, placement) => Err(ApiError::StaleEpoch {
-                seen: target.epoch,
-                current: map.epoch.0,
-                placement: placement.map(placement_to_wire).map(Box::new),
-            }),
+            // The placement is current, but it refers to another node, which had this node's address before.
+            (None, Some(_)) if is_current => {
+                let reason = format!("node {} has no replica of partition {id}", self.registry.node());
+                Err(ApiError::Unavailable(reason))
+            }
+            _ => Err(self.stale_epoch(collection, target.epoch)),
         }
+    }
+
+    /// Returns the error for a request with an outdated placement. Contains the newest one.
+    fn stale_epoch(&self, collection: CollectionId, seen: u64) -> ApiError {
+        let map = self.meta.map();
+        let placement = map.collection_by_id(collection).map(placement_to_wire).map(Box::new);
+        ApiError::StaleEpoch { seen, current: map.epoch.0, placement }
     }
 }
 
+/// Returns the status of a closed partition without records. The request does not open it.
+fn empty_status(partition: u64) -> shard::StatusResponse {
+    let indexing = v1::PartitionIndexing { partition, progress: 1.0, ..Default::default() };
+    let status = v1::CollectionStatus { index_progress: 1.0, indexing: vec![indexing], ..Default::default() };
+    shard::StatusResponse { status: Some(status), log_index: 0 }
+}
+
 pub(super) fn keys_from_wire(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> {
-    keys.into_iter().enumerate().map(|(n, key)| key_from_wire(&format!("keys[{n}]"), Some(key))).collect()
+    let convert = |(n, key): (usize, v1::Key)| {
+        key_from_wire("", Some(key)).map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
+    };
+    keys.into_iter().enumerate().map(convert).collect()
 }
 
 fn compiled(filter: Option<v1::Filter>, spec: &CollectionSpec) -> Result<Option<CompiledFilter>, Violation> {
@@ -243,9 +268,14 @@ fn search_from_wire(
         (0, None) => Hnsw::default().ef_search,
         (ef, _) => ef,
     };
-    let max_distance = search.score_threshold.map(|score| vector.max_distance(score));
-    let query = vectors::query(vector, &query);
-    Ok(PartitionSearch { vector: name.to_owned(), query, ef: ef as usize, max_distance, ..partition_search })
+    Ok(PartitionSearch {
+        vector: name.to_owned(),
+        query: vectors::into_query(vector, query),
+        ef: ef as usize,
+        candidates_per_hit: if search.ef == 0 { candidates_per_hit(&vector.index) } else { 0 },
+        max_distance: search.score_threshold.map(|score| vector.max_distance(score)),
+        ..partition_search
+    })
 }
 
 /// Converts the grouping of a search. `only` contains the requested groups; if it is empty, the nearest groups are returned.
@@ -278,10 +308,6 @@ fn parts_from_wire(
     Ok(RecordParts { payload: with_payload || fields.is_some(), fields, vectors: with_vectors })
 }
 
-fn hit_to_wire(hit: &flotilla_query::PartialHit) -> shard::PartialHit {
-    shard::PartialHit { key: Some(key_to_wire(&hit.key)), distance: hit.distance, version: hit.version }
-}
-
 fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::UnknownFieldsResponse {
     let UnknownFields { has_records, fields } = unknown;
     let to_wire = |(field, similar): (String, Option<String>)| shard::UnknownField {
@@ -292,40 +318,6 @@ fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::Unkn
         log_index,
         has_records,
         unknown: fields.into_iter().map(to_wire).collect(),
-    }
-}
-
-/// Returns the cache key of a search: the encoded request without the options that do not affect the partition's answer.
-fn cache_key(request: &mut shard::SearchRequest) -> Vec<u8> {
-    request.view = 0;
-    if let Some(search) = &mut request.search {
-        (search.explain, search.with_payload, search.with_vectors) = (false, false, false);
-        (search.read, search.highlight) = (None, None);
-        search.fields.clear();
-        search.aggregations.clear();
-    }
-    request.encode_to_vec()
-}
-
-fn plan_to_wire(
-    partition: PartitionId,
-    plan: &flotilla_query::PlanReport,
-    cached: Option<Duration>,
-) -> v1::PartitionPlan {
-    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-    v1::PartitionPlan {
-        partition: partition.0,
-        plan: plan.step_names(),
-        segments: plan.segments,
-        distances: plan.distances,
-        unindexed: plan.unindexed,
-        matches: plan.matches,
-        visited: plan.visited,
-        micros: if cached.is_some() { 0 } else { plan.micros },
-        waited_micros: cached.map_or(plan.waited_micros, micros),
-        rounds: plan.rounds,
-        ef: u32::try_from(plan.ef()).unwrap_or(u32::MAX),
-        cached: cached.is_some(),
     }
 }
 
@@ -364,30 +356,28 @@ impl shard_server::Shard for ShardService {
         let target = request.target.take();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
         let timer = self.start_timer("read", target.as_ref());
-        let (explain, view) = (request.search.as_ref().is_some_and(|search| search.explain), request.view);
-        let (id, found) = with_timeout(timeout, async {
+        let view = request.view;
+        let (explain, offset, parts) = match &request.search {
+            Some(search) => {
+                let parts = parts_from_wire(search.with_payload, &search.fields, search.with_vectors)?;
+                (search.explain, search.offset as usize, parts)
+            }
+            None => Default::default(),
+        };
+        let response = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
             let spec = replica.spec();
-            let key = CacheKey::new(replica.id(), cache_key(&mut request), spec.clone());
-            let search = search_from_wire(request, &spec)?;
+            let encoded_bytes = request.encoded_len();
+            let search = Arc::new(search_from_wire(request, &spec)?);
+            let key = CacheKey::new(replica.id(), search.clone(), encoded_bytes, spec);
             let terms = ReadTerms { at: view, fresh, owned: &owned };
             let found = replica.search(search, Some(key), terms).await?;
-            Ok((replica.id(), found))
+            let records = replica.hit_records(&found, offset, parts).await?;
+            Ok(search_result_to_wire(replica.id(), &found, records, explain))
         })
         .await?;
         timer.record();
-        let PartitionSearchResult { answer: result, at: log_index, cache_duration: cached } = found;
-        let group = |group: &flotilla_query::Group| shard::PartialGroup {
-            value: Some(value_to_wire(&group.value)),
-            hits: group.hits.iter().map(hit_to_wire).collect(),
-        };
-        Ok(Response::new(shard::SearchResponse {
-            hits: result.hits.iter().map(hit_to_wire).collect(),
-            log_index,
-            plan: explain.then(|| plan_to_wire(id, &result.plan, cached)),
-            groups: result.groups.iter().map(group).collect(),
-            groups_truncated: result.is_cut,
-        }))
+        Ok(Response::new(response))
     }
 
     async fn text_stats(
@@ -548,7 +538,13 @@ impl shard_server::Shard for ShardService {
         request: Request<shard::StatusRequest>,
     ) -> Result<Response<shard::StatusResponse>, Status> {
         let timeout = time_left(&request);
-        let (replica, _) = with_timeout(timeout, self.target(request.into_inner().target, timeout)).await?;
+        let target = request.into_inner().target;
+        if let Some(partition) = target.as_ref().map(|target| target.partition)
+            && self.registry.is_unused(PartitionId(partition))
+        {
+            return Ok(Response::new(empty_status(partition)));
+        }
+        let (replica, _) = with_timeout(timeout, self.target(target, timeout)).await?;
         let status = replica.status();
         let (_, log_index) = replica.log_positions();
         let (vectors_per_second, eta) = replica.indexing_progress(&status);
@@ -574,6 +570,7 @@ impl shard_server::Shard for ShardService {
             index_eta_ms: eta_ms,
             indexing: vec![indexing],
             stale_records: status.stale_records,
+            stored_bytes: status.stored_bytes,
         };
         Ok(Response::new(shard::StatusResponse { status: Some(status), log_index }))
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{decode_key, key_to_wire};
+use flotilla_proto::ids::Epoch;
 use flotilla_proto::limits::LIMIT_MAX;
 use flotilla_proto::placement::{CollectionPlacement, Partition};
 use flotilla_proto::record::Key;
@@ -113,7 +114,7 @@ async fn sample_partition(
     placement: &CollectionPlacement,
     partition: &Partition,
 ) -> Result<KeySample, ApiError> {
-    if let Some(replica) = registry.serving().into_iter().find(|replica| replica.id() == partition.id) {
+    if let Ok(Some(replica)) = registry.replica(partition.id, Epoch(0), PAGE_TIMEOUT).await {
         let mut sample = KeySample::default();
         replica.for_each_key(|key| sample.add(key)).await?;
         return Ok(sample);

@@ -5,7 +5,7 @@
 //! visible for a short time after its expiry: until the next check and its command, or longer if the leader changes. Only the
 //! leader's clock counts. If it is fast, records are deleted early by the same amount; if it is slow, late.
 //!
-//! Followers do not check. In collections without expiry times, a check costs one comparison per segment.
+//! Followers do not check. While no record has an expiry time, the worker waits for the next write instead.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +40,7 @@ impl WorkerState {
     /// Deletes expired records until the worker stops.
     pub(super) async fn expire(self: Arc<WorkerState>, collection: CollectionId) {
         loop {
-            let _ = tokio::time::timeout(CHECK_INTERVAL, self.expiry_wake.notified()).await;
+            self.wait_for_check().await;
             if self.is_stopping.load(Ordering::SeqCst) {
                 return;
             }
@@ -52,6 +52,18 @@ impl WorkerState {
                 return self.stop();
             }
         }
+    }
+
+    /// Waits for the next check. No timer runs while no record has an expiry time.
+    async fn wait_for_check(&self) {
+        let applied = self.group.applied();
+        if !self.store.has_expiring_records() {
+            tokio::select! {
+                () = self.expiry_wake.notified() => return,
+                _ = self.group.wait_applied(applied + 1) => {}
+            }
+        }
+        let _ = tokio::time::timeout(CHECK_INTERVAL, self.expiry_wake.notified()).await;
     }
 
     /// Proposes deletions until no expired record is left, or a proposal fails.

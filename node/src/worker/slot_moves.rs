@@ -69,7 +69,7 @@ pub trait MoveSource: Send + Sync + 'static {
     /// Returns the newest local state, which contains at least the last step.
     fn state(&self) -> View;
     /// Returns the published state of the moves.
-    fn ledger(&self) -> Arc<PublishedState>;
+    fn published_state(&self) -> Arc<PublishedState>;
 }
 
 /// The target partition of a move, on any node.
@@ -83,9 +83,9 @@ pub trait MoveTarget: Send + Sync {
 /// Access to other partitions and to the meta group.
 pub trait MoveContext: Send + Sync + 'static {
     /// The target partition of a move.
-    type Taker: MoveTarget;
+    type Target: MoveTarget;
     /// Returns the partition `id` of this collection.
-    fn target(&self, collection: &CollectionPlacement, id: PartitionId) -> Self::Taker;
+    fn target(&self, collection: &CollectionPlacement, id: PartitionId) -> Self::Target;
     /// Requests that the meta group assign the moved slots to their new owner. Repeated requests do no harm.
     fn commit(
         &self,
@@ -102,20 +102,20 @@ pub trait MoveContext: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq)]
 pub enum MoveTask {
     /// Drives the move from this partition that the placement map contains.
-    Give,
+    Run,
     /// Ends a move from this partition.
     End {
         /// The ID of the move.
         id: u64,
         /// Whether the move was committed.
-        given: bool,
+        is_committed: bool,
     },
     /// Ends a move to this partition.
     EndImport {
         /// The ID of the move.
         id: u64,
         /// Whether the move was committed.
-        taken: bool,
+        is_committed: bool,
     },
     /// Deletes the rows that a move left over.
     Drop {
@@ -133,22 +133,25 @@ pub fn next_task(map: &PlacementMap, id: PartitionId, moves: &SlotMoves) -> Opti
     let is_over = |move_id: u64| current.is_none_or(|slot_move| slot_move.id != move_id);
     if let Some(outgoing) = moves.outgoing.as_ref().filter(|outgoing| outgoing.epoch <= map.epoch) {
         if !is_over(outgoing.id) {
-            return Some(MoveTask::Give);
+            return Some(MoveTask::Run);
         }
-        let given = !placement.owned_keys(id).overlaps(&outgoing.area);
-        return Some(MoveTask::End { id: outgoing.id, given });
+        let is_committed = !placement.owned_keys(id).overlaps(&outgoing.area);
+        return Some(MoveTask::End { id: outgoing.id, is_committed });
     }
     if let Some(incoming) = moves.incoming.as_ref().filter(|incoming| incoming.epoch <= map.epoch)
         && is_over(incoming.id)
     {
-        let taken = incoming.area.is_subset(&placement.owned_keys(id));
-        return Some(MoveTask::EndImport { id: incoming.id, taken });
+        let is_committed = incoming.area.is_subset(&placement.owned_keys(id));
+        return Some(MoveTask::EndImport { id: incoming.id, is_committed });
     }
     if let Some((id, area)) = moves.dropping.first() {
         return Some(MoveTask::Drop { id: *id, area: area.clone() });
     }
-    let is_starting = current.is_some_and(|slot_move| slot_move.from == id) && moves.outgoing.is_none();
-    (is_starting && !moves.given.overlaps(&placement.moving_keys())).then_some(MoveTask::Give)
+    // Open replacements are older than the move: the meta group opens none while slots move.
+    let is_starting = current.is_some_and(|slot_move| slot_move.from == id)
+        && moves.outgoing.is_none()
+        && placement.replacements.open.is_empty();
+    (is_starting && !moves.moved_away.overlaps(&placement.moving_keys())).then_some(MoveTask::Run)
 }
 
 /// Progress of a move, as shown to operators.
@@ -209,7 +212,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
     }
 
     async fn run(self, mut maps: watch::Receiver<Arc<PlacementMap>>) {
-        let mut states = self.source.ledger().moves.subscribe();
+        let mut states = self.source.published_state().moves.subscribe();
         let failures = AtomicU64::new(0);
         loop {
             let map = maps.borrow_and_update().clone();
@@ -221,8 +224,9 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
                 }
                 continue;
             };
+            // Boxed, so that partitions without moves do not reserve memory for it.
             let result = tokio::select! {
-                result = self.run_task(&map, &moves, task.clone()) => result,
+                result = Box::pin(self.run_task(&map, &moves, task.clone())) => result,
                 // Canceling is safe at any point: the next task continues from the stored state.
                 () = wait_until_obsolete(&mut maps, self.source.id(), &moves, &task) => continue,
             };
@@ -245,9 +249,11 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
     pub async fn run_task(&self, map: &PlacementMap, moves: &SlotMoves, task: MoveTask) -> StepResult<()> {
         let Some((placement, _)) = map.partition(self.source.id()) else { return Ok(Ok(())) };
         match task {
-            MoveTask::Give => self.run_move(placement, map.epoch).await,
-            MoveTask::End { id, given } => self.step(MoveStep::End { id, given_away: given }).await,
-            MoveTask::EndImport { id, taken } => self.step(MoveStep::EndImport { id, taken }).await,
+            MoveTask::Run => self.run_move(placement, map.epoch).await,
+            MoveTask::End { id, is_committed } => self.step(MoveStep::End { id, is_committed }).await,
+            MoveTask::EndImport { id, is_committed } => {
+                self.step(MoveStep::EndImport { id, is_committed }).await
+            }
             MoveTask::Drop { id, area } => self.drop_rows(moves, id, area).await,
         }
     }
@@ -288,7 +294,7 @@ async fn wait_until_obsolete(
     moves: &SlotMoves,
     task: &MoveTask,
 ) {
-    while *task != MoveTask::Give || next_task(&maps.borrow_and_update(), id, moves).as_ref() == Some(task) {
+    while *task != MoveTask::Run || next_task(&maps.borrow_and_update(), id, moves).as_ref() == Some(task) {
         if maps.changed().await.is_err() {
             return std::future::pending().await;
         }

@@ -41,7 +41,6 @@ impl ByteStrings {
         }
     }
 
-    /// Number of byte strings.
     pub fn len(&self) -> usize {
         self.ends.len()
     }

@@ -10,9 +10,10 @@ use flotilla_index::{Bitset, Distance, Neighbor, RowFilter, RowLists, Rows, Stat
 use flotilla_proto::record::Vector;
 use flotilla_proto::schema::VectorForm;
 
+use super::lazy_codes::{CODED_ROWS, LazyCodes};
 use super::row::StoredVector;
 use super::shape::VectorShape;
-use super::vectors;
+use super::{NearestQuery, vectors};
 
 /// The borrowed values of one vector.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +32,8 @@ pub(super) struct VectorColumn<'a> {
     pub norms: Option<&'a [f32]>,
     /// The checksum of each slot; `None` in memory.
     pub checksums: Option<&'a [u32]>,
+    /// The codes of the slots for searches without a graph.
+    pub codes: &'a LazyCodes,
 }
 
 /// Returns the checksum of a slot: CRC-32 of its words and its norm.
@@ -98,7 +101,6 @@ impl<'a> VectorColumn<'a> {
         self.ends.map_or(self.rows.len(), <[u32]>::len)
     }
 
-    /// Returns the words of a slot.
     pub fn words(&self, slot: u32) -> &'a [f32] {
         match self.ends {
             Some(ends) => RowLists::from_checked(self.rows, ends).words(slot),
@@ -151,6 +153,38 @@ impl<'a> VectorColumn<'a> {
         stats.distances += scanned;
         for neighbor in nearest.into_sorted() {
             top.push(self.in_segment(neighbor, visibility.base));
+        }
+    }
+
+    /// Whether [`VectorColumn::scan_codes`] is faster than [`VectorColumn::scan`].
+    pub fn has_codes(&self) -> bool {
+        CODED_ROWS.contains(&self.rows.len()) && self.shape.has_lazy_codes()
+    }
+
+    /// Whether [`VectorColumn::scan_codes`] may have to create the codes first.
+    pub fn creates_codes(&self) -> bool {
+        self.has_codes() && self.codes.are_missing()
+    }
+
+    /// Like [`VectorColumn::scan`], but reads quantized codes instead of most vectors. May miss rows.
+    pub fn scan_codes(
+        &self,
+        request: &NearestQuery<'_>,
+        visibility: &RowVisibility<'_>,
+        top: &mut TopK,
+        stats: &mut Stats,
+    ) {
+        let accepted = (0..self.len() as u32).filter(|slot| visibility.accepts(self.row_of(*slot)));
+        let NearestQuery { query, rerank_count, .. } = *request;
+        let vector_query = VectorQuery::new(self.rows, self.distance, query);
+        let scan = || self.codes.scan(&vector_query, accepted, top.k(), rerank_count, stats);
+        match self.has_codes().then(scan).flatten() {
+            Some(found) => {
+                for neighbor in found {
+                    top.push(self.in_segment(neighbor, visibility.base));
+                }
+            }
+            None => self.scan(query, visibility, top, stats),
         }
     }
 

@@ -83,7 +83,7 @@ impl PartialMatch {
     }
 
     /// Returns the rows that satisfy the condition. Calls `decide` for each undecided row, in ascending order.
-    pub(super) fn decide_rest(
+    pub(super) fn resolve_undecided(
         self,
         mut decide: impl FnMut(u32) -> Result<bool, Fault>,
     ) -> Result<Bitset, Fault> {

@@ -163,6 +163,15 @@ impl FilterCache {
         Ok(cached)
     }
 
+    /// Whether the result of the filter is cached and the filter was repeated, so that its codes are already packed.
+    pub fn contains(&self, filter: &CompiledFilter) -> bool {
+        let fingerprint = filter.fingerprint();
+        let is_repeated = |cached: &CachedFilter| cached.uses.load(Ordering::Relaxed) >= USES_TO_PACK;
+        self.entries.lock().iter().any(|(other_fingerprint, other, cached)| {
+            *other_fingerprint == fingerprint && is_repeated(cached) && other == filter
+        })
+    }
+
     /// Memory used, in bytes: one bit per row and filter, and the packed codes.
     pub fn bytes(&self) -> usize {
         let packed = (self.rows * CODE_BYTES_PER_ROW).saturating_sub(self.budget.0.load(Ordering::Relaxed));
@@ -223,7 +232,9 @@ mod tests {
         let cache = FilterCache::new(100, 1);
         let first = cache.get(&filter(1), rows).unwrap();
         assert!(!FilterMatches::live(first, None).is_repeated());
+        assert!(!cache.contains(&filter(1)), "its codes are not packed yet");
         let again = cache.get(&filter(1), || panic!("the filter is cached")).unwrap();
+        assert!(cache.contains(&filter(1)) && !cache.contains(&filter(2)));
         let deleted = Bitset::with_rows(100, [5, 9]);
         let live = FilterMatches::live(again, Some(&deleted));
         assert!(live.is_repeated());

@@ -26,15 +26,15 @@ pub(super) use chunk::Chunk;
 
 use flotilla_index::{Bitset, Neighbor, RowFilter, Stats, TopK};
 
-use super::column::{RowVisibility, stored_vectors};
+use super::column::{RowVisibility, VectorColumn, stored_vectors};
 use super::evaluate::FilterNode;
 use super::payload_filter::{self, PayloadFilter};
 use super::payload_reader::FieldCallback;
-use super::row::{StoredRow, decode_payload, each_stored_field};
+use super::row::{StoredRow, decode_payload, for_each_stored_field};
 use super::shape::{Shapes, VectorShape, ordinal};
 use super::{
-    Fault, FilterMatches, MarkedWordsCallback, NearestQuery, ROW_COST, SegmentView, TextField, WordMarks,
-    vectors,
+    Fault, FilterMatches, MarkedWordsCallback, Method, NearestQuery, ROW_COST, SegmentView, TextField,
+    WordMarks, vectors,
 };
 
 #[derive(Debug, Default)]
@@ -46,7 +46,10 @@ pub(super) struct GrowingSegment {
     expiring: BTreeSet<(u64, u32)>,
     rows: u32,
     dead: u32,
+    /// Size of each row in bytes.
+    row_bytes: Vec<u32>,
     bytes: usize,
+    dead_bytes: usize,
     vector_bytes: usize,
 }
 
@@ -70,7 +73,9 @@ impl GrowingSegment {
         for (row, position) in rows.iter().zip(self.rows..) {
             self.newest.insert(row.key.as_slice().into(), position);
             // The map of the newest rows also contains the key.
-            self.bytes += row.size() + row.key.len();
+            let row_bytes = row.size() + row.key.len();
+            self.bytes += row_bytes;
+            self.row_bytes.push(u32::try_from(row_bytes).unwrap_or(u32::MAX));
             self.vector_bytes += row.vector_size();
             self.expiring.extend(row.expires_at_ms().map(|expires_at| (expires_at, position)));
         }
@@ -97,6 +102,7 @@ impl GrowingSegment {
         {
             mark.store(at, Ordering::Relaxed);
             self.dead += 1;
+            self.dead_bytes += self.row_bytes.get(row as usize).map_or(0, |bytes| *bytes as usize);
             if let Some(expires_at) = chunk.expires_at_ms(local) {
                 self.expiring.remove(&(expires_at, row));
             }
@@ -106,6 +112,11 @@ impl GrowingSegment {
     /// Returns when the row expires; `None` if it never does.
     pub fn expires_at_ms(&self, row: u32) -> Option<u64> {
         locate(&self.chunks, row).and_then(|(chunk, local)| chunk.expires_at_ms(local))
+    }
+
+    /// Whether a live row has an expiry time.
+    pub fn has_expiring_rows(&self) -> bool {
+        !self.expiring.is_empty()
     }
 
     /// Iterates over the keys of live rows that expire at or before `until`, the earliest first.
@@ -126,7 +137,12 @@ impl GrowingSegment {
 
     /// Returns the approximate memory size, in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes + self.chunks.iter().map(|chunk| chunk.lazy_indexes().bytes()).sum::<usize>()
+        self.bytes + self.chunks.iter().map(|chunk| chunk.lazy_bytes()).sum::<usize>()
+    }
+
+    /// Returns the approximate size of the live rows, in bytes.
+    pub fn live_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.dead_bytes)
     }
 
     /// Returns the part of the memory that vectors use, in bytes.
@@ -134,7 +150,6 @@ impl GrowingSegment {
         self.vector_bytes
     }
 
-    /// Returns the current chunks.
     pub fn chunks(&self) -> ChunkList {
         ChunkList { list: self.chunks.clone(), rows: self.rows }
     }
@@ -155,7 +170,6 @@ pub(super) struct ChunkList {
 }
 
 impl ChunkList {
-    /// Number of rows.
     pub fn rows(&self) -> u32 {
         self.rows
     }
@@ -186,6 +200,15 @@ fn invalid_row(row: u32) -> Fault {
 }
 
 impl GrowingView {
+    /// Returns the values of a vector in each chunk.
+    fn columns(&self, vector: &str) -> impl Iterator<Item = VectorColumn<'_>> {
+        let ordinal = ordinal(&self.shapes, vector);
+        self.chunks.list.iter().filter_map(move |chunk| {
+            let ordinal = ordinal?;
+            chunk.column(ordinal, &self.shapes[ordinal])
+        })
+    }
+
     fn visibility<'a>(&self, chunk: &'a Chunk, rows: Option<&'a Bitset>) -> RowVisibility<'a> {
         RowVisibility { deleted_at: chunk.deleted_at(), at: self.at, rows, base: chunk.base() }
     }
@@ -242,7 +265,7 @@ impl SegmentView for GrowingView {
         each: &mut FieldCallback<'_>,
     ) -> Result<(), Fault> {
         let (chunk, local) = self.chunks.place(row).ok_or_else(|| invalid_row(row))?;
-        each_stored_field(chunk.payload(local), wanted, each).map_err(|_| invalid_row(row))
+        for_each_stored_field(chunk.payload(local), wanted, each).map_err(|_| invalid_row(row))
     }
 
     fn payload_fault(&self, row: u32) -> Fault {
@@ -261,7 +284,7 @@ impl SegmentView for GrowingView {
             let chunk_rows;
             (chunk_rows, rows) = rows.split_at(rows.partition_point(|row| row - chunk.base() < chunk.len()));
             if let Some(words) = chunk.lazy_indexes().words(chunk, field) {
-                words.each(chunk.base(), chunk_rows, wanted, each)?;
+                words.for_each(chunk.base(), chunk_rows, wanted, each)?;
                 continue;
             }
             for row in chunk_rows {
@@ -310,7 +333,7 @@ impl SegmentView for GrowingView {
                 Ok(found)
             })?;
             let Ok(partial) = node.known(&**chunk);
-            let found = partial.decide_rest(|local| {
+            let found = partial.resolve_undecided(|local| {
                 let is_match = || payload_filter.matches(chunk.key(local), chunk.payload(local));
                 Ok(self.is_live_in(chunk, local)
                     && is_match().map_err(|_| invalid_row(chunk.base() + local))?)
@@ -326,13 +349,13 @@ impl SegmentView for GrowingView {
         let mut top = TopK::new(request.limit);
         if let Some(ordinal) = ordinal(&self.shapes, request.vector) {
             for chunk in &self.chunks.list {
-                if let Some(column) = chunk.column(ordinal, &self.shapes[ordinal]) {
-                    column.scan(
-                        request.query,
-                        &self.visibility(chunk, request.rows.map(|rows| &**rows)),
-                        &mut top,
-                        stats,
-                    );
+                let Some(column) = chunk.column(ordinal, &self.shapes[ordinal]) else { continue };
+                let visibility = self.visibility(chunk, request.rows.map(|rows| &**rows));
+                match request.method {
+                    Method::Codes => column.scan_codes(request, &visibility, &mut top, stats),
+                    Method::Exact | Method::Graph { .. } => {
+                        column.scan(request.query, &visibility, &mut top, stats);
+                    }
                 }
             }
         }
@@ -345,6 +368,14 @@ impl SegmentView for GrowingView {
 
     fn is_indexed(&self, _: &str) -> bool {
         false
+    }
+
+    fn has_codes(&self, vector: &str) -> bool {
+        self.columns(vector).any(|column| column.has_codes())
+    }
+
+    fn creates_codes(&self, vector: &str) -> bool {
+        self.columns(vector).any(|column| column.creates_codes())
     }
 
     fn by_key<'a>(

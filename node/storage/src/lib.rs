@@ -26,6 +26,7 @@ mod filter_cache;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod growing;
+mod lazy_codes;
 mod manifest;
 mod ownership;
 mod payload_filter;
@@ -61,7 +62,7 @@ pub use ownership::{OwnedKeysMissing, OwnershipDiff};
 pub use payload_index::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
 use payload_reader::FieldCallback;
 pub use quarantine::Quarantine;
-use row::each_stored_field;
+use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
 pub use store::{Options, RestoredState, Store, StoreStatus, WriteCount};
 pub use text::{MarkedWordsCallback, TermOccurrences, TermQuery, TermStats, TextField, TopWords, WordMarks};
@@ -70,7 +71,7 @@ pub use view::View;
 /// The part of a row to prefetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PrefetchPart {
-    /// Offset of the key.
+    /// Offset of the key, which is necessary to prefetch the key itself.
     KeyOffset,
     /// The key; prefetch [`PrefetchPart::KeyOffset`] first.
     Key,
@@ -151,7 +152,7 @@ pub trait SegmentView: Send + Sync {
         wanted: Option<&Projection>,
         each: &mut FieldCallback<'_>,
     ) -> Result<(), Fault> {
-        each_stored_field(&self.stored(row)?.payload, wanted, each).map_err(|_| self.payload_fault(row))
+        for_each_stored_field(&self.stored(row)?.payload, wanted, each).map_err(|_| self.payload_fault(row))
     }
     /// Prefetches a part of the row into the CPU cache, to hide the memory latency.
     fn prefetch(&self, _row: u32, _part: PrefetchPart) {}
@@ -185,6 +186,10 @@ pub trait SegmentView: Send + Sync {
     fn cost(&self, _filter: &CompiledFilter) -> u64 {
         u64::from(self.rows()).saturating_mul(ROW_COST)
     }
+    /// Whether the rows that pass the filter are cached, so that [`SegmentView::matching`] is fast.
+    fn has_cached_matches(&self, _filter: &CompiledFilter) -> bool {
+        false
+    }
     /// Returns the live rows that pass the filter.
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault>;
     /// Returns the same rows as an ascending list if an index contains one of at most `max` rows, else `None`.
@@ -202,8 +207,13 @@ pub trait SegmentView: Send + Sync {
     fn candidates_for_recall(&self, _vector: &str, _target: f32, _limit: usize) -> Option<usize> {
         None
     }
-    /// Whether the vector has quantized codes.
+    /// Whether a search by quantized codes ([`Method::Codes`]) is faster than a scan of all accepted rows. A segment without a graph
+    /// creates the codes when they are needed.
     fn has_codes(&self, _vector: &str) -> bool {
+        false
+    }
+    /// Whether a search by codes may have to create them first, which takes up to 0.3 s.
+    fn creates_codes(&self, _vector: &str) -> bool {
         false
     }
     /// Tokenizes `field` in each of `rows` (ascending). Passes each row to `each`, with its number of words and the positions of
@@ -230,8 +240,8 @@ pub trait SegmentView: Send + Sync {
     ) -> Result<TermStats, Fault> {
         text::term_stats(self, field, query, rows)
     }
-    /// Adds the words of `field` that match `expansion` to `top_words`, with the number of live rows (or of `rows`) that contain
-    /// each.
+    /// Adds the terms or forms of `field` that match `expansion` to `top_words`, with the number of live rows (or of `rows`) that
+    /// contain each.
     fn expand_terms(
         &self,
         field: &TextField,

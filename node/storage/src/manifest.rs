@@ -37,15 +37,18 @@ pub(super) struct Manifest {
 pub(super) struct SegmentEntry {
     /// Number of the segment and its folder.
     pub number: u64,
-    /// Number of rows.
     pub rows: u32,
-    /// The graphs.
     pub graphs: Vec<GraphEntry>,
     /// The deleted rows, as a serialized roaring bitmap.
     tombstones: Vec<u8>,
 }
 
 impl Manifest {
+    /// Returns the manifest of an empty store.
+    pub fn first() -> Manifest {
+        Manifest { next_number: 1, ..Manifest::default() }
+    }
+
     /// Replaces the file in `dir`.
     pub fn write(&self, dir: &Path) -> Result<(), Fault> {
         let path = dir.join(MANIFEST);
@@ -85,7 +88,7 @@ impl Manifest {
 impl SegmentEntry {
     /// Returns the entry of a segment in the state at `applied`.
     pub fn of(segment: &SealedSegment, applied: LogIndex) -> Result<SegmentEntry, Fault> {
-        let deleted: RoaringBitmap = segment.dead_at(applied).collect();
+        let deleted: RoaringBitmap = segment.deleted_rows_at(applied).collect();
         let mut tombstones = Vec::with_capacity(deleted.serialized_size());
         deleted.serialize_into(&mut tombstones).map_err(|error| Fault::io(segment.dir(), &error))?;
         Ok(SegmentEntry {

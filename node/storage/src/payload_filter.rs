@@ -57,7 +57,7 @@ pub(super) fn decode_fields(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Payload, InvalidPayload> {
     let mut payload = Payload::new();
-    payload_reader::each_field(split_expiry(bytes).1, is_wanted, &mut decode_into(&mut payload))?;
+    payload_reader::for_each_field(split_expiry(bytes).1, is_wanted, &mut decode_into(&mut payload))?;
     Ok(payload)
 }
 

@@ -12,7 +12,7 @@
 //!
 //! **Values that do not fit.** Some values have no exact representation in the field's index: an oversized keyword, an integer
 //! beyond 2^53 in a float field, or a value of another type that was written before the field was declared. A row with such a
-//! value is marked as *odd* for that field; odd rows are residual for each condition on the field.
+//! value is marked as *unindexed* for that field; unindexed rows are residual for each condition on the field.
 //!
 //! **Invariants.** The folder is written once and synced before [`write`] returns. tantivy only reads blocks with a verified
 //! checksum ([`block_checksums`]), so damage causes a [`Fault`] and not a panic. This module starts no threads and uses no lock files.
@@ -110,7 +110,7 @@ impl PayloadIndex {
         Ok(PayloadIndex { dir: dir.to_owned(), rows, leaves, columns, payloads })
     }
 
-    /// Returns the payload of a row.
+    /// Reads and decodes the payload of a row.
     pub fn payload(&self, row: u32) -> Result<Payload, Fault> {
         let mut bytes = Vec::new();
         self.payloads_containing(row)?.read(row, &mut bytes)?;
@@ -156,11 +156,11 @@ impl PayloadIndex {
 
     /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers must read payloads.
     pub fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
-        let odd = || self.leaves.odd(field);
-        self.columns.open(field, &self.dir, &odd).map_err(|error| fault(&self.dir, error))
+        let unindexed_rows = || self.leaves.unindexed_rows(field);
+        self.columns.open(field, &self.dir, &unindexed_rows).map_err(|error| fault(&self.dir, error))
     }
 
-    /// Whether indexes can decide every row, except odd ones.
+    /// Whether indexes can decide every row, except unindexed ones.
     pub fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
         match filter {
             // One part without an index would require reading all rows that pass the other parts, even to return a small page.
@@ -220,7 +220,7 @@ impl PayloadIndex {
         let node = evaluate::FilterNode::of(filter, row_of)?;
         let partial = node.known(&self.leaves).map_err(|error| fault(&self.dir, error))?;
         let stored_filter = PayloadFilter::of(filter);
-        partial.decide_rest(|row| {
+        partial.resolve_undecided(|row| {
             let mut payload = Payload::new();
             self.fields(row, Some(stored_filter.fields()), &mut payload_filter::decode_into(&mut payload))?;
             Ok(node.matches(row, &payload))

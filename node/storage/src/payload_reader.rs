@@ -17,7 +17,7 @@ pub struct InvalidPayload;
 /// The start of a value: its type, and its content except for nested values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ValueHead<'a> {
-    /// Null.
+    /// Null, which has no content.
     Null,
     /// A boolean.
     Bool(bool),
@@ -25,7 +25,7 @@ pub enum ValueHead<'a> {
     Int(i64),
     /// A float.
     Float(f64),
-    /// A text.
+    /// A text, borrowed from the payload.
     Text(&'a str),
     /// A list with this number of values, which follow.
     List(u64),
@@ -66,7 +66,7 @@ pub type FieldCallback<'a> = dyn FnMut(&str, &mut &[u8]) -> Result<(), InvalidPa
 ///
 /// # Errors
 /// If the payload is invalid, or if other bytes follow it.
-pub fn each_field(
+pub fn for_each_field(
     mut payload: &[u8],
     is_wanted: impl Fn(&str) -> bool,
     each: &mut FieldCallback<'_>,
@@ -82,7 +82,7 @@ pub fn each_field(
     if input.is_empty() { Ok(()) } else { Err(InvalidPayload) }
 }
 
-/// Skips a value.
+/// Advances `input` past a value and everything nested in it.
 pub fn skip_value(input: &mut &[u8]) -> Result<(), InvalidPayload> {
     if let Some((_, rest)) = short_text(input) {
         *input = rest;

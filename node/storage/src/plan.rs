@@ -1,28 +1,56 @@
 //! Decides what the background does next: a pure function of the states of the segments.
 //!
-//! There are two kinds of steps, which can run at the same time: [`index`] builds missing graphs, so that searches scan fewer
-//! rows; [`merge`] merges many small segments into few large ones, which takes long and is not urgent.
+//! There are three kinds of steps. [`index`] builds missing graphs, so that searches scan fewer rows. [`merge`] merges many small
+//! segments into few large ones while writes arrive, which takes long and is not urgent. [`merge_at_rest`] merges all segments
+//! into one after the writes have paused, because each further graph costs every search about as much as the first.
 //!
 //! **The main cost is graph insertions per row**, by far the most expensive work of this layer. So segments without a graph are
-//! merged into one with a graph, instead of each getting a small graph that a later merge would discard. Segments with graphs are
-//! merged only when there are [`PlanLimits::fan_in`] (4) of similar size, so each row is inserted once per quadrupling of the
-//! partition. If writes arrive faster than graphs are built, each build includes the rows that arrived during the previous build,
-//! so each row is inserted about once. One build includes at most as many rows as are indexed already (or [`PlanLimits::index_rows`],
-//! if that is more), so that the number of unindexed rows decreases steadily.
+//! merged into one with a graph, instead of each getting a small graph that a later merge would discard. A merge extends the
+//! largest graph that keeps most of its rows, and inserts only the other rows.
+//!
+//! **Few graphs during writes.** New rows are merged with all segments up to [`EXTENDED_ROWS_FACTOR`] (8) times as large, smallest
+//! first, as in an LSM tree. In a simulation of steady writes to 100,000 to 1,000,000 rows, a partition had 1.5 to 2 graphs on
+//! average, and each row was inserted 1.5 to 1.9 times and copied 5 to 10 times. Segments with many deleted rows are merged only
+//! when there are [`PlanLimits::fan_in`] (4) of similar size. If writes arrive faster than graphs are built, each build includes
+//! the rows that arrived during the previous build. One build includes at most as many new rows as are indexed already (or
+//! [`PlanLimits::index_rows`], if that is more), so that the number of unindexed rows decreases steadily.
+//!
+//! **A merge at rest waits about as long as it will take** ([`RestMerge::pause`]). So it does not run between the batches of an
+//! import, and takes at most half of the time if writes resume again and again. To add few rows to a large segment, it waits
+//! longer, because it writes the whole segment again.
 
 use std::cmp::Reverse;
+use std::time::Duration;
+
+/// An indexed segment with up to this multiple of the new rows is rewritten to extend its graph. To copy a row takes about 1/16 of
+/// the time to insert it, so this adds at most half of the time. In a simulation of imports of 100,000 records, the work including
+/// the merge at rest was that of 1.1 to 1.4 insertions per record with 8, and 1.1 to 1.5 with 4.
+const EXTENDED_ROWS_FACTOR: u32 = 8;
+/// Number of copied rows that take as long as the insertion of one row into a graph.
+const COPIES_PER_INSERTION: u64 = 16;
+/// Rows that one merge inserts into a graph per second, with two threads.
+const INSERTIONS_PER_SECOND: u64 = 5_000;
+/// A merge at rest waits longer if the largest segment has more than this multiple of the other rows, in proportion to the excess.
+const LONG_PAUSE_ROWS_FACTOR: u64 = 64;
+/// Maximum factor by which it waits longer.
+const PAUSE_FACTOR_MAX: u32 = 64;
+/// Minimum pause before a merge at rest. Growing rows are sealed after a pause of one second.
+const REST_PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// State of a segment. Segments that another step is working on are omitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentState {
-    /// Number of the segment.
     pub number: u64,
     /// Number of rows, including deleted ones.
     pub rows: u32,
     /// Number of rows that a merge would keep.
     pub kept: u32,
+    /// Size of these rows on disk, in bytes.
+    pub bytes: u64,
     /// Whether the segment needs a graph and has none.
     pub is_unindexed: bool,
+    /// Whether a merge can extend its graph instead of inserting its rows again.
+    pub is_extensible: bool,
     /// Whether the indexed fields differ from the currently declared ones.
     pub is_stale: bool,
 }
@@ -35,6 +63,8 @@ pub(super) struct PlanLimits {
     pub segments_max: usize,
     /// Maximum number of rows in a merged segment.
     pub rows_max: u32,
+    /// Maximum size of a merged segment on disk, in bytes.
+    pub bytes_max: u64,
     /// Number of unindexed rows that one build may always include.
     pub index_rows: u32,
 }
@@ -46,6 +76,15 @@ pub(super) enum Step {
     Merge(Vec<u64>),
     /// Build the graphs of this segment in place.
     Index(u64),
+}
+
+/// A merge for the time without writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RestMerge {
+    /// The segments to merge.
+    pub step: Step,
+    /// The time without writes after which it may start.
+    pub pause: Duration,
 }
 
 /// Returns the size tier. Sizes within a tier differ by less than a factor of four.
@@ -64,12 +103,30 @@ fn sorted_by_size(segments: &[SegmentState]) -> Vec<SegmentState> {
 pub(super) fn merge(segments: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
     let mut all = sorted_by_size(segments);
     all.retain(|segment| !segment.is_unindexed);
-    let step = tier_step(&all, limits).or_else(|| crowd_step(&all, limits));
-    step.or_else(|| dead_step(&all)).or_else(|| stale_step(&all))
+    let step = tier_step(&all, limits).or_else(|| excess_segments_step(&all, limits));
+    step.or_else(|| deleted_rows_step(&all)).or_else(|| stale_step(&all))
+}
+
+/// Returns the merge of all segments into one, or of the smallest ones if all together exceed the limits. Returns `None` if fewer
+/// than two segments fit into one, or if a graph is missing.
+pub(super) fn merge_at_rest(segments: &[SegmentState], limits: &PlanLimits) -> Option<RestMerge> {
+    let all = sorted_by_size(segments);
+    let selected = take_fitting(all.iter(), limits);
+    if selected.len() < 2 || all.iter().any(|segment| segment.is_unindexed) {
+        return None;
+    }
+    let rows: u64 = selected.iter().map(|s| u64::from(s.kept)).sum();
+    let copied = selected.iter().filter(|s| s.is_extensible).map(|s| u64::from(s.kept)).max().unwrap_or(0);
+    let insertions = rows - copied + copied / COPIES_PER_INSERTION;
+    let duration = Duration::from_millis(insertions * 1_000 / INSERTIONS_PER_SECOND).max(REST_PAUSE_MIN);
+    let largest = selected.last().map_or(0, |s| u64::from(s.kept));
+    let excess = largest / (LONG_PAUSE_ROWS_FACTOR * (rows - largest).max(1));
+    let pause_factor = u32::try_from(excess).unwrap_or(u32::MAX).clamp(1, PAUSE_FACTOR_MAX);
+    Some(RestMerge { step: merged(&selected), pause: duration * pause_factor })
 }
 
 /// Returns the next graph build. It includes segments without graphs, and also indexed ones of similar size if those are due for
-/// a merge and have few rows.
+/// a merge and have few rows. Otherwise it includes the indexed segments that are not much larger.
 pub(super) fn index(segments: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
     let all = &sorted_by_size(segments);
     let indexed = all.iter().filter(|s| !s.is_unindexed).fold(0, |rows: u32, s| rows.saturating_add(s.kept));
@@ -88,8 +145,21 @@ pub(super) fn index(segments: &[SegmentState], limits: &PlanLimits) -> Option<St
             return Some(merged(&selected));
         }
     }
-    match unindexed.as_slice() {
-        [] => None,
+    if unindexed.is_empty() {
+        return None;
+    }
+    let (mut selected, mut rows) = (unindexed, rows);
+    for segment in all.iter().filter(|s| !s.is_unindexed) {
+        let is_worthwhile = match segment.is_extensible {
+            true => segment.kept / EXTENDED_ROWS_FACTOR <= rows,
+            false => segment.kept <= rows / EXTENDED_ROWS_FACTOR,
+        };
+        if is_worthwhile && fits(selected.iter().copied().chain([segment]), limits) {
+            selected.push(segment);
+            rows = rows.saturating_add(segment.kept);
+        }
+    }
+    match selected.as_slice() {
         [one] => Some(Step::Index(one.number)),
         several => Some(merged(several)),
     }
@@ -106,7 +176,7 @@ fn tier_step(all: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
 }
 
 /// Merges the smallest segments if there are more segments than the target.
-fn crowd_step(all: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
+fn excess_segments_step(all: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
     if all.len() <= limits.segments_max {
         return None;
     }
@@ -115,10 +185,10 @@ fn crowd_step(all: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
 }
 
 /// Rewrites the segment with the most deleted rows, if they are at least 40 % of its rows.
-fn dead_step(all: &[SegmentState]) -> Option<Step> {
-    let dead = |s: &SegmentState| u64::from(s.rows.saturating_sub(s.kept));
-    let candidates = all.iter().filter(|s| dead(s) * 5 >= u64::from(s.rows) * 2);
-    candidates.max_by_key(|s| (dead(s), Reverse(s.number))).map(|s| Step::Merge(vec![s.number]))
+fn deleted_rows_step(all: &[SegmentState]) -> Option<Step> {
+    let deleted = |s: &SegmentState| u64::from(s.rows.saturating_sub(s.kept));
+    let candidates = all.iter().filter(|s| deleted(s) * 5 >= u64::from(s.rows) * 2);
+    candidates.max_by_key(|s| (deleted(s), Reverse(s.number))).map(|s| Step::Merge(vec![s.number]))
 }
 
 /// Rewrites the smallest segment with outdated indexed fields. It keeps its graphs.
@@ -131,16 +201,22 @@ fn take_fitting<'a>(
     segments: impl Iterator<Item = &'a SegmentState>,
     limits: &PlanLimits,
 ) -> Vec<&'a SegmentState> {
-    let mut rows = 0_u32;
-    let mut selected = Vec::new();
+    let mut selected: Vec<&SegmentState> = Vec::new();
     for segment in segments {
-        rows = rows.saturating_add(segment.kept);
-        if rows > limits.rows_max && !selected.is_empty() {
+        if !selected.is_empty() && !fits(selected.iter().copied().chain([segment]), limits) {
             break;
         }
         selected.push(segment);
     }
     selected
+}
+
+/// Whether the segments fit into one.
+fn fits<'a>(segments: impl Iterator<Item = &'a SegmentState>, limits: &PlanLimits) -> bool {
+    let (rows, bytes) = segments.fold((0_u32, 0_u64), |(rows, bytes), segment| {
+        (rows.saturating_add(segment.kept), bytes.saturating_add(segment.bytes))
+    });
+    rows <= limits.rows_max && bytes <= limits.bytes_max
 }
 
 fn merged(segments: &[&SegmentState]) -> Step {
@@ -158,11 +234,23 @@ mod tests {
         index(segments, limits).or_else(|| merge(segments, limits))
     }
 
-    const LIMITS: PlanLimits =
-        PlanLimits { fan_in: 4, segments_max: 12, rows_max: 1_000_000, index_rows: 50_000 };
+    const LIMITS: PlanLimits = PlanLimits {
+        fan_in: 4,
+        segments_max: 12,
+        rows_max: 1_000_000,
+        bytes_max: 1 << 30,
+        index_rows: 50_000,
+    };
 
+    /// A segment with 1,000 bytes per row and a graph that cannot be extended.
     fn s(number: u64, kept: u32, is_unindexed: bool) -> SegmentState {
-        SegmentState { number, rows: kept, kept, is_unindexed, is_stale: false }
+        let bytes = u64::from(kept) * 1_000;
+        SegmentState { number, rows: kept, kept, bytes, is_unindexed, is_extensible: false, is_stale: false }
+    }
+
+    /// A segment with a graph that can be extended.
+    fn extensible(number: u64, kept: u32) -> SegmentState {
+        SegmentState { is_extensible: true, ..s(number, kept, false) }
     }
 
     #[test]
@@ -203,13 +291,55 @@ mod tests {
 
     #[test]
     fn deleted_rows_and_excess_segments_are_merged() {
-        let dead = SegmentState { number: 3, rows: 1_000, kept: 600, is_unindexed: false, is_stale: false };
+        let dead = SegmentState { rows: 1_000, ..s(3, 600, false) };
         assert_eq!(next(&[s(1, 50, false), dead], &LIMITS), Some(Step::Merge(vec![3])));
         let empty = SegmentState { kept: 0, ..dead };
         assert_eq!(next(&[empty], &LIMITS), Some(Step::Merge(vec![3])));
         let steps = [64, 64, 64, 256, 256, 256, 1024, 1024, 1024, 4096, 4096, 4096, 16384];
         let many: Vec<SegmentState> = steps.iter().zip(1..).map(|(rows, n)| s(n, *rows, false)).collect();
         assert_eq!(next(&many, &LIMITS), Some(Step::Merge(vec![1, 2, 3, 4])));
+    }
+
+    #[test]
+    fn graphs_of_similar_size_are_extended() {
+        let new = s(9, 10_000, true);
+        assert_eq!(index(&[extensible(1, 80_007), new], &LIMITS), Some(Step::Merge(vec![1, 9])));
+        assert_eq!(index(&[extensible(1, 80_008), new], &LIMITS), Some(Step::Index(9)));
+        let three = [extensible(1, 80_000), extensible(2, 15_000), extensible(3, 900_000), new];
+        assert_eq!(index(&three, &LIMITS), Some(Step::Merge(vec![1, 2, 9])), "the third is too large");
+        let tight = PlanLimits { rows_max: 89_999, ..LIMITS };
+        assert_eq!(index(&three, &tight), Some(Step::Merge(vec![2, 9])));
+        assert_eq!(index(&three[..3], &LIMITS), None);
+    }
+
+    #[test]
+    fn all_segments_are_merged_at_rest() {
+        let pause =
+            |segments: &[SegmentState]| merge_at_rest(segments, &LIMITS).map(|merge| merge.pause.as_millis());
+        let import = [extensible(1, 80_000), extensible(2, 15_000), s(3, 500, false)];
+        let merge = merge_at_rest(&import, &LIMITS).unwrap();
+        assert_eq!(merge.step, Step::Merge(vec![1, 2, 3]));
+        assert_eq!(pause(&import), Some(4_100), "20,500 insertions: 5,000 for 80,000 copied rows");
+        assert_eq!(
+            pause(&[s(1, 80_000, false), s(2, 20_000, false)]),
+            Some(20_000),
+            "no graph can be extended"
+        );
+        assert_eq!(pause(&[extensible(1, 3_000), extensible(2, 10)]), Some(8_000), "4 times 2 seconds");
+        assert_eq!(pause(&[extensible(1, 800_000), extensible(2, 1)]), Some(640_000), "64 times 10 seconds");
+        assert_eq!(pause(&[extensible(1, 80_000)]), None);
+        assert_eq!(pause(&[]), None);
+        assert_eq!(pause(&[extensible(1, 80_000), s(2, 5_000, true)]), None, "graphs first");
+    }
+
+    #[test]
+    fn merges_at_rest_respect_limits() {
+        let large = [extensible(1, 600_000), extensible(2, 500_000), extensible(3, 90_000)];
+        let steps = |limits| merge_at_rest(&large, &limits).map(|merge| merge.step);
+        assert_eq!(steps(PlanLimits { bytes_max: u64::MAX, ..LIMITS }), Some(Step::Merge(vec![2, 3])));
+        assert_eq!(steps(PlanLimits { bytes_max: 590_000_000, ..LIMITS }), Some(Step::Merge(vec![2, 3])));
+        assert_eq!(steps(PlanLimits { bytes_max: 589_999_999, ..LIMITS }), None);
+        assert_eq!(merge_at_rest(&[large[0], extensible(4, 590_000)], &LIMITS), None);
     }
 
     #[test]

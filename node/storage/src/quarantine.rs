@@ -2,8 +2,8 @@
 //!
 //! A replica that is damaged, or differs from the others, is *quarantined*: it stops answering, and the other replicas serve the
 //! reads. The reason is also written to the file [`QUARANTINE_FILE`] in the replica's folder, so that the quarantine survives a
-//! restart. The file is removed with the folder when the replica is rebuilt. If no other replica exists, an operator can delete
-//! the file to read the remaining data.
+//! restart. The file is removed with the folder when the replica is rebuilt. An operator can also delete it after repairing the
+//! damaged data files. If they are still damaged, the replica is quarantined again.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;

@@ -68,7 +68,7 @@ impl StoredRow {
         Some(Record { key, vectors: found, payload, version, expires_at_ms })
     }
 
-    /// Decodes the payload.
+    /// Returns the decoded payload, without the expiry time.
     pub fn decode(&self) -> Result<Payload, postcard::Error> {
         decode_payload(&self.payload)
     }
@@ -139,13 +139,13 @@ pub fn split_expiry(stored: &[u8]) -> (Option<u64>, &[u8]) {
 }
 
 /// Passes the wanted fields of a stored payload to `each`.
-pub fn each_stored_field(
+pub fn for_each_stored_field(
     stored: &[u8],
     wanted: Option<&Projection>,
     each: &mut FieldCallback<'_>,
 ) -> Result<(), InvalidPayload> {
     let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.selects(name));
-    payload_reader::each_field(split_expiry(stored).1, is_wanted, each)
+    payload_reader::for_each_field(split_expiry(stored).1, is_wanted, each)
 }
 
 /// Starts a stored payload that expires at `expires_at_ms`.

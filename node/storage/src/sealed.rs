@@ -29,6 +29,7 @@ mod bloom;
 mod draft;
 mod expiry_times;
 mod file;
+mod graphs;
 mod header;
 mod keys;
 mod view;
@@ -45,6 +46,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use draft::{Draft, DraftOptions, Source};
 pub(super) use file::FileEntry;
+pub(super) use graphs::BaseSegment;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
 pub(super) use header::{HEADER, SegmentHeader};
@@ -55,13 +57,14 @@ use flotilla_env::fs;
 use flotilla_env::mmap::{Advice, Mmap};
 use flotilla_index::distance::prefetch::prefetch;
 use flotilla_index::rows::RowReader;
-use flotilla_index::{AnyIndex, IndexError, InvertedIndex, Progress, RowLists, Rows, VectorIndex};
+use flotilla_index::{AnyIndex, IndexError, InvertedIndex, RowLists, Rows, VectorIndex};
 use keys::Keys;
 use view::SealedView;
 
 use super::Fault;
 use super::column::VectorColumn;
 use super::filter_cache::FilterCache;
+use super::lazy_codes::LazyCodes;
 use super::payload_index::{PayloadIndex, VerifyMode};
 use super::shape::Shapes;
 use super::{PrefetchPart, vectors};
@@ -119,6 +122,8 @@ pub(super) struct SealedSegment {
     deleted_at: Arc<[AtomicU64]>,
     dead: Arc<AtomicU32>,
     filters: FilterCache,
+    /// By ordinal of the vector. Used only without a graph.
+    codes: Vec<LazyCodes>,
 }
 
 impl SealedSegment {
@@ -154,8 +159,8 @@ impl SealedSegment {
         let files =
             Arc::new(Files { dir: dir.to_owned(), header, keys, versions, expiring, columns, payloads });
         let filters = FilterCache::new(files.header.rows, shapes.len());
-        let mut sealed =
-            SealedSegment { files, graphs: Vec::new(), deleted_at, dead: Arc::default(), filters };
+        let (dead, codes) = (Arc::default(), shapes.iter().map(|_| LazyCodes::default()).collect());
+        let mut sealed = SealedSegment { files, graphs: Vec::new(), deleted_at, dead, filters, codes };
         sealed.graphs = (0..shapes.len()).map(|_| None).collect();
         for entry in graphs {
             sealed.add_graph(entry);
@@ -177,7 +182,8 @@ impl SealedSegment {
         let graphs = self.graphs.iter().map(|_| None).collect();
         let files = Arc::clone(&self.files);
         let filters = FilterCache::new(files.header.rows, self.graphs.len());
-        SealedSegment { files, graphs, deleted_at, dead, filters }
+        let codes = self.graphs.iter().map(|_| LazyCodes::default()).collect();
+        SealedSegment { files, graphs, deleted_at, dead, filters, codes }
     }
 
     fn add_graph(&mut self, entry: &GraphEntry) {
@@ -204,69 +210,6 @@ impl SealedSegment {
             return Err(Fault::damaged(path, 0, reason));
         }
         Ok(graph)
-    }
-
-    /// Builds the missing graphs and makes their files durable. The caller must add them to the manifest before they are used.
-    pub fn build_graphs(
-        &self,
-        rows_min: u32,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Vec<GraphEntry>, Fault> {
-        self.missing_graphs(rows_min).map(|ordinal| self.build_graph(ordinal, threads, progress)).collect()
-    }
-
-    fn build_graph(&self, ordinal: usize, threads: usize, progress: &Progress) -> Result<GraphEntry, Fault> {
-        let dir = &self.files.dir;
-        let shape = &self.files.header.shapes[ordinal];
-        let (Some(column), Some(params)) = (self.column(ordinal), shape.graph()) else {
-            return Err(Fault::damaged(dir.join(HEADER), 0, format!("vector {ordinal} cannot have a graph")));
-        };
-        let mut graph = AnyIndex::build(column.rows, column.distance, &params, threads, progress)
-            .map_err(|_| Fault::Cancelled)?;
-        // Calibration measures searches for single vectors, which does not predict the recall for records with several vectors.
-        if column.ends.is_none() {
-            graph.calibrate(column.rows, column.distance, progress).map_err(|_| Fault::Cancelled)?;
-        }
-        let bytes = graph.to_bytes();
-        drop(graph);
-        let (name, staged) = (header::graph_name(ordinal), format!("{}.new", header::graph_name(ordinal)));
-        let result = file::FileWriter::create(dir, &staged).and_then(|mut file| {
-            file.write(&bytes)?;
-            file.finish()
-        });
-        if matches!(result, Err(Fault::Io { is_full: true, .. })) {
-            // Frees the disk space now; otherwise the next start removes the file.
-            let _ = fs::remove_file(&dir.join(&staged));
-        }
-        let entry = result?;
-        fs::rename(&dir.join(&staged), &dir.join(&name)).map_err(|error| Fault::io(dir, &error))?;
-        fs::sync_dir(dir).map_err(|error| Fault::io(dir, &error))?;
-        let ordinal = u16::try_from(ordinal).unwrap_or(u16::MAX);
-        Ok(GraphEntry { ordinal, file: FileEntry { name, ..entry } })
-    }
-
-    /// Returns the ordinals of vectors that need a graph (those with at least `rows_min` rows) but have none.
-    fn missing_graphs(&self, rows_min: u32) -> impl Iterator<Item = usize> + '_ {
-        let header = &self.files.header;
-        (0..header.shapes.len()).filter(move |ordinal| {
-            header.shapes[*ordinal].graph().is_some()
-                && header.columns[*ordinal].count >= rows_min
-                && self.graphs[*ordinal].is_none()
-        })
-    }
-
-    /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the manifest before they are
-    /// used.
-    pub fn link_graphs(&self, source: &SealedSegment) -> Result<Vec<GraphEntry>, Fault> {
-        let (from, to) = (&source.files.dir, &self.files.dir);
-        let graphs = source.graphs();
-        for GraphEntry { file, .. } in &graphs {
-            fs::hard_link(&from.join(&file.name), &to.join(&file.name))
-                .map_err(|error| Fault::io(to, &error))?;
-        }
-        fs::sync_dir(to).map_err(|error| Fault::io(to, &error))?;
-        Ok(graphs)
     }
 
     /// The declared fields that the payload index contains.
@@ -320,7 +263,7 @@ impl SealedSegment {
     }
 
     /// Iterates over the rows deleted at or before `at`.
-    pub fn dead_at(&self, at: LogIndex) -> impl Iterator<Item = u32> + '_ {
+    pub fn deleted_rows_at(&self, at: LogIndex) -> impl Iterator<Item = u32> + '_ {
         let marks = self.deleted_at.iter().map(|mark| mark.load(Ordering::Relaxed));
         marks.zip(0..).filter_map(move |(mark, row)| (mark != 0 && mark <= at).then_some(row))
     }
@@ -329,7 +272,9 @@ impl SealedSegment {
     pub fn kept_at(&self, at: LogIndex) -> u32 {
         match self.dead.load(Ordering::Relaxed) {
             0 => self.rows(),
-            _ => self.rows().saturating_sub(u32::try_from(self.dead_at(at).count()).unwrap_or(u32::MAX)),
+            _ => self
+                .rows()
+                .saturating_sub(u32::try_from(self.deleted_rows_at(at).count()).unwrap_or(u32::MAX)),
         }
     }
 
@@ -344,7 +289,6 @@ impl SealedSegment {
         true
     }
 
-    /// Returns the live row of a key.
     pub fn live_row(&self, key: &[u8]) -> Result<Option<u32>, Fault> {
         let row = self.files.keys.find(key)?;
         let is_live = |row: &u32| {
@@ -387,6 +331,11 @@ impl SealedSegment {
             .filter(|expires_at_ms| *expires_at_ms != 0)
     }
 
+    /// Whether a live row may have an expiry time.
+    pub fn has_expiring_rows(&self) -> bool {
+        self.files.expiring.as_ref().is_some_and(|expiring| expiring.has_expiring_rows())
+    }
+
     /// Returns the live rows that expire at or before `until`.
     pub fn expired_rows(&self, until: u64) -> Vec<u32> {
         let is_live = |row: u32| {
@@ -413,6 +362,7 @@ impl SealedSegment {
             slot_rows: mapped.map.as_ref().and_then(|map| cast(map)),
             norms: mapped.norms.as_ref().and_then(|norms| cast(norms)),
             checksums: cast(&mapped.sums),
+            codes: self.codes.get(ordinal)?,
         })
     }
 
@@ -488,9 +438,9 @@ impl SealedSegment {
         each.sum()
     }
 
-    /// Size of the cached filter results, in bytes.
+    /// Size of the cached filter results and of the codes for searches without a graph, in bytes.
     pub fn cached_bytes(&self) -> u64 {
-        self.filters.bytes() as u64
+        (self.filters.bytes() + self.codes.iter().map(LazyCodes::bytes).sum::<usize>()) as u64
     }
 
     /// Drops the cached filter results.

@@ -51,6 +51,13 @@ impl VectorShape {
         self.spec.has_codes() && compact.contains(&self.spec.index.quantization())
     }
 
+    /// Whether rows without a graph may be searched by codes. Like a graph search, this may miss rows.
+    pub fn has_lazy_codes(&self) -> bool {
+        let is_list = vectors::is_list(&self.spec);
+        let is_supported = cfg!(target_endian = "little") && self.spec.has_codes() && !is_list;
+        is_supported && self.spec.dims >= QUANTIZED_DIMS_MIN && self.graph().is_some()
+    }
+
     /// Memory per row during the index build, in bytes: the graph, working memory, the codes, and a serialized copy of
     /// everything.
     pub fn build_bytes(&self) -> u64 {
@@ -96,7 +103,6 @@ impl VectorShape {
     }
 }
 
-/// Returns the ordinal of a vector name.
 pub(super) fn ordinal(shapes: &[VectorShape], name: &str) -> Option<usize> {
     shapes.binary_search_by(|shape| shape.name.as_str().cmp(name)).ok()
 }

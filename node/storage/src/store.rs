@@ -5,8 +5,8 @@
 //! * the **writer** (one task; [`Store::upsert`], [`Store::delete`], [`Store::publish`], [`Store::freeze`]) works in memory and
 //!   marks rows of sealed segments as deleted;
 //! * **readers** take a [`View`], which costs one atomic load;
-//! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`]; each may run on its own thread) writes
-//!   folders, then commits a manifest, then swaps segments.
+//! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`], [`Store::merge_at_rest`]; each may run on its
+//!   own thread) writes folders, then commits a manifest, then swaps segments.
 //!
 //! **Lock order.** `sealing` (one seal at a time), then `commit` (one manifest at a time; held while it is written), then `state`
 //! (held briefly, never while a file is written). The set of segments changes only under `commit`.
@@ -21,6 +21,7 @@ mod apply;
 mod background;
 #[cfg(feature = "sim")]
 mod planted;
+mod rest;
 mod restore;
 mod usage;
 
@@ -30,6 +31,7 @@ mod tests;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use flotilla_env::fs;
@@ -38,6 +40,7 @@ use flotilla_proto::schema::CollectionSpec;
 use parking_lot::Mutex;
 
 pub use self::apply::WriteCount;
+pub use self::rest::RestOutcome;
 use super::growing::GrowingSegment;
 use super::manifest::MANIFEST;
 use super::plan::PlanLimits;
@@ -46,7 +49,7 @@ use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
 use super::{Compression, Digest, Fault, OwnershipDiff};
 
-/// Minimum number of growing rows to seal when writes pause, for collections with declared fields.
+/// Minimum number of growing rows to seal when writes pause, for collections with graphs or declared fields.
 const IDLE_SEAL_ROWS_MIN: u32 = 128;
 
 /// Configuration of a store. The defaults suit a node; tests use smaller limits.
@@ -64,8 +67,11 @@ pub struct Options {
     pub fan_in: usize,
     /// Target for the maximum number of sealed segments.
     pub segments_max: usize,
-    /// Maximum number of rows in a merged segment.
+    /// Maximum number of rows in a merged segment. Limits the memory for building its graph.
     pub segment_rows_max: usize,
+    /// Maximum size of a merged segment, in bytes. A merge needs as much free disk space, and writes that much again. The default is
+    /// the size from which a single node adds partitions to a collection, so such a partition has one graph.
+    pub segment_bytes_max: u64,
     /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these vectors.
     pub backlog_max: usize,
     /// Compression of the payloads in new segments.
@@ -82,6 +88,7 @@ impl Default for Options {
             fan_in: 4,
             segments_max: 12,
             segment_rows_max: 1_000_000,
+            segment_bytes_max: 10 << 30,
             backlog_max: 40_000,
             compression: Compression::default(),
         }
@@ -94,6 +101,7 @@ impl Options {
             fan_in: self.fan_in.max(2),
             segments_max: self.segments_max.max(1),
             rows_max: u32::try_from(self.segment_rows_max).unwrap_or(u32::MAX).clamp(1, 1 << 30),
+            bytes_max: self.segment_bytes_max,
             index_rows: u32::try_from(self.seal_rows.saturating_mul(self.fan_in)).unwrap_or(u32::MAX),
         }
     }
@@ -130,8 +138,6 @@ pub struct StoreStatus {
     pub segments: u64,
     /// Number of rows that are only in memory: growing and frozen.
     pub growing_rows: u64,
-    /// Size of those rows, in bytes.
-    pub growing_bytes: u64,
     /// Vectors that need a graph but are not in one: in growing, frozen and sealed segments.
     pub unindexed_vectors: u64,
     /// The part of them for which the background will build graphs; excludes the growing segment and segments that are too small
@@ -139,6 +145,8 @@ pub struct StoreStatus {
     pub waiting_vectors: u64,
     /// Size of the sealed segments' files, in bytes.
     pub disk_bytes: u64,
+    /// Approximate size of the live records, in files and in memory, in bytes.
+    pub stored_bytes: u64,
     /// Memory used, in bytes, including mapped files.
     pub memory_bytes: u64,
     /// Records in sealed segments that do not index all currently declared fields; filters on these fields read their payloads.
@@ -156,6 +164,8 @@ pub struct Store {
     commit: Mutex<DurableMachine>,
     state: Mutex<State>,
     graph_builds: usage::GraphBuildMemory,
+    /// Whether the manifest exists. It is missing if the disk was full when the store was created.
+    has_manifest: AtomicBool,
     /// Makes the next delete report success without deleting anything.
     #[cfg(any(test, feature = "fuzz"))]
     pub skips_delete: std::sync::atomic::AtomicBool,
@@ -229,14 +239,10 @@ impl Store {
         self.dir.join(super::manifest::MANIFEST)
     }
 
-    /// Whether the growing segment has enough rows for a graph or for an index of the declared fields. Until it is sealed, each
-    /// filter tests all of its rows.
+    /// Whether the growing segment has enough rows to seal it when writes pause. Until then, each search or filter tests all of
+    /// its rows.
     pub fn is_worth_sealing(&self) -> bool {
-        let rows_min = match self.spec().fields.is_empty() {
-            true => self.options.graph_rows_min(),
-            false => self.options.graph_rows_min().min(IDLE_SEAL_ROWS_MIN),
-        };
-        self.state.lock().growing.rows() >= rows_min
+        self.state.lock().is_worth_sealing(&self.options)
     }
 
     /// Whether the queue of frozen states is full, so that [`Store::freeze`] returns false.
@@ -276,6 +282,11 @@ impl Store {
         self.state.lock().durable
     }
 
+    /// Returns false while all rows are in growing segments.
+    pub fn has_sealed_segments(&self) -> bool {
+        !self.state.lock().sealed.is_empty()
+    }
+
     /// Returns the size and indexing progress.
     pub fn status(&self) -> StoreStatus {
         let state = self.state.lock();
@@ -295,7 +306,7 @@ impl Store {
             status.records += u64::from(rows.live());
             status.growing_rows += u64::from(rows.rows());
             status.unindexed_vectors += if has_graphs { u64::from(rows.rows()) } else { 0 };
-            status.growing_bytes += rows.bytes() as u64;
+            status.stored_bytes += rows.live_bytes() as u64;
             status.memory_bytes += rows.bytes() as u64;
         }
         status.waiting_vectors = state.graph_backlog(rows_min);
@@ -308,6 +319,7 @@ impl Store {
                 status.stale_records += u64::from(sealed.live());
             }
             status.disk_bytes += sealed.disk_bytes();
+            status.stored_bytes += background::live_bytes(sealed);
             status.memory_bytes += sealed.memory_bytes();
         }
         status.index_progress = indexed_share(unindexed, indexable);
@@ -377,6 +389,14 @@ impl Store {
 impl State {
     fn is_full(&self) -> bool {
         self.frozen.len() >= apply::FROZEN_MAX
+    }
+
+    fn is_worth_sealing(&self, options: &Options) -> bool {
+        let rows_min = match self.spec.fields.is_empty() && !self.has_graphs() {
+            true => options.graph_rows_min(),
+            false => options.graph_rows_min().min(IDLE_SEAL_ROWS_MIN),
+        };
+        self.growing.rows() >= rows_min
     }
 
     fn needs_seal(&self, options: &Options) -> bool {

@@ -5,6 +5,9 @@
 //! tokenize each row with the functions here ([`term_stats`], [`expand_terms`], [`occurrences`]). A test compares both with a simple
 //! implementation.
 //!
+//! **Forms.** In a field with a language, prefixes match the forms of words, which differ from their terms
+//! ([`flotilla_proto::fulltext::QueryWord`]). The forms are like the words of another field with the same texts.
+//!
 //! This module does not compute scores (the query layer does), and covers only one segment.
 
 use std::collections::BTreeMap;
@@ -17,7 +20,7 @@ use rustc_hash::FxHashMap;
 
 use super::{Fault, FilterMatches, SegmentView};
 
-/// A text field.
+/// A field with full-text search, and the analyzer of its words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TextField {
     /// Dotted path of the field.
@@ -36,6 +39,11 @@ impl TextField {
     /// Returns whether a top-level field with this name can contain the texts.
     pub(super) fn is_in(&self, name: &str) -> bool {
         is_on_path(name, &self.path)
+    }
+
+    /// Returns the field with the forms of its words instead of their terms.
+    fn unstemmed(&self) -> TextField {
+        TextField { analyzer: self.analyzer.unstemmed(), ..self.clone() }
     }
 
     /// Passes the position and the term of each word of the payload's texts to `each`. Returns the number of texts.
@@ -87,7 +95,7 @@ pub enum WordMarks<'a> {
 }
 
 impl WordMarks<'_> {
-    /// Returns the mark of a word.
+    /// Returns the mark of a word; 0 if the word is not wanted.
     pub fn of(&mut self, word: &str) -> u32 {
         match self {
             WordMarks::Of(words) => words.get(word).copied().unwrap_or(0),
@@ -100,11 +108,13 @@ impl WordMarks<'_> {
 pub type MarkedWordsCallback<'a> = dyn FnMut(u32, usize, &[(u32, u32)]) -> Result<(), Fault> + 'a;
 
 /// The clauses of a text query: at most 64, which is a limit of the API.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TermQuery {
-    clauses: Vec<Vec<(String, u32)>>,
-    /// The mark of each word, which is its index in `clauses_by_mark`. Other words have the mark 0.
-    marks: FxHashMap<String, u32>,
+    clauses: Vec<Clause>,
+    /// The mark of each term, which is its index in `clauses_by_mark`. Other terms have the mark 0.
+    terms: FxHashMap<String, u32>,
+    /// The marks of the forms.
+    forms: FxHashMap<String, u32>,
     /// For each mark: the clauses that contain the word, and the word's share in each (see [`bm25::edit_shares`]).
     clauses_by_mark: Vec<Vec<(usize, u32)>>,
 }
@@ -112,19 +122,23 @@ pub struct TermQuery {
 impl TermQuery {
     /// Creates the query for these clauses.
     pub fn new(clauses: &[Clause]) -> TermQuery {
-        let mut query = TermQuery { clauses_by_mark: vec![Vec::new()], ..TermQuery::default() };
-        for (number, clause) in clauses.iter().enumerate() {
-            for (word, edits) in &clause.terms {
-                let next = query.clauses_by_mark.len();
-                let mark = *query.marks.entry(word.clone()).or_insert(next as u32) as usize;
+        let (mut terms, mut forms) = (FxHashMap::default(), FxHashMap::default());
+        let mut clauses_by_mark = vec![Vec::new()];
+        let mut add = |marks: &mut FxHashMap<String, u32>, words: &[(String, u32)], number: usize| {
+            for (word, edits) in words {
+                let next = clauses_by_mark.len();
+                let mark = *marks.entry(word.clone()).or_insert(next as u32) as usize;
                 if mark == next {
-                    query.clauses_by_mark.push(Vec::new());
+                    clauses_by_mark.push(Vec::new());
                 }
-                query.clauses_by_mark[mark].push((number, bm25::edit_shares(*edits)));
+                clauses_by_mark[mark].push((number, bm25::edit_shares(*edits)));
             }
-            query.clauses.push(clause.terms.clone());
+        };
+        for (number, clause) in clauses.iter().enumerate() {
+            add(&mut terms, &clause.terms, number);
+            add(&mut forms, &clause.forms, number);
         }
-        query
+        TermQuery { clauses: clauses.to_vec(), terms, forms, clauses_by_mark }
     }
 
     /// Number of clauses.
@@ -137,8 +151,7 @@ impl TermQuery {
         self.clauses.is_empty()
     }
 
-    /// Returns the terms of each clause, with their edit distances.
-    pub(super) fn clauses(&self) -> &[Vec<(String, u32)>] {
+    pub(super) fn clauses(&self) -> &[Clause] {
         &self.clauses
     }
 
@@ -147,9 +160,14 @@ impl TermQuery {
         self.clauses_by_mark.get(mark as usize).map_or(&[], Vec::as_slice)
     }
 
-    /// Iterates over the distinct words, each with a bit for each of its clauses.
-    pub(super) fn words(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.marks.iter().map(|(word, mark)| (word.as_str(), bits(self.of(*mark))))
+    /// Iterates over the distinct terms, each with a bit for each of its clauses.
+    pub(super) fn terms(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.terms.iter().map(|(term, mark)| (term.as_str(), bits(self.of(*mark))))
+    }
+
+    /// Iterates over the distinct forms like [`TermQuery::terms`].
+    pub(super) fn forms(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.forms.iter().map(|(form, mark)| (form.as_str(), bits(self.of(*mark))))
     }
 }
 
@@ -164,7 +182,7 @@ pub struct TermStats {
     pub records: u64,
     /// Sum of their rounded lengths.
     pub words: u64,
-    /// Per clause, the number of rows that contain one of its terms.
+    /// Per clause, the number of rows that contain one of its words.
     pub containing: Vec<u64>,
 }
 
@@ -262,6 +280,33 @@ fn rows_to_read<S: SegmentView + ?Sized>(segment: &S, rows: Option<&FilterMatche
     }
 }
 
+/// Passes each row to `each` like [`SegmentView::words`], with the marks of the query's terms and forms, ascending by position.
+fn find_words<S: SegmentView + ?Sized>(
+    segment: &S,
+    field: &TextField,
+    query: &TermQuery,
+    rows: Option<&FilterMatches>,
+    each: &mut MarkedWordsCallback<'_>,
+) -> Result<(), Fault> {
+    let rows = rows_to_read(segment, rows);
+    let mut forms: FxHashMap<u32, Vec<(u32, u32)>> = FxHashMap::default();
+    if !query.forms.is_empty() {
+        let wanted = &mut WordMarks::Of(&query.forms);
+        segment.words(&field.unstemmed(), &rows, wanted, &mut |row, _, marked| {
+            if !marked.is_empty() {
+                forms.insert(row, marked.to_vec());
+            }
+            Ok(())
+        })?;
+    }
+    segment.words(field, &rows, &mut WordMarks::Of(&query.terms), &mut |row, count, marked| {
+        let Some(mut found) = forms.remove(&row) else { return each(row, count, marked) };
+        found.extend_from_slice(marked);
+        found.sort_unstable();
+        each(row, count, &found)
+    })
+}
+
 /// [`SegmentView::term_stats`] without an index.
 pub(super) fn term_stats<S: SegmentView + ?Sized>(
     segment: &S,
@@ -270,20 +315,15 @@ pub(super) fn term_stats<S: SegmentView + ?Sized>(
     rows: Option<&FilterMatches>,
 ) -> Result<TermStats, Fault> {
     let mut stats = TermStats::empty(query.len());
-    segment.words(
-        field,
-        &rows_to_read(segment, rows),
-        &mut WordMarks::Of(&query.marks),
-        &mut |_, count, marked| {
-            let found = marked.iter().fold(0, |found, (_, mark)| found | bits(query.of(*mark)));
-            stats.records += u64::from(count > 0);
-            stats.words += u64::from(rounded_length(count));
-            for (clause, count) in stats.containing.iter_mut().enumerate() {
-                *count += found >> clause & 1;
-            }
-            Ok(())
-        },
-    )?;
+    find_words(segment, field, query, rows, &mut |_, count, marked| {
+        let found = marked.iter().fold(0, |found, (_, mark)| found | bits(query.of(*mark)));
+        stats.records += u64::from(count > 0);
+        stats.words += u64::from(rounded_length(count));
+        for (clause, count) in stats.containing.iter_mut().enumerate() {
+            *count += found >> clause & 1;
+        }
+        Ok(())
+    })?;
     Ok(stats)
 }
 
@@ -312,6 +352,8 @@ pub(super) fn expand_terms<S: SegmentView + ?Sized>(
         }
     };
     let mut found = Vec::new();
+    let unstemmed = expansion.matches_forms().then(|| field.unstemmed());
+    let field = unstemmed.as_ref().unwrap_or(field);
     segment.words(
         field,
         &rows_to_read(segment, rows),
@@ -340,28 +382,23 @@ pub(super) fn occurrences<S: SegmentView + ?Sized>(
 ) -> Result<(), Fault> {
     let mut shares = vec![0_u32; query.len()];
     let mut found = Vec::new();
-    segment.words(
-        field,
-        &rows_to_read(segment, rows),
-        &mut WordMarks::Of(&query.marks),
-        &mut |row, count, marked| {
-            if marked.is_empty() && !query.is_empty() {
-                return Ok(());
-            }
-            shares.fill(0);
-            found.clear();
-            for (position, mark) in marked {
-                let clauses = query.of(*mark);
-                for (clause, share) in clauses {
-                    if let Some(sum) = shares.get_mut(*clause) {
-                        *sum = sum.saturating_add(*share);
-                    }
+    find_words(segment, field, query, rows, &mut |row, count, marked| {
+        if marked.is_empty() && !query.is_empty() {
+            return Ok(());
+        }
+        shares.fill(0);
+        found.clear();
+        for (position, mark) in marked {
+            let clauses = query.of(*mark);
+            for (clause, share) in clauses {
+                if let Some(sum) = shares.get_mut(*clause) {
+                    *sum = sum.saturating_add(*share);
                 }
-                found.push((*position, bits(clauses)));
             }
-            let phrases = if mode == MatchMode::Phrase { count_phrases(&found, query.len()) } else { 0 };
-            let occurrences = TermOccurrences { length: rounded_length(count), shares: &shares, phrases };
-            if occurrences.satisfies(mode) { each(row, &occurrences) } else { Ok(()) }
-        },
-    )
+            found.push((*position, bits(clauses)));
+        }
+        let phrases = if mode == MatchMode::Phrase { count_phrases(&found, query.len()) } else { 0 };
+        let occurrences = TermOccurrences { length: rounded_length(count), shares: &shares, phrases };
+        if occurrences.satisfies(mode) { each(row, &occurrences) } else { Ok(()) }
+    })
 }

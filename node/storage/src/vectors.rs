@@ -83,6 +83,14 @@ pub fn query(spec: &VectorSpec, vector: &Vector) -> Vec<f32> {
     }
 }
 
+/// Like [`query`], but returns the components of a 32-bit vector without a copy.
+pub fn into_query(spec: &VectorSpec, vector: Vector) -> Vec<f32> {
+    match vector {
+        Vector::Dense(values) if spec.form.datatype() == Datatype::F32 => values,
+        vector => query(spec, &vector),
+    }
+}
+
 /// Converts words back to a vector.
 pub fn unpack(spec: &VectorSpec, packed: &[f32], norm: f32) -> Vector {
     let dims = spec.dims as usize;
@@ -165,7 +173,7 @@ fn unpack_components(datatype: Datatype, words: &[f32], dims: usize, norm: f32) 
 /// Returns the vector normalized to length 1, and its original length. A vector of unit length, or without a direction, is
 /// returned unchanged with the length 1.
 pub fn normalized(values: &[f32]) -> (Vec<f32>, f32) {
-    let length = values.iter().map(|v| f64::from(*v) * f64::from(*v)).sum::<f64>().sqrt();
+    let length = schema::squared_length(values).sqrt();
     if (length - 1.0).abs() <= UNIT_LENGTH_TOLERANCE || length == 0.0 || !length.is_finite() {
         return (values.to_vec(), 1.0);
     }

@@ -11,7 +11,6 @@ use flotilla_proto::record::Key;
 
 use super::{Digest, Fault, OwnershipDiff, SegmentView};
 
-/// A segment of a view.
 #[derive(Clone)]
 pub(super) struct ViewSegment {
     /// The segment's number in the store.
@@ -94,7 +93,7 @@ impl View {
         self.published.segments.iter().map(|part| &*part.segment)
     }
 
-    /// Returns the segment with this ordinal.
+    /// Returns a segment by its position, or `None` if `ordinal` is not less than [`View::len`].
     pub fn segment(&self, ordinal: usize) -> Option<&dyn SegmentView> {
         self.published.segments.get(ordinal).map(|part| &*part.segment)
     }

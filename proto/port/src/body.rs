@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::http::HeaderMap;
+use axum::http::header::EXPECT;
 use bytes::{Buf, Bytes};
 use flotilla_proto::api_error::{ApiError, limit_trailers};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -19,44 +21,56 @@ use tokio::time::{Instant, Sleep};
 
 use crate::connection_state::ConnectionState;
 
-/// Maximum number of bytes, and maximum time, to read from a request after its response is ready.
+/// Maximum number of bytes, and maximum time, to read from a gRPC call after its response is ready.
 const REMAINDER_BYTES_MAX: usize = 64 << 10;
 const REMAINDER_TIMEOUT: Duration = Duration::from_millis(250);
+/// Maximum time to read from another request. Its client usually reads the response after it has sent the whole body.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The unread part of a request after its response is ready. If the response is sent before the request has ended, HTTP/2 resets
-/// the call. A client that is still sending then loses the response and reports an internal error.
-pub(crate) struct RequestRemainder(Arc<Mutex<Incoming>>);
+/// the call, and HTTP/1 closes the connection. A client that is still sending then loses the response and reports another error.
+pub(crate) struct RequestRemainder(Arc<Mutex<SharedBody>>);
+
+/// A request body that the handler of the request and the port read.
+struct SharedBody {
+    incoming: Incoming,
+    /// Whether the client only sends the body if the server starts to read it (`Expect: 100-continue`), which has not happened yet.
+    is_held_back: bool,
+}
 
 impl RequestRemainder {
     /// Shares a request body with its reader.
-    pub(crate) fn of(body: Incoming) -> RequestRemainder {
-        RequestRemainder(Arc::new(Mutex::new(body)))
+    pub(crate) fn of(incoming: Incoming, headers: &HeaderMap) -> RequestRemainder {
+        let is_held_back = headers.contains_key(EXPECT);
+        RequestRemainder(Arc::new(Mutex::new(SharedBody { incoming, is_held_back })))
     }
 
     /// Reads the request to its end, within the limits, if its reader was dropped.
-    pub(crate) async fn read_to_end(self) {
+    pub(crate) async fn read_to_end(self, is_call: bool) {
         let Some(body) = Arc::into_inner(self.0).map(Mutex::into_inner) else { return };
-        if body.is_end_stream() {
+        if body.is_held_back || body.incoming.is_end_stream() {
             return;
         }
-        let mut body = pin!(body);
+        let (bytes_max, timeout) =
+            if is_call { (REMAINDER_BYTES_MAX, REMAINDER_TIMEOUT) } else { (usize::MAX, UPLOAD_TIMEOUT) };
+        let mut body = pin!(body.incoming);
         let reading = async {
             let mut bytes_read = 0;
             while let Some(Ok(frame)) = poll_fn(|cx| body.as_mut().poll_frame(cx)).await {
                 bytes_read += frame.data_ref().map_or(0, Bytes::len);
-                if bytes_read > REMAINDER_BYTES_MAX {
+                if bytes_read > bytes_max {
                     return;
                 }
             }
         };
         // After the timeout, the call is reset.
-        let _ = tokio::time::timeout(REMAINDER_TIMEOUT, reading).await;
+        let _ = tokio::time::timeout(timeout, reading).await;
     }
 }
 
 /// A request body with an idle timeout while it is read.
 pub(crate) struct RequestBody {
-    body: Arc<Mutex<Incoming>>,
+    body: Arc<Mutex<SharedBody>>,
     idle: Option<Duration>,
     timeout: Option<Pin<Box<Sleep>>>,
 }
@@ -77,7 +91,11 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::BoxError>>> {
         let this = &mut *self;
-        let frame = Pin::new(&mut *this.body.lock()).poll_frame(cx);
+        let frame = {
+            let mut body = this.body.lock();
+            body.is_held_back = false;
+            Pin::new(&mut body.incoming).poll_frame(cx)
+        };
         if let Poll::Ready(frame) = frame {
             this.timeout = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
@@ -94,11 +112,11 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.lock().is_end_stream()
+        self.body.lock().incoming.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.lock().size_hint()
+        self.body.lock().incoming.size_hint()
     }
 }
 

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 /// Length of the HTTP/2 connection preface, in bytes.
 const PREFACE_BYTES: usize = 24;
 
-/// The state of a connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionState {
     opened_at: Instant,

@@ -1,9 +1,9 @@
 //! Accepts and serves the connections of all ports: router, data and peer ports.
 //!
 //! **Number of connections.** A port serves up to [`PortLimits::connections_max`] connections. Up to 64 further ones get a single
-//! response and are closed: HTTP pages are served normally, so that health probes work, and calls fail with `RESOURCE_EXHAUSTED`
-//! and a retry delay. All others are closed immediately. If accepting fails, for example because the process has no free file
-//! descriptor, the port retries after a pause.
+//! response and are closed: the pages for probes and monitoring are served normally, and all other requests fail with
+//! `RESOURCE_EXHAUSTED`, or with the HTTP status 429, and a retry delay. All others are closed immediately. If accepting fails, for
+//! example because the process has no free file descriptor, the port retries after a pause.
 //!
 //! **Timeouts.** The handshake and the first bytes have the timeout [`PortLimits::connection_timeout`], and so has each HTTP/1 head.
 //! HTTP/2 connections are pinged every [`PortLimits::keep_alive`] and closed if they do not answer. A connection is also closed if
@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::http::{Request, Response};
+use flotilla_proto::access::is_grpc_call;
 use flotilla_proto::api_error::{ApiError, Violation, limit_trailers};
 use flotilla_security::tls;
 use flotilla_trace::Hop;
@@ -59,7 +60,6 @@ use tower::ServiceExt as _;
 use crate::body::{InFlight, RequestBody, RequestRemainder, ResponseBody};
 use crate::connection_state::{ConnectionState, TrackedIo};
 pub use crate::limits::{PortKind, PortLimits};
-use crate::pages::is_call;
 use crate::penalty::{AddressPenalties, is_protocol_violation};
 
 /// Label values of the metric of closed connections.
@@ -128,7 +128,7 @@ impl Ports {
             limits: ArcSwap::from_pointee(limits),
             open: IntGaugeVec::new(open, &["port"])?,
             closed: IntCounterVec::new(closed, &["port", "reason"])?,
-            waiting: IntGauge::new("flotilla_answer_bytes_waiting", waiting)?,
+            waiting: IntGauge::new("flotilla_response_bytes_waiting", waiting)?,
             in_flight: IntGaugeVec::new(in_flight, &["port"])?,
         })))
     }
@@ -149,7 +149,7 @@ impl Ports {
         ]
     }
 
-    /// Creates a port.
+    /// Creates a port with the limits of its kind.
     pub fn port(&self, kind: PortKind) -> PortServer {
         let open = self.0.open.with_label_values(&[kind.name]);
         REASONS.iter().for_each(|reason| drop(self.0.closed.with_label_values(&[kind.name, reason])));
@@ -474,15 +474,16 @@ async fn serve_connection<IO, F>(
         let (routes, state, response_ready) = (routes.clone(), state.clone(), response_ready.clone());
         let connect_info = connect_info.clone();
         let hop = Hop::incoming(&request, port.kind.name, port.kind.starts_traces);
-        let (is_call, uri) = (is_call(request.headers()), request.uri().clone());
+        let (is_call, uri) = (is_grpc_call(request.headers()), request.uri().clone());
+        let is_probe = !is_call && pages::is_probe(uri.path());
         let in_flight = is_call.then(|| InFlight::new(&port.in_flight));
         hop.instrument_response(async move {
             let error = match lacks_tls {
                 true => Some(missing_tls(kind)),
-                false => rejection(is_overflow.then_some(connections_max), &state).filter(|_| is_call),
+                false => rejection(is_overflow.then_some(connections_max), &state).filter(|_| !is_probe),
             };
             let (head, body) = request.into_parts();
-            let remainder = RequestRemainder::of(body);
+            let remainder = RequestRemainder::of(body, &head.headers);
             let mut response = match error {
                 Some(error) => tonic::Status::from(error).into_http(),
                 None => {
@@ -492,13 +493,17 @@ async fn serve_connection<IO, F>(
                     response
                 }
             };
-            if response.headers().contains_key(tonic::Status::GRPC_STATUS) {
+            let mut is_error = response.headers().contains_key(tonic::Status::GRPC_STATUS);
+            if is_error {
                 pages::explain_unimplemented(response.headers_mut(), &uri);
                 limit_trailers(response.headers_mut());
-                remainder.read_to_end().await;
             }
-            if !is_call && let Some(page) = pages::plain_error(&response) {
-                response = page;
+            if !is_call {
+                response = pages::plain_error(&response).unwrap_or(response);
+                is_error = response.status().as_u16() >= 400;
+            }
+            if is_error {
+                remainder.read_to_end(is_call).await;
             }
             if has_single_response {
                 response_ready.notify_one();
@@ -552,7 +557,7 @@ fn missing_tls(kind: PortKind) -> ApiError {
     Violation::new("url", format!("this port requires TLS: {}", kind.tls_advice)).into()
 }
 
-/// Returns the error for a call that the port rejects, or `None` to serve it. `exceeded_limit` is the limit on
+/// Returns the error for a request that the port rejects, or `None` to serve it. `exceeded_limit` is the limit on
 /// connections, if this connection exceeds it.
 fn rejection(exceeded_limit: Option<usize>, connection: &ConnectionState) -> Option<ApiError> {
     let unread_bytes = connection.unread_bytes();

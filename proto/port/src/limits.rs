@@ -51,7 +51,7 @@ pub struct PortKind {
 }
 
 impl PortKind {
-    /// The port for clients.
+    /// The port for clients, with lower limits for streams and resets than the ports of the cluster.
     pub const CLIENTS: PortKind = PortKind {
         name: "api",
         has_pages: true,
@@ -81,7 +81,7 @@ impl PortKind {
         name: "peer",
         has_pages: false,
         keep_alive_max: Duration::from_secs(5),
-        tls_advice: "set security.peer_tls",
+        tls_advice: "set security.peer_tls; clients use the address of a router",
         ..PortKind::ROUTERS
     };
 }

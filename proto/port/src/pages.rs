@@ -4,30 +4,34 @@
 //! [`plain_error`] converts these responses.
 
 use axum::body::Body;
-use axum::http::header::{CONTENT_TYPE, HeaderMap};
+use axum::http::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use axum::http::{HeaderValue, Response, StatusCode, Uri};
 use axum::routing::get;
 use tonic::{Code, Status};
 
-/// The response to `GET /`.
+/// The response to `GET /`, without the last brace.
 const INDEX: &str = concat!(
     r#"{"title":"Flotilla, a distributed database for records and vectors","flotilla_version":""#,
     env!("CARGO_PKG_VERSION"),
-    r#"","docs":"docs/src/SUMMARY.md in the source code; the API uses gRPC: see docs/src/clients.md"}"#,
-    "\n"
+    r#"","docs":"docs/src/SUMMARY.md in the source code; the API uses gRPC: see docs/src/clients.md; REST: see docs/src/qdrant.md""#,
 );
 const NOT_FOUND: &str = "not found: the pages are /, /livez, /readyz and /metrics, and gRPC calls need the content type \
                          application/grpc";
 
-/// Returns the route of the page `/`, which describes the server in JSON.
-pub fn index() -> axum::Router {
-    axum::Router::new().route("/", get(|| async { ([(CONTENT_TYPE, "application/json")], INDEX) }))
+/// The pages that probes and monitoring read. A port also serves them if it rejects other requests.
+const PROBES: [&str; 5] = ["/", "/healthz", "/livez", "/metrics", "/readyz"];
+
+/// Returns the route of the page `/`, which describes the server in JSON. `version` is the version of the HTTP API on the same port,
+/// if there is one: its clients check it.
+pub fn index(version: Option<&str>) -> axum::Router {
+    let version = version.map_or_else(String::new, |version| format!(r#","version":"{version}""#));
+    let page = format!("{INDEX}{version}}}\n");
+    axum::Router::new().route("/", get(move || async move { ([(CONTENT_TYPE, "application/json")], page) }))
 }
 
-/// Whether these headers belong to a gRPC call.
-pub(crate) fn is_call(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(CONTENT_TYPE);
-    content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
+/// Whether this path is a page that the port always serves.
+pub(crate) fn is_probe(path: &str) -> bool {
+    PROBES.contains(&path)
 }
 
 /// Adds a message to the error of a method that no service of the port has. The services return it without one.
@@ -50,10 +54,14 @@ pub(crate) fn plain_error(response: &Response<Body>) -> Option<Response<Body>> {
     let (code, text) = match error.code() {
         Code::InvalidArgument => (StatusCode::BAD_REQUEST, error.message()),
         Code::Unauthenticated => (StatusCode::UNAUTHORIZED, error.message()),
+        Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, error.message()),
         _ => (StatusCode::NOT_FOUND, NOT_FOUND),
     };
     let mut page = Response::new(Body::from(format!("{text}\n")));
     *page.status_mut() = code;
     page.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    if code == StatusCode::TOO_MANY_REQUESTS {
+        page.headers_mut().insert(RETRY_AFTER, crate::RETRY_AFTER.as_secs().into());
+    }
     Some(page)
 }

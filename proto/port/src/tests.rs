@@ -135,6 +135,12 @@ async fn overflow_connections_get_a_retry_delay() {
     probe.write_all(b"GET /livez HTTP/1.1\r\nhost: port\r\n\r\n").await.unwrap();
     let page = read_until_closed(probe).await;
     assert!(page.starts_with("HTTP/1.1 200") && page.ends_with("alive"), "{page}");
+    let mut rest = server.dial().await;
+    rest.write_all(b"POST /read HTTP/1.1\r\nhost: port\r\ncontent-length: 2\r\n\r\n{}").await.unwrap();
+    let rejected = read_until_closed(rest).await;
+    for part in ["HTTP/1.1 429", "retry-after: 1\r\n", "max_connections"] {
+        assert!(rejected.contains(part), "{rejected}");
+    }
 
     // A higher limit applies to new connections, and a free slot can be used again.
     server.ports.set(PortLimits { connections_max: 2, ..PortLimits::default() });
@@ -162,6 +168,21 @@ async fn rejection_waits_for_the_request_to_end() {
             tokio::time::timeout(TIMEOUT, response).await.expect("the call gets a response").unwrap();
         assert_eq!(rejected.headers()["grpc-status"], "8");
     }
+}
+
+#[tokio::test]
+async fn clients_receive_errors_while_they_send_a_large_body() {
+    let server = start_server(PortLimits::default()).await;
+    let body = vec![b' '; 4 * LARGE];
+    let head = format!("POST /nothing HTTP/1.1\r\nhost: port\r\ncontent-length: {}\r\n", body.len());
+    let mut upload = server.dial().await;
+    upload.write_all(format!("{head}connection: close\r\n\r\n").as_bytes()).await.unwrap();
+    upload.write_all(&body).await.unwrap();
+    assert!(read_until_closed(upload).await.starts_with("HTTP/1.1 404"));
+    // This client waits for permission to send the body, so the server does not read it.
+    let mut waiting = server.dial().await;
+    waiting.write_all(format!("{head}expect: 100-continue\r\n\r\n").as_bytes()).await.unwrap();
+    assert!(read_until_closed(waiting).await.starts_with("HTTP/1.1 404"));
 }
 
 #[tokio::test]

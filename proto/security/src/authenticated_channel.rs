@@ -17,7 +17,6 @@ use crate::{Reloaded, Secret};
 enum ChannelKey {
     #[default]
     None,
-    /// A fixed key.
     Fixed(HeaderValue),
     /// The first key of a file that can change.
     FromFile(Arc<Reloaded<Vec<Secret>>>),

@@ -20,7 +20,7 @@ use crate::tls::Connection;
 /// Alternative to the `authorization` header.
 pub const API_KEY: &str = "api-key";
 
-/// The authenticator for clients.
+/// Checks the API key, token or certificate of each call from a client.
 #[derive(Debug)]
 pub struct ClientAuthenticator {
     /// The API keys.

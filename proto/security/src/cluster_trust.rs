@@ -6,18 +6,20 @@
 //! authority are therefore rejected on both ports. The key file can contain several lines: the first key is sent, and all are
 //! accepted, so that a key can be replaced without downtime.
 
+use std::error::Error as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use flotilla_proto::access::{AuditRecord, Authenticator, Caller, Rights};
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, is_from_server, is_not_sent, root_cause};
+use tonic::Status;
 use tonic::codegen::http::{Extensions, HeaderMap};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::audit::AuditRecorder;
 use crate::client_auth::credentials;
-use crate::tls::{CertificateRole, Connection, TlsClient};
-use crate::{AuthenticatedChannel, FileError, Reloaded, Secret};
+use crate::tls::{CertificateRole, Connection, TlsClient, permanent_reason};
+use crate::{AuthenticatedChannel, ConnectionProbe, FileError, Reloaded, Secret};
 
 /// Minimum size of a cluster key, in bytes.
 const KEY_BYTES_MIN: usize = 16;
@@ -69,6 +71,22 @@ impl ClusterTrust {
             Some(dialer) => endpoint.connect_with_connector_lazy(dialer.clone()),
             None => endpoint.connect_lazy(),
         })
+    }
+
+    /// Returns why a call to the member at `address` (`host:port`) failed with `status`, if retries cannot help: one side does not
+    /// accept the certificate of the other. Returns `None` for all other errors, and without certificates.
+    pub async fn certificate_rejection(&self, address: &str, status: &Status) -> Option<String> {
+        let dialer = self.dialer.clone()?;
+        if is_not_sent(status) {
+            return status
+                .source()
+                .and_then(|error| root_cause(error).downcast_ref().and_then(permanent_reason));
+        }
+        if is_from_server(status) || status.source().is_none() {
+            return None;
+        }
+        // The member may have rejected the certificate of this process after the handshake, and closed the connection.
+        ConnectionProbe::new(&self.url(address), Some(dialer)).rejection().await
     }
 
     /// Adds the cluster key, if configured, to the calls of a channel.

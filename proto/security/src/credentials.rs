@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_proto::access::{Caller, Collections, Grant, Role};
-use flotilla_proto::tenant::{TenantClass, check_tenant};
+use flotilla_proto::tenant::{TenantClass, check_collection, check_tenant};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 
@@ -58,7 +58,7 @@ pub struct KeyRow {
     pub name: String,
     /// SHA-256 of the secret part, in hexadecimal.
     sha256: String,
-    /// The grants.
+    /// Roles, each with the collections that it covers.
     pub grants: Vec<GrantRow>,
     /// The tenant of the owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,7 +71,7 @@ pub struct KeyRow {
     /// Expiry time, in seconds since 1970; absent: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
-    /// The key is revoked.
+    /// Whether the server rejects the key, even before its expiry time.
     #[serde(default)]
     pub revoked: bool,
 }
@@ -81,7 +81,7 @@ pub struct KeyRow {
 pub struct NewKey {
     /// Name of the owner.
     pub name: String,
-    /// The grants.
+    /// Roles, each with the collections that it covers.
     pub grants: Vec<GrantRow>,
     /// The tenant of the owner.
     pub tenant: Option<String>,
@@ -103,16 +103,17 @@ pub struct GrantRow {
 }
 
 impl GrantRow {
-    /// Parses `ROLE` or `ROLE:NAME,PREFIX*`.
+    /// Parses `ROLE` or `ROLE:NAME,PREFIX*`. Ignores spaces around the role and the names.
     ///
     /// # Errors
-    /// The role is unknown, or a name is invalid.
+    /// The role is unknown, or no collection can have one of the names.
     pub fn parse(text: &str) -> Result<GrantRow, String> {
         let (role, names) = match text.split_once(':') {
-            Some((role, names)) => (role, Some(names.split(',').map(str::to_owned).collect())),
+            Some((role, names)) => (role, Some(names.split(',').map(|name| name.trim().to_owned()))),
             None => (text, None),
         };
-        let row = GrantRow { role: role.to_owned(), collections: names };
+        let row = GrantRow { role: role.trim().to_owned(), collections: names.map(Iterator::collect) };
+        row.collections.iter().flatten().try_for_each(|name| check_pattern(name))?;
         row.grant().map(|_| row)
     }
 
@@ -140,6 +141,15 @@ impl GrantRow {
 
 fn check_count(field: &str, count: usize, max: usize) -> Result<(), String> {
     if count == 0 || count > max { Err(format!("{field}: must be 1 to {max}, got {count}")) } else { Ok(()) }
+}
+
+/// Rejects a name, or a prefix followed by `*`, that matches no valid name of a collection.
+fn check_pattern(pattern: &str) -> Result<(), String> {
+    let shortest_match = match pattern.strip_suffix('*') {
+        Some(prefix) => format!("{prefix}a"),
+        None => pattern.to_owned(),
+    };
+    check_collection("collections", &shortest_match).map_err(|error| error.to_string())
 }
 
 fn check_text(field: &str, name: &str) -> Result<(), String> {

@@ -55,6 +55,18 @@ impl JwtOptions {
             || self.rs_public_key_file.is_some()
             || self.es_public_key_file.is_some()
     }
+
+    /// Checks the audience, which every key requires.
+    ///
+    /// # Errors
+    /// A key is configured, but the audience is missing.
+    pub fn check_audience(&self) -> Result<(), FileError> {
+        if !self.is_configured() || !self.audience.is_empty() {
+            return Ok(());
+        }
+        let reason = "is missing; without it, tokens for other services would be valid here";
+        Err(FileError { file: "security.jwt.audience".to_owned(), reason: reason.to_owned() })
+    }
 }
 
 #[derive(Deserialize)]
@@ -85,10 +97,7 @@ impl TokenValidator {
     /// # Errors
     /// A key is invalid, or the audience is missing.
     pub fn open(options: &JwtOptions) -> Result<TokenValidator, FileError> {
-        if options.audience.is_empty() {
-            let reason = "is missing; without it, tokens for other services would be valid here";
-            return Err(FileError { file: "security.jwt.audience".to_owned(), reason: reason.to_owned() });
-        }
+        options.check_audience()?;
         // Fails if another component has already installed a provider, which works as well.
         let _ = PROVIDER.install_default();
         let configured = [

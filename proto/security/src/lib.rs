@@ -15,6 +15,7 @@ pub mod audit;
 pub mod authenticated_channel;
 pub mod client_auth;
 pub mod cluster_trust;
+pub mod connection_probe;
 pub mod credentials;
 mod der;
 pub mod jwt;
@@ -26,6 +27,7 @@ pub mod tls;
 pub use authenticated_channel::AuthenticatedChannel;
 pub use client_auth::ClientAuthenticator;
 pub use cluster_trust::ClusterTrust;
+pub use connection_probe::ConnectionProbe;
 pub use metrics::SecurityMetrics;
 pub use reload::Reloaded;
 pub use secret::Secret;
@@ -36,7 +38,7 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {reason}")]
 pub struct FileError {
-    /// The file.
+    /// Path of the invalid file.
     pub file: String,
     /// Why it is invalid. Never contains content of the file.
     pub reason: String,

@@ -8,7 +8,7 @@ use prometheus::{IntCounter, IntCounterVec, Opts};
 #[derive(Clone, Debug)]
 pub struct SecurityMetrics {
     reloads_failed: IntCounterVec,
-    refused: IntCounterVec,
+    rejected: IntCounterVec,
     handshakes_failed: IntCounter,
     audit_lost: IntCounter,
 }
@@ -26,10 +26,10 @@ impl SecurityMetrics {
             reloads_failed: labelled(
                 "flotilla_security_reload_failures_total",
                 "Failed reloads of changed key or certificate files; the previous content remains in use",
-                "what",
+                "file",
             )?,
-            refused: labelled(
-                "flotilla_security_refused_total",
+            rejected: labelled(
+                "flotilla_security_rejected_total",
                 "Calls rejected for credentials or rights",
                 "reason",
             )?,
@@ -40,20 +40,20 @@ impl SecurityMetrics {
             audit_lost: plain("flotilla_audit_lost_total", "Audit log lines that could not be written")?,
         };
         for reason in ["unauthenticated", "denied"] {
-            metrics.refused.with_label_values(&[reason]);
+            metrics.rejected.with_label_values(&[reason]);
         }
-        for what in ["keys", "tokens", "cluster key", "certificates"] {
-            metrics.reloads_failed.with_label_values(&[what]);
+        for file in ["keys", "tokens", "cluster key", "certificates"] {
+            metrics.reloads_failed.with_label_values(&[file]);
         }
         Ok(metrics)
     }
 
-    pub(crate) fn reload_failed(&self, what: &str) {
-        self.reloads_failed.with_label_values(&[what]).inc();
+    pub(crate) fn reload_failed(&self, file: &str) {
+        self.reloads_failed.with_label_values(&[file]).inc();
     }
 
     pub(crate) fn rejected(&self, is_authenticated: bool) {
-        self.refused.with_label_values(&[if is_authenticated { "denied" } else { "unauthenticated" }]).inc();
+        self.rejected.with_label_values(&[if is_authenticated { "denied" } else { "unauthenticated" }]).inc();
     }
 
     pub(crate) fn handshake_failed(&self) {
@@ -65,21 +65,21 @@ impl SecurityMetrics {
     }
 
     /// Returns the number of failed reloads for a label value.
-    pub fn reload_failures(&self, what: &str) -> u64 {
-        self.reloads_failed.with_label_values(&[what]).get()
+    pub fn reload_failures(&self, file: &str) -> u64 {
+        self.reloads_failed.with_label_values(&[file]).get()
     }
 }
 
 impl Collector for SecurityMetrics {
     fn desc(&self) -> Vec<&Desc> {
         let parts: [&dyn Collector; 4] =
-            [&self.reloads_failed, &self.refused, &self.handshakes_failed, &self.audit_lost];
+            [&self.reloads_failed, &self.rejected, &self.handshakes_failed, &self.audit_lost];
         parts.into_iter().flat_map(Collector::desc).collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
         let parts: [&dyn Collector; 4] =
-            [&self.reloads_failed, &self.refused, &self.handshakes_failed, &self.audit_lost];
+            [&self.reloads_failed, &self.rejected, &self.handshakes_failed, &self.audit_lost];
         parts.into_iter().flat_map(Collector::collect).collect()
     }
 }

@@ -72,16 +72,26 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         Ok(Arc::new(Reloaded { what, files, parse, current: ArcSwap::from_pointee(first), state }))
     }
 
-    /// Returns the current value.
+    /// Returns the value of the last valid files.
     pub fn get(&self) -> Arc<T> {
         self.current.load_full()
     }
 }
 
 fn parse_files<T>(files: &[PathBuf], parse: &Parser<T>) -> Result<T, FileError> {
-    let mut all = Vec::with_capacity(files.len());
+    let (mut all, mut errors) = (Vec::with_capacity(files.len()), Vec::new());
     for file in files {
-        all.push(Zeroizing::new(read_bounded(file)?));
+        match read_bounded(file) {
+            Ok(bytes) => all.push(Zeroizing::new(bytes)),
+            Err(error) => errors.push(error),
+        }
+    }
+    let join = |first: FileError, next: FileError| FileError {
+        reason: format!("{}; {next}", first.reason),
+        file: first.file,
+    };
+    if let Some(error) = errors.into_iter().reduce(join) {
+        return Err(error);
     }
     let names = files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>().join(", ");
     parse(&all).map_err(|reason| FileError { file: names, reason })

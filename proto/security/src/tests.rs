@@ -2,6 +2,7 @@
 
 mod certificates;
 mod files;
+mod member_certificate;
 mod tls_connections;
 mod tokens;
 
@@ -56,8 +57,12 @@ impl TestAuthority {
     fn sign(&self, folder: &TestFolder, name: &str, uri: Option<&str>) -> CertificatePair {
         let mut params =
             CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
         params.subject_alt_names.extend(uri.map(|uri| SanType::URI(uri.try_into().unwrap())));
+        self.sign_params(folder, name, params)
+    }
+
+    fn sign_params(&self, folder: &TestFolder, name: &str, mut params: CertificateParams) -> CertificatePair {
+        params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         CertificatePair {

@@ -6,6 +6,7 @@
 //! certificate.
 
 mod files;
+mod member_certificate;
 mod stream;
 
 use std::io;
@@ -18,12 +19,13 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tonic::codegen::http::Uri;
 use webpki::EndEntityCert;
 
+pub use self::member_certificate::{CertificateReport, MemberCertificate, role_in_file};
 pub use self::stream::Stream;
 use crate::reload::Reload;
 use crate::{FileError, Reloaded, SecurityMetrics, der};
@@ -38,7 +40,7 @@ const TLS_HANDSHAKE: u8 = 22;
 pub enum CertificateRole {
     /// A shard node.
     Node,
-    /// A router.
+    /// A router, which stores no records.
     Router,
 }
 
@@ -146,6 +148,7 @@ impl TlsServer {
     /// # Errors
     /// The connection fails, or the client sends nothing for [`HANDSHAKE_MAX`].
     pub async fn is_requested_by(&self, socket: &TcpStream) -> io::Result<bool> {
+        // If the client has closed the connection, the byte remains unchanged, and the handshake returns the error.
         let mut first_byte = [TLS_HANDSHAKE];
         let peeked = tokio::time::timeout(HANDSHAKE_MAX, socket.peek(&mut first_byte)).await;
         let is_tls = peeked
@@ -229,7 +232,7 @@ impl TlsClient {
         let socket = TcpStream::connect((host.as_str(), port)).await?;
         socket.set_nodelay(true)?;
         let connected = TlsConnector::from(self.config.get()).connect(name, socket).await;
-        let connected = connected.map_err(|error| explain_plain_server(error, &uri))?;
+        let connected = connected.map_err(|error| explain_handshake_error(error, &uri))?;
         let stream = Stream::connected(connected);
         let role = stream.identity().and_then(|identity| identity.role);
         match self.expects {
@@ -241,15 +244,72 @@ impl TlsClient {
     }
 }
 
-/// Replaces the error of a handshake with a server that does not use TLS. Such a server answers with text, which is no TLS record.
-fn explain_plain_server(error: io::Error, uri: &Uri) -> io::Error {
+/// Replaces the error of a handshake by one that names the reason. Its text does not contain the time, so it stays the same until the
+/// reason changes.
+fn explain_handshake_error(error: io::Error, uri: &Uri) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    if !matches!(cause, Some(rustls::Error::InvalidMessage(_))) {
-        return error;
-    }
-    let address = uri.authority().map_or("the server", |authority| authority.as_str());
-    let reason = format!("{address} does not use TLS: use http:// instead of https://");
+    let reason = match cause {
+        // A server without TLS answers with text, which is no TLS record.
+        Some(rustls::Error::InvalidMessage(_)) => {
+            let address = uri.authority().map_or("the server", |authority| authority.as_str());
+            format!("{address} does not use TLS: use http:// instead of https://")
+        }
+        Some(rustls::Error::InvalidCertificate(reason)) => describe_server_certificate(reason),
+        _ => return error,
+    };
     io::Error::new(io::ErrorKind::InvalidInput, reason)
+}
+
+/// Describes why this process does not accept the certificate of a server.
+fn describe_server_certificate(reason: &CertificateError) -> String {
+    match reason {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "the certificate of the server has expired".to_owned()
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "the certificate of the server is not valid yet".to_owned()
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "no authority in the CA file has signed the certificate of the server".to_owned()
+        }
+        CertificateError::NotValidForNameContext { expected, presented } => format!(
+            "the certificate of the server is not valid for {}, but for {}",
+            expected.to_str(),
+            member_certificate::host_names(presented)
+        ),
+        other => format!("the certificate of the server is invalid: {other}"),
+    }
+}
+
+/// Returns the reason if a connection failed because of the settings or the certificates of one side, so that retries do not help.
+pub fn permanent_reason(error: &io::Error) -> Option<String> {
+    let is_permanent = matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData);
+    certificate_rejection(error).map(str::to_owned).or_else(|| is_permanent.then(|| error.to_string()))
+}
+
+/// Returns the reason if `error` means that the server rejected the certificate of the client, or requires one.
+fn certificate_rejection(error: &io::Error) -> Option<&'static str> {
+    let rustls::Error::AlertReceived(alert) = error.get_ref()?.downcast_ref::<rustls::Error>()? else {
+        return None;
+    };
+    match alert {
+        AlertDescription::CertificateRequired => Some(
+            "a client certificate is required; if this is the port for other nodes, use the address of a router",
+        ),
+        AlertDescription::CertificateExpired => {
+            Some("the server rejects the client certificate: it has expired, or is not valid yet")
+        }
+        AlertDescription::UnknownCA => {
+            Some("the server rejects the client certificate: it does not trust the authority that signed it")
+        }
+        AlertDescription::BadCertificate
+        | AlertDescription::UnsupportedCertificate
+        | AlertDescription::CertificateRevoked
+        | AlertDescription::CertificateUnknown
+        | AlertDescription::AccessDenied
+        | AlertDescription::DecryptError => Some("the server rejects the client certificate"),
+        _ => None,
+    }
 }
 
 impl tower::Service<Uri> for TlsClient {

@@ -34,12 +34,12 @@ impl Role {
         }
     }
 
-    /// Returns the role with this name.
+    /// Returns the role with this name in configuration and tokens, or `None` if it does not exist.
     pub fn from_name(name: &str) -> Option<Role> {
         Role::ALL.into_iter().find(|role| role.name() == name)
     }
 
-    /// Returns the rights of the role.
+    /// Returns the rights of this role, which include those of all lower roles.
     pub fn rights(self) -> Rights {
         match self {
             Role::Monitor => Rights(&[Right::Monitor]),
@@ -60,7 +60,7 @@ pub enum Collections {
 }
 
 impl Collections {
-    /// Returns whether the set contains the collection `name`.
+    /// Returns whether the grant covers the collection `name`, by its full name or by a prefix.
     pub fn include(&self, name: &str) -> bool {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(start) => name.starts_with(start),
@@ -76,9 +76,9 @@ impl Collections {
 /// Rights on a set of collections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The rights.
+    /// The operations that the grant permits.
     pub rights: Rights,
-    /// The collections.
+    /// The collections for which it permits them.
     pub collections: Collections,
 }
 
@@ -91,7 +91,7 @@ pub struct Caller {
     pub tenant: Option<String>,
     /// The class of the tenant, which selects its limits.
     pub class: TenantClass,
-    /// The grants of the caller.
+    /// A call needs one grant that contains both the right and the collection.
     pub grants: Vec<Grant>,
 }
 
@@ -111,7 +111,7 @@ impl Caller {
         self.grants.iter().any(|grant| grant.rights.include(right))
     }
 
-    /// Returns whether the caller has the right on this collection.
+    /// Returns whether one of the grants contains both the right and the collection.
     pub fn has_right_on(&self, right: Right, collection: &str) -> bool {
         self.grants.iter().any(|grant| grant.rights.include(right) && grant.collections.include(collection))
     }

@@ -31,7 +31,7 @@ pub trait Authenticator: fmt::Debug + Send + Sync {
 pub struct AuditRecord<'a> {
     /// The caller, if known.
     pub caller: Option<&'a Caller>,
-    /// The method, as `package.Service/Method`.
+    /// The method, as `package.Service/Method`, or as the HTTP method and the path.
     pub method: &'a str,
     /// The collection, if the call addresses one.
     pub collection: Option<&'a str>,
@@ -42,9 +42,9 @@ pub struct AuditRecord<'a> {
 /// An authorized call of a known caller. Stored in the extensions of the request.
 #[derive(Clone, Debug)]
 pub struct AuthorizedCall {
-    /// The caller.
+    /// The authenticated caller with its grants.
     pub caller: Arc<Caller>,
-    /// The method, as `package.Service/Method`.
+    /// The method, as `package.Service/Method`, or as the HTTP method and the path.
     pub method: &'static str,
     /// The right that the method requires.
     pub right: Right,
@@ -52,6 +52,28 @@ pub struct AuthorizedCall {
 }
 
 impl AuthorizedCall {
+    /// Creates a call of `method`, which requires `right`, by a known caller. Records a rejection in the audit log.
+    ///
+    /// # Errors
+    /// [`ApiError::PermissionDenied`] if the caller has the right on no collection.
+    pub fn new(
+        authenticator: &Arc<dyn Authenticator>,
+        caller: Arc<Caller>,
+        method: &'static str,
+        right: Right,
+    ) -> Result<AuthorizedCall, ApiError> {
+        let call = AuthorizedCall { caller, method, right, authenticator: authenticator.clone() };
+        if right == Right::Open || call.caller.has_right(right) {
+            return Ok(call);
+        }
+        call.record_call(None, Code::PermissionDenied);
+        let reason = format!(
+            "{}: {method} requires the right {right:?}, which the caller does not have",
+            call.caller.name
+        );
+        Err(ApiError::PermissionDenied(reason))
+    }
+
     /// Checks the caller's right on `collection`, or on the whole cluster if it is `None`. Records a rejection in the audit log.
     ///
     /// # Errors
@@ -75,6 +97,13 @@ impl AuthorizedCall {
     }
 }
 
+/// Returns whether these headers belong to a gRPC call. Without this check, any web page could call the services of a server on the
+/// machine of its reader: browsers ask a server before they send this content type, but not before they send text.
+pub fn is_grpc_call(headers: &http::HeaderMap) -> bool {
+    let content_type = headers.get(http::header::CONTENT_TYPE);
+    content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
+}
+
 /// A service that checks [`RULES`](super::RULES) before each call.
 #[derive(Clone, Debug)]
 pub struct Gate<S> {
@@ -91,29 +120,24 @@ impl<S> Gate<S> {
 
     /// Authorizes a request. Returns `None` if the method or the port requires no authentication.
     fn authorize<B>(&self, request: &http::Request<B>) -> Result<Option<AuthorizedCall>, ApiError> {
+        if !is_grpc_call(request.headers()) {
+            return Err(ApiError::Unimplemented("calls need the content type application/grpc".to_owned()));
+        }
         let method = request.uri().path().trim_start_matches('/');
         let Some(authenticator) = &self.authenticator else {
             return check_port(method, self.port).map(|_| None);
         };
-        let reject = |caller: Option<&Caller>, error: ApiError| {
+        let reject = |error: ApiError| {
             let outcome = Status::from(error.clone()).code();
-            authenticator.record(&AuditRecord { caller, method, collection: None, outcome });
+            authenticator.record(&AuditRecord { caller: None, method, collection: None, outcome });
             error
         };
-        let (method, right) = check_port(method, self.port).map_err(|error| reject(None, error))?;
+        let (method, right) = check_port(method, self.port).map_err(reject)?;
         if right == Right::Open {
             return Ok(None);
         }
-        let caller = authenticator.caller(request.headers(), request.extensions());
-        let caller = caller.map_err(|error| reject(None, error))?;
-        if !caller.has_right(right) {
-            let reason = format!(
-                "{}: {method} requires the right {right:?}, which the caller does not have",
-                caller.name
-            );
-            return Err(reject(Some(&caller), ApiError::PermissionDenied(reason)));
-        }
-        Ok(Some(AuthorizedCall { caller, method, right, authenticator: authenticator.clone() }))
+        let caller = authenticator.caller(request.headers(), request.extensions()).map_err(reject)?;
+        AuthorizedCall::new(authenticator, caller, method, right).map(Some)
     }
 }
 

@@ -60,8 +60,10 @@ fn unknown_methods_are_rejected() {
     }
     check_port("flotilla.v1.Records/Upsert", Rights::DATA).unwrap();
     check_port("flotilla.peer.v1.Raft/Vote", Rights::PEER).unwrap();
-    check_port("flotilla.v1.Records/Upsert", Rights::PEER).unwrap_err();
-    check_port("flotilla.peer.v1.Raft/Vote", Rights::DATA).unwrap_err();
+    let error = check_port("flotilla.v1.Records/Upsert", Rights::PEER).unwrap_err().to_string();
+    assert!(error.contains("clients use the port of a router"), "{error}");
+    let error = check_port("flotilla.peer.v1.Raft/Vote", Rights::DATA).unwrap_err().to_string();
+    assert!(error.contains("use the peer port"), "{error}");
 }
 
 /// A service that answers every call with "accepted", or with the name and right of the authorized caller.
@@ -92,10 +94,13 @@ fn call_as(path: &str, caller: Rights) -> (String, Option<Code>) {
 }
 
 /// Calls `path` through this gate, with the header `name` if given.
-fn call_gate(mut gate: Gate<InnerService>, path: &str, name: Option<&str>) -> (String, Option<Code>) {
-    let request = http::Request::builder().uri(path);
-    let request =
-        name.into_iter().fold(request, |request, name| request.header("name", name)).body(()).unwrap();
+fn call_gate(gate: Gate<InnerService>, path: &str, name: Option<&str>) -> (String, Option<Code>) {
+    let request = http::Request::builder().uri(path).header("content-type", "application/grpc");
+    let request = name.into_iter().fold(request, |request, name| request.header("name", name));
+    send(gate, request.body(()).unwrap())
+}
+
+fn send(mut gate: Gate<InnerService>, request: http::Request<()>) -> (String, Option<Code>) {
     let mut future = gate.call(request);
     let mut context = Context::from_waker(std::task::Waker::noop());
     let Poll::Ready(Ok(response)) = future.as_mut().poll(&mut context) else {
@@ -103,6 +108,16 @@ fn call_gate(mut gate: Gate<InnerService>, path: &str, name: Option<&str>) -> (S
     };
     let code = response.headers().get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()));
     (response.into_body(), code)
+}
+
+#[test]
+fn requests_of_web_pages_are_rejected() {
+    for content_type in ["text/plain", "application/json", ""] {
+        let request = http::Request::builder().uri("/flotilla.v1.Collections/Delete");
+        let request = request.header("content-type", content_type).body(()).unwrap();
+        let response = send(Gate::new(InnerService, Rights::DATA, None), request);
+        assert_eq!(response, (String::new(), Some(Code::Unimplemented)), "{content_type}");
+    }
 }
 
 #[test]

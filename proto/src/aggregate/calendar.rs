@@ -8,15 +8,15 @@ const MICROS_PER_DAY: i64 = 86_400_000_000;
 /// A calendar unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// A day.
+    /// 24 hours, starting at midnight.
     Day,
     /// Seven days, starting on Monday.
     Week,
-    /// A month.
+    /// 28 to 31 days, starting on the first.
     Month,
     /// Three months.
     Quarter,
-    /// A year.
+    /// Twelve months, starting in January.
     Year,
 }
 
@@ -99,7 +99,6 @@ fn year_month(day: i64) -> (i64, i64) {
     (year_of_era + era * 400 + i64::from(month <= 2), month)
 }
 
-/// Returns the first day of a month.
 fn first_day_of_month(year: i64, month: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);

@@ -22,7 +22,7 @@ pub enum Datum<'a> {
     Float(f64),
     /// A datetime in microseconds since 1970. Only in datetime fields.
     Time(i64),
-    /// Text.
+    /// A text in a field without datetime or UUID type.
     Text(&'a str),
     /// A UUID, which counts as its canonical text. Only in UUID fields.
     Uuid(Uuid),
@@ -70,10 +70,7 @@ impl<'a> Datum<'a> {
     pub fn hash(self) -> Option<u64> {
         match self.canonical() {
             Datum::Truth(boolean) => Some(hash(0, &[u8::from(boolean)])),
-            Datum::Whole(int) => Some(match i64::try_from(int) {
-                Ok(int) => hash(1, &int.to_le_bytes()),
-                Err(_) => hash(5, &int.to_le_bytes()),
-            }),
+            Datum::Whole(int) => Some(hash(1, &int.to_le_bytes())),
             Datum::Float(float) => Some(hash(2, &float.to_le_bytes())),
             Datum::Time(micros) => Some(hash(3, &micros.to_le_bytes())),
             Datum::Text(text) => Some(hash(4, text.as_bytes())),
@@ -96,15 +93,15 @@ impl<'a> Datum<'a> {
 pub enum GroupName {
     /// A boolean.
     Truth(bool),
-    /// An integer.
+    /// An integer, or the number of a histogram interval.
     Whole(i128),
     /// A float without an equal 64-bit integer.
     Float(f64),
-    /// Text.
+    /// A text, or its leading characters if the request limits their number.
     Text(String),
     /// A datetime in microseconds since 1970.
     Time(i64),
-    /// The index of a range, or the number of a histogram interval.
+    /// The index of a range.
     Index(i64),
 }
 
@@ -130,9 +127,11 @@ impl GroupName {
     pub fn value(&self, kind: Option<FieldType>) -> Value {
         match self {
             GroupName::Truth(boolean) => Value::Bool(*boolean),
-            GroupName::Whole(int) if kind == Some(FieldType::Float) => Value::Float(*int as f64),
-            // Groups only contain integers of payloads, which are in range.
-            GroupName::Whole(int) => Value::from_integer(*int).unwrap_or(Value::Null),
+            GroupName::Whole(int) => match Datum::integer(*int, kind) {
+                Datum::Float(float) => Value::Float(float),
+                // Only the start of a histogram interval can be out of the range of payload integers.
+                _ => Value::from_integer(*int).unwrap_or(Value::Float(*int as f64)),
+            },
             GroupName::Index(int) => Value::Int(*int),
             GroupName::Float(float) => Value::Float(*float),
             GroupName::Text(text) => Value::Text(text.clone()),
@@ -211,7 +210,8 @@ mod tests {
     #[test]
     fn equal_numbers_form_one_group() {
         for (a, b) in [
-            (Value::Int(2), Value::Float(2.0)),
+            (Value::Int(42), Value::Float(42.0)),
+            (Value::Int(0), Value::Float(-0.0)),
             (Value::Float(0.0), Value::Float(-0.0)),
             (Value::unsigned(1 << 63), Value::Float(9_223_372_036_854_775_808.0)),
         ] {
@@ -236,6 +236,13 @@ mod tests {
                 data.iter().filter_map(|datum| datum.hash()).collect();
             assert_eq!(hashes.len(), values.len());
         }
+    }
+
+    #[test]
+    fn integers_between_floats_keep_their_value_in_float_fields() {
+        let value = |integer: i64| GroupName::Whole(integer.into()).value(Some(FieldType::Float));
+        assert_eq!(value(1 << 53), Value::Float(9_007_199_254_740_992.0));
+        assert_eq!(value((1 << 53) + 1), Value::Int((1 << 53) + 1));
     }
 
     #[test]

@@ -16,7 +16,7 @@ const REGISTERS: usize = 1 << PRECISION;
 /// Largest register value: the longest run of zeros plus 1.
 const RANK_MAX: usize = 64 - PRECISION as usize + 1;
 
-/// A set of distinct values.
+/// Counts distinct values: exactly up to [`EXACT_MAX`], then as an estimate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DistinctCounter {
     exact: BTreeSet<u64>,
@@ -30,7 +30,7 @@ pub fn hash(class: u8, bytes: &[u8]) -> u64 {
 }
 
 impl DistinctCounter {
-    /// Adds the hash of a value.
+    /// Adds a value by its [`hash`]. Repeated values have no effect.
     pub fn add(&mut self, hash: u64) {
         if !self.registers.is_empty() {
             return self.update_register(hash);
@@ -69,7 +69,7 @@ impl DistinctCounter {
         other.exact.iter().for_each(|hash| self.add(*hash));
     }
 
-    /// Returns the number of distinct values.
+    /// Returns the exact number up to [`EXACT_MAX`], and an estimate above it.
     pub fn count(&self) -> u64 {
         if self.registers.is_empty() {
             return self.exact.len() as u64;

@@ -14,8 +14,7 @@ impl Default for EmptyGroupBudget {
 }
 
 impl Aggregation {
-    /// Returns a group without records.
-    pub fn empty_group(&self, name: GroupName) -> Group {
+    fn empty_group(&self, name: GroupName) -> Group {
         let nested = self.nested.iter().map(|named| PartialAggregation::new(&named.aggregation)).collect();
         Group { name, count: 0, nested }
     }
@@ -31,11 +30,17 @@ impl Aggregation {
     ) -> Result<Groups, Violation> {
         if let AggregationKind::Ranges(ranges) = &self.kind {
             let mut found = groups.list.into_iter().peekable();
-            let range = |index: usize| {
-                let name = GroupName::Index(index as i64);
-                found.next_if(|group| group.name == name).unwrap_or_else(|| self.empty_group(name))
-            };
-            return Ok(Groups { list: (0..ranges.len()).map(range).collect(), ..groups });
+            let mut list = Vec::with_capacity(ranges.len());
+            for name in (0..ranges.len()).map(|index| GroupName::Index(index as i64)) {
+                list.push(match found.next_if(|group| group.name == name) {
+                    Some(group) => group,
+                    None => {
+                        budget.0 = budget.0.checked_sub(1).ok_or_else(|| self.too_many_empty_groups())?;
+                        self.empty_group(name)
+                    }
+                });
+            }
+            return Ok(Groups { list, ..groups });
         }
         if !self.with_empty {
             return Ok(groups);
@@ -53,11 +58,10 @@ impl Aggregation {
         Ok(Groups { list, ..groups })
     }
 
-    /// Returns the name of the next group.
     fn next_group(&self, name: &GroupName) -> Option<GroupName> {
         match (&self.kind, name) {
-            (AggregationKind::Histogram { .. }, GroupName::Index(index)) => {
-                index.checked_add(1).map(GroupName::Index)
+            (AggregationKind::Histogram(_), GroupName::Whole(index)) => {
+                index.checked_add(1).map(GroupName::Whole)
             }
             (AggregationKind::DateHistogram(intervals), GroupName::Time(start)) => {
                 intervals.next_start(*start).map(GroupName::Time)
@@ -69,8 +73,8 @@ impl Aggregation {
     fn too_many_empty_groups(&self) -> Violation {
         let field = self.field.as_ref().map_or("", |field| &field.name);
         let description = format!(
-            "the response has more than {EMPTY_GROUPS_MAX} empty histogram groups, the limit; the last one is of `{field}`: \
-             use a larger interval, or a filter"
+            "the response has more than {EMPTY_GROUPS_MAX} empty groups, the limit; the last one is of `{field}`: use a \
+             larger interval, fewer ranges, or a filter"
         );
         Violation::new("aggregations.with_empty", description)
     }
@@ -79,7 +83,7 @@ impl Aggregation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::aggregate::{DateIntervals, Unit};
+    use crate::aggregate::{DateIntervals, NumberIntervals, Unit, ValueRange};
 
     fn fill(kind: AggregationKind, names: &[GroupName]) -> Result<Vec<(GroupName, u64)>, Violation> {
         let aggregation = Aggregation {
@@ -98,14 +102,30 @@ mod tests {
 
     #[test]
     fn only_inner_gaps_are_filled() {
-        let kind = || AggregationKind::Histogram { interval: 1.0, offset: 0.0 };
-        let index = |index, count| (GroupName::Index(index), count);
-        let found = fill(kind(), &[GroupName::Index(-1), GroupName::Index(2)]).unwrap();
+        let kind = || AggregationKind::Histogram(NumberIntervals::new(1.0, 0.0));
+        let index = |index, count| (GroupName::Whole(index), count);
+        let found = fill(kind(), &[GroupName::Whole(-1), GroupName::Whole(2)]).unwrap();
         assert_eq!(found, [index(-1, 1), index(0, 0), index(1, 0), index(2, 1)]);
         assert!(fill(kind(), &[]).unwrap().is_empty());
-        let ends = [GroupName::Index(i64::MIN), GroupName::Index(i64::MAX)];
+        let ends = [i128::from(i64::MIN), i128::from(u64::MAX)].map(GroupName::Whole);
         assert!(fill(kind(), &ends).unwrap_err().to_string().contains("100000"));
-        assert_eq!(fill(kind(), &ends[1..]).unwrap(), [index(i64::MAX, 1)]);
+        assert_eq!(fill(kind(), &ends[1..]).unwrap(), [index(u64::MAX.into(), 1)]);
+    }
+
+    #[test]
+    fn empty_ranges_use_up_the_budget() {
+        let range = ValueRange { name: String::new(), from: None, to: None };
+        let aggregation = Aggregation {
+            field: None,
+            kind: AggregationKind::Ranges(vec![range; 3]),
+            with_empty: false,
+            order_by: None,
+            having: Vec::new(),
+            nested: Vec::new(),
+        };
+        let mut budget = EmptyGroupBudget(5);
+        assert_eq!(aggregation.insert_empty_groups(Groups::default(), &mut budget).unwrap().list.len(), 3);
+        assert!(aggregation.insert_empty_groups(Groups::default(), &mut budget).is_err());
     }
 
     #[test]

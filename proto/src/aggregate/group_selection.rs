@@ -176,6 +176,21 @@ mod tests {
     }
 
     #[test]
+    fn sums_of_decimals_are_compared_exactly() {
+        use Datum::Float;
+        let found = || groups(&[("a", &[Float(0.3); 11]), ("b", &[Float(0.1), Float(0.2), Float(-0.3)])]);
+        let select = |from, to| {
+            let having = vec![GroupCondition { metric: GroupMetric::Nested(0), from, to }];
+            let selected = Aggregation { having, ..terms(Metric::Sum, None, 9) }.select_groups(found());
+            names(&selected).join("")
+        };
+        let bound = |value| Bound::Included(Scalar::Float(value));
+        assert_eq!(select(bound(3.3), bound(3.3)), "a");
+        assert_eq!(select(Bound::Excluded(Scalar::Int(0)), Bound::Unbounded), "a");
+        assert_eq!(select(bound(0.0), bound(0.0)), "b");
+    }
+
+    #[test]
     fn conditions_exclude_groups() {
         use Datum::{Time, Whole};
         let having = |metric, from, to| vec![GroupCondition { metric, from, to }];

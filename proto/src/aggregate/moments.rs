@@ -43,7 +43,7 @@ impl Default for Moments {
 }
 
 impl Moments {
-    /// Adds a value.
+    /// Adds a value. Text, Booleans, UUIDs and maps only increase the count.
     pub fn add(&mut self, datum: Datum<'_>) {
         match datum {
             Datum::Whole(int) => self.add_integer(int),
@@ -131,7 +131,7 @@ impl Moments {
             let mean = self.int_sum.checked_div_euclid(i128::from(self.int_count.max(1)))?;
             return Some(time_value(i64::try_from(mean).ok()?));
         }
-        finite_value(self.total().value() / numbers as f64)
+        finite_value(self.total().divided_by(numbers))
     }
 
     /// Returns the minimum number or datetime. `None` without values.
@@ -157,6 +157,11 @@ impl Moments {
             Some(FieldType::Float) => Some(Value::Float(int as f64)),
             _ => Value::from_integer(int),
         }
+    }
+
+    /// Returns the approximate memory size in bytes, without the struct itself.
+    pub fn bytes(&self) -> usize {
+        self.float_sum.bytes()
     }
 
     /// Returns whether the sizes are possible. Checks data received from other processes.
@@ -198,6 +203,15 @@ mod tests {
         assert_eq!((mixed.value_count(), mixed.sum(None)), (4, Some(Value::Float(1.5))));
         assert_eq!((mixed.min(None), mixed.max(None)), (Some(Value::Float(0.5)), Some(Value::Int(1))));
         assert_eq!(mixed.avg(None), Some(Value::Float(0.75)));
+    }
+
+    #[test]
+    fn decimals_have_exact_sums_and_means() {
+        let moments = of(&[Datum::Float(0.1), Datum::Float(0.2), Datum::Float(-0.3)]);
+        assert_eq!(moments.sum(None), Some(Value::Float(0.0)));
+        let moments = of(&[Datum::Float(0.1), Datum::Whole(1), Datum::Float(0.1), Datum::Float(-0.9)]);
+        assert_eq!(moments.sum(None), Some(Value::Float(0.3)));
+        assert_eq!(moments.avg(None), Some(Value::Float(0.075)));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::{
 use crate::limits::{AGGREGATION_DEPTH_MAX, GROUPS_MAX};
 
 /// Version of the encoding between nodes and routers.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// The partial result of one aggregation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct Groups {
 /// A group of records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Group {
-    /// Name of the group.
+    /// Unique among the groups of the aggregation.
     pub name: GroupName,
     /// Number of records.
     pub count: u64,
@@ -73,7 +73,7 @@ impl PartialAggregation {
             AggregationKind::Cardinality => PartialAggregation::Distinct(DistinctCounter::default()),
             AggregationKind::Terms { .. }
             | AggregationKind::Ranges(_)
-            | AggregationKind::Histogram { .. }
+            | AggregationKind::Histogram(_)
             | AggregationKind::DateHistogram(_) => PartialAggregation::Groups(Groups::default()),
         }
     }
@@ -99,7 +99,7 @@ impl PartialAggregation {
     pub fn bytes(&self) -> usize {
         size_of::<PartialAggregation>()
             + match self {
-                PartialAggregation::Moments(_) => 16,
+                PartialAggregation::Moments(moments) => moments.bytes(),
                 PartialAggregation::Quantiles(quantiles) => quantiles.bytes(),
                 PartialAggregation::Distinct(distinct) => distinct.bytes(),
                 PartialAggregation::Groups(groups) => groups.list.iter().map(Group::bytes).sum(),

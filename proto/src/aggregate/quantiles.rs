@@ -98,6 +98,20 @@ impl BucketCounts {
     }
 }
 
+/// Returns the number at a fraction of the distance from `low` to `high`. The result has 15 digits, counted from the first digit of
+/// the larger number. So the middle of 0.1 and 0.2 is 0.15, although their floats only approximate these decimals.
+fn interpolate(low: f64, high: f64, fraction: f64) -> f64 {
+    if fraction == 0.0 || low == high {
+        return low;
+    }
+    // This form avoids an overflow for large numbers of different signs.
+    let value = low * (1.0 - fraction) + high * fraction;
+    let places = (14.0 - low.abs().max(high.abs()).log10().floor()).max(0.0) as usize;
+    let rounded = format!("{value:.places$}").parse().unwrap_or(value);
+    // The addition removes the sign of -0.
+    rounded.max(low).min(high) + 0.0
+}
+
 impl Buckets {
     fn new() -> Buckets {
         Buckets {
@@ -224,7 +238,7 @@ impl Quantiles {
         }
     }
 
-    /// Returns the number of values.
+    /// Returns the number of added values, including repeated ones.
     pub fn len(&self) -> u64 {
         self.buckets.as_ref().map_or(self.exact.len() as u64, |buckets| buckets.len())
     }
@@ -247,12 +261,13 @@ impl Quantiles {
             None => usize::try_from(rank).ok().and_then(|rank| sorted.get(rank)).copied().unwrap_or(0.0),
         };
         let value = |percent: &f64| {
-            let position = percent / 100.0 * (len - 1) as f64;
+            let position = percent * (len - 1) as f64 / 100.0;
+            // Only rounding puts a position this close to a rank.
+            let nearest = position.round();
+            let position = if (position - nearest).abs() < 1e-9 { nearest } else { position };
             let lower = (position as u64).min(len - 1);
             let (low, high) = (value_at(lower), value_at((lower + 1).min(len - 1)));
-            let fraction = position - lower as f64;
-            // This form avoids an overflow for large numbers of different signs.
-            if fraction == 0.0 { low } else { low * (1.0 - fraction) + high * fraction }
+            interpolate(low, high, position - lower as f64)
         };
         percents.iter().map(value).collect()
     }
@@ -310,6 +325,15 @@ mod tests {
         assert_eq!(quantiles.relative_error(), 0.0);
         assert!(of(&[]).values(&[50.0]).is_empty());
         assert_eq!(of(&[7.0]).values(&[0.0, 99.0]), [7.0, 7.0]);
+    }
+
+    #[test]
+    fn percentiles_of_decimals_are_decimals() {
+        assert_eq!(of(&[0.1, 0.2]).values(&[50.0]), [0.15]);
+        assert_eq!(of(&[0.3, -0.1]).values(&[25.0]), [0.0]);
+        assert_eq!(of(&[2e-300, 1e-300]).values(&[50.0]), [1.5e-300]);
+        let thirds: Vec<f64> = (0..=100).map(|n| f64::from(n) / 3.0).collect();
+        assert_eq!(of(&thirds).values(&[7.0, 57.0]), [thirds[7], thirds[57]]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use super::calendar::DateIntervals;
-use super::{Datum, GroupName};
+use super::{Datum, GroupName, NumberIntervals};
 use crate::limits::GROUPS_MAX;
 use crate::scalar::Scalar;
 use crate::schema::{FieldType, uuid_text};
@@ -11,9 +11,9 @@ use crate::schema::{FieldType, uuid_text};
 /// An aggregation with the name that the client gave it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NamedAggregation {
-    /// Name of the aggregation.
+    /// Name of the result in the response.
     pub name: String,
-    /// The aggregation.
+    /// The metric or the groups to compute.
     pub aggregation: Aggregation,
 }
 
@@ -48,7 +48,7 @@ pub struct Field {
 /// A metric, or a way to group records.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AggregationKind {
-    /// A metric.
+    /// Count, sum, mean, minimum or maximum of the values, or all of them.
     Metric(Metric),
     /// Percentiles, from 0 to 100.
     Percentiles(Vec<f64>),
@@ -66,12 +66,7 @@ pub enum AggregationKind {
     /// One group for each range.
     Ranges(Vec<ValueRange>),
     /// Groups of equal width over numbers.
-    Histogram {
-        /// Width of a group.
-        interval: f64,
-        /// Start of one of the groups.
-        offset: f64,
-    },
+    Histogram(NumberIntervals),
     /// Groups over datetimes.
     DateHistogram(DateIntervals),
 }
@@ -79,9 +74,9 @@ pub enum AggregationKind {
 /// A metric over the values of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metric {
-    /// Number of values.
+    /// Number of values, which can differ from the number of records.
     Count,
-    /// Sum.
+    /// Sum of the integers and floats.
     Sum,
     /// Mean.
     Avg,
@@ -114,7 +109,7 @@ pub enum GroupMetric {
 /// The order of groups by a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOrder {
-    /// The metric.
+    /// The number or datetime that determines the order.
     pub metric: GroupMetric,
     /// Whether the group with the smallest number is the first.
     pub is_ascending: bool,
@@ -125,7 +120,7 @@ pub struct GroupOrder {
 /// A condition that returned groups meet.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupCondition {
-    /// The metric.
+    /// The number or datetime that must lie within the bounds.
     pub metric: GroupMetric,
     /// Lower bound.
     pub from: Bound<Scalar>,
@@ -160,7 +155,7 @@ impl Aggregation {
             self.kind,
             AggregationKind::Terms { .. }
                 | AggregationKind::Ranges(_)
-                | AggregationKind::Histogram { .. }
+                | AggregationKind::Histogram(_)
                 | AggregationKind::DateHistogram(_)
         )
     }
@@ -190,9 +185,9 @@ impl Aggregation {
                     }
                 }
             }
-            AggregationKind::Histogram { interval, offset } => {
-                if let Some(index) = interval_index(datum, *interval, *offset) {
-                    visit(GroupName::Index(index));
+            AggregationKind::Histogram(intervals) => {
+                if let Some(index) = intervals.index(datum) {
+                    visit(GroupName::Whole(index));
                 }
             }
             AggregationKind::DateHistogram(intervals) => {
@@ -217,29 +212,6 @@ impl Aggregation {
     }
 }
 
-/// Returns the number of the interval that contains a value. Returns `None` if the number does not fit 64 bits, because many
-/// intervals would otherwise have the same number.
-fn interval_index(datum: Datum<'_>, interval: f64, offset: f64) -> Option<i64> {
-    const TWO_63: f64 = 9_223_372_036_854_775_808.0;
-    let integer = match datum {
-        Datum::Whole(integer) => Some(integer),
-        Datum::Float(float) => to_integer(float),
-        _ => None,
-    };
-    // Floats would round large integers, possibly into the next interval.
-    if let (Some(integer), Some(interval), Some(offset)) = (integer, to_integer(interval), to_integer(offset))
-    {
-        return i64::try_from((integer - offset).div_euclid(interval)).ok();
-    }
-    let index = ((datum.number()? - offset) / interval).floor();
-    (-TWO_63..TWO_63).contains(&index).then_some(index as i64)
-}
-
-/// Converts a float with an integral value to an integer, if differences of such integers fit 128 bits.
-fn to_integer(float: f64) -> Option<i128> {
-    (float.trunc() == float && float.abs() < 1e37).then_some(float as i128)
-}
-
 fn scalar(datum: Datum<'_>) -> Option<Scalar> {
     Some(match datum {
         Datum::Truth(_) | Datum::Map => return None,
@@ -254,38 +226,6 @@ fn scalar(datum: Datum<'_>) -> Option<Scalar> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn histogram_intervals_start_at_the_offset() {
-        assert_eq!(interval_index(Datum::Whole(-1), 10.0, 0.0), Some(-1));
-        assert_eq!(interval_index(Datum::Whole(19), 10.0, 5.0), Some(1));
-        assert_eq!(interval_index(Datum::Float(0.25), 0.5, 0.0), Some(0));
-        assert_eq!(interval_index(Datum::Float(-0.25), 0.5, 0.0), Some(-1));
-        assert_eq!(interval_index(Datum::Whole(i64::MAX.into()), 1.0, 0.0), Some(i64::MAX));
-        for (datum, interval) in
-            [(Datum::Float(1e300), 1e-300), (Datum::Float(1e19), 1.0), (Datum::Whole(1 << 63), 1.0)]
-        {
-            assert_eq!(interval_index(datum, interval, 0.0), None, "the number of the interval is too large");
-        }
-        assert_eq!(interval_index(Datum::Whole(u64::MAX.into()), 16.0, 0.0), Some((u64::MAX / 16) as i64));
-        assert_eq!(interval_index(Datum::Text("1"), 1.0, 0.0), None);
-    }
-
-    #[test]
-    fn large_integers_are_not_rounded_into_the_next_interval() {
-        for (integer, index) in [
-            (1_799_999_999_999_999_999, 17),
-            (1_800_000_000_000_000_000, 18),
-            (-1, -1),
-            (-1_800_000_000_000_000_001, -19),
-        ] {
-            assert_eq!(interval_index(Datum::Whole(integer), 1e17, 0.0), Some(index), "{integer}");
-        }
-        // Equal integers and floats are in the same group.
-        for datum in [Datum::Whole(1_800_000_000_000_000_000), Datum::Float(1.8e18)] {
-            assert_eq!(interval_index(datum, 1e17, 1.0), Some(17));
-        }
-    }
 
     #[test]
     fn selection_by_a_metric_needs_all_outer_groups() {

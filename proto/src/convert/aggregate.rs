@@ -7,7 +7,7 @@ use super::record::{value_from_wire, value_to_wire};
 
 use crate::aggregate::{
     Aggregation, AggregationKind, DateIntervals, EmptyGroupBudget, Field, Group, GroupName, Groups, Metric,
-    Moments, NamedAggregation, Order, PartialAggregation, PartialResult, Unit, ValueRange,
+    Moments, NamedAggregation, NumberIntervals, Order, PartialAggregation, PartialResult, Unit, ValueRange,
 };
 use crate::api_error::Violation;
 use crate::filter::Scalar;
@@ -136,7 +136,7 @@ fn kind_from_wire(
             if !offset.is_finite() {
                 return reject(format!("offset: must be finite, got {offset}"));
             }
-            AggregationKind::Histogram { interval, offset }
+            AggregationKind::Histogram(NumberIntervals::new(interval, offset))
         }
         Some(WireKind::DateHistogram(_)) if !is_time => {
             return reject(format!("it needs datetimes, the field is {declared}; declare it as datetime"));
@@ -368,14 +368,10 @@ fn buckets_to_wire(
             };
             groups.list.into_iter().map(|group| bucket(range_name(&group), group)).collect()
         }
-        AggregationKind::Histogram { interval, offset } => {
-            let is_integral = |float: f64| float.trunc() == float && float.abs() < 9e15;
+        AggregationKind::Histogram(intervals) => {
             let start = |group: &Group| {
-                let GroupName::Index(index) = group.name else { return Value::Null };
-                let float = offset + index as f64 * interval;
-                let is_int = kind != Some(FieldType::Float)
-                    && [float, *interval, *offset].map(is_integral) == [true; 3];
-                if is_int { Value::Int(float as i64) } else { Value::Float(float.clamp(f64::MIN, f64::MAX)) }
+                let GroupName::Whole(index) = group.name else { return Value::Null };
+                intervals.start(index, kind)
             };
             groups.list.into_iter().map(|group| bucket(start(&group), group)).collect()
         }

@@ -349,6 +349,7 @@ pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
         strict: spec.strict,
         replication_factor: spec.replication_factor,
         strategy: match spec.strategy {
+            _ if spec.strategy == Strategy::SERVER_DEFAULT => v1::Strategy::Unspecified.into(),
             Strategy::ConsistentHash => v1::Strategy::ConsistentHash.into(),
             Strategy::Range { .. } => v1::Strategy::Range.into(),
             // Versions without support for the delimiter do not know this strategy and reject it.
@@ -359,6 +360,7 @@ pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
             Strategy::Range { splits } => splits.iter().map(key_to_wire).collect(),
         },
         shard_delimiter: match spec.strategy {
+            _ if spec.strategy == Strategy::SERVER_DEFAULT => String::new(),
             Strategy::ShardKey { delimiter } => char::from(delimiter).to_string(),
             Strategy::ConsistentHash | Strategy::Range { .. } => String::new(),
         },
@@ -422,6 +424,10 @@ mod tests {
             let (strategy, shard_delimiter) = (strategy.into(), delimiter.to_owned());
             spec_from_wire(v1::CollectionSpec { strategy, shard_delimiter, ..Default::default() })
         };
+        // The message omits a strategy that the server chooses.
+        let strategy = Strategy::SERVER_DEFAULT;
+        let wire = spec_to_wire(&CollectionSpec { name: "c".into(), strategy, ..Default::default() });
+        assert_eq!((wire.strategy(), wire.shard_delimiter.as_str()), (v1::Strategy::Unspecified, ""));
         let by_slash = Strategy::ShardKey { delimiter: b'/' };
         for requested in [v1::Strategy::Unspecified, v1::Strategy::ConsistentHash, v1::Strategy::ShardKey] {
             assert_eq!(of(requested, "/").unwrap().strategy, by_slash);

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message as _;
+use prost::encoding::{self, DecodeContext, WireType};
+use prost::{DecodeError, Message as _};
 
 use super::encoder::{
     FieldEncoder, ValueEncoder, begin_field, encode_bytes, encode_name, encode_number, end_field, number,
@@ -23,7 +24,7 @@ pub struct RecordWithoutPayload<'a> {
     pub key: &'a Key,
     /// The vectors; `None` to omit them.
     pub vectors: Option<BTreeMap<String, Vector>>,
-    /// The version.
+    /// Log index of the last write.
     pub version: u64,
     /// The expiry time, in milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
@@ -75,12 +76,12 @@ fn encode_vectors(vectors: &BTreeMap<String, Vector>, out: &mut Vec<u8>) {
         match vector {
             Vector::Dense(values) => {
                 let start = begin_field(number::VALUE, out);
-                prost::encoding::float::encode_packed(number::VALUES, values, out);
+                encoding::float::encode_packed(number::VALUES, values, out);
                 end_field(start, out);
             }
             Vector::Sparse(_) | Vector::Multi(_) => {
                 let vector = vector_to_wire(vector.clone());
-                prost::encoding::message::encode(number::VALUE, &vector, out);
+                encoding::message::encode(number::VALUE, &vector, out);
             }
         }
         end_field(entry, out);
@@ -133,20 +134,34 @@ pub fn decode_key(field: &str, record: &[u8]) -> Result<Key, Violation> {
         return Ok(key);
     }
     let invalid = |_| Violation::new(field, "is not a valid record");
-    let mut rest = record;
-    // Encoders write the key first, so this usually reads only one field.
-    while !rest.is_empty() {
-        let (number, kind) = prost::encoding::decode_key(&mut rest).map_err(invalid)?;
-        if number == number::KEY {
-            let mut key = v1::Key::default();
-            let context = prost::encoding::DecodeContext::default();
-            prost::encoding::message::merge(kind, &mut key, &mut rest, context).map_err(invalid)?;
-            return super::key_from_wire(field, Some(key));
-        }
-        prost::encoding::skip_field(kind, number, &mut rest, prost::encoding::DecodeContext::default())
-            .map_err(invalid)?;
+    let Some((kind, mut rest)) = find_field(number::KEY, record).map_err(invalid)? else {
+        return super::key_from_wire(field, None);
+    };
+    let mut key = v1::Key::default();
+    encoding::message::merge(kind, &mut key, &mut rest, DecodeContext::default()).map_err(invalid)?;
+    super::key_from_wire(field, Some(key))
+}
+
+/// Decodes only the version of a record. `field` is its path in error messages.
+pub fn decode_version(field: &str, record: &[u8]) -> Result<u64, Violation> {
+    let invalid = |_| Violation::new(field, "is not a valid record");
+    let mut version = 0;
+    if let Some((kind, mut rest)) = find_field(number::VERSION, record).map_err(invalid)? {
+        encoding::uint64::merge(kind, &mut version, &mut rest, DecodeContext::default()).map_err(invalid)?;
     }
-    super::key_from_wire(field, None)
+    Ok(version)
+}
+
+/// Returns the wire type of the first field with this number, and the bytes that start with its value.
+fn find_field(number: u32, mut record: &[u8]) -> Result<Option<(WireType, &[u8])>, DecodeError> {
+    while !record.is_empty() {
+        let (found, kind) = encoding::decode_key(&mut record)?;
+        if found == number {
+            return Ok(Some((kind, record)));
+        }
+        encoding::skip_field(kind, found, &mut record, DecodeContext::default())?;
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -232,6 +247,7 @@ mod tests {
             assert_eq!(record_to_encoded(&record), expected, "{record:?}");
             assert_eq!(fast_decoder::read_record(&expected).as_ref(), Some(&record));
             assert_eq!(decode_key("record", &expected).unwrap(), record.key);
+            assert_eq!(decode_version("record", &expected), Ok(record.version));
             assert_eq!(decode_record("record", &expected).unwrap(), record_to_wire(record.clone()));
         }
     }
@@ -242,6 +258,7 @@ mod tests {
         for bytes in [&keyless[..], &[], &[0x0a, 0x05, 0x01], &[0xff]] {
             assert!(decode_key("record", bytes).is_err(), "{bytes:?}");
         }
+        assert!(decode_version("record", &[0xff]).is_err());
         assert!(decode_record("record", &[0x0a, 0x05, 0x01]).is_err());
         // A future encoder could write other fields before the key.
         let mut reordered = keyless.clone();

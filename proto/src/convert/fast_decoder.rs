@@ -14,7 +14,7 @@ use crate::record::{Key, Record, Value};
 use crate::v1;
 
 /// The first byte of each field: field number and wire type.
-mod tag {
+pub(super) mod tag {
     pub const KEY: u8 = (1 << 3) | LENGTH;
     pub const VECTORS: u8 = (2 << 3) | LENGTH;
     pub const PAYLOAD: u8 = (3 << 3) | LENGTH;
@@ -65,14 +65,15 @@ pub(super) fn key(mut input: &[u8]) -> Option<Key> {
     (next(&mut input)? == tag::KEY).then(|| read_bytes(&mut input))?.and_then(read_key)
 }
 
-fn next(input: &mut &[u8]) -> Option<u8> {
+/// Removes and returns the first byte.
+pub(super) fn next(input: &mut &[u8]) -> Option<u8> {
     let (first, rest) = input.split_first()?;
     *input = rest;
     Some(*first)
 }
 
 /// Decodes a varint. Most take one byte.
-fn varint(input: &mut &[u8]) -> Option<u64> {
+pub(super) fn varint(input: &mut &[u8]) -> Option<u64> {
     match *input {
         [byte @ ..0x80, rest @ ..] => {
             *input = rest;
@@ -83,7 +84,7 @@ fn varint(input: &mut &[u8]) -> Option<u64> {
 }
 
 /// Returns the bytes after a length prefix.
-fn read_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn read_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(varint(input)?).ok()?;
     let (part, rest) = input.split_at_checked(length)?;
     *input = rest;

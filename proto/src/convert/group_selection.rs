@@ -7,6 +7,7 @@ use crate::aggregate::{Aggregation, AggregationKind, GroupCondition, GroupMetric
 use crate::api_error::Violation;
 use crate::filter::Scalar;
 use crate::limits::HAVING_MAX;
+use crate::scalar::range_bound;
 use crate::schema::{FieldType, check_max};
 use crate::v1;
 use crate::v1::aggregation::{Having, OrderBy};
@@ -41,13 +42,10 @@ fn group_order(
     let metric = group_metric(location, aggregation, &order_by.metric)?;
     if let AggregationKind::Terms { order, .. } = &aggregation.kind {
         if *order == Order::Value {
-            return Err(Violation::new(location, "terms are already ordered by value; set one of the two"));
+            return Err(Violation::new(location, "cannot be combined with `terms.order`"));
         }
         if order_by.size > 0 {
-            return Err(Violation::new(
-                format!("{location}.size"),
-                "terms have their own size; set that one",
-            ));
+            return Err(Violation::new(format!("{location}.size"), "set `terms.size` instead"));
         }
         if metric == GroupMetric::Count && !order_by.ascending {
             return Ok(None);
@@ -87,7 +85,7 @@ fn group_condition(
     let scalar = |name: &str, value: v1::Value| {
         let location = format!("{location}.{name}");
         let value = value_from_wire(&location, value)?;
-        let scalar = Scalar::of(&value, is_time.then_some(FieldType::Datetime));
+        let covered = Scalar::covered_by(&value, is_time.then_some(FieldType::Datetime));
         let is_valid = |scalar: &Scalar| match scalar {
             Scalar::Int(_) | Scalar::Time(_) => true,
             Scalar::Float(float) => float.is_finite(),
@@ -95,7 +93,8 @@ fn group_condition(
         };
         let expected = if is_time { "a datetime" } else { "a finite number" };
         let invalid = || Violation::new(location, format!("must be {expected}, got {}", value.type_name()));
-        scalar.filter(is_valid).ok_or_else(invalid)
+        let covered = covered.filter(|covered| is_valid(covered.start()));
+        covered.map(|covered| range_bound(covered, name)).ok_or_else(invalid)
     };
     let bound = |names: [&str; 2], open: Option<v1::Value>, closed: Option<v1::Value>| match (open, closed) {
         (None, None) => Ok(Bound::Unbounded),

@@ -147,10 +147,14 @@ pub fn map_to_wire(map: &PlacementMap) -> v1::PlacementMap {
 
 /// Converts the placement map.
 pub fn map_from_wire(map: v1::PlacementMap) -> Result<PlacementMap, Violation> {
+    let collections = map.collections.into_iter().map(placement_from_wire);
+    let mut collections: Vec<CollectionPlacement> = collections.collect::<Result<_, _>>()?;
+    // The lookup by name requires this order.
+    collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     Ok(PlacementMap {
         epoch: Epoch(map.epoch),
         nodes: map.nodes.into_iter().map(node_from_wire).collect::<Result<_, Violation>>()?,
-        collections: map.collections.into_iter().map(placement_from_wire).collect::<Result<_, _>>()?,
+        collections,
         meta: map.meta.into_iter().map(NodeId).collect(),
     })
 }

@@ -77,6 +77,34 @@ fn datetimes_compare_by_time() {
 }
 
 #[test]
+fn datetimes_without_time_cover_their_period() {
+    let made = [("made", Value::from("2025-06-30T12:00:00Z"))];
+    let range = |bounds: Bounds| Filter::Range("made".into(), bounds);
+    for (filter, expected) in [
+        (equal("made", 2025), true),
+        (equal("made", "2025-06"), true),
+        (equal("made", "2025-06-30"), true),
+        (equal("made", "2025-06-30 00:00"), false),
+        (Filter::In("made".into(), vec![1_751_284_800_000_i64.into(), "2024".into()]), true),
+        (Filter::In("made".into(), vec![2024.into(), "2025-07".into()]), false),
+        (range(Bounds { gt: Some(2025.into()), ..Bounds::default() }), false),
+        (range(Bounds { gte: Some(2025.into()), lte: Some("2025-06-30".into()), ..Bounds::default() }), true),
+        (range(Bounds { lt: Some("2025-06".into()), ..Bounds::default() }), false),
+    ] {
+        assert_eq!(matches(filter.clone(), &made), expected, "{filter:?}");
+        assert_eq!(matches(Filter::Not(Box::new(filter.clone())), &made), !expected, "{filter:?}");
+    }
+    // The field `cpu` contains integers.
+    assert!(!matches(equal("cpu", 2025), &[("cpu", 1_751_284_800_000_i64.into())]));
+    let years = Filter::In("made".into(), (1_000..2_100).map(Value::Int).collect());
+    assert!(
+        error_of(years).contains(
+            "filter.made.in: 1101 conditions (one for each date without a time), the limit is 1024"
+        )
+    );
+}
+
+#[test]
 fn words_match_within_one_text() {
     let match_words =
         |query: &str, any: bool| Filter::Match { field: "name".into(), query: query.into(), any };

@@ -64,6 +64,7 @@ mod printer;
 
 use std::fmt;
 
+pub use lexer::backquoted_name;
 pub use printer::print;
 
 use super::Filter;
@@ -73,7 +74,7 @@ use crate::schema::check_max;
 /// Number of characters that [`SyntaxError::snippet`] shows on each side of the error.
 const SNIPPET_CHARS: usize = 48;
 
-/// Parses a filter.
+/// Parses a filter. Errors contain the line and column.
 pub fn parse(text: &str) -> Result<Filter, SyntaxError> {
     let checked = check_max("the text", "bytes", FILTER_TEXT_BYTES_MAX, text.len());
     let parsed = checked

@@ -3,7 +3,7 @@
 use super::words::is_run_part;
 use super::{Analyzer, TermExpansion, query_words};
 use crate::api_error::Violation;
-use crate::limits::FUZZY_EDITS_MAX;
+use crate::limits::{FUZZY_EDITS_MAX, TEXT_WORDS_MAX};
 use crate::schema::{CollectionSpec, check_path};
 
 /// Which words of a query a record must contain.
@@ -24,27 +24,61 @@ pub struct TextQuery {
     pub field: String,
     /// The analyzer of the field.
     pub analyzer: Analyzer,
-    /// The words, at least one. A phrase keeps duplicates; other queries contain each word once.
-    pub words: Vec<TermExpansion>,
+    /// The words, 1 to [`TEXT_WORDS_MAX`]. A phrase keeps duplicates; other queries contain each word once.
+    pub words: Vec<QueryWord>,
+    /// Whether the query has further words. Only possible if any of the words may match.
+    pub has_omitted_words: bool,
     /// Which words a record must contain.
     pub match_mode: MatchMode,
 }
 
-/// A word of a query: the terms that it matches, and its weight.
+/// A word of a query before it is expanded. It matches the words of a text by their terms or by their forms.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueryWord {
+    /// The matching terms. In a field with a language, no prefix applies to them.
+    pub terms: TermExpansion,
+    /// The matching forms, if the field has a language and the word a prefix or edits.
+    pub forms: Option<TermExpansion>,
+}
+
+/// An expanded word of a query, and its weight.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Clause {
-    /// The terms, each with its edit distance.
+    /// The matching terms, each with its edit distance.
     pub terms: Vec<(String, u32)>,
+    /// Further matching forms, each with its edit distance. `terms` does not contain the term of any of them, so that each
+    /// occurrence counts once.
+    pub forms: Vec<(String, u32)>,
     /// See [`super::bm25::weight`]; 0 if not computed yet.
     pub weight: f64,
+}
+
+impl QueryWord {
+    /// Creates the word from its form. It also matches words within `edits` edits, and with `is_prefix` words that start with
+    /// `form`.
+    pub fn new(form: &str, analyzer: Analyzer, is_prefix: bool, edits: u8) -> QueryWord {
+        if analyzer.unstemmed() == analyzer {
+            return QueryWord { terms: TermExpansion::new(form, is_prefix, edits), forms: None };
+        }
+        let forms = Some(TermExpansion::of_forms(form, is_prefix, edits));
+        QueryWord {
+            terms: TermExpansion::new(&analyzer.term_of_form(form), false, edits),
+            forms: forms.filter(TermExpansion::has_expansions),
+        }
+    }
+
+    /// Returns the parts that can match other words, the terms first.
+    pub fn expansions(&self) -> impl Iterator<Item = &TermExpansion> {
+        std::iter::once(&self.terms).chain(&self.forms).filter(|part| part.has_expansions())
+    }
 }
 
 impl TextQuery {
     /// Checks a query for words in `field`.
     ///
     /// # Errors
-    /// The field is not declared as text, the query contains no word or too many, or `fuzzy_edits` is too large or combined with
-    /// a phrase.
+    /// The field is not declared as text, the query contains no word, or too many that must all match, or `fuzzy_edits` is too large
+    /// or combined with a phrase.
     pub fn new(
         spec: &CollectionSpec,
         field: &str,
@@ -64,20 +98,26 @@ impl TextQuery {
                 format!("is {edits}, but a phrase allows no edits"),
             ));
         }
-        let found = query_words("text.query", query, analyzer, match_mode, prefix_last)?;
-        let last = found.len() - 1;
-        let mut words: Vec<TermExpansion> = Vec::with_capacity(found.len());
-        for (index, word) in found.iter().enumerate() {
+        let forms = query_words("text.query", query, analyzer.unstemmed(), match_mode, prefix_last)?;
+        let last = forms.len() - 1;
+        let mut words: Vec<QueryWord> = Vec::with_capacity(forms.len().min(TEXT_WORDS_MAX));
+        let mut has_omitted_words = false;
+        for (index, form) in forms.iter().enumerate() {
             // These terms match within longer words anyway, and are too short for edits.
-            let expansion = match is_run_part(word) {
-                true => TermExpansion::new(word, false, 0),
-                false => TermExpansion::new(word, prefix_last && index == last, edits),
+            let word = match is_run_part(form) {
+                true => QueryWord::new(form, analyzer, false, 0),
+                false => QueryWord::new(form, analyzer, prefix_last && index == last, edits),
             };
-            if is_phrase || !words.contains(&expansion) {
-                words.push(expansion);
+            if !is_phrase && words.contains(&word) {
+                continue;
             }
+            if words.len() == TEXT_WORDS_MAX {
+                has_omitted_words = true;
+                break;
+            }
+            words.push(word);
         }
-        Ok(TextQuery { field: field.to_owned(), analyzer, words, match_mode })
+        Ok(TextQuery { field: field.to_owned(), analyzer, words, has_omitted_words, match_mode })
     }
 }
 

@@ -11,6 +11,7 @@ pub struct TermExpansion {
     chars: Vec<char>,
     is_prefix: bool,
     edits_max: u8,
+    matches_forms: bool,
 }
 
 /// A row of the Levenshtein table: the edit distances between the characters read so far and each prefix of the word. Distances
@@ -21,7 +22,13 @@ pub struct EditDistances(Box<[u8]>);
 impl TermExpansion {
     /// Matches words within `edits` edits of `word`, and with `is_prefix` also words that start with it.
     pub fn new(word: &str, is_prefix: bool, edits: u8) -> TermExpansion {
-        TermExpansion { word: word.to_owned(), chars: word.chars().collect(), is_prefix, edits_max: edits }
+        let chars = word.chars().collect();
+        TermExpansion { word: word.to_owned(), chars, is_prefix, edits_max: edits, matches_forms: false }
+    }
+
+    /// Like [`TermExpansion::new`], but `form` is a form, and matches the forms of words instead of their terms.
+    pub fn of_forms(form: &str, is_prefix: bool, edits: u8) -> TermExpansion {
+        TermExpansion { matches_forms: true, ..TermExpansion::new(form, is_prefix, edits) }
     }
 
     /// Returns the word of the query.
@@ -37,6 +44,16 @@ impl TermExpansion {
     /// Returns the maximum edit distance.
     pub fn edits_max(&self) -> u8 {
         self.edits_max
+    }
+
+    /// Returns whether it matches the forms of words instead of their terms.
+    pub fn matches_forms(&self) -> bool {
+        self.matches_forms
+    }
+
+    /// Returns whether other words can match.
+    pub fn has_expansions(&self) -> bool {
+        self.is_prefix || self.edits_max > 0
     }
 
     /// Returns the edit distance to `other`, or 0 for a prefix match. Returns `None` if `other` does not match.

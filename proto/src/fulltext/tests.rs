@@ -58,6 +58,7 @@ fn long_words_are_skipped_but_counted() {
 #[test]
 fn texts_with_hidden_parts_are_recognised() {
     let long = "a".repeat(TEXT_WORD_CHARS_MAX + 1);
+    let hides_parts = |text: &str| hides_parts(text, Analyzer::default());
     for text in ["re\u{301}sume\u{301}", "a 東京", "猫", "oﬃce e\u{301}", &long] {
         assert!(hides_parts(text), "{text}");
     }
@@ -75,7 +76,12 @@ fn invalid_queries_are_rejected() {
     for query in ["", "   ", "?!…", &"é".repeat(40)] {
         assert!(error_of(query).contains("text.query: at least one word is needed"), "{query}");
     }
-    assert!(error_of(&"a ".repeat(TEXT_WORDS_MAX + 1)).contains("65 words, the limit is 64"));
+    let many = "a ".repeat(TEXT_WORDS_MAX + 1);
+    for match_mode in [MatchMode::All, MatchMode::Phrase] {
+        let error = query_words(&many, match_mode).unwrap_err().to_string();
+        assert!(error.contains("65 words, the limit is 64"), "{error}");
+    }
+    assert_eq!(query_words(&many, MatchMode::Any).unwrap().len(), TEXT_WORDS_MAX + 1);
     assert!(error_of(&"!".repeat(TEXT_QUERY_BYTES_MAX + 1)).contains("4097 bytes, the limit is 4096"));
     assert_eq!(query_words("Disk disk", MatchMode::Phrase).unwrap(), ["disk", "disk"]);
 }
@@ -180,16 +186,18 @@ proptest! {
 
     #[test]
     fn parts_of_a_text_are_parts_of_its_words(
-        text in prop_oneof![any::<String>(), "[a-zA-ZßĲﬁΣς東é\u{301}\u{ad} .-]{0,12}"],
+        text in prop_oneof![any::<String>(), "[a-zA-ZßĲﬁΣςİı東é\u{627}\u{640}\u{64e}\u{301}\u{ad} .-]{0,12}"],
         start in any::<prop::sample::Index>(),
         len in 1_usize..6,
     ) {
-        let terms: Vec<String> = words(&text).map(|word| word.term(Analyzer::default())).collect();
         let chars: Vec<char> = text.chars().collect();
         let part: String = chars.iter().skip(start.index(chars.len().max(1))).take(len).collect();
-        for run in part.split(|char: char| !char.is_alphanumeric()).filter(|run| !run.is_empty()) {
-            let folded = fold_part(run);
-            prop_assert!(hides_parts(&text) || terms.iter().any(|term| term.contains(&folded)), "{}", run);
+        for analyzer in Analyzer::all().filter(|analyzer| !hides_parts(&text, *analyzer)) {
+            let forms: Vec<String> = words(&text).map(|word| word.term(analyzer.unstemmed())).collect();
+            for run in part.split(|char: char| !char.is_alphanumeric()).filter(|run| !run.is_empty()) {
+                let folded = fold_part(run, analyzer);
+                prop_assert!(forms.iter().any(|form| form.contains(&folded)), "{:?}: {}", analyzer, run);
+            }
         }
     }
 }
@@ -216,7 +224,7 @@ proptest! {
         for language in Language::ALL {
             for word in words(&text) {
                 for ignores_accents in [false, true] {
-                    let stem = word.term(Analyzer { language: Some(language), ignores_accents });
+                    let stem = word.term(Analyzer { ignores_accents, ..language.into() });
                     prop_assert!(!stem.is_empty());
                 }
             }

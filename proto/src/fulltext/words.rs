@@ -13,7 +13,7 @@ use unicode_normalization::{IsNormalized, is_nfkc_quick};
 use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::Analyzer;
-use crate::analyzer::is_ignorable;
+use crate::analyzer::{is_accent, is_ignorable};
 use crate::limits::TEXT_WORD_CHARS_MAX;
 
 /// Maximum size of a word in bytes per character, with its marks.
@@ -28,7 +28,7 @@ pub struct WordSpan<'a> {
     pub offset: usize,
     /// Position: the number of runs before it, or of characters in runs without spaces.
     pub position: u32,
-    /// Its part in a run.
+    /// Whether the word is a whole run or a character of it.
     pub part: RunPart,
 }
 
@@ -39,7 +39,7 @@ pub enum RunPart {
     Whole,
     /// A character of a run without spaces.
     Character {
-        /// Whether it is the last one.
+        /// Whether it is the last character of the run.
         is_last: bool,
     },
     /// Two adjacent characters of a run without spaces. The pair has the position of the first one.
@@ -78,39 +78,41 @@ pub(super) fn spans(text: &str) -> Spans<'_> {
     Spans { text, offset: 0, end: 0, position: 0, is_unspaced: false, pair: None }
 }
 
-/// Returns a part of a word in the form in which words without a language contain it. See [`hides_parts`].
-pub fn fold_part(part: &str) -> String {
+/// Converts a part of a word so that it is a part of the word's form, which [`Analyzer::unstemmed`] defines. See [`hides_parts`]
+/// for the exceptions.
+pub fn fold_part(part: &str, analyzer: Analyzer) -> String {
+    let analyzer = analyzer.unstemmed();
     let (mut folded, mut buffer) = (String::with_capacity(part.len()), String::new());
     for char in part.chars() {
-        Analyzer::default().term_into(char.encode_utf8(&mut [0; 4]), &mut buffer);
+        analyzer.term_into(char.encode_utf8(&mut [0; 4]), &mut buffer);
         folded.push_str(&buffer);
     }
     folded
 }
 
-/// Returns whether the words of the text may lack some of its parts. If not, each run of letters and digits in the text is also,
-/// in the form of [`fold_part`], a part of a word without a language.
-pub fn hides_parts(text: &str) -> bool {
+/// Returns whether the forms of the text's words may lack some of its parts. If not, each run of letters and digits in the text,
+/// converted by [`fold_part`], is a part of the form of a word.
+pub fn hides_parts(text: &str, analyzer: Analyzer) -> bool {
     if text.is_ascii() && text.len() <= TEXT_WORD_CHARS_MAX {
         return false;
     }
-    let mut term = String::new();
+    let (analyzer, mut form) = (analyzer.unstemmed(), String::new());
     spans(text).any(|word| {
-        let is_changed = |term: &mut String| {
-            Analyzer::default().term_into(word.text, term);
-            *term != fold_part(word.text)
+        let is_changed = |form: &mut String| {
+            analyzer.term_into(word.text, form);
+            *form != fold_part(word.text, analyzer)
         };
         word.part != RunPart::Whole
             || word.text.chars().next().is_some_and(is_unspaced)
             || word.is_too_long()
-            || !has_separate_chars(word.text) && is_changed(&mut term)
+            || !has_separate_chars(word.text) && is_changed(&mut form)
     })
 }
 
-/// Returns true only if the characters of the word do not affect each other, so that its term consists of their terms. This is
+/// Returns true only if the characters of the word do not affect each other, so that its form consists of their forms. This is
 /// faster than a comparison, and true for most words.
 fn has_separate_chars(word: &str) -> bool {
-    let is_joined = |char: char| is_combining_mark(char) || is_ignorable(char);
+    let is_joined = |char: char| is_combining_mark(char) || is_ignorable(char) || is_accent(char);
     word.is_ascii() || is_nfkc_quick(word.chars()) == IsNormalized::Yes && !word.chars().any(is_joined)
 }
 

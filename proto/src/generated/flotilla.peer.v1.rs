@@ -143,6 +143,9 @@ pub struct JoinRequest {
     /// version of the key hash; all nodes must use the same one
     #[prost(uint32, tag = "3")]
     pub hash_version: u32,
+    /// random id of the process, as in StatusResponse; 0: the node has no id yet
+    #[prost(fixed64, tag = "4")]
+    pub boot: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinResponse {
@@ -171,6 +174,35 @@ pub struct ReadIndexesResponse {
     /// one read index for each partition of the request; 0: this node does not lead the partition
     #[prost(uint64, repeated, tag = "1")]
     pub indexes: ::prost::alloc::vec::Vec<u64>,
+}
+/// Announces Raft groups that the sender leads and that are idle. If all other members accept, the group hibernates.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HibernateRequest {
+    /// `group` is ignored
+    #[prost(message, optional, tag = "1")]
+    pub to: ::core::option::Option<To>,
+    #[prost(message, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<IdleGroup>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdleGroup {
+    #[prost(uint64, tag = "1")]
+    pub partition: u64,
+    /// term of the leader
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// last log index; the leader has applied it
+    #[prost(uint64, tag = "3")]
+    pub log_index: u64,
+    /// the leader has stopped its heartbeats
+    #[prost(bool, tag = "4")]
+    pub is_hibernating: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HibernateResponse {
+    /// for each group of the request: the replica has the same log, has applied it, and is idle
+    #[prost(bool, repeated, tag = "1")]
+    pub accepted: ::prost::alloc::vec::Vec<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DigestRequest {
@@ -245,6 +277,9 @@ pub struct StatusResponse {
     pub boot: u64,
     #[prost(message, repeated, tag = "7")]
     pub tenants: ::prost::alloc::vec::Vec<TenantWrites>,
+    /// UUID of the cluster
+    #[prost(string, tag = "8")]
+    pub cluster: ::prost::alloc::string::String,
 }
 /// Resource usage of a node.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -1189,6 +1224,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "ReadIndexes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lets idle groups hibernate. The leaders repeat the call while they hibernate, instead of sending heartbeats.
+        pub async fn hibernate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HibernateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HibernateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.peer.v1.Peer/Hibernate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Hibernate"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the digest of a replica.
         pub async fn digest(
             &mut self,
@@ -1264,6 +1324,14 @@ pub mod peer_server {
             request: tonic::Request<super::ReadIndexesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReadIndexesResponse>,
+            tonic::Status,
+        >;
+        /// Lets idle groups hibernate. The leaders repeat the call while they hibernate, instead of sending heartbeats.
+        async fn hibernate(
+            &self,
+            request: tonic::Request<super::HibernateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HibernateResponse>,
             tonic::Status,
         >;
         /// Returns the digest of a replica.
@@ -1468,6 +1536,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReadIndexesSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.peer.v1.Peer/Hibernate" => {
+                    #[allow(non_camel_case_types)]
+                    struct HibernateSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::HibernateRequest>
+                    for HibernateSvc<T> {
+                        type Response = super::HibernateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HibernateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::hibernate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HibernateSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

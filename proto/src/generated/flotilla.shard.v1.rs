@@ -89,7 +89,11 @@ pub struct ReplacePart {
     pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplaceSettle {}
+pub struct ReplaceSettle {
+    /// partitions that were created after the replacement return an empty result
+    #[prost(bool, tag = "1")]
+    pub is_retry: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Records {
     /// encoded flotilla.v1.Record messages; the router forwards them without decoding
@@ -144,11 +148,70 @@ pub struct WriteResponse {
     #[prost(uint64, tag = "7")]
     pub inserted: u64,
 }
+/// Writes of many clients from a router to a node. A message contains all writes that are ready.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<BatchedWrite>,
+    /// tickets of earlier writes to stop, because their callers have given up
+    #[prost(uint64, repeated, tag = "2")]
+    pub cancelled: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchedWrite {
+    /// identifies the write within the stream; the result repeats it
+    #[prost(uint64, tag = "1")]
+    pub ticket: u64,
+    /// remaining time of the write, in microseconds
+    #[prost(uint64, tag = "2")]
+    pub timeout_micros: u64,
+    #[prost(message, optional, tag = "3")]
+    pub write: ::core::option::Option<WriteRequest>,
+}
+/// Results of writes, in any order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteResults {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<WriteResult>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteResult {
+    /// ticket of the write
+    #[prost(uint64, tag = "1")]
+    pub ticket: u64,
+    #[prost(oneof = "write_result::Outcome", tags = "2, 3")]
+    pub outcome: ::core::option::Option<write_result::Outcome>,
+}
+/// Nested message and enum types in `WriteResult`.
+pub mod write_result {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "2")]
+        Response(super::WriteResponse),
+        #[prost(message, tag = "3")]
+        Error(super::WriteError),
+    }
+}
+/// The gRPC status of a failed write.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteError {
+    #[prost(int32, tag = "1")]
+    pub code: i32,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// encoded google.rpc.Status
+    #[prost(bytes = "vec", tag = "3")]
+    pub details: ::prost::alloc::vec::Vec<u8>,
+    /// with the reason STALE_EPOCH: encoded flotilla.v1.CollectionPlacement
+    #[prost(bytes = "vec", tag = "4")]
+    pub placement: ::prost::alloc::vec::Vec<u8>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchRequest {
     #[prost(message, optional, tag = "1")]
     pub target: ::core::option::Option<Target>,
-    /// The request of the client, with `limit` as the number of partial hits or groups, `offset` 0 and no `recommend`.
+    /// The request of the client, with `limit` as the number of partial hits or groups, and no `recommend`. With `with_payload`,
+    /// `with_vectors` or `fields`, the response contains the records of the hits from `offset` on.
     #[prost(message, optional, tag = "2")]
     pub search: ::core::option::Option<super::super::v1::SearchRequest>,
     /// records to exclude from the hits
@@ -174,7 +237,7 @@ pub struct TextScoring {
     #[prost(double, tag = "2")]
     pub mean_length: f64,
 }
-/// A word of the query and the terms that it matches.
+/// A word of the query and the words that it matches.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextClause {
     #[prost(message, repeated, tag = "1")]
@@ -182,6 +245,9 @@ pub struct TextClause {
     /// inverse document frequency over all partitions
     #[prost(double, tag = "2")]
     pub weight: f64,
+    /// words before stemming; none of them has a stem in `terms`
+    #[prost(message, repeated, tag = "3")]
+    pub forms: ::prost::alloc::vec::Vec<TextTerm>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TextTerm {
@@ -202,7 +268,7 @@ pub struct TextStatsRequest {
     /// words to expand: list the terms that match them
     #[prost(message, repeated, tag = "3")]
     pub expand: ::prost::alloc::vec::Vec<TextExpansion>,
-    /// clauses to count: return the number of records that contain one of their terms
+    /// clauses to count: return the number of records that contain one of their words
     #[prost(message, repeated, tag = "4")]
     pub clauses: ::prost::alloc::vec::Vec<TextClause>,
     /// log index of the view to read; 0: the current state
@@ -220,6 +286,9 @@ pub struct TextExpansion {
     /// match words within this edit distance
     #[prost(uint32, tag = "3")]
     pub edits: u32,
+    /// compare and list words before stemming
+    #[prost(bool, tag = "4")]
+    pub forms: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextStatsResponse {
@@ -232,7 +301,7 @@ pub struct TextStatsResponse {
     /// sum of the rounded text lengths of these records, in words
     #[prost(uint64, tag = "3")]
     pub words: u64,
-    /// for each clause: live records that contain one of its terms
+    /// for each clause: live records that contain one of its words
     #[prost(uint64, repeated, tag = "4")]
     pub containing: ::prost::alloc::vec::Vec<u64>,
     /// for each word to expand: the terms that match it
@@ -283,6 +352,10 @@ pub struct SearchResponse {
     /// the node stopped early: there may be more groups, or more hits in a group
     #[prost(bool, tag = "5")]
     pub groups_truncated: bool,
+    /// Encoded flotilla.v1.Record messages of the hits from `search.offset` on, in the same order. The node omits the last ones if
+    /// all together are too large for one message.
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartialGroup {
@@ -478,7 +551,7 @@ pub struct ReplaceRequest {
     /// Collection.id
     #[prost(string, tag = "1")]
     pub collection_id: ::prost::alloc::string::String,
-    /// id of the replacement
+    /// id of the replacement, chosen by the router
     #[prost(message, optional, tag = "2")]
     pub id: ::core::option::Option<super::super::v1::RequestId>,
     #[prost(enumeration = "replace_request::Turn", tag = "3")]
@@ -486,6 +559,12 @@ pub struct ReplaceRequest {
     /// with COMMIT: the generation that all partitions have applied
     #[prost(uint64, tag = "4")]
     pub settled: u64,
+    /// with OPEN: id of the client's request; each attempt of it is another replacement
+    #[prost(message, optional, tag = "5")]
+    pub request: ::core::option::Option<super::super::v1::RequestId>,
+    /// with COMMIT: hash of the filter and the new records
+    #[prost(uint64, tag = "6")]
+    pub content_hash: u64,
 }
 /// Nested message and enum types in `ReplaceRequest`.
 pub mod replace_request {
@@ -538,6 +617,12 @@ pub struct ReplaceResponse {
     /// generation that the replacement started; 0: it is not committed
     #[prost(uint64, tag = "2")]
     pub generation: u64,
+    /// id of the committed replacement, which can be an earlier attempt of the request
+    #[prost(message, optional, tag = "3")]
+    pub id: ::core::option::Option<super::super::v1::RequestId>,
+    /// hash of the committed replacement
+    #[prost(uint64, tag = "4")]
+    pub content_hash: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateRequest {
@@ -1603,6 +1688,311 @@ pub mod shard_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "flotilla.shard.v1.Shard";
     impl<T> tonic::server::NamedService for ShardServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod writes_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Small writes of many clients over one stream. A message costs much more than a small write.
+    #[derive(Debug, Clone)]
+    pub struct WritesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl WritesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> WritesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> WritesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            WritesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Does the same as Shard.Write for each write. No write waits for the result of another one.
+        pub async fn apply(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::WriteBatch>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WriteResults>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Writes/Apply",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Writes", "Apply"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod writes_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with WritesServer.
+    #[async_trait]
+    pub trait Writes: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Apply method.
+        type ApplyStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WriteResults, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Does the same as Shard.Write for each write. No write waits for the result of another one.
+        async fn apply(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::WriteBatch>>,
+        ) -> std::result::Result<tonic::Response<Self::ApplyStream>, tonic::Status>;
+    }
+    /// Small writes of many clients over one stream. A message costs much more than a small write.
+    #[derive(Debug)]
+    pub struct WritesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> WritesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for WritesServer<T>
+    where
+        T: Writes,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/flotilla.shard.v1.Writes/Apply" => {
+                    #[allow(non_camel_case_types)]
+                    struct ApplySvc<T: Writes>(pub Arc<T>);
+                    impl<T: Writes> tonic::server::StreamingService<super::WriteBatch>
+                    for ApplySvc<T> {
+                        type Response = super::WriteResults;
+                        type ResponseStream = T::ApplyStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::WriteBatch>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Writes>::apply(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ApplySvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for WritesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "flotilla.shard.v1.Writes";
+    impl<T> tonic::server::NamedService for WritesServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -68,19 +68,6 @@ pub struct MultivectorMember {
     #[prost(float, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<f32>,
 }
-/// A dense vector, a sparse vector or a multivector, as the collection declares it (see VectorKind). Components are finite.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Vector {
-    /// dense: one value per dimension; sparse: one value per index
-    #[prost(float, repeated, tag = "1")]
-    pub values: ::prost::alloc::vec::Vec<f32>,
-    /// sparse only: strictly ascending, at most 16,384
-    #[prost(uint32, repeated, tag = "2")]
-    pub indices: ::prost::alloc::vec::Vec<u32>,
-    /// multivector only: at most 2,048 vectors with at most 262,144 components in total
-    #[prost(message, repeated, tag = "3")]
-    pub members: ::prost::alloc::vec::Vec<MultivectorMember>,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Record {
     #[prost(message, optional, tag = "1")]
@@ -89,7 +76,7 @@ pub struct Record {
     #[prost(btree_map = "string, message", tag = "2")]
     pub vectors: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
-        Vector,
+        crate::vector_message::VectorMessage,
     >,
     /// at most 1 MiB
     #[prost(btree_map = "string, message", tag = "3")]
@@ -279,8 +266,12 @@ pub struct Coverage {
     /// partitions that did not answer: see PARTIAL_RESULTS_ALLOW
     #[prost(message, repeated, tag = "4")]
     pub missing: ::prost::alloc::vec::Vec<MissingPartition>,
-    /// Sentences about probable mistakes in the request: one for each field that neither a record nor the schema of the collection
-    /// has. Each sentence contains the most similar name.
+    /// Sentences about probable mistakes and about parts of the data that the result ignores:
+    ///
+    /// * a field that neither a record nor the schema of the collection has, with the most similar name if there is one
+    /// * values that the metrics of an aggregation ignore, because they are not numbers
+    /// * a word of a text query that matches too many words, so that hits may be missing
+    /// * a text query with more than 64 different words: the search uses only the first ones
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -493,7 +484,7 @@ pub struct CollectionSpec {
         ::prost::alloc::string::String,
         i32,
     >,
-    /// 1 to 256; 0: the server's default
+    /// 1 to 256; 0: the server's default, or else one per shard node
     #[prost(uint32, tag = "4")]
     pub partitions: u32,
     /// reject undeclared payload fields, in records and in filters
@@ -628,6 +619,9 @@ pub struct CollectionStatus {
     /// Records in segments with an index older than the declaration of a field. Filters on that field read their payloads.
     #[prost(uint64, tag = "10")]
     pub stale_records: u64,
+    /// Size of the live records, in files and in memory. This is the size that max_storage_bytes of a tenant limits.
+    #[prost(uint64, tag = "11")]
+    pub stored_bytes: u64,
 }
 /// Index progress of the replica that answered.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -712,7 +706,7 @@ pub enum FieldType {
     /// 64-bit; accepts integers
     Float = 3,
     Bool = 4,
-    /// text: RFC 3339, 2026-01-31 or 2026-01-31 08:00:00 (UTC); or integer milliseconds since 1970
+    /// text: RFC 3339, 2026-01-31 or 2026-01-31 08:00:00 (UTC); a year; or milliseconds since 1970
     Datetime = 5,
     /// text for full-text search; CollectionSpec.languages selects a stemmer
     Text = 6,
@@ -1901,9 +1895,10 @@ pub mod aggregation {
         Unspecified = 0,
         /// number of values of any type except null; without a field: number of records
         Count = 1,
-        /// exact sum of numbers; an integer if all values are integers and the sum fits 64 bits
+        /// Exact sum of numbers; an integer if all values are integers and the sum fits 64 bits. A float counts as the shortest decimal
+        /// that denotes it, so 0.1 + 0.2 - 0.3 is 0. A float with an integral value from -2^63 to 2^64 counts with its exact value.
         Sum = 2,
-        /// mean of numbers or datetimes
+        /// mean of numbers or datetimes: the exact sum divided by the number of values
         Avg = 3,
         /// least number or datetime
         Min = 4,
@@ -2075,14 +2070,14 @@ pub struct SearchRequest {
     pub vector_name: ::prost::alloc::string::String,
     /// the query vector
     #[prost(message, optional, tag = "3")]
-    pub vector: ::core::option::Option<Vector>,
+    pub vector: ::core::option::Option<crate::vector_message::VectorMessage>,
     /// return only records that match
     #[prost(message, optional, tag = "4")]
     pub filter: ::core::option::Option<Filter>,
     /// number of hits: 1 to 10,000; absent: 10
     #[prost(uint32, optional, tag = "5")]
     pub limit: ::core::option::Option<u32>,
-    /// number of hits to skip; offset + limit is at most 10,000
+    /// Number of hits to skip; offset + limit is at most 10,000. All pages of a query need the same limit.
     #[prost(uint32, tag = "6")]
     pub offset: u32,
     /// return the whole payload of each hit
@@ -2147,7 +2142,8 @@ pub struct TextQuery {
     /// dotted path
     #[prost(string, tag = "1")]
     pub field: ::prost::alloc::string::String,
-    /// at most 4,096 bytes and 64 words; repeated words count once
+    /// At most 4,096 bytes. The search uses the first 64 different words; with TEXT_OPERATOR_ALL or phrase, more than 64 are an error.
+    /// In scripts without spaces, each pair of adjacent characters is a word.
     #[prost(string, tag = "2")]
     pub query: ::prost::alloc::string::String,
     #[prost(enumeration = "TextOperator", tag = "3")]
@@ -2221,7 +2217,7 @@ pub mod example {
         #[prost(message, tag = "1")]
         Key(super::Key),
         #[prost(message, tag = "2")]
-        Vector(super::Vector),
+        Vector(crate::vector_message::VectorMessage),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2342,6 +2338,18 @@ pub struct PartitionPlan {
     /// describe the original search.
     #[prost(bool, tag = "12")]
     pub cached: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchBatchRequest {
+    /// 1 to 1,000; together they can return at most 10,000 hits
+    #[prost(message, repeated, tag = "1")]
+    pub searches: ::prost::alloc::vec::Vec<SearchRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchBatchResponse {
+    /// in the order of the searches
+    #[prost(message, repeated, tag = "1")]
+    pub responses: ::prost::alloc::vec::Vec<SearchResponse>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2548,6 +2556,31 @@ pub mod search_client {
             req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Search", "Search"));
             self.inner.unary(req, path, codec).await
         }
+        /// Runs several searches, which costs less than one call for each. If a search fails, the call returns its error.
+        pub async fn search_batch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SearchBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SearchBatchResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Search/SearchBatch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Search", "SearchBatch"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2568,6 +2601,14 @@ pub mod search_server {
             &self,
             request: tonic::Request<super::SearchRequest>,
         ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
+        /// Runs several searches, which costs less than one call for each. If a search fails, the call returns its error.
+        async fn search_batch(
+            &self,
+            request: tonic::Request<super::SearchBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SearchBatchResponse>,
+            tonic::Status,
+        >;
     }
     /// Returns the same errors as the service Records.
     #[derive(Debug)]
@@ -2689,6 +2730,51 @@ pub mod search_server {
                     };
                     Box::pin(fut)
                 }
+                "/flotilla.v1.Search/SearchBatch" => {
+                    #[allow(non_camel_case_types)]
+                    struct SearchBatchSvc<T: Search>(pub Arc<T>);
+                    impl<
+                        T: Search,
+                    > tonic::server::UnaryService<super::SearchBatchRequest>
+                    for SearchBatchSvc<T> {
+                        type Response = super::SearchBatchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SearchBatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Search>::search_batch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SearchBatchSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -2730,7 +2816,7 @@ pub mod search_server {
     }
 }
 /// Identifies a write, so that the server applies it once even if the client sends it several times. The server remembers the
-/// last 256 writes of each client.
+/// last 256 writes of each client, and rejects another write with the id of one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestId {
     /// a random number that the client draws when it starts; 0: the server cannot recognize retries
@@ -2887,7 +2973,7 @@ pub struct Patch {
     #[prost(btree_map = "string, message", tag = "4")]
     pub vectors: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
-        Vector,
+        crate::vector_message::VectorMessage,
     >,
     /// apply the patch only if the stored version equals this one
     #[prost(uint64, optional, tag = "5")]
@@ -2959,7 +3045,7 @@ pub struct ReplaceRequest {
     /// required: selects the records to replace; every new record must match it
     #[prost(message, optional, tag = "2")]
     pub filter: ::core::option::Option<Filter>,
-    /// optional; the id of one of the collection's last 64 returns its result and writes nothing
+    /// optional; recognizes retries of the collection's last 64 replacements
     #[prost(message, optional, tag = "3")]
     pub request: ::core::option::Option<RequestId>,
     /// at most 1,000 per message; if a key occurs twice, the last record wins
@@ -3029,7 +3115,8 @@ pub struct ScanResponse {
     pub next: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub coverage: ::core::option::Option<Coverage>,
-    /// a partition shows a newer state than on the previous page, because the old state is gone
+    /// This page or an earlier one shows a partition in another state than the first page: its state is lost, keys have moved to
+    /// other partitions, or the first page left out the partition. Together, the pages may then lack records that always existed.
     #[prost(bool, tag = "4")]
     pub state_changed: bool,
 }
@@ -3373,7 +3460,8 @@ pub mod records_client {
         /// the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
         /// stream is open are kept. A record that another call deletes meanwhile reappears if the new set contains it.
         /// Each partition buffers at most 64 MiB of new records; beyond that the call returns RESOURCE_EXHAUSTED. Returns
-        /// DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change.
+        /// DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change, or
+        /// if another call with the same request id begins.
         pub async fn replace(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ReplaceRequest>,
@@ -3565,7 +3653,8 @@ pub mod records_server {
         /// the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
         /// stream is open are kept. A record that another call deletes meanwhile reappears if the new set contains it.
         /// Each partition buffers at most 64 MiB of new records; beyond that the call returns RESOURCE_EXHAUSTED. Returns
-        /// DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change.
+        /// DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change, or
+        /// if another call with the same request id begins.
         async fn replace(
             &self,
             request: tonic::Request<tonic::Streaming<super::ReplaceRequest>>,

@@ -1,26 +1,18 @@
 //! Types of declared fields.
 //!
-//! - `datetime`: a date, or a date and time, as text, or integer milliseconds since 1970. Compared by time
-//!   ([`datetime_micros`]).
+//! - `datetime`: a date, or a date and time, as text, a year, or integer milliseconds since 1970. Compared by time. See
+//!   [`super::datetime`].
 //! - `uuid`: 32 hexadecimal digits as text, plain or hyphenated (8-4-4-4-12), in braces or after `urn:uuid:`, in any case.
 //!   Compared by 16 bytes ([`uuid_of`]) or by the canonical text ([`uuid_text`]).
 //! - `geo`: `{"lat": .., "lon": ..}` or `[lon, lat]`. See [`crate::geo`].
 
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use uuid::Uuid;
 
+use super::datetime::datetime_micros;
 use crate::analyzer::Analyzer;
 use crate::language::Language;
-use crate::record::Value;
-
-/// Length of a date such as `2026-01-31`.
-const DATE_BYTES: usize = 10;
-/// Floats below this number represent each integer exactly: 2^53.
-const FLOAT_INTEGERS_END: f64 = 9_007_199_254_740_992.0;
-/// Maximum length of a datetime that is not in RFC 3339 form.
-const DATETIME_BYTES_MAX: usize = 64;
+use crate::record::{FLOAT_INTEGERS_END, Value};
 
 /// The type of a declared field. The field contains one value of this type, a list of them, or null.
 ///
@@ -35,7 +27,7 @@ pub enum FieldType {
     Float,
     /// A boolean.
     Bool,
-    /// A date or a date and time as text, or integer milliseconds since 1970: see [`datetime_micros`].
+    /// A date or a date and time as text, a year, or integer milliseconds since 1970: see [`datetime_micros`].
     Datetime,
     /// Text for full-text search, without stemming.
     Text,
@@ -50,7 +42,7 @@ pub enum FieldType {
 }
 
 impl FieldType {
-    /// Returns all types.
+    /// Returns all types, including the text types of every language.
     pub fn all() -> impl Iterator<Item = FieldType> {
         use FieldType::{Bool, Datetime, Float, Geo, Integer, Keyword, Text, Uuid};
         let plain = [Keyword, Integer, Float, Bool, Datetime, Text, Uuid, Geo];
@@ -76,7 +68,7 @@ impl FieldType {
         }
     }
 
-    /// Returns the type with this name.
+    /// Returns the type with this name, such as `text:english`, or `None` if it does not exist.
     pub fn from_name(name: &str) -> Option<FieldType> {
         FieldType::all().find(|kind| kind.name() == name)
     }
@@ -86,7 +78,7 @@ impl FieldType {
         matches!(self, FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_))
     }
 
-    /// Returns the text type with this analyzer.
+    /// Returns the text type for the language of the analyzer and for its handling of accents.
     pub fn text(analyzer: Analyzer) -> FieldType {
         match (analyzer.language, analyzer.ignores_accents) {
             (language, true) => FieldType::TextIgnoringAccents(language),
@@ -99,7 +91,9 @@ impl FieldType {
     pub fn analyzer(self) -> Analyzer {
         match self {
             FieldType::TextIn(language) => language.into(),
-            FieldType::TextIgnoringAccents(language) => Analyzer { language, ignores_accents: true },
+            FieldType::TextIgnoringAccents(language) => {
+                Analyzer { language, ignores_accents: true, is_unstemmed: false }
+            }
             _ => Analyzer::default(),
         }
     }
@@ -113,7 +107,7 @@ impl FieldType {
             (FieldType::Integer, Value::Int(_) | Value::Unsigned(_)) => true,
             // Programs such as pandas write integers as floats if other values are missing.
             (FieldType::Integer, Value::Float(float)) => {
-                float.fract() == 0.0 && float.abs() < FLOAT_INTEGERS_END
+                float.fract() == 0.0 && float.abs() < FLOAT_INTEGERS_END as f64
             }
             (FieldType::Float, Value::Int(_) | Value::Unsigned(_) | Value::Float(_)) => true,
             (FieldType::Bool, Value::Bool(_)) => true,
@@ -127,7 +121,7 @@ impl FieldType {
     pub(crate) fn hint(self) -> &'static str {
         match self {
             FieldType::Datetime => {
-                " (RFC 3339 text, 2026-01-31, 2026-01-31 08:00:00, or integer milliseconds)"
+                " (RFC 3339 text, 2026-01-31 08:00:00, 2026-01-31, 2026-01, a year, or integer milliseconds)"
             }
             FieldType::Uuid => {
                 " (32 hexadecimal digits as text: plain, hyphenated, in braces or behind urn:uuid:)"
@@ -135,62 +129,6 @@ impl FieldType {
             _ => "",
         }
     }
-}
-
-/// Converts a datetime value to microseconds since 1970-01-01T00:00:00Z. Returns `None` for other values, and if the result does
-/// not fit 64 bits.
-///
-/// Integers are milliseconds. [`datetime_text_micros`] describes the forms of text.
-pub fn datetime_micros(value: &Value) -> Option<i64> {
-    match value {
-        Value::Int(millis) => millis.checked_mul(1_000),
-        Value::Text(text) => datetime_text_micros(text),
-        _ => None,
-    }
-}
-
-/// Parses a datetime to microseconds since 1970-01-01T00:00:00Z. Drops the digits after microseconds.
-///
-/// The text is RFC 3339, or one of the forms that pandas, polars, DuckDB and Spark write: `2026-01-31`, or a date and a time,
-/// separated by `T` or a blank. Seconds and the zone are optional; without a zone, the time is in UTC. The zone is `Z`, `UTC`, or
-/// an offset such as `+01:00`, `+0100` or `+01`. The date can also have the form `31.01.2026`, which spreadsheets write in many
-/// European countries.
-pub fn datetime_text_micros(text: &str) -> Option<i64> {
-    let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
-    let datetime = parse(text).or_else(|| parse(&complete_datetime(text)?))?;
-    i64::try_from(datetime.unix_timestamp_nanos().div_euclid(1_000)).ok()
-}
-
-/// Adds the parts to a date or datetime that RFC 3339 requires. Returns `None` for most other texts; the caller parses the result.
-fn complete_datetime(text: &str) -> Option<String> {
-    if text.len() > DATETIME_BYTES_MAX {
-        return None;
-    }
-    let (date, rest) = text.split_at_checked(DATE_BYTES)?;
-    let date = match date.as_bytes() {
-        [_, _, _, _, b'-', ..] => date.to_owned(),
-        [_, _, b'.', _, _, b'.', ..] => {
-            format!("{}-{}-{}", date.get(6..)?, date.get(3..5)?, date.get(..2)?)
-        }
-        _ => return None,
-    };
-    if rest.is_empty() {
-        return Some(format!("{date}T00:00:00Z"));
-    }
-    let time = rest.strip_prefix(['T', 't', ' '])?;
-    let clock_end = time.find(|char: char| !matches!(char, '0'..='9' | ':' | '.')).unwrap_or(time.len());
-    let (clock, zone) = time.split_at(clock_end);
-    let seconds = if clock.len() == "08:00".len() { ":00" } else { "" };
-    let zone = match zone.strip_prefix(' ').filter(|zone| !zone.is_empty()).unwrap_or(zone) {
-        "" | "Z" | "z" | "UTC" => "Z".to_owned(),
-        offset => {
-            let (hours, minutes) = offset.split_at_checked("+01".len())?;
-            let minutes =
-                if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
-            format!("{hours}:{minutes}")
-        }
-    };
-    Some(format!("{date}T{clock}{seconds}{zone}"))
 }
 
 /// Parses a UUID in any notation.
@@ -261,62 +199,7 @@ mod tests {
         }
     }
 
-    #[test]
-    fn datetime_forms_of_files() {
-        const DAY: i64 = 1_767_312_000_000_000;
-        const TIME: i64 = DAY + (3 * 3_600 + 4 * 60 + 5) * 1_000_000;
-        for (text, micros) in [
-            ("2026-01-02", DAY),
-            ("2026-01-02 03:04", TIME - 5_000_000),
-            ("2026-01-02 03:04:05", TIME),
-            ("2026-01-02T03:04:05", TIME),
-            ("2026-01-02 03:04:05.123456", TIME + 123_456),
-            ("2026-01-02T03:04:05.123456789", TIME + 123_456),
-            ("2026-01-02 03:04:05.1", TIME + 100_000),
-            ("2026-01-02 03:04:05Z", TIME),
-            ("2026-01-02 03:04:05 UTC", TIME),
-            ("2026-01-02 03:04:05.000001+00", TIME + 1),
-            ("2026-01-02 04:34:05+01:30", TIME),
-            ("2026-01-02T04:34:05.000001+0130", TIME + 1),
-            ("2026-01-01 22:04:05 -0500", TIME),
-            ("02.01.2026", DAY),
-            ("02.01.2026 03:04:05", TIME),
-        ] {
-            assert_eq!(datetime_micros(&text.into()), Some(micros), "{text}");
-        }
-        for invalid in [
-            "",
-            "2026",
-            "2026-01",
-            "2026-02-30",
-            "20260102",
-            "2.1.2026",
-            "01.13.2026",
-            "02.01.26",
-            "ä.01.2026",
-            "2026-01-02 ",
-            "2026-01-02T",
-            "2026-01-02 3:04:05",
-            "2026-01-02 24:00:00",
-            "2026-01-02 03:04:05 ",
-            "2026-01-02 03:04:05.",
-            "2026-01-02 03:04:05 CET",
-            "2026-01-02 03:04:05+1",
-            "2026-01-02 03:04:05+01:",
-            "2026-01-02 03:04:05+25",
-            "2026-01-02 to 2026-01-03",
-            "2026-01-0ä",
-        ] {
-            assert_eq!(datetime_micros(&invalid.into()), None, "{invalid}");
-        }
-    }
-
     proptest! {
-        #[test]
-        fn datetime_parser_never_panics(text in "[0-9]{4}-[0-9ä]{2}-[0-9]{2}[T ]?[0-9:.ä +Z-]{0,20}") {
-            let _ = datetime_micros(&text.into());
-        }
-
         #[test]
         fn uuid_texts_sort_like_bytes(a in any::<u128>(), b in any::<u128>()) {
             let (a, b) = (Uuid::from_u128(a), Uuid::from_u128(b));

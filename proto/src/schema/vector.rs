@@ -112,7 +112,7 @@ pub struct VectorSpec {
     pub dims: u32,
     /// The distance function.
     pub distance: Distance,
-    /// The index.
+    /// Type and parameters of the index.
     pub index: IndexKind,
     /// The kind of the vector.
     pub form: VectorForm,
@@ -214,6 +214,11 @@ impl VectorSpec {
             (VectorForm::Dense(_), Vector::Dense(values)) => self.check_values(field, values),
             (VectorForm::Sparse, Vector::Sparse(pairs)) => check_sparse(field, pairs),
             (VectorForm::Multi(_), Vector::Multi(vectors)) => self.check_multi(field, vectors),
+            // An empty message does not show its kind, and is converted to a dense vector.
+            (VectorForm::Sparse, Vector::Dense(values)) if values.is_empty() => check_sparse(field, &[]),
+            (VectorForm::Multi(_), Vector::Dense(values)) if values.is_empty() => {
+                self.check_multi(field, &[])
+            }
             (form, vector) => {
                 let (form, actual) = (form.name(), vector.form_name());
                 Err(Violation::new(field, format!("expected a {form} vector, got a {actual} one")))
@@ -249,9 +254,13 @@ impl VectorSpec {
                 format!("expected {} dimensions, got {}", self.dims, values.len()),
             ));
         }
-        let datatype = self.form.datatype();
+        let (datatype, squared) = (self.form.datatype(), squared_length(values));
+        let has_direction = self.distance != Distance::Cosine || squared > 0.0;
+        // If a component is not finite, the squared length is not finite either.
+        if datatype == Datatype::F32 && has_direction && (squared as f32).is_finite() {
+            return Ok(());
+        }
         values.iter().enumerate().try_for_each(|(index, value)| datatype.check(field, index, *value))?;
-        let squared: f64 = values.iter().map(|v| f64::from(*v) * f64::from(*v)).sum();
         if self.distance == Distance::Cosine && squared == 0.0 {
             return Err(Violation::new(field, "a zero vector has no direction, and the distance is cosine"));
         }
@@ -268,6 +277,21 @@ impl VectorSpec {
         }
         Ok(())
     }
+}
+
+/// Returns the sum of the squares, which cannot overflow. It has four partial sums, so that an addition does not wait for the
+/// previous one.
+pub fn squared_length(values: &[f32]) -> f64 {
+    let square = |value: &f32| f64::from(*value) * f64::from(*value);
+    let (groups, rest) = values.as_chunks::<4>();
+    let mut sums = [0.0; 4];
+    for [a, b, c, d] in groups {
+        sums[0] += square(a);
+        sums[1] += square(b);
+        sums[2] += square(c);
+        sums[3] += square(d);
+    }
+    sums.iter().sum::<f64>() + rest.iter().map(square).sum::<f64>()
 }
 
 /// Rejects pairs that are empty, too many, not in ascending order, or not finite.
@@ -313,7 +337,9 @@ mod tests {
         assert!(error_of(&sparse, pairs(&[(7, 1.0), (7, 1.0)])).contains("7 comes before 7"));
         assert!(error_of(&sparse, pairs(&[(7, f32::NAN)])).contains("index 7 is NaN"));
         assert!(error_of(&sparse, pairs(&[(7, f32::MAX)])).contains("exceeds the range"));
-        assert!(error_of(&sparse, pairs(&[])).contains("at least 1"));
+        for empty in [pairs(&[]), Vector::Dense(vec![])] {
+            assert_eq!(error_of(&sparse, empty), "v: a sparse vector needs at least 1 index");
+        }
         let many = (0..=SPARSE_PAIRS_MAX as u32).map(|index| (index, 1.0)).collect();
         assert!(error_of(&sparse, Vector::Sparse(many)).contains("16385 indices, the limit is 16384"));
         assert!(
@@ -328,7 +354,9 @@ mod tests {
         };
         let (dot, cosine) = (multi(Distance::Dot), multi(Distance::Cosine));
         dot.check_vector("v", &Vector::Multi(vec![vec![1.0, 2.0], vec![0.0, 0.0]])).expect("admitted");
-        assert!(error_of(&dot, Vector::Multi(vec![])).contains("at least 1 vector"));
+        for empty in [Vector::Multi(vec![]), Vector::Dense(vec![])] {
+            assert_eq!(error_of(&dot, empty), "v: a multivector needs at least 1 vector");
+        }
         assert!(error_of(&dot, Vector::Multi(vec![vec![1.0; 2], vec![1.0]])).contains("v[1]: expected 2"));
         assert!(error_of(&cosine, Vector::Multi(vec![vec![1e-25; 2]])).contains("below the range"));
         let many = Vector::Multi(vec![vec![1.0; 2]; MULTI_VECTORS_MAX + 1]);
@@ -365,6 +393,15 @@ mod tests {
         assert!(error_of(Datatype::I8, Distance::Cosine, [0.5, -0.5]).contains("rounded to i8"));
         assert!(error_of(Datatype::Bit, Distance::Hamming, [0.0, 0.5]).contains("a bit is 0 or 1"));
         accept(Datatype::Bit, Distance::Hamming, [0.0, 1.0]);
+        assert!(error_of(Datatype::F32, Distance::Dot, [0.0, f32::NAN]).contains("component 1 is NaN"));
+        assert!(
+            error_of(Datatype::F32, Distance::Dot, [-f32::INFINITY, 0.0]).contains("component 0 is -inf")
+        );
+        assert!(error_of(Datatype::F32, Distance::Dot, [f32::MAX; 2]).contains("exceeds the range"));
+        assert!(error_of(Datatype::F32, Distance::Cosine, [0.0, -0.0]).contains("a zero vector"));
+        accept(Datatype::F32, Distance::Dot, [0.0; 2]);
+        accept(Datatype::F32, Distance::Cosine, [f32::from_bits(1), 0.0]);
+        assert_eq!(squared_length(&[2.0; 19]), 76.0);
         for (datatype, distance) in [(Datatype::Bit, Distance::Dot), (Datatype::F32, Distance::Hamming)] {
             assert!(spec(datatype, distance).check("v").unwrap_err().to_string().contains("hamming"));
         }

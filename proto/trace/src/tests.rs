@@ -27,7 +27,6 @@ fn request(path: &'static str) -> Request<()> {
     request
 }
 
-/// Returns a request with a trace.
 fn traced() -> Request<()> {
     let mut request = request(UPSERT);
     request.headers_mut().insert("traceparent", HeaderValue::from_static(PARENT));

@@ -22,16 +22,6 @@ fn waiting_count(metrics: &Metrics) -> i64 {
 }
 
 #[test]
-fn grpc_timeout_header_is_parsed() {
-    assert_eq!(timeout("1500m"), Some(Duration::from_millis(1_500)));
-    assert_eq!(timeout("2M"), Some(Duration::from_secs(120)));
-    assert_eq!(timeout("99999999H"), Some(Duration::from_secs(99_999_999 * 3_600)));
-    for header in ["", "5", "S", "123456789S", "-1S", "1X", "é"] {
-        assert_eq!(timeout(header), None, "{header}");
-    }
-}
-
-#[test]
 fn outcome_is_unknown_after_a_timeout_or_a_lost_quorum() {
     let suffix = "x; the write may still be applied";
     let lost = with_unknown_outcome(ApiError::QuorumLost("x".to_owned()).into());

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use flotilla_proto::convert::{clauses_from_wire, expansions_from_wire};
 use flotilla_proto::fulltext::{Analyzer, Clause, bm25, words};
 use flotilla_proto::record::{Key, Record, Value, visit_values};
-use flotilla_proto::schema::{CollectionSpec, Distance};
+use flotilla_proto::schema::{CollectionSpec, Distance, IndexKind};
 use flotilla_proto::{shard, v1};
+
+/// An approximate search for fewer hits misses some records.
+const COMPLETE_LIMIT: u32 = 40;
 
 /// Returns the sorted hits as distance, key and version.
 pub(super) fn hits(
@@ -20,7 +23,12 @@ pub(super) fn hits(
         None => {
             let kind = spec.vectors[&search.vector_name].distance;
             let query = &search.vector.as_ref().unwrap().values;
+            let is_approximate = !search.exact && spec.vectors[&search.vector_name].index != IndexKind::Flat;
+            let misses_some = is_approximate && search.limit.unwrap() < COMPLETE_LIMIT;
             let hit = |r: &Record| {
+                if misses_some && matches!(r.key, Key::Number(number) if number % 7 == 3) {
+                    return None;
+                }
                 let vector = r.vectors.get(&search.vector_name)?.dense()?;
                 Some((distance(kind, query, vector), r.key.clone(), r.version))
             };

@@ -1,18 +1,76 @@
 //! Writes of the fake node.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use flotilla_proto::convert::{
     edit_from_wire, key_from_wire, key_to_wire, patch_from_wire, record_from_encoded,
 };
 use flotilla_proto::ids::PartitionId;
 use flotilla_proto::patch::PayloadEdit;
 use flotilla_proto::record::{Key, Record};
+use flotilla_proto::shard::shard_server::Shard as _;
 use flotilla_proto::shard::write_request::Command;
+use flotilla_proto::shard::write_result::Outcome;
+use flotilla_proto::shard::writes_server::Writes;
 use flotilla_proto::{shard, v1};
-use tonic::Status;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
 
-use super::{FakeNode, Store};
+use super::{FakeNode, Fault, Store};
+use crate::task::AbortOnDrop;
+
+#[tonic::async_trait]
+impl Writes for FakeNode {
+    type ApplyStream = BoxStream<'static, Result<shard::WriteResults, Status>>;
+
+    /// Runs each write on its own task, like a separate call.
+    async fn apply(
+        &self,
+        request: Request<Streaming<shard::WriteBatch>>,
+    ) -> Result<Response<Self::ApplyStream>, Status> {
+        let (results, outgoing) = mpsc::unbounded_channel();
+        let (fake, mut incoming) = (self.clone(), request.into_inner());
+        tokio::spawn(async move {
+            let mut running = BTreeMap::new();
+            while let Ok(Some(batch)) = incoming.message().await {
+                fake.0.write_batches.lock().push(batch.writes.len());
+                let fault = fake.take_fault(|operation, _| *operation == "write_batch");
+                if let Some(Fault::Refuse(error)) = fault {
+                    return drop(results.send(Err(error.into())));
+                }
+                running.retain(|ticket, _| !batch.cancelled.contains(ticket));
+                for write in batch.writes {
+                    let (ticket, fake, results) = (write.ticket, fake.clone(), results.clone());
+                    let writing = async move { drop(results.send(Ok(fake.write_one(write).await))) };
+                    running.insert(ticket, AbortOnDrop(tokio::spawn(writing)));
+                }
+            }
+        });
+        Ok(Response::new(UnboundedReceiverStream::new(outgoing).boxed()))
+    }
+}
 
 impl FakeNode {
+    /// Returns the number of writes in each received message.
+    pub(crate) fn write_batches(&self) -> Vec<usize> {
+        self.0.write_batches.lock().clone()
+    }
+
+    async fn write_one(&self, batched: shard::BatchedWrite) -> shard::WriteResults {
+        let mut request = Request::new(batched.write.unwrap());
+        request.set_timeout(Duration::from_micros(batched.timeout_micros));
+        let outcome = match self.write(request).await {
+            Ok(response) => Outcome::Response(response.into_inner()),
+            Err(status) => Outcome::Error(status.into()),
+        };
+        let result = shard::WriteResult { ticket: batched.ticket, outcome: Some(outcome) };
+        shard::WriteResults { results: vec![result] }
+    }
+
     /// Applies a write, once per request id.
     pub(super) fn apply(
         &self,

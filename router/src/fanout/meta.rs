@@ -3,13 +3,14 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, is_not_sent};
+use flotilla_proto::call_timeout;
 use flotilla_proto::ids::NodeId;
 use flotilla_proto::shard::meta_client::MetaClient;
 use tonic::{Response, Status};
 
-use super::retry_decision::{RetryDecision, is_unresponsive, status_for_caller, was_never_sent};
-use super::{Fanout, ROUND_PAUSE, with_timeout};
+use super::retry_decision::{RetryDecision, is_unresponsive, status_for_caller};
+use super::{Fanout, ROUND_PAUSE};
 use crate::admission::Deadline;
 use crate::backoff::Backoff;
 use crate::node_channel::NodeChannel;
@@ -44,11 +45,11 @@ impl Fanout {
         let mut backoff = Backoff::new(ROUND_PAUSE.0, ROUND_PAUSE.1);
         let mut addresses = self.meta_addresses();
         loop {
-            let address = addresses
-                .pop()
-                .ok_or_else(|| Status::unavailable("the router has no node address: add one to `nodes`"))?;
+            let address = addresses.pop().ok_or_else(|| {
+                Status::unavailable("all nodes of the placement map belong to another cluster")
+            })?;
             let client = self.pool.meta(&address)?;
-            let attempt = send(client, with_timeout(message.clone(), deadline.next_hop_timeout()));
+            let attempt = send(client, call_timeout::request(message.clone(), deadline.next_hop_timeout()));
             let status = match self.await_attempt(resend, deadline, attempt).await {
                 Ok(response) => {
                     *self.meta_leader.lock() = Some(address);
@@ -58,10 +59,12 @@ impl Fanout {
             };
             let leader = match RetryDecision::from_status(&status) {
                 RetryDecision::NotLeader(leader) => leader,
-                RetryDecision::TryOtherReplica
-                    if resend == ResendPolicy::Always || was_never_sent(&status) =>
-                {
+                RetryDecision::TryOtherReplica if resend == ResendPolicy::Always || is_not_sent(&status) => {
                     None
+                }
+                // The monitor knows the nodes that do not answer.
+                RetryDecision::TryOtherReplica => {
+                    return Err(self.monitor.meta_error().unwrap_or_else(|| status_for_caller(status)));
                 }
                 _ => return Err(status_for_caller(status)),
             };
@@ -95,7 +98,7 @@ impl Fanout {
         deadline: Deadline,
         attempt: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let attempt_timeout = self.patience(deadline);
+        let attempt_timeout = self.attempt_timeout(deadline);
         match resend {
             ResendPolicy::IfNotReceived => {
                 let mut attempt = pin!(attempt);

@@ -16,7 +16,6 @@ pub(super) struct ReplicaQueue {
 }
 
 impl ReplicaQueue {
-    /// Creates a queue with this order.
     pub(super) fn new(order: Vec<NodeId>) -> ReplicaQueue {
         ReplicaQueue {
             order,

@@ -58,18 +58,6 @@ fn is_timeout(status: &Status) -> bool {
     status.code() == Code::Cancelled && status.message() == "Timeout expired"
 }
 
-/// Whether no connection was established, so that the node cannot have received the call.
-pub(super) fn was_never_sent(status: &Status) -> bool {
-    let mut source = status.source();
-    while let Some(error) = source {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
-}
-
 /// Converts a node's status for the caller: keeps code, message and details, and drops the headers of the internal call.
 pub(super) fn status_for_caller(status: Status) -> Status {
     if is_timeout(&status) {

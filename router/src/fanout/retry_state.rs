@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use flotilla_proto::ids::NodeId;
+use flotilla_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::replica_queue::ReplicaQueue;
 use super::retry_decision::{RetryDecision, is_unresponsive, status_for_caller};
-use super::{CallError, Fanout, PartitionCall, ROUND_PAUSE, ReplicaSelector, timeout_error};
+use super::{
+    ATTEMPT_TIMEOUT_DIVISOR, CallError, Fanout, PartitionCall, ROUND_PAUSE, ReplicaSelector, timeout_error,
+};
 use crate::admission::Deadline;
 use crate::backoff::Backoff;
 
@@ -62,7 +65,7 @@ impl<'a> RetryState<'a> {
             timer: None,
             began: Instant::now(),
             has_begun: false,
-            is_hedged: call.replicas.is_leader() || matches!(call.replicas, ReplicaSelector::WithView(..)),
+            is_hedged: !matches!(call.replicas, ReplicaSelector::AllowedBy(_)) || call.replicas.is_leader(),
             hedge: None,
             unresponsive: Vec::new(),
             last_error: None,
@@ -109,7 +112,7 @@ impl<'a> RetryState<'a> {
         {
             self.hedge = Some(node);
         }
-        let attempt_timeout = self.fanout.patience(self.deadline);
+        let attempt_timeout = self.attempt_timeout();
         self.timer = match self.fanout.hedges.delay(self.operation) {
             _ if self.queue.is_exhausted() => None,
             hedge_delay if hedge_delay < attempt_timeout && self.can_hedge(now) => {
@@ -117,6 +120,14 @@ impl<'a> RetryState<'a> {
             }
             _ => Some((now + attempt_timeout, RetryTimer::Unresponsive)),
         };
+    }
+
+    /// Returns how long to wait for a replica before the next one is called as well.
+    fn attempt_timeout(&self) -> Duration {
+        match self.call.replicas {
+            ReplicaSelector::OnlyView(..) => self.deadline.remaining() / ATTEMPT_TIMEOUT_DIVISOR,
+            _ => self.fanout.attempt_timeout(self.deadline),
+        }
     }
 
     fn can_hedge(&self, now: Instant) -> bool {
@@ -140,7 +151,7 @@ impl<'a> RetryState<'a> {
                     self.fanout.metrics.hedges.with_label_values(&[self.operation]).inc();
                 } else {
                     self.should_call = false;
-                    self.timer = Some((now + self.fanout.patience(self.deadline), RetryTimer::Unresponsive));
+                    self.timer = Some((now + self.attempt_timeout(), RetryTimer::Unresponsive));
                 }
             }
             Some(RetryTimer::Unresponsive) => self.mark_unresponsive(now),
@@ -185,6 +196,8 @@ impl<'a> RetryState<'a> {
         }
         match RetryDecision::from_status(&status) {
             RetryDecision::Fail => return Err(CallError::Failed(status_for_caller(status))),
+            // Restarting the request with the same placement would select this node again, without an end.
+            RetryDecision::Stale(Some(known)) if !self.is_newer(&known) => {}
             RetryDecision::Stale(newer) => {
                 self.fanout.metrics.retries.inc();
                 newer.map_or(Ok(()), |newer| self.fanout.placement.install_collection(*newer))?;
@@ -205,6 +218,11 @@ impl<'a> RetryState<'a> {
         self.last_error = Some(status);
         self.should_call = true;
         Ok(())
+    }
+
+    /// Whether a node has a newer placement of the collection than the caller.
+    fn is_newer(&self, placement: &v1::CollectionPlacement) -> bool {
+        placement.collection.as_ref().is_none_or(|collection| collection.epoch > self.call.view.epoch.0)
     }
 
     /// Returns the error for a lost quorum once no running attempt can be expected to end: a leader without a quorum accepts writes,

@@ -1,18 +1,23 @@
 //! Scans: pages of records over all partitions, sorted by key or by a field.
 //!
-//! For each partition a [`Scan`] keeps the records that were fetched but not returned yet, so a stream of pages fetches each
-//! record once. A single page continues from the token of the previous one. If the placement changes during a scan, the scan
-//! continues after the last returned record with the newer view. A record's position is its key, or the sort position that the
-//! nodes return.
+//! For each partition a [`Scan`] keeps the records that were fetched but not returned yet, so a stream of pages fetches most
+//! records once. A single page continues from the token of the previous one. A record's position is its key, or the sort
+//! position that the nodes return.
 //! With a key **prefix**, only the partitions that may own such keys are called.
 //!
-//! **Consistent pages.** Every page after the first requests the same views as the first one, from the nodes that have them
-//! ([`ShownViews`]); the token contains them. If a node has dropped a view, or the placement changed, the partition shows a newer
-//! view from then on, and the page reports this (`changed`).
+//! **Consistent pages.** The first page calls all partitions at one epoch of the collection, so their views belong to one
+//! generation of its replacements. Every further page requests the same views, from the nodes that have them ([`ShownViews`]);
+//! the token contains them. A newer epoch changes nothing, as long as each key belongs to the same partition. If a node has
+//! dropped a view, or keys have moved, the partitions show newer views from then on. All further pages report this
+//! (`state_changed`), because together the pages may lack records that always existed.
+//!
+//! Nodes drop a view that is not used for some time, so a stream uses all of its views at an interval ([`kept_views`]).
 //!
 //! If the caller allows partial responses, a partition that does not answer in time is **left out** of the page and of all
 //! later pages of the same stream; the coverage lists it. A request with the page's token calls the partition again, after the
 //! last key. So no key appears twice, but the keys skipped before stay missing, as the coverage of the earlier page reported.
+
+mod kept_views;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -118,14 +123,26 @@ struct Scan {
     left_out: BTreeMap<PartitionId, Status>,
     cursors: Option<Cursors>,
     shown: ShownViews,
-    /// Whether a partition shows a newer view than before.
+    /// The [layout](CollectionView::layout) in which the partitions showed these views.
+    shown_layout: u64,
+    /// Whether a page showed a newer state than the first one.
     has_changed: bool,
     /// Whether the next page is the first one, which contains the warnings.
     is_first: bool,
 }
 
-/// The view of each partition that the pages show: the node and the log index.
-pub(super) type ShownViews = BTreeMap<PartitionId, (NodeId, LogIndex)>;
+/// The view of each partition that the pages show.
+pub(super) type ShownViews = BTreeMap<PartitionId, ShownView>;
+
+/// The view of a partition that the pages show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ShownView {
+    /// The node that has the view.
+    pub(super) node: NodeId,
+    pub(super) log_index: LogIndex,
+    /// Whether the pages so far contain all records of the partition, so that further pages do not call it.
+    pub(super) is_complete: bool,
+}
 
 /// The position of a record in the sort order. All records of one scan use the same variant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,7 +156,11 @@ enum RecordPosition {
 /// The fetched records of each partition, in the order of the view.
 struct Cursors {
     view: CollectionView,
+    /// The [layout](CollectionView::layout) of the view.
+    layout: u64,
     runs: Vec<FetchedRecords<RecordPosition, Bytes>>,
+    /// Time of the last response of each partition.
+    used_at: Vec<Instant>,
     /// Number of partitions that are called.
     called: usize,
     answered: Vec<Option<(NodeId, LogIndex)>>,
@@ -169,6 +190,7 @@ impl Scan {
             left_out,
             cursors,
             shown,
+            shown_layout: 0,
             has_changed: false,
             is_first,
         })
@@ -220,25 +242,50 @@ impl Scan {
                 self.last = Some(position.clone());
             }
             let (request, options, last) = (&self.request, &self.options, self.last.as_ref());
-            let parameters = ScanParameters { request, options, last, shown: &self.shown };
+            // After a layout change, the old views no longer match the ownership of the keys.
+            let shown = (self.shown_layout == cursors.layout).then_some(&self.shown);
+            let parameters = ScanParameters { request, options, last, shown };
             match cursors.fetch_more(router, parameters, capacity, deadline).await {
                 Ok(missing) => {
                     self.left_out.extend(missing);
-                    for (partition, answered) in cursors.view.partitions.iter().zip(&cursors.answered) {
-                        let Some(now) = *answered else { continue };
-                        let before = self.shown.insert(partition.id, now);
-                        self.has_changed |= before.is_some_and(|before| before.1 != now.1);
-                    }
+                    self.record_views();
+                    self.keep_views(router, deadline).await;
                 }
-                Err(CallError::StaleView) => {
-                    // After a layout change, the old views no longer match the ownership of the keys.
-                    self.has_changed |= !self.shown.is_empty();
-                    self.shown.clear();
-                    self.cursors = None;
-                }
+                Err(CallError::StaleView) => self.change_view(views.next().await?)?,
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
+    }
+
+    /// Records which views the partitions show now, and whether they differ from those of the first page.
+    fn record_views(&mut self) {
+        let Some(Cursors { view, layout, answered, .. }) = &self.cursors else { return };
+        if self.shown_layout != *layout {
+            self.has_changed |= !self.shown.is_empty();
+            self.shown.clear();
+            self.shown_layout = *layout;
+        }
+        let is_first = self.shown.is_empty();
+        let owns_keys = |ordinal: usize| view.slots.iter().any(|owner| usize::from(*owner) == ordinal);
+        for (ordinal, (partition, answered)) in view.partitions.iter().zip(answered).enumerate() {
+            let Some((node, log_index)) = *answered else { continue };
+            let now = ShownView { node, log_index, is_complete: false };
+            self.has_changed |= match self.shown.insert(partition.id, now) {
+                Some(before) => before.log_index != log_index,
+                // The partition was left out of the first page.
+                None => !is_first && owns_keys(ordinal),
+            };
+        }
+    }
+
+    /// Continues with a newer placement. The fetched records remain valid if each key belongs to the same partition as before.
+    fn change_view(&mut self, view: CollectionView) -> Result<(), Status> {
+        let cursors = match self.cursors.take() {
+            Some(cursors) if view.has_layout_of(&cursors.view) => cursors.with_view(view),
+            _ => self.open(view)?,
+        };
+        self.cursors = Some(cursors);
+        Ok(())
     }
 
     /// Starts the scan with `view`, or restarts it after the last returned record.
@@ -251,14 +298,13 @@ impl Scan {
             None if !self.request.next.is_empty() => {
                 let position = token::decode(&self.request.next, view.id, (&self.request).into())?;
                 self.last = Some(match self.request.order_by.is_empty() {
-                    true => RecordPosition::Key(Key::from_bytes(&position.last).ok_or_else(invalid_token)?),
+                    true => {
+                        RecordPosition::Key(Key::from_bytes(&position.last).ok_or_else(token::invalid_token)?)
+                    }
                     false => RecordPosition::Opaque(position.last),
                 });
-                // Views from before a move of slots lack the records that moved in since.
-                match position.layout == view.layout() {
-                    true => self.shown = position.shown,
-                    false => self.has_changed = !position.shown.is_empty(),
-                }
+                (self.shown, self.shown_layout) = (position.shown, position.layout);
+                self.has_changed = position.has_changed;
             }
             Some(id) if id != view.id => {
                 return Err(ApiError::NotFound("collection", view.spec.name.clone()).into());
@@ -266,17 +312,23 @@ impl Scan {
             _ => {}
         }
         self.collection = Some(view.id);
-        let prefix = self.request.key_prefix.as_deref();
+        let (layout, prefix) = (view.layout(), self.request.key_prefix.as_deref());
         let is_called = |ordinal: usize| prefix.is_none_or(|prefix| view.may_own_prefix(ordinal, prefix));
+        let complete = |partition: &Partition| {
+            let shown = self.shown.get(&partition.id).filter(|_| layout == self.shown_layout);
+            shown.filter(|shown| shown.is_complete).map(|shown| (shown.node, shown.log_index))
+        };
+        let answered: Vec<Option<(NodeId, LogIndex)>> = view.partitions.iter().map(complete).collect();
         let run = |(ordinal, partition): (usize, &Partition)| {
-            let more = is_called(ordinal) && !self.left_out.contains_key(&partition.id);
+            let is_left_out = self.left_out.contains_key(&partition.id);
+            let more = is_called(ordinal) && !is_left_out && answered[ordinal].is_none();
             FetchedRecords { more, ..FetchedRecords::default() }
         };
         let runs: Vec<FetchedRecords<RecordPosition, Bytes>> =
             view.partitions.iter().enumerate().map(run).collect();
         let called = runs.iter().filter(|run| run.more).count();
-        let answered = vec![None; view.partitions.len()];
-        Ok(Cursors { view, runs, called, answered })
+        let used_at = vec![Instant::now(); view.partitions.len()];
+        Ok(Cursors { view, layout, runs, used_at, called, answered })
     }
 
     fn build_response(
@@ -289,15 +341,22 @@ impl Scan {
             self.last = Some(position.clone());
         }
         let cursors = self.cursors.as_ref();
-        let more = |c: &Cursors| c.runs.iter().any(|run| run.more || !run.records.is_empty());
+        let more = |c: &Cursors| c.runs.iter().any(has_records);
         let next = match (&self.last, self.collection, cursors) {
             (Some(last), Some(id), Some(cursors)) if is_full && more(cursors) => {
                 let last = match last {
                     RecordPosition::Key(key) => key.to_bytes(),
                     RecordPosition::Opaque(position) => position.clone(),
                 };
-                let (layout, shown) = (cursors.view.layout(), self.shown.clone());
-                token::encode(id, (&self.request).into(), &ScanPosition { last, layout, shown })
+                let mut shown = self.shown.clone();
+                for (partition, run) in cursors.view.partitions.iter().zip(&cursors.runs) {
+                    if let Some(shown) = shown.get_mut(&partition.id) {
+                        shown.is_complete = !has_records(run) && !self.left_out.contains_key(&partition.id);
+                    }
+                }
+                let (layout, has_changed) = (cursors.layout, self.has_changed);
+                let position = ScanPosition { last, layout, shown, has_changed };
+                token::encode(id, (&self.request).into(), &position)
             }
             _ => String::new(),
         };
@@ -312,15 +371,10 @@ impl Scan {
         Ok(passed::ScanResponse {
             records: page.into_iter().map(|(_, record)| record).collect(),
             next,
-            coverage: Some(router.covered("scan", coverage)?),
-            state_changed: std::mem::take(&mut self.has_changed),
+            coverage: Some(router.finish_coverage("scan", coverage)?),
+            state_changed: self.has_changed,
         })
     }
-}
-
-/// The error for a token without a valid key, in a scan by key.
-fn invalid_token() -> Violation {
-    Violation::new("next", "is not a token of a scan")
 }
 
 /// The parameters of the calls to each partition.
@@ -329,10 +383,26 @@ struct ScanParameters<'a> {
     request: &'a v1::ScanRequest,
     options: &'a ReadOptions,
     last: Option<&'a RecordPosition>,
-    shown: &'a ShownViews,
+    /// The views to show. `None`: the current state.
+    shown: Option<&'a ShownViews>,
+}
+
+/// Whether the partition has records that no page contains yet.
+fn has_records(run: &FetchedRecords<RecordPosition, Bytes>) -> bool {
+    run.more || !run.records.is_empty()
 }
 
 impl Cursors {
+    /// Returns the same records with a newer view, which has the same layout.
+    fn with_view(mut self, view: CollectionView) -> Cursors {
+        // New partitions own no keys yet.
+        let new_run = || FetchedRecords { more: false, ..FetchedRecords::default() };
+        self.runs.resize_with(view.partitions.len(), new_run);
+        self.used_at.resize(view.partitions.len(), Instant::now());
+        self.answered.resize(view.partitions.len(), None);
+        Cursors { view, ..self }
+    }
+
     /// Fetches the next records of each partition without buffered ones. Returns the partitions that did not answer and may be
     /// left out.
     async fn fetch_more(
@@ -350,16 +420,16 @@ impl Cursors {
             Some(RecordPosition::Opaque(position)) => (None, position.clone()),
         };
         let context = ReadContext { router, view: &self.view, options, deadline };
-        let needs_records = |run: &FetchedRecords<RecordPosition, Bytes>| run.records.is_empty() && run.more;
-        let empty_runs: Vec<usize> =
+        let needs_records = |run: &FetchedRecords<_, _>| run.records.is_empty() && run.more;
+        let called: Vec<usize> =
             (0..self.runs.len()).filter(|ordinal| needs_records(&self.runs[*ordinal])).collect();
         let call_partition = |ordinal: &usize| -> BoxFuture<'_, _> {
             let id = context.view.partitions[*ordinal].id;
-            let shown_view = shown.get(&id).copied();
-            let replicas = shown_view.map_or(ReplicaSelector::AllowedBy(options), |(node, index)| {
-                ReplicaSelector::WithView(node, index)
+            let shown_view = shown.and_then(|shown| shown.get(&id).copied());
+            let replicas = shown_view.map_or(ReplicaSelector::AllowedBy(options), |shown| {
+                ReplicaSelector::OnlyView(shown.node, shown.log_index)
             });
-            let view = shown_view.map_or(0, |(_, index)| index);
+            let view = shown_view.map_or(0, |shown| shown.log_index);
             let (after, after_place) = (after.clone(), after_place.clone());
             context.call_by("scan", id, replicas, move |mut shard, call| {
                 let message = call.request(shard::ScanRequest {
@@ -381,13 +451,14 @@ impl Cursors {
             })
         };
         let results: Vec<Result<PartitionResponse<shard::ScanResponse>, Status>> =
-            context.gather(empty_runs.iter().map(call_partition).collect()).await?;
+            context.gather(called.iter().map(call_partition).collect()).await?;
         let mut missing = Vec::new();
-        for (ordinal, result) in empty_runs.into_iter().zip(results) {
+        for (ordinal, result) in called.into_iter().zip(results) {
             let id = self.view.partitions[ordinal].id;
             match result {
                 Ok(PartitionResponse { value, node }) => {
                     self.answered[ordinal] = Some((node, value.log_index));
+                    self.used_at[ordinal] = Instant::now();
                     self.runs[ordinal] = check_page(value, last, is_ordered)
                         .and_then(|run| check_prefix(run, request.key_prefix.as_deref()))
                         .map_err(|error| {

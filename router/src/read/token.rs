@@ -1,24 +1,26 @@
 //! The opaque token that continues a scan at the next page.
 //!
 //! It contains the last position, the id of the collection, a fingerprint of filter, order and key prefix, the views that the
-//! pages show (partition, node and log index as varints), a hash of the partition layout, and a checksum. A token of another
-//! collection, filter, order, prefix or program is rejected. The router stores no state for a token, so any router can continue
-//! the scan. Encoding: URL-safe base64 without padding.
+//! pages show (partition, node, log index and completeness as varints), a hash of the partition layout, and a checksum. A token
+//! of another collection, filter, order, prefix or program is rejected. The router stores no state for a token, so any router can
+//! continue the scan. Encoding: URL-safe base64 without padding.
 
 use flotilla_proto::api_error::Violation;
 use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_proto::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, PARTITIONS_MAX};
+use flotilla_proto::placement::CollectionPlacement;
+use flotilla_proto::record::Key;
 use flotilla_proto::v1;
 use prost::Message as _;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::scan::ShownViews;
+use super::scan::{ShownView, ShownViews};
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 const HEADER_BYTES: usize = 1 + 16 + 8;
 const CHECKSUM_BYTES: usize = 4;
-/// Maximum size of the views in bytes: three varints per partition, and two lengths.
-const SHOWN_BYTES_MAX: usize = (PARTITIONS_MAX as usize + 1) * 3 * 10;
+/// Maximum size of the views in bytes: four varints per partition, two lengths and a flag.
+const SHOWN_BYTES_MAX: usize = (PARTITIONS_MAX as usize + 1) * 4 * 10;
 const BYTES_MAX: usize =
     HEADER_BYTES + 3 + 2 * ORDER_BYTES_MAX + 9 + KEY_BYTES_MAX + SHOWN_BYTES_MAX + CHECKSUM_BYTES;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -52,6 +54,48 @@ pub(super) struct ScanPosition {
     pub(super) layout: u64,
     /// The view of each partition.
     pub(super) shown: ShownViews,
+    /// Whether a page showed a newer state than the first one.
+    pub(super) has_changed: bool,
+}
+
+/// Returns the token with which a scan by key starts at the key `first`, or at the next one if this record does not exist.
+pub fn token_for_first_key(
+    collection: &CollectionPlacement,
+    request: &v1::ScanRequest,
+    first: &Key,
+) -> String {
+    predecessor(first).map_or_else(String::new, |last| {
+        let position = ScanPosition { last: last.to_bytes(), ..ScanPosition::default() };
+        encode(collection.id, request.into(), &position)
+    })
+}
+
+/// Returns a key below `key` without any valid key between them. Returns `None` for the smallest key.
+fn predecessor(key: &Key) -> Option<Key> {
+    let mut text = match key {
+        Key::Number(number) => return number.checked_sub(1).map(Key::Number),
+        Key::Text(text) => text.clone(),
+    };
+    let before = match text.pop() {
+        // All numbers precede the texts.
+        None => return Some(Key::Number(u64::MAX)),
+        Some('\0') => {
+            let shorter = Key::from(text.as_str());
+            let is_valid = matches!(&shorter, Key::Text(text) if !text.is_empty());
+            return if is_valid { Some(shorter) } else { predecessor(&Key::Text(text)) };
+        }
+        // Surrogates are not characters.
+        Some('\u{e000}') => '\u{d7ff}',
+        Some(last) => char::from_u32(u32::from(last) - 1)?,
+    };
+    text.push(before);
+    // The greatest character of each length, up to the maximum length of a key.
+    for greatest in ['\u{10ffff}', '\u{ffff}', '\u{7ff}', '\u{7f}'] {
+        while text.len() + greatest.len_utf8() <= KEY_BYTES_MAX {
+            text.push(greatest);
+        }
+    }
+    Some(Key::Text(text))
 }
 
 /// Creates the token for the page after `position`.
@@ -60,16 +104,18 @@ pub(super) fn encode(
     identity: ScanIdentity<'_>,
     position: &ScanPosition,
 ) -> String {
-    let ScanPosition { last, layout, shown } = position;
+    let ScanPosition { last, layout, shown, has_changed } = position;
     let mut bytes = vec![VERSION];
     bytes.extend_from_slice(collection.as_bytes());
     bytes.extend_from_slice(&fingerprint(identity).to_le_bytes());
     encode_varint(last.len() as u64, &mut bytes);
     bytes.extend_from_slice(last);
     bytes.extend_from_slice(&layout.to_le_bytes());
+    encode_varint(u64::from(*has_changed), &mut bytes);
     encode_varint(shown.len() as u64, &mut bytes);
-    for (partition, (node, index)) in shown {
-        [partition.0, node.0, *index].into_iter().for_each(|number| encode_varint(number, &mut bytes));
+    for (partition, ShownView { node, log_index, is_complete }) in shown {
+        let numbers = [partition.0, node.0, *log_index, u64::from(*is_complete)];
+        numbers.into_iter().for_each(|number| encode_varint(number, &mut bytes));
     }
     let checksum = checksum(&bytes);
     bytes.extend_from_slice(&checksum);
@@ -85,16 +131,18 @@ pub(super) fn decode(
     collection: CollectionId,
     identity: ScanIdentity<'_>,
 ) -> Result<ScanPosition, Violation> {
-    let invalid = || Violation::new("next", "is not a token of a scan");
     if token.len() > BYTES_MAX * 4 / 3 + 4 {
-        return Err(invalid());
+        return Err(invalid_token());
     }
-    let bytes = from_text(token).ok_or_else(invalid)?;
-    let body =
-        bytes.len().checked_sub(CHECKSUM_BYTES).filter(|len| *len > HEADER_BYTES).ok_or_else(invalid)?;
+    let bytes = from_text(token).ok_or_else(invalid_token)?;
+    let body = bytes
+        .len()
+        .checked_sub(CHECKSUM_BYTES)
+        .filter(|len| *len > HEADER_BYTES)
+        .ok_or_else(invalid_token)?;
     let (body, sum) = bytes.split_at(body);
     if sum != checksum(body) || body[0] != VERSION {
-        return Err(invalid());
+        return Err(invalid_token());
     }
     if body[1..17] != *collection.as_bytes() {
         return Err(Violation::new("next", "is a token of another collection, or of a deleted one"));
@@ -102,7 +150,12 @@ pub(super) fn decode(
     if body[17..HEADER_BYTES] != fingerprint(identity).to_le_bytes() {
         return Err(Violation::new("next", "is a token of a scan with another filter, order or key prefix"));
     }
-    decode_body(&body[HEADER_BYTES..]).ok_or_else(invalid)
+    decode_body(&body[HEADER_BYTES..]).ok_or_else(invalid_token)
+}
+
+/// Returns the error for a text that no scan has returned.
+pub(super) fn invalid_token() -> Violation {
+    Violation::new("next", "invalid page token; use the one that the previous page returned")
 }
 
 /// Decodes the part after the header.
@@ -111,14 +164,16 @@ fn decode_body(mut rest: &[u8]) -> Option<ScanPosition> {
     let length = usize::try_from(number(&mut rest)?).ok()?;
     let (last, rest) = rest.split_at_checked(length)?;
     let (layout, mut rest) = rest.split_first_chunk::<8>()?;
+    let has_changed = number(&mut rest)? != 0;
     let count = number(&mut rest)?;
     let mut shown = ShownViews::new();
     for _ in 0..count.min(u64::from(PARTITIONS_MAX)) {
         let partition = PartitionId(number(&mut rest)?);
-        shown.insert(partition, (NodeId(number(&mut rest)?), number(&mut rest)?));
+        let (node, log_index) = (NodeId(number(&mut rest)?), number(&mut rest)?);
+        shown.insert(partition, ShownView { node, log_index, is_complete: number(&mut rest)? != 0 });
     }
     let (last, layout) = (last.to_vec(), u64::from_le_bytes(*layout));
-    (rest.is_empty() && !last.is_empty()).then_some(ScanPosition { last, layout, shown })
+    (rest.is_empty() && !last.is_empty()).then_some(ScanPosition { last, layout, shown, has_changed })
 }
 
 fn fingerprint(ScanIdentity { filter, order_by, is_descending, key_prefix }: ScanIdentity<'_>) -> u64 {
@@ -172,7 +227,6 @@ fn from_text(text: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Key;
     use proptest::prelude::*;
 
     use super::*;
@@ -183,6 +237,27 @@ mod tests {
 
     fn identity(filter: Option<&v1::Filter>) -> ScanIdentity<'_> {
         ScanIdentity { filter, order_by: "", is_descending: false, key_prefix: None }
+    }
+
+    #[test]
+    fn no_key_lies_between_a_key_and_its_predecessor() {
+        let longest = |start: &str| {
+            let fill = "\u{10ffff}".repeat((KEY_BYTES_MAX - start.len()) / 4);
+            let rest = ["", "\u{7f}", "\u{7ff}", "\u{ffff}"][(KEY_BYTES_MAX - start.len()) % 4];
+            Some(Key::Text(format!("{start}{fill}{rest}")))
+        };
+        assert_eq!(predecessor(&Key::Number(0)), None);
+        assert_eq!(predecessor(&Key::Number(7)), Some(Key::Number(6)));
+        assert_eq!(predecessor(&"b".into()), longest("a"));
+        assert_eq!(predecessor(&"x\u{e000}".into()), longest("x\u{d7ff}"));
+        assert_eq!(predecessor(&"ab\0".into()), Some("ab".into()));
+        // The text `42` is a number, so it is no text key.
+        assert_eq!(predecessor(&"42\0".into()), longest("41"));
+        assert_eq!(predecessor(&"\0".into()), Some(Key::Number(u64::MAX)));
+        for text in ["b", "ä", "x\u{10000}", "0191d2a4-7b3c-7def-8abc-0123456789ab"] {
+            let (key, before) = (Key::from(text), predecessor(&text.into()).unwrap());
+            assert!(before < key && before.to_bytes().len() == KEY_BYTES_MAX + 1, "{text}");
+        }
     }
 
     const ID: CollectionId = CollectionId::from_u128(7);
@@ -204,10 +279,15 @@ mod tests {
         }
 
         #[test]
-        fn token_round_trips_views(states in proptest::collection::btree_map(any::<u64>(), any::<(u64, u64)>(), 0..9)) {
-            let state = |(partition, (node, index))| (PartitionId(partition), (NodeId(node), index));
+        fn token_round_trips_views(
+            states in proptest::collection::btree_map(any::<u64>(), any::<(u64, u64, bool)>(), 0..9),
+            has_changed: bool,
+        ) {
+            let state = |(partition, (node, log_index, is_complete))| {
+                (PartitionId(partition), ShownView { node: NodeId(node), log_index, is_complete })
+            };
             let shown: ShownViews = states.into_iter().map(state).collect();
-            let expected = ScanPosition { last: b"last".to_vec(), layout: 5, shown };
+            let expected = ScanPosition { last: b"last".to_vec(), layout: 5, shown, has_changed };
             let token = encode(ID, identity(None), &expected);
             prop_assert_eq!(decode(&token, ID, identity(None)), Ok(expected));
         }

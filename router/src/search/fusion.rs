@@ -23,7 +23,6 @@ const RRF_CONSTANT: f64 = 60.0;
 /// Hits of each list that are combined for the first part of the ranking, unless the request sets another number.
 const CANDIDATES_DEFAULT: u32 = 100;
 
-/// The fusion method.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum FusionMethod {
     ReciprocalRank,
@@ -193,40 +192,6 @@ impl Candidates {
     }
 }
 
-/// The ranking of a hybrid search, from its first hit on.
-#[derive(Debug, Default)]
-pub(super) struct Ranking {
-    hits: Vec<CandidateHit>,
-    keys: BTreeSet<Key>,
-}
-
-impl Ranking {
-    /// Appends the hits that the ranking does not contain yet, up to a total of `len_max`. Their scores are at most the last one of
-    /// the ranking, so that the scores descend.
-    pub(super) fn append(&mut self, hits: Vec<CandidateHit>, len_max: usize) {
-        let nearest = self.hits.last().map_or(f32::NEG_INFINITY, |last| last.distance);
-        for mut hit in hits {
-            if self.hits.len() >= len_max {
-                break;
-            }
-            if self.keys.insert(hit.key.clone()) {
-                hit.distance = hit.distance.max(nearest);
-                self.hits.push(hit);
-            }
-        }
-    }
-
-    /// Number of hits.
-    pub(super) fn len(&self) -> usize {
-        self.hits.len()
-    }
-
-    /// Returns the hits, best first.
-    pub(super) fn into_hits(self) -> Vec<CandidateHit> {
-        self.hits
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -316,16 +281,6 @@ mod tests {
         candidates.add_scores(vec![hit(9, 1.0)], vec![hit(3, 0.5)]);
         let ranked = keys_and_scores(fusion(weighted(1.0, 1.0)).unwrap().fuse(candidates));
         assert_eq!(ranked.iter().map(|(key, _)| *key).collect::<Vec<_>>(), [1, 9, 3]);
-    }
-
-    #[test]
-    fn ranking_never_repeats_a_hit_and_its_scores_descend() {
-        let hits = |list: &[(u64, f32)]| list.iter().map(|(key, score)| hit(*key, *score).hit).collect();
-        let mut ranking = Ranking::default();
-        ranking.append(hits(&[(1, 0.9), (2, 0.5), (3, 0.4)]), 2);
-        ranking.append(hits(&[(4, 0.8), (2, 0.7), (3, 0.3)]), usize::MAX);
-        assert_eq!(ranking.len(), 4);
-        assert_eq!(keys_and_scores(ranking.into_hits()), [(1, 0.9), (2, 0.5), (4, 0.5), (3, 0.3)]);
     }
 
     #[test]

@@ -55,8 +55,10 @@ pub(super) struct Highlighter {
     path: Vec<String>,
     /// The analyzer of the field. The marks show words as the text contains them.
     analyzer: Analyzer,
-    /// For each word, a bit set of the query clauses that it matches.
-    bits: HashMap<String, u64>,
+    /// For each matching term, a bit set of its query clauses.
+    terms: HashMap<String, u64>,
+    /// The same for the matching forms.
+    forms: HashMap<String, u64>,
     /// Number of words of the phrase, in a phrase search.
     phrase: Option<usize>,
 }
@@ -83,16 +85,16 @@ impl Highlighter {
         query: &TextQuery,
         scoring: &shard::TextScoring,
     ) -> Highlighter {
-        let mut bits: HashMap<String, u64> = HashMap::new();
+        let (mut terms, mut forms): (HashMap<String, u64>, HashMap<String, u64>) = Default::default();
         for (number, clause) in scoring.clauses.iter().enumerate() {
             let bit = 1_u64.checked_shl(number as u32).unwrap_or(0);
-            for term in &clause.terms {
-                *bits.entry(term.word.clone()).or_default() |= bit;
+            for (bits, words) in [(&mut terms, &clause.terms), (&mut forms, &clause.forms)] {
+                words.iter().for_each(|word| *bits.entry(word.word.clone()).or_default() |= bit);
             }
         }
         let path = query.field.split('.').map(str::to_owned).collect();
         let phrase = (query.match_mode == MatchMode::Phrase).then_some(scoring.clauses.len());
-        Highlighter { options: options.clone(), path, analyzer: query.analyzer, bits, phrase }
+        Highlighter { options: options.clone(), path, analyzer: query.analyzer, terms, forms, phrase }
     }
 
     /// Returns the passages of a record, or none if it contains no word of the query.
@@ -147,14 +149,16 @@ impl Highlighter {
     fn marks(&self, text: &str) -> Vec<Mark> {
         let mut marks = Vec::new();
         let (mut byte, mut char) = (0, 0);
-        let mut word = String::new();
+        let mut buffer = String::new();
         for token in words(text) {
-            self.analyzer.term_into(token.text, &mut word);
-            let Some(bits) = self.bits.get(&word) else { continue };
+            let bits = self.clauses_of(token.text, &mut buffer);
+            if bits == 0 {
+                continue;
+            }
             char += text.get(byte..token.offset).map_or(0, |between| between.chars().count());
             byte = token.offset;
             let chars = char..char + token.text.chars().count();
-            marks.push(Mark { bytes: token.range(), chars, position: token.position, bits: *bits });
+            marks.push(Mark { bytes: token.range(), chars, position: token.position, bits });
         }
         join_overlapping(match self.phrase {
             Some(words) => only_phrases(marks, words),
@@ -162,12 +166,24 @@ impl Highlighter {
         })
     }
 
+    /// Returns a bit set of the query clauses that match the word.
+    fn clauses_of(&self, word: &str, buffer: &mut String) -> u64 {
+        self.analyzer.term_into(word, buffer);
+        let bits = self.terms.get(buffer.as_str()).copied().unwrap_or(0);
+        if self.forms.is_empty() {
+            return bits;
+        }
+        self.analyzer.unstemmed().term_into(word, buffer);
+        bits | self.forms.get(buffer.as_str()).copied().unwrap_or(0)
+    }
+
     /// Returns the passage around these marks. Requires at least one mark.
     fn render(&self, text: &str, marks: &[Mark]) -> String {
         let (Some(first), Some(last)) = (marks.first(), marks.last()) else { return String::new() };
         let remaining = self.options.length.saturating_sub(last.chars.end - first.chars.start);
-        let left = remaining / 2;
-        let start = expand_left(text, first.bytes.start, left);
+        // What the end of the text does not need extends the passage to the left.
+        let behind = text.get(last.bytes.end..).map_or(0, |behind| behind.chars().take(remaining).count());
+        let start = expand_left(text, first.bytes.start, (remaining / 2).max(remaining - behind));
         let used = text.get(start..first.bytes.start).map_or(0, |before| before.chars().count());
         let end = expand_right(text, last.bytes.end, remaining - used.min(remaining));
         let mut output = String::new();
@@ -276,7 +292,7 @@ fn expand_right(text: &str, anchor: usize, chars: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::fulltext::{Language, TermExpansion};
+    use flotilla_proto::fulltext::{Language, QueryWord, TermExpansion};
 
     use super::*;
 
@@ -291,13 +307,19 @@ mod tests {
         options: &v1::Highlight,
         text: Value,
     ) -> Vec<String> {
-        let words: Vec<TermExpansion> =
-            query.split(' ').map(|word| TermExpansion::new(word, false, 0)).collect();
-        let term = |expansion: &TermExpansion| shard::TextTerm { word: expansion.word().into(), edits: 0 };
-        let clauses =
-            words.iter().map(|expansion| shard::TextClause { terms: vec![term(expansion)], weight: 1.0 });
-        let scoring = shard::TextScoring { clauses: clauses.collect(), mean_length: 1.0 };
-        let query = TextQuery { field: "t".into(), analyzer, words, match_mode };
+        // A word with a hyphen at the end is a form.
+        let clause = |word: &str| {
+            let words = |word: &str| vec![shard::TextTerm { word: word.into(), edits: 0 }];
+            match word.strip_suffix('-') {
+                Some(form) => shard::TextClause { forms: words(form), ..Default::default() },
+                None => shard::TextClause { terms: words(word), ..Default::default() },
+            }
+        };
+        let scoring =
+            shard::TextScoring { clauses: query.split(' ').map(clause).collect(), mean_length: 1.0 };
+        let word = |word| QueryWord { terms: TermExpansion::new(word, false, 0), forms: None };
+        let words = query.split(' ').map(word).collect();
+        let query = TextQuery { field: "t".into(), analyzer, words, match_mode, has_omitted_words: false };
         let highlighter = Highlighter::new(&HighlightOptions::new(options).unwrap(), &query, &scoring);
         highlighter.passages(&[("t".to_owned(), flotilla_proto::convert::value_to_wire(&text))].into())
     }
@@ -365,6 +387,18 @@ mod tests {
             ["[Uploads] [failed] while uploading; the Connection was lost."]
         );
         assert_eq!(marked("upload", MatchMode::Any, &highlight(1, 80), text.into()), [""; 0]);
+    }
+
+    #[test]
+    fn match_by_form_marks_no_other_form() {
+        let text = "Certificates expire, and a certification follows the certificate.";
+        let show = |query: &str, match_mode| {
+            marked_in(Language::English.into(), query, match_mode, &highlight(1, 80), text.into())
+        };
+        let expected = ["[Certificates] expire, and a certification follows the certificate."];
+        assert_eq!(show("certificates-", MatchMode::Any), expected);
+        let expected = ["Certificates expire, and a certification [follows] [the] [certificate]."];
+        assert_eq!(show("follow the certificate-", MatchMode::Phrase), expected);
     }
 
     #[test]

@@ -12,14 +12,14 @@ use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
 use tonic::{Code, Status};
 
-use super::ViewRead;
-use crate::coverage::{CoverageBuilder, PartitionResponse};
+use super::records::FetchedHit;
+use super::{SearchState, ViewRead};
+use crate::coverage::PartitionResponse;
 use crate::fanout::{CallError, ReplicaSelector};
-use crate::merge::CandidateHit;
 use crate::read::context::ReadContext;
 
 /// The winners of one partition: its position, the node and log index of the searched view, and the keys.
-pub(super) struct PartitionWinners {
+struct PartitionWinners {
     from: usize,
     node: NodeId,
     log_index: LogIndex,
@@ -27,13 +27,10 @@ pub(super) struct PartitionWinners {
 }
 
 /// Groups the winners by partition.
-pub(super) fn by_partition(
-    records: &[(CandidateHit, v1::Record)],
-    views: &[Option<(NodeId, LogIndex)>],
-) -> Vec<PartitionWinners> {
+fn by_partition(winners: &[FetchedHit], views: &[Option<(NodeId, LogIndex)>]) -> Vec<PartitionWinners> {
     let mut keys: BTreeMap<usize, Vec<Key>> = BTreeMap::new();
-    for (winner, _) in records {
-        keys.entry(winner.source).or_default().push(winner.key.clone());
+    for FetchedHit { hit, .. } in winners {
+        keys.entry(hit.source).or_default().push(hit.key.clone());
     }
     let to_winners = |(from, keys): (usize, Vec<Key>)| {
         let (node, log_index) = views.get(from).copied().flatten()?;
@@ -46,8 +43,8 @@ pub(super) fn by_partition(
 pub(super) async fn aggregate(
     context: ReadContext<'_>,
     request: &v1::SearchRequest,
-    winners_by_partition: Vec<PartitionWinners>,
-    coverage: &mut CoverageBuilder,
+    winners: &[FetchedHit],
+    state: &mut SearchState,
 ) -> Result<ViewRead<BTreeMap<String, v1::AggregationResult>>, CallError> {
     if request.aggregations.is_empty() {
         return Ok(ViewRead::Complete(BTreeMap::new()));
@@ -55,6 +52,7 @@ pub(super) async fn aggregate(
     let view = context.view;
     let aggregations =
         aggregations_from_wire(request.aggregations.clone(), &view.spec).map_err(Status::from)?;
+    let winners_by_partition = by_partition(winners, &state.views);
     let call_partition =
         |winners: &PartitionWinners| -> BoxFuture<'_, Result<PartitionResponse<_>, CallError>> {
             let (log_index, filter) =
@@ -86,7 +84,8 @@ pub(super) async fn aggregate(
         let response: shard::AggregateResponse = match result {
             Ok(response) => response.value,
             Err(error) => {
-                coverage.record_missing(view.partitions[winners.from].id, &error);
+                state.covered.record_missing(view.partitions[winners.from].id, &error);
+                state.views[winners.from] = None;
                 continue;
             }
         };

@@ -1,8 +1,7 @@
 //! Hybrid search: ranks the hits of a vector search and of a full-text search in the same views.
 //!
-//! **Pages.** The ranking does not depend on the page, so that pages neither repeat nor omit records. Its first part merges the
-//! best candidates of each search, 100 by default, and keeps as many hits. For a deeper page, further parts merge
-//! [`GROWTH`] times as many candidates each and append the hits that the ranking does not contain yet.
+//! **Pages.** All pages share one [`Ranking`], so that they neither repeat nor omit records. Its first part merges the best
+//! candidates of each search, 100 by default, and keeps as many hits. Further parts merge more candidates.
 //!
 //! **Missing scores.** A candidate of one search may also match the other one without being among its candidates. Weighted fusion
 //! needs both scores, so the router requests the missing ones for these records.
@@ -14,19 +13,15 @@ use flotilla_proto::filter::Filter;
 use flotilla_proto::limits::LIMIT_MAX;
 use flotilla_proto::record::Key;
 use flotilla_proto::{shard, v1};
-use tonic::Status;
 
-use super::fusion::{Candidates, Ranking, ScoredHit};
+use super::fusion::{Candidates, ScoredHit};
 use super::plan::SearchPlan;
-use super::scatter::{PartitionViews, scatter, search_partitions};
+use super::ranking::{Ranking, next_count};
+use super::scatter::{collect, search_again, search_partitions, with_limit};
 use super::{PartitionHits, SearchState};
-use crate::coverage::PartitionResponse;
 use crate::fanout::CallError;
 use crate::merge;
 use crate::read::context::ReadContext;
-
-/// Factor by which the number of candidates grows from one part of the ranking to the next.
-const GROWTH: u32 = 4;
 
 /// Runs the full-text part of a hybrid search, and returns the requested page of the merged hits. `parts` contains the hits of the
 /// vector part.
@@ -60,25 +55,16 @@ pub(super) async fn page(
             candidates.add_scores(vector, scored(text, LIMIT_MAX, |distance| -distance));
         }
         // Without the partitions that stopped answering, because their hits would have only a part of their score.
-        candidates.retain(|hit| state.views.get(hit.source).is_some_and(Option::is_some));
+        candidates.retain(|hit| state.is_available(hit));
         let is_complete = candidates.is_complete();
         ranking.append(fusion.fuse(candidates), if is_complete { usize::MAX } else { count as usize });
         if is_complete || ranking.len() >= depth || count >= LIMIT_MAX {
             break;
         }
-        count = count.saturating_mul(GROWTH).min(LIMIT_MAX);
+        count = next_count(count);
     }
-    let is_available = |hit: &merge::CandidateHit| state.views.get(hit.source).is_some_and(Option::is_some);
-    let hits = ranking.into_hits().into_iter().filter(is_available);
+    let hits = ranking.into_sorted_hits().into_iter().filter(|hit| state.is_available(hit));
     Ok(plan.apply_threshold(hits.skip(plan.offset).take(plan.limit).collect()))
-}
-
-fn with_limit(request: &shard::SearchRequest, limit: u32) -> shard::SearchRequest {
-    let mut request = request.clone();
-    if let Some(search) = &mut request.search {
-        search.limit = Some(limit);
-    }
-    request
 }
 
 /// Returns a request that compares every vector. The few records to compare are selected later.
@@ -97,19 +83,6 @@ fn score_request(request: &shard::SearchRequest) -> shard::SearchRequest {
 fn scored(parts: Vec<PartitionHits>, limit: u32, score: impl Fn(f32) -> f32) -> Vec<ScoredHit> {
     let hits = merge::hits(parts.into_iter().map(|part| part.hits).collect(), 0, limit as usize);
     hits.into_iter().map(|hit| ScoredHit { score: score(hit.distance), hit }).collect()
-}
-
-/// Runs a search in the views of the first one.
-async fn search_again(
-    context: ReadContext<'_>,
-    plan: &SearchPlan,
-    request: &shard::SearchRequest,
-    state: &mut SearchState,
-) -> Result<Vec<PartitionHits>, CallError> {
-    let no_response = || Status::unavailable("the partition did not respond to the first search");
-    let views: PartitionViews = state.views.iter().map(|view| view.ok_or_else(no_response)).collect();
-    let results = scatter(context, request, Some(&views)).await?;
-    collect(context, plan, results.into_iter().enumerate(), state)
 }
 
 /// Runs a search over some records only, by position of their partition.
@@ -133,30 +106,4 @@ async fn search_records(
     }
     let results = search_partitions(context, &requests, &state.views).await?;
     collect(context, plan, requests.iter().map(|(from, _)| *from).zip(results), state)
-}
-
-/// Converts the responses of partitions. Records those that did not answer.
-fn collect(
-    context: ReadContext<'_>,
-    plan: &SearchPlan,
-    results: impl Iterator<Item = (usize, Result<PartitionResponse<shard::SearchResponse>, Status>)>,
-    state: &mut SearchState,
-) -> Result<Vec<PartitionHits>, CallError> {
-    let mut parts = Vec::new();
-    for (from, result) in results {
-        let Some(partition) = context.view.partitions.get(from) else { continue };
-        match result {
-            Ok(PartitionResponse { value: mut response, .. }) => {
-                state.merge_plan(partition.id, response.plan.take());
-                parts.push(PartitionHits::new(from, plan, response)?);
-            }
-            Err(status) => {
-                state.covered.record_missing(partition.id, &status);
-                if let Some(view) = state.views.get_mut(from) {
-                    *view = None;
-                }
-            }
-        }
-    }
-    Ok(parts)
 }

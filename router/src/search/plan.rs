@@ -12,7 +12,7 @@ use flotilla_proto::fulltext::TextQuery;
 use flotilla_proto::group::{GroupBy, GroupKey, group_size};
 use flotilla_proto::limits::{LIMIT_DEFAULT, LIMIT_MAX};
 use flotilla_proto::projection::Projection;
-use flotilla_proto::schema::VectorSpec;
+use flotilla_proto::schema::{IndexKind, VectorForm, VectorSpec};
 use flotilla_proto::{shard, v1};
 
 use super::fusion::Fusion;
@@ -32,7 +32,8 @@ pub(super) struct SearchPlan {
     pub(super) text: Option<TextQuery>,
     /// How to combine vector hits and full-text hits, in a hybrid search.
     pub(super) fusion: Option<Fusion>,
-    /// The highlight options.
+    /// Whether this is a later page of an approximate vector search: see [`pages`](super::pages).
+    pub(super) is_later_page: bool,
     highlight: Option<HighlightOptions>,
     /// Examples that still have to be converted to a vector.
     pub(super) examples: Option<Examples>,
@@ -44,6 +45,8 @@ pub(super) struct SearchPlan {
     pub(super) vector_request: shard::SearchRequest,
     /// The full-text part of a hybrid search.
     pub(super) text_request: Option<shard::SearchRequest>,
+    /// The request for the records of the hits, without target, keys and view.
+    pub(super) record_request: shard::GetRequest,
     shows_payload: bool,
     fields: Option<Projection>,
 }
@@ -75,6 +78,10 @@ impl SearchPlan {
             true => (None, None),
             false => vector_target(view, request)?,
         };
+        let is_approximate = |vector: &VectorSpec| !request.exact && vector.index != IndexKind::Flat;
+        let is_later_page = request.offset > 0
+            && fusion.is_none()
+            && searched_field.is_some_and(|(_, vector)| is_approximate(vector));
         let fields = Projection::new(&request.fields)?;
         if !request.aggregations.is_empty() {
             aggregations_from_wire(request.aggregations.clone(), &view.spec)?;
@@ -82,17 +89,27 @@ impl SearchPlan {
         if let Some(filter) = &request.filter {
             CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
         }
+        let record_request = record_request(request);
+        // Every hit of a single partition is a winner, so the search also returns the records.
+        let returns_records =
+            view.partitions.len() == 1 && fusion.is_none() && !is_later_page && request.group_by.is_empty();
+        let returned = if returns_records { record_request.clone() } else { shard::GetRequest::default() };
         let mut search = v1::SearchRequest {
+            // Nodes use the id of the collection.
+            collection: String::new(),
             vector_name: searched_field.map(|(name, _)| name.to_owned()).unwrap_or_default(),
-            limit: Some(fusion.map_or(depth, |fusion| fusion.candidates)),
-            offset: 0,
-            with_payload: false,
-            with_vectors: false,
+            limit: Some(match fusion {
+                Some(fusion) => fusion.candidates,
+                None if is_later_page => limit,
+                None => depth,
+            }),
+            with_payload: returned.with_payload,
+            with_vectors: returned.with_vectors,
             recommend: None,
             fusion: None,
             highlight: None,
             aggregations: BTreeMap::new(),
-            fields: Vec::new(),
+            fields: returned.fields,
             ..request.clone()
         };
         let text_search = fusion.map(|_| {
@@ -108,11 +125,13 @@ impl SearchPlan {
             vector: searched_field.map(|(_, vector)| *vector),
             text,
             fusion,
+            is_later_page,
             highlight,
             examples,
             groups: groups(view, request, limit)?,
             explain: request.explain,
             threshold: request.score_threshold,
+            record_request,
             shows_payload: request.with_payload,
             fields,
             vector_request: to_shard_request(search),
@@ -130,23 +149,13 @@ impl SearchPlan {
         self.text_request.as_mut().unwrap_or(&mut self.vector_request).scoring = Some(scoring);
     }
 
-    /// Returns the request for the records of the hits, without target, keys and view. Highlights need the payload even if the
-    /// caller does not request it.
-    pub(super) fn fetch(&self, request: &v1::SearchRequest) -> shard::GetRequest {
-        let needs_payload = self.highlight.is_some();
-        let with_payload = self.shows_payload || self.fields.is_some() || needs_payload;
-        let fields = if needs_payload { Vec::new() } else { request.fields.clone() };
-        shard::GetRequest { with_payload, with_vectors: request.with_vectors, fields, ..Default::default() }
-    }
-
-    /// Returns the part of a fetched payload that the caller requested.
+    /// Returns the part of a whole payload that the caller requested.
     pub(super) fn visible_payload(
         &self,
         payload: BTreeMap<String, v1::Value>,
     ) -> BTreeMap<String, v1::Value> {
         match &self.fields {
-            Some(fields) if self.highlight.is_some() => {
-                // With highlights, the whole payload was fetched.
+            Some(fields) => {
                 let value = |(name, value)| Some((name, value_from_wire("payload", value).ok()?));
                 let values = payload.into_iter().filter_map(value).collect();
                 fields
@@ -155,8 +164,8 @@ impl SearchPlan {
                     .map(|(name, value)| (name.clone(), value_to_wire(value)))
                     .collect()
             }
-            None if !self.shows_payload => BTreeMap::new(),
-            _ => payload,
+            None if self.shows_payload => payload,
+            None => BTreeMap::new(),
         }
     }
 
@@ -208,6 +217,15 @@ impl SearchPlan {
     }
 }
 
+/// Returns the request for the records of the hits, without target, keys and view. Highlights need the whole payload, even if the
+/// caller requests only a part of it.
+fn record_request(request: &v1::SearchRequest) -> shard::GetRequest {
+    let needs_whole_payload = request.highlight.is_some();
+    let with_payload = request.with_payload || !request.fields.is_empty() || needs_whole_payload;
+    let fields = if needs_whole_payload { Vec::new() } else { request.fields.clone() };
+    shard::GetRequest { with_payload, with_vectors: request.with_vectors, fields, ..Default::default() }
+}
+
 /// Rejects invalid combinations of request fields.
 fn check_parts(request: &v1::SearchRequest) -> Result<(), Violation> {
     let has_vector = request.vector.is_some() || request.recommend.is_some();
@@ -243,6 +261,13 @@ fn vector_target<'a>(
             return Err(Violation::new("recommend", reason));
         }
         (Some(recommend), None) => Some(Examples::new(recommend, vector)?),
+        // A dense vector is checked in place. A conversion would copy its components.
+        (None, Some(v1::Vector { values, indices, members }))
+            if matches!(vector.form, VectorForm::Dense(_)) && indices.is_empty() && members.is_empty() =>
+        {
+            vector.check_values("vector", values)?;
+            None
+        }
         (None, query_vector) => {
             vector.check_vector("vector", &vector_from_wire("vector", query_vector.clone())?)?;
             None

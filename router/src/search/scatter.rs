@@ -5,6 +5,8 @@ use flotilla_proto::shard;
 use futures::future::BoxFuture;
 use tonic::Status;
 
+use super::plan::SearchPlan;
+use super::{PartitionHits, SearchState};
 use crate::coverage::PartitionResponse;
 use crate::fanout::{CallError, ReplicaSelector};
 use crate::read::context::ReadContext;
@@ -81,4 +83,52 @@ pub(super) async fn call_each_partition<'a, T>(
         None => results.next().unwrap_or_else(not_called),
     };
     Ok(missing.into_iter().map(to_result).collect())
+}
+
+/// Returns the same request with another number of hits.
+pub(super) fn with_limit(request: &shard::SearchRequest, limit: u32) -> shard::SearchRequest {
+    let mut request = request.clone();
+    if let Some(search) = &mut request.search {
+        search.limit = Some(limit);
+    }
+    request
+}
+
+/// Runs a search in the views of the first one.
+pub(super) async fn search_again(
+    context: ReadContext<'_>,
+    plan: &SearchPlan,
+    request: &shard::SearchRequest,
+    state: &mut SearchState,
+) -> Result<Vec<PartitionHits>, CallError> {
+    let no_response = || Status::unavailable("the partition did not respond to the first search");
+    let views: PartitionViews = state.views.iter().map(|view| view.ok_or_else(no_response)).collect();
+    let results = scatter(context, request, Some(&views)).await?;
+    collect(context, plan, results.into_iter().enumerate(), state)
+}
+
+/// Converts the responses of partitions. Records those that did not answer.
+pub(super) fn collect(
+    context: ReadContext<'_>,
+    plan: &SearchPlan,
+    results: impl Iterator<Item = (usize, Result<PartitionResponse<shard::SearchResponse>, Status>)>,
+    state: &mut SearchState,
+) -> Result<Vec<PartitionHits>, CallError> {
+    let mut parts = Vec::new();
+    for (from, result) in results {
+        let Some(partition) = context.view.partitions.get(from) else { continue };
+        match result {
+            Ok(PartitionResponse { value: mut response, .. }) => {
+                state.merge_plan(partition.id, response.plan.take());
+                parts.push(PartitionHits::new(from, plan, response)?);
+            }
+            Err(status) => {
+                state.covered.record_missing(partition.id, &status);
+                if let Some(view) = state.views.get_mut(from) {
+                    *view = None;
+                }
+            }
+        }
+    }
+    Ok(parts)
 }

@@ -3,16 +3,16 @@
 //! Each partition counts its live records per word, in the view that the search then uses too. The weights therefore do not
 //! depend on the distribution of the records. For words with expansions (a prefix or edits), each partition first lists its
 //! matching words. The router keeps those with the most records, ties sorted by word, and then counts their records in the same
-//! views.
+//! views. In a field with a language, a word can have two lists: matching terms and matching forms.
 //!
 //! A partition lists at most [`TEXT_PARTITION_EXPANSIONS_MAX`](flotilla_proto::limits::TEXT_PARTITION_EXPANSIONS_MAX) words.
 //! Only if it has more expansions of a word, the selection depends on the distribution of the records. The plan then reports
 //! the list as cut, like any other shortened list.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_proto::convert::{clause_to_wire, expansion_to_wire};
-use flotilla_proto::fulltext::{Clause, TermExpansion, TextQuery, bm25};
+use flotilla_proto::fulltext::{Analyzer, Clause, QueryWord, TermExpansion, TextQuery, bm25};
 use flotilla_proto::limits::TEXT_EXPANSIONS_MAX;
 use flotilla_proto::{shard, v1};
 use tonic::Status;
@@ -41,21 +41,19 @@ pub(super) async fn compute_word_weights(
     let mut request = shard::TextStatsRequest { field: query.field.clone(), ..Default::default() };
     let mut cut = false;
     let mut views: Option<PartitionViews> = None;
-    let expanded: Vec<usize> = (0..query.words.len()).filter(|n| has_expansions(&query.words[*n])).collect();
+    // The expansions, each with its clause.
+    let expanded: Vec<(usize, &TermExpansion)> =
+        (0..).zip(&query.words).flat_map(|(n, word)| word.expansions().map(move |part| (n, part))).collect();
     if !expanded.is_empty() {
-        let expansions = expanded.iter().map(|n| expansion_to_wire(&query.words[*n])).collect();
+        let expansions = expanded.iter().map(|(_, expansion)| expansion_to_wire(expansion)).collect();
         let list_request = shard::TextStatsRequest { expand: expansions, ..request.clone() };
         let responses = call_partitions(context, &list_request, None).await?;
-        for (position, n) in expanded.iter().enumerate() {
+        for (position, (n, expansion)) in expanded.iter().enumerate() {
             let lists = responses
                 .iter()
                 .filter_map(|response| response.as_ref().ok()?.value.expansions.get(position));
-            cut |= select_expansions(
-                &query.words[*n],
-                lists,
-                TEXT_EXPANSIONS_MAX / expanded.len(),
-                &mut clauses[*n],
-            );
+            let max = TEXT_EXPANSIONS_MAX / expanded.len();
+            cut |= select_expansions(expansion, query.analyzer, lists, max, &mut clauses[*n]);
         }
         views = Some(views_of(&responses));
     }
@@ -67,9 +65,9 @@ pub(super) async fn compute_word_weights(
     }
     let mean_length = bm25::mean_length(totals.records, totals.words);
     let words = query.words.iter().zip(&clauses).zip(&totals.containing);
-    let words = words.map(|((expansion, clause), records)| v1::TextWord {
-        word: expansion.word().to_owned(),
-        matching_words: u32::try_from(clause.terms.len()).unwrap_or(u32::MAX),
+    let words = words.map(|((word, clause), records)| v1::TextWord {
+        word: word.terms.word().to_owned(),
+        matching_words: u32::try_from(clause.terms.len() + clause.forms.len()).unwrap_or(u32::MAX),
         records: *records,
         weight: clause.weight,
     });
@@ -78,17 +76,15 @@ pub(super) async fn compute_word_weights(
     Ok(TextStatistics { scoring, views: views_of(&responses), plan })
 }
 
-fn has_expansions(word: &TermExpansion) -> bool {
-    word.is_prefix() || word.edits_max() > 0
+fn exact_clause(word: &QueryWord) -> Clause {
+    Clause { terms: vec![(word.terms.word().to_owned(), 0)], ..Clause::default() }
 }
 
-fn exact_clause(expansion: &TermExpansion) -> Clause {
-    Clause { terms: vec![(expansion.word().to_owned(), 0)], weight: 0.0 }
-}
-
-/// Adds the expansions with the most records to `clause`, at most `max`. Returns whether there are more.
+/// Adds the expansions with the most records to `clause`, at most `max`. Omits words that its terms already match. Returns whether
+/// there are more.
 fn select_expansions<'a>(
     expansion: &TermExpansion,
+    analyzer: Analyzer,
     lists: impl Iterator<Item = &'a shard::ExpandedTerms>,
     max: usize,
     clause: &mut Clause,
@@ -102,14 +98,19 @@ fn select_expansions<'a>(
             *sum = sum.saturating_add(word.records);
         }
     }
-    sums.remove(expansion.word());
     let mut ranked: Vec<(&str, u64)> = sums.into_iter().collect();
     ranked.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(b.0)));
-    cut |= ranked.len() > max;
-    let chosen = ranked.into_iter().take(max);
-    let with_edits = chosen.filter_map(|(word, _)| Some((word.to_owned(), expansion.edits_to(word)?.into())));
-    clause.terms.extend(with_edits);
-    cut
+    let terms: BTreeSet<String> = clause.terms.iter().map(|(term, _)| term.clone()).collect();
+    // The default analyzer does not change a term.
+    let (matching, analyzer) = match expansion.matches_forms() {
+        true => (&mut clause.forms, analyzer),
+        false => (&mut clause.terms, Analyzer::default()),
+    };
+    let is_new = |word: &str| !terms.contains(&analyzer.term_of_form(word));
+    let mut new_words = ranked.into_iter().map(|(word, _)| word).filter(|word| is_new(word));
+    let with_edits = |word: &str| Some((word.to_owned(), u32::from(expansion.edits_to(word)?)));
+    matching.extend(new_words.by_ref().take(max).filter_map(with_edits));
+    cut | new_words.next().is_some()
 }
 
 /// Totals over all partitions.
@@ -164,6 +165,8 @@ async fn call_partitions(
 
 #[cfg(test)]
 mod tests {
+    use flotilla_proto::fulltext::Language;
+
     use super::*;
 
     fn list(words: &[(&str, u64)], cut: bool) -> shard::ExpandedTerms {
@@ -174,25 +177,46 @@ mod tests {
 
     #[test]
     fn expansions_are_ranked_by_total_records() {
-        let expansion = TermExpansion::new("disk", true, 1);
+        let word = QueryWord::new("disk", Analyzer::default(), true, 1);
         let lists = [
             list(&[("disk", 9), ("disks", 2), ("disko", 1), ("risk", 1)], false),
             list(&[("diskette", 2), ("disko", 1), ("risk", 2)], false),
         ];
         let choose = |max: usize| {
-            let mut clause = exact_clause(&expansion);
-            let cut = select_expansions(&expansion, lists.iter(), max, &mut clause);
+            let mut clause = exact_clause(&word);
+            let cut = select_expansions(&word.terms, Analyzer::default(), lists.iter(), max, &mut clause);
             (clause.terms, cut)
         };
         let all = [("disk", 0), ("risk", 1), ("diskette", 0), ("disko", 0), ("disks", 0)];
         let all: Vec<(String, u32)> = all.map(|(word, edits)| (word.to_owned(), edits)).into();
         assert_eq!(choose(4), (all.clone(), false));
         assert_eq!(choose(2), (all[..3].to_vec(), true));
-        let mut clause = exact_clause(&expansion);
-        assert!(
-            super::select_expansions(&expansion, [list(&[], true)].iter(), 4, &mut clause),
-            "one partition cut its list"
-        );
+        let mut clause = exact_clause(&word);
+        let cut_lists = [list(&[], true)];
+        let cut = select_expansions(&word.terms, Analyzer::default(), cut_lists.iter(), 4, &mut clause);
+        assert!(cut, "one partition cut its list");
         assert_eq!(clause.terms.len(), 1);
+    }
+
+    #[test]
+    fn forms_with_a_term_of_the_clause_are_omitted() {
+        let english = Analyzer::from(Language::English);
+        let word = QueryWord::new("connect", english, true, 1);
+        let terms = [list(&[("connect", 9), ("convect", 1)], false)];
+        let forms = [
+            list(&[("connected", 5), ("connectome", 1), ("connectomics", 2)], false),
+            list(&[("connections", 9), ("connectome", 2), ("convect", 1)], false),
+        ];
+        let select = |max: usize| {
+            let (mut clause, mut cut) = (exact_clause(&word), false);
+            for (expansion, lists) in word.expansions().zip([&terms[..], &forms[..]]) {
+                cut |= select_expansions(expansion, english, lists.iter(), max, &mut clause);
+            }
+            assert_eq!(clause.terms, [("connect".to_owned(), 0), ("convect".to_owned(), 1)]);
+            (clause.forms, cut)
+        };
+        let both = [("connectome".to_owned(), 0), ("connectomics".to_owned(), 0)];
+        assert_eq!(select(2), (both.to_vec(), false), "omitted words do not count");
+        assert_eq!(select(1), (both[..1].to_vec(), true));
     }
 }

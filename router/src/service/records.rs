@@ -150,7 +150,6 @@ impl Records for PublicApi {
 /// Which messages of a stream name the collection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ScopeCheck {
-    /// Every message.
     EveryMessage,
     /// Only the first message.
     FirstMessage,

@@ -1,7 +1,7 @@
 //! `flotilla.v1.Search`.
 
-use flotilla_proto::v1;
-use flotilla_proto::v1::search_server::Search;
+use flotilla_proto::passed::search_server::Search;
+use flotilla_proto::{passed, v1};
 use tonic::{Request, Response, Status};
 
 use super::PublicApi;
@@ -12,11 +12,21 @@ impl Search for PublicApi {
     async fn search(
         &self,
         request: Request<v1::SearchRequest>,
-    ) -> Result<Response<v1::SearchResponse>, Status> {
+    ) -> Result<Response<passed::SearchResponse>, Status> {
         self.0
             .run(Operation::read("search"), request, |message, deadline| {
                 crate::search::search(&self.0, message, deadline)
             })
             .await
+    }
+
+    async fn search_batch(
+        &self,
+        request: Request<v1::SearchBatchRequest>,
+    ) -> Result<Response<passed::SearchBatchResponse>, Status> {
+        let (scope, deadline) = (self.0.scope(&request)?, self.0.deadline(request.metadata()));
+        crate::search_batch::search_batch(&self.0, scope, request.into_inner(), deadline)
+            .await
+            .map(Response::new)
     }
 }

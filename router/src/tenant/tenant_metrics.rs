@@ -9,12 +9,11 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
 use tonic::{Code, Status};
 
-/// The tenant metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct TenantMetrics {
     labelled: Arc<Mutex<HashSet<String>>>,
     requests: IntCounterVec,
-    refused: IntCounterVec,
+    rejected: IntCounterVec,
 }
 
 impl TenantMetrics {
@@ -26,11 +25,11 @@ impl TenantMetrics {
         let help = "Admitted requests per tenant; tenants after the first 100 share the label `other`";
         let requests = IntCounterVec::new(Opts::new("flotilla_tenant_requests_total", help), &["tenant"])?;
         let help = "Requests rejected because of a tenant limit";
-        let refused = Opts::new("flotilla_tenant_refused_total", help);
-        let refused = IntCounterVec::new(refused, &["tenant", "limit"])?;
+        let rejected = Opts::new("flotilla_tenant_rejected_total", help);
+        let rejected = IntCounterVec::new(rejected, &["tenant", "limit"])?;
         registry.register(Box::new(requests.clone()))?;
-        registry.register(Box::new(refused.clone()))?;
-        Ok(TenantMetrics { labelled: Arc::default(), requests, refused })
+        registry.register(Box::new(rejected.clone()))?;
+        Ok(TenantMetrics { labelled: Arc::default(), requests, rejected })
     }
 
     fn label<'a>(&self, tenant: &'a str) -> &'a str {
@@ -51,12 +50,12 @@ impl TenantMetrics {
     }
 
     /// Counts a rejected request if a limit of the tenant caused the refusal.
-    pub fn record_refusal(&self, tenant: &str, status: &Status) {
+    pub fn record_rejection(&self, tenant: &str, status: &Status) {
         if status.code() != Code::ResourceExhausted {
             return;
         }
         if let Some(limit) = tenant_limit(status) {
-            self.refused.with_label_values(&[self.label(tenant), &limit]).inc();
+            self.rejected.with_label_values(&[self.label(tenant), &limit]).inc();
         }
     }
 }
@@ -86,8 +85,8 @@ mod tests {
             max: 5,
             retry_after: limit.retry_after(),
         };
-        metrics.record_refusal("t1", &error.into());
-        metrics.record_refusal("t1", &ApiError::Unavailable("x".into()).into());
-        assert_eq!(metrics.refused.with_label_values(&["t1", "max_storage_bytes"]).get(), 1);
+        metrics.record_rejection("t1", &error.into());
+        metrics.record_rejection("t1", &ApiError::Unavailable("x".into()).into());
+        assert_eq!(metrics.rejected.with_label_values(&["t1", "max_storage_bytes"]).get(), 1);
     }
 }

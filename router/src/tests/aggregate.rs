@@ -107,7 +107,7 @@ async fn invalid_aggregation_is_rejected_before_any_call() {
     assert_eq!(error, "aggregations.o.order_by.metric: the buckets contain no aggregation `other`");
     assert!(error_for(ordered("stats", 0)).await.contains("`stats` has several results"));
     let by_value = terms::Order::Value.into();
-    assert!(error_for(ordered("", by_value)).await.contains("already ordered by value"));
+    assert!(error_for(ordered("", by_value)).await.contains("cannot be combined with `terms.order`"));
     let having =
         |having| request("h", v1::Aggregation { having, ..wire("cpu", Kind::Terms(Terms::default())) });
     assert!(error_for(having(vec![Having::default()])).await.contains("needs at least one of gt, gte"));
@@ -127,4 +127,17 @@ async fn missing_partition_is_reported() {
     let aggregate_request = request("all", wire("", Kind::Metric(Metric::Count.into())));
     let error = harness.records.aggregate(aggregate_request.clone()).await.unwrap_err();
     assert_eq!(error.code(), Code::DataLoss, "{error}");
+}
+
+#[tokio::test]
+async fn search_returns_only_hits_that_are_aggregated() {
+    let mut harness = TestRouter::with_records(50).await;
+    harness.fake.fault("aggregate", Fault::Refuse(ApiError::DataLoss("gone".into())));
+    let aggregations = request("all", wire("", Kind::Metric(Metric::Count.into()))).aggregations;
+    let read = Some(v1::ReadOptions { partial: v1::PartialResults::Allow.into(), ..Default::default() });
+    let search = v1::SearchRequest { aggregations, read, ..nearest(0.0, 50) };
+    let response = harness.search.search(search).await.unwrap().into_inner();
+    assert_eq!(response.coverage.unwrap().missing.len(), 1);
+    let hits = flotilla_proto::convert::value_to_wire(&(response.hits.len() as i64).into());
+    assert_eq!(response.results["all"].kind, Some(v1::aggregation_result::Kind::Value(hits)));
 }

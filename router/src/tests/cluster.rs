@@ -7,7 +7,7 @@ use flotilla_proto::v1::{Consistency, PartialResults, ReadPreference};
 use tonic::{Code, Request};
 
 use super::*;
-use crate::fake_node::Fault;
+use crate::fake_node::{Fault, HIT_RECORDS_MAX};
 
 /// A router and three nodes with a shared store, connected over TCP. Node 1 is the leader.
 struct Cluster {
@@ -29,8 +29,12 @@ impl Cluster {
         for (node, listener) in nodes.iter().zip(listeners) {
             node.serve_apart(listener);
         }
-        let options =
-            Options { nodes: addresses, patience: ATTEMPT_TIMEOUT, seed: Some(1), ..Options::default() };
+        let options = Options {
+            nodes: addresses,
+            attempt_timeout: ATTEMPT_TIMEOUT,
+            seed: Some(1),
+            ..Options::default()
+        };
         let router = Router::start(options, None, Registry::new()).unwrap();
         let channel = server::in_process(router.clone(), server::Options::default());
         let mut collection_spec = spec("vms");
@@ -60,7 +64,6 @@ impl Cluster {
         Ok(self.records.count(request).await?.into_inner())
     }
 
-    /// Returns the number of calls to each node.
     fn calls_per_node(&self, operation: &str) -> Vec<usize> {
         self.nodes.iter().map(|node| node.seen(operation).len()).collect()
     }
@@ -312,10 +315,11 @@ async fn damaged_or_lagging_replica_is_skipped() {
 #[tokio::test]
 async fn winners_are_fetched_from_searched_node() {
     let mut cluster = Cluster::new(1, 10).await;
+    let hits = HIT_RECORDS_MAX + 3;
     let request = || v1::SearchRequest {
         with_payload: true,
         read: Some(any(ReadPreference::Replica)),
-        ..nearest(5.0, 3)
+        ..nearest(5.0, hits as u32)
     };
     for _ in 0..8 {
         let response = cluster.search.search(request()).await.unwrap().into_inner();
@@ -326,7 +330,7 @@ async fn winners_are_fetched_from_searched_node() {
         node.fault("get", Fault::Refuse(ApiError::Unavailable("going down".into())));
     }
     let response = cluster.search.search(request()).await.unwrap().into_inner();
-    assert_eq!(response.hits.len(), 3);
+    assert_eq!(response.hits.len(), hits);
     let call = cluster.nodes.iter().flat_map(|node| node.seen("get")).last().unwrap();
     let freshness = call.fresh.unwrap();
     assert_eq!((freshness.consistency(), freshness.at_least), (Consistency::Any, call.view));
@@ -388,7 +392,7 @@ async fn partial_response_requires_permission() {
     assert_eq!(response.records.len() as u64, counted.count);
     assert_eq!(missing(response.coverage), (3, 2, 1));
     let partial_count =
-        |operation| cluster.router.metrics.partial_answers.with_label_values(&[operation]).get();
+        |operation| cluster.router.metrics.partial_responses.with_label_values(&[operation]).get();
     assert_eq!((partial_count("count"), partial_count("search"), partial_count("get")), (1, 1, 1));
 
     for node in &cluster.nodes {

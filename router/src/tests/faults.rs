@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::{decode_key, placement_to_wire};
 use flotilla_proto::ids::Epoch;
+use futures::StreamExt as _;
 use tonic::Code;
 
 use super::*;
 use crate::fake_node::Fault;
+use crate::read::scan::scan_stream;
 
 fn count() -> v1::CountRequest {
     v1::CountRequest { collection: "vms".into(), filter: None, read: None }
@@ -67,6 +70,65 @@ async fn scan_stream_survives_map_change() {
         keys.extend(page.records.iter().map(number));
     }
     assert_eq!(keys, (0..5_000).collect::<Vec<u64>>());
+}
+
+#[tokio::test]
+async fn scan_keeps_its_views_until_keys_move() {
+    let mut harness = TestRouter::with_records(300).await;
+    let mut request = scan(50);
+    let (mut keys, mut changes) = (Vec::new(), Vec::new());
+    for page in 0.. {
+        match page {
+            // A replacement begins a new epoch and moves no keys.
+            1 => harness.fake.change(false, |map| {
+                map.epoch.0 += 1;
+                map.collections[0].epoch = map.epoch;
+            }),
+            3 => concentrate(&harness.fake),
+            _ => {}
+        }
+        let response = harness.records.scan(request.clone()).await.unwrap().into_inner();
+        keys.extend(response.records.iter().map(number));
+        changes.push(response.state_changed);
+        request.next = response.next;
+        if request.next.is_empty() {
+            break;
+        }
+        if page == 2 {
+            let views: Vec<u64> = harness.fake.seen("scan").iter().map(|call| call.view).collect();
+            let (first, further) = views.split_at(3);
+            assert!(first.iter().all(|view| *view == 0) && further.iter().all(|view| *view > 0), "{views:?}");
+        }
+    }
+    assert_eq!(keys, (0..300).collect::<Vec<u64>>());
+    assert!(changes.len() >= 6 && changes[..3].iter().all(|changed| !changed), "{changes:?}");
+    assert!(changes[3..].iter().all(|changed| *changed), "all further pages report it: {changes:?}");
+}
+
+/// The router calls a partition with buffered records only so that its node keeps the view.
+#[tokio::test]
+async fn stream_continues_if_a_partition_with_buffered_records_fails() {
+    const LAST: u64 = 10_000;
+    let mut harness = TestRouter::with_collection().await;
+    let map = harness.fake.map();
+    let owner = |key: u64| map.collections[0].partition_of(&Key::Number(key)).unwrap().id;
+    // One partition contains only the last record, which the router reads with the first page.
+    let keys: Vec<u64> = (0..3_000).filter(|key| owner(*key) != owner(LAST)).chain([LAST]).collect();
+    for keys in keys.chunks(500) {
+        harness.records.upsert(upsert(keys.iter().map(|key| record(*key)))).await.unwrap();
+    }
+    let mut pages = Box::pin(scan_stream(harness.router.clone(), scan(0)).await.unwrap());
+    harness.fake.refuse_views(owner(LAST));
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(30)).await;
+    tokio::time::resume();
+    let mut found = Vec::new();
+    while let Some(page) = pages.next().await {
+        found.extend(page.unwrap().records.iter().map(|record| decode_key("key", record).unwrap()));
+    }
+    assert_eq!(found, keys.into_iter().map(Key::Number).collect::<Vec<Key>>());
+    let calls = harness.fake.seen("scan").into_iter().filter(|call| call.partition == owner(LAST).0);
+    assert_eq!(calls.map(|call| call.view > 0).collect::<Vec<bool>>(), [false, true]);
 }
 
 #[tokio::test]
@@ -203,35 +265,49 @@ fn has_retry_info(status: &tonic::Status) -> bool {
     String::from_utf8_lossy(status.details()).contains("google.rpc.RetryInfo")
 }
 
-/// Two nodes over TCP with a shared map: the follower names the leader.
-#[tokio::test]
-async fn named_meta_leader_is_cached() {
+/// Returns two nodes over TCP, and a client of a router that uses them. Both nodes have a replica of the only partition of `vms`.
+async fn two_nodes() -> ([FakeNode; 2], RecordsClient<Channel>) {
     let listeners = [
         tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
         tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
     ];
     let addresses: Vec<String> = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
     let names: Vec<&str> = addresses.iter().map(String::as_str).collect();
-    let fakes = [FakeNode::new(1, &names), FakeNode::new(2, &names)];
+    let first = FakeNode::new(1, &names);
+    let fakes = [first.clone(), first.another_node(2)];
     for (fake, listener) in fakes.iter().zip(listeners) {
         fake.serve(tokio_stream::wrappers::TcpListenerStream::new(listener));
     }
     let options = Options { nodes: vec![addresses[0].clone()], ..Options::default() };
     let router = Router::start(options, None, Registry::new()).unwrap();
-    let mut collections =
-        CollectionsClient::new(server::in_process(router.clone(), server::Options::default()));
+    let channel = server::in_process(router, server::Options::default());
     let mut collection_spec = spec("vms");
     collection_spec.partitions = 1;
-    collections
-        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&collection_spec)) })
-        .await
-        .unwrap();
-    let map = fakes[0].map();
-    fakes[1].change(true, |node_map| *node_map = map);
-    assert_eq!(fakes[1].id().0, 2);
+    let create = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&collection_spec)) };
+    CollectionsClient::new(channel.clone()).create(create).await.unwrap();
+    (fakes, RecordsClient::new(channel))
+}
 
+#[tokio::test]
+async fn named_leader_is_cached() {
+    let (fakes, mut records) = two_nodes().await;
+    assert_eq!(fakes[1].id().0, 2);
     fakes[0].fault("count", Fault::Refuse(ApiError::NotLeader { partition: 200, leader: Some(2) }));
-    let mut records = RecordsClient::new(server::in_process(router, server::Options::default()));
+    for _ in 0..3 {
+        records.count(count()).await.unwrap();
+    }
+    assert_eq!((fakes[0].seen("count").len(), fakes[1].seen("count").len()), (1, 3));
+}
+
+/// For example, a node that has lost its data folder and now has another id.
+#[tokio::test]
+async fn node_without_newer_placement_is_skipped() {
+    let (fakes, mut records) = two_nodes().await;
+    let placement = fakes[0].map().collections[0].clone();
+    let (seen, current) = (placement.epoch.0, placement.epoch.0);
+    let placement = Some(Box::new(placement_to_wire(&placement)));
+    let refusal = ApiError::StaleEpoch { seen, current, placement };
+    (0..100).for_each(|_| fakes[0].fault("count", Fault::Refuse(refusal.clone())));
     for _ in 0..3 {
         records.count(count()).await.unwrap();
     }
@@ -247,7 +323,7 @@ async fn map_epoch_never_decreases() {
     assert_eq!(placement.map().unwrap().epoch, current.epoch);
     let mut newer = current.collections[0].clone();
     newer.epoch = Epoch(50);
-    placement.install_collection(flotilla_proto::convert::placement_to_wire(&newer)).unwrap();
+    placement.install_collection(placement_to_wire(&newer)).unwrap();
     let mut newer_map = (*current).clone();
     newer_map.epoch = Epoch(current.epoch.0 + 1);
     placement.install(newer_map);

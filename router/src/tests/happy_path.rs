@@ -65,6 +65,20 @@ async fn record_lifecycle() {
 }
 
 #[tokio::test]
+async fn records_of_one_partition_keep_the_requested_order() {
+    let mut harness = TestRouter::new().await;
+    let spec = CollectionSpec { partitions: 1, ..spec("vms") };
+    let request = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)) };
+    harness.collections.create(request).await.unwrap();
+    harness.records.upsert(upsert((0..10).map(record))).await.unwrap();
+    let keys = vec![key(7), key(500), key(3), key(7)];
+    let get = v1::GetRequest { collection: "vms".into(), keys, ..Default::default() };
+    let response = harness.records.get(get).await.unwrap().into_inner();
+    assert_eq!(response.records.iter().map(number).collect::<Vec<u64>>(), [7, 3, 7]);
+    assert_eq!(response.coverage.unwrap().partitions_answered, 1);
+}
+
+#[tokio::test]
 async fn invalid_record_rejects_whole_batch() {
     let mut harness = TestRouter::with_collection().await;
     let invalid = Record::new(98).vector("default", vec![f32::NAN, 1.0]);

@@ -12,7 +12,6 @@ use tonic::{Code, Streaming};
 use super::*;
 use crate::fake_node::Fault;
 
-/// An open pipeline.
 struct OpenPipeline {
     requests: mpsc::Sender<v1::PipelineRequest>,
     responses: Streaming<v1::PipelineResponse>,

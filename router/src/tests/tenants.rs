@@ -43,7 +43,7 @@ async fn new_harness(isolation: Isolation) -> TestRouter {
     let (connector, listener) = inproc::pair();
     fake.serve(listener);
     let settings = Some(TenantSettings { isolation, ..TenantSettings::default() });
-    let node_channel = NodeChannel::Remote(connector.channel().into());
+    let node_channel = NodeChannel::remote(connector.channel());
     let limits = crate::admission::Limits { core: 1, running_max: 4, waiting_max: 4 };
     let options = Options { hub: settings, limits, ..Options::default() };
     let router = Router::start(options, Some(node_channel), Registry::new()).unwrap();
@@ -214,7 +214,7 @@ async fn rate_limit_applies_per_tenant() {
     let text = harness.router.metrics.page().render(&Default::default()).unwrap().1;
     assert!(text.contains("flotilla_tenant_requests_total{tenant=\"beta\"} 1\n"), "{text}");
     assert!(
-        text.contains("flotilla_tenant_refused_total{limit=\"max_requests_per_minute\",tenant=\"acme\"}")
+        text.contains("flotilla_tenant_rejected_total{limit=\"max_requests_per_minute\",tenant=\"acme\"}")
     );
 }
 

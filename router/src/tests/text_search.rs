@@ -23,7 +23,7 @@ fn texts(n: u64) -> Value {
 }
 
 /// Creates a collection with this number of partitions and `count` records with texts.
-async fn new_harness(partitions: u32, count: u64) -> TestRouter {
+pub(super) async fn new_harness(partitions: u32, count: u64) -> TestRouter {
     let mut harness = TestRouter::new().await;
     let mut spec = spec("vms");
     spec.partitions = partitions;
@@ -38,11 +38,11 @@ async fn new_harness(partitions: u32, count: u64) -> TestRouter {
     harness
 }
 
-fn text_query(query: &str) -> v1::TextQuery {
+pub(super) fn text_query(query: &str) -> v1::TextQuery {
     v1::TextQuery { field: "subject".into(), query: query.into(), ..Default::default() }
 }
 
-fn search_text(text: v1::TextQuery, limit: u32) -> v1::SearchRequest {
+pub(super) fn search_text(text: v1::TextQuery, limit: u32) -> v1::SearchRequest {
     let (collection, text) = ("vms".into(), Some(text));
     v1::SearchRequest { collection, text, limit: Some(limit), explain: true, ..Default::default() }
 }
@@ -239,6 +239,19 @@ async fn grouped_text_search() {
 }
 
 #[tokio::test]
+async fn long_query_has_a_warning() {
+    let mut harness = new_harness(2, 20).await;
+    let words = |count: usize| (1..count).map(|n| format!("w{n} ")).collect::<String>() + "raid";
+    for (count, hits, warnings) in [(64, 3, 0), (65, 0, 1)] {
+        let request = search_text(text_query(&words(count)), 20);
+        let response = harness.search.search(request).await.unwrap().into_inner();
+        let coverage = response.coverage.unwrap();
+        assert_eq!((response.hits.len(), coverage.warnings.len()), (hits, warnings), "{coverage:?}");
+        assert!(coverage.warnings.iter().all(|warning| warning.contains("more than 64 different words")));
+    }
+}
+
+#[tokio::test]
 async fn invalid_text_search_is_rejected() {
     let mut harness = new_harness(2, 5).await;
     let with = |text: v1::TextQuery| search_text(text, 5);
@@ -247,7 +260,10 @@ async fn invalid_text_search_is_rejected() {
     let invalid_requests = [
         (with(text_query("")), "text.query: at least one word is needed"),
         (with(text_query("?!")), "text.query: at least one word is needed"),
-        (with(text_query(&"a ".repeat(100))), "text.query: 100 words, the limit is 64"),
+        (
+            with(v1::TextQuery { phrase: true, ..text_query(&"a ".repeat(100)) }),
+            "text.query: 100 words, the limit is 64",
+        ),
         (with(text_query(&"a".repeat(100_000))), "text.query: 100000 bytes, the limit is 4096"),
         (
             with(v1::TextQuery { field: "cpu".into(), ..text_query("a") }),

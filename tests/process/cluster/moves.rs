@@ -1,11 +1,11 @@
-//! Administrative operations under load: moving replicas, draining and removing a node, and adding partitions to a
-//! collection.
+//! Administrative operations: moving replicas, draining and removing nodes, and adding partitions to a collection.
 
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
-use flotilla_tests::cluster::ClusterOptions;
+use flotilla_tests::api;
+use flotilla_tests::cluster::{Cluster, ClusterOptions};
 
-use super::{COLLECTION, ClusterTest, PARTITIONS, assert_no_failures};
+use super::{COLLECTION, ClusterTest, PARTITIONS, assert_no_failures, lock_cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_move_under_load() {
@@ -34,8 +34,17 @@ async fn drain_under_load_fails_no_call() {
     test.wait_for_calls(&load, 200).await;
     let index = 3;
     let leaving = test.cluster.node(index).id();
-    let moves = test.cluster.apply_and_wait(Goal::Drain(leaving)).await.unwrap();
-    println!("{moves} moves drained node {leaving}");
+    let client = test.cluster.client().await.unwrap();
+    let control = async |control: v1::MoveControl| {
+        let request = v1::ControlRequest { control: control.into(), ..Default::default() };
+        client.control(request).await.unwrap();
+    };
+    control(v1::MoveControl::Pause).await;
+    let queued = test.cluster.apply(Goal::Drain(leaving)).await.unwrap();
+    let again = test.cluster.apply(Goal::Drain(leaving)).await.unwrap();
+    assert!(!queued.is_empty() && again == queued, "a repeated command waits for the same moves: {again:?}");
+    control(v1::MoveControl::Resume).await;
+    test.cluster.wait_for_moves(&queued).await.unwrap();
     let placement = test.cluster.placement(COLLECTION).await.unwrap();
     assert!(placement.partitions.iter().all(|p| !p.replicas.contains(&leaving)), "{placement:?}");
     test.cluster.terminate(index).await.unwrap();
@@ -86,4 +95,20 @@ async fn grow_collection_under_load() {
         .map(|call| format!("\n  {call}"))
         .collect();
     assert!(other.is_empty(), "{} calls failed:{}", other.len(), other.concat());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_accepts_changes_after_the_removal_of_a_dead_node() {
+    let _lock = lock_cluster().await;
+    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
+    // The last id, so that the other voters come first.
+    let (dead, index) = (3, cluster.index_of(3).unwrap());
+    cluster.kill9(index);
+    cluster.apply_and_wait(Goal::Replace(v1::Replace { node: dead, new_node: 0 })).await.unwrap();
+    cluster.apply_and_wait(Goal::Remove(dead)).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let map = client.placement().await.unwrap();
+    assert!(map.nodes.len() == 2 && !map.meta.contains(&dead), "{map:?}");
+    let spec = Some(api::collection("c", 4, vec![]));
+    client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
 }

@@ -322,13 +322,13 @@ fn pages() -> Vec<InvalidCase> {
     vec![
         invalid("page of 10,001", scan(10_001, ""), &["limit", "1 to 10000", "10001"]),
         invalid("page of all", scan(u32::MAX, ""), &["limit", "1 to 10000"]),
-        invalid("token abc", scan(10, "abc"), &["next", "not a token"]),
-        invalid("token of zeros", scan(10, &"A".repeat(80)), &["next", "not a token"]),
-        invalid("token of symbols", scan(10, "\u{0}\u{7f}/+=="), &["next", "not a token"]),
+        invalid("token abc", scan(10, "abc"), &["next", "invalid page token"]),
+        invalid("token of zeros", scan(10, &"A".repeat(80)), &["next", "invalid page token"]),
+        invalid("token of symbols", scan(10, "\u{0}\u{7f}/+=="), &["next", "invalid page token"]),
         prefixed("an empty prefix", "", "", &["key_prefix", "at least 1 byte"]),
         prefixed("a prefix of 1,025 bytes", &"k".repeat(1_025), "", &["key_prefix", "1025", "limit is 1024"]),
         prefixed("prefix and order", "k", "n", &["key_prefix", "cannot be combined with order_by"]),
-        invalid("token of 1 MB", scan(10, &"A".repeat(1 << 20)), &["next", "not a token"]),
+        invalid("token of 1 MB", scan(10, &"A".repeat(1 << 20)), &["next", "invalid page token"]),
         invalid("get of 1,001", get((0..1_001).map(api::number_key).collect()), &["keys", "1001", "1000"]),
         invalid("get of an empty key", get(vec![api::key("")]), &["keys[0]", "at least 1 byte"]),
         invalid("get without key", get(vec![v1::Key { kind: None }]), &["keys[0]", "a key is needed"]),
@@ -371,7 +371,7 @@ pub(super) async fn check_tokens(client: &Api) -> Option<String> {
     *last = if *last == b'A' { b'B' } else { b'A' };
     let damaged = String::from_utf8(damaged).ok()?;
     let damaged =
-        invalid("a damaged token", Request::Scan(page(OPEN, None, damaged)), &["next", "not a token"]);
+        invalid("a damaged token", Request::Scan(page(OPEN, None, damaged)), &["next", "invalid page token"]);
     for case in [other_collection, other_filter, other_prefix, damaged] {
         if let Some(error) = case.run(client).await {
             return Some(format!("token: {error}"));

@@ -37,7 +37,6 @@ pub(crate) fn wire_key(key: u64) -> v1::Key {
     if key.is_multiple_of(2) { api::number_key(key) } else { api::key(format!("key-{key:06}")) }
 }
 
-/// Returns the bucket of a key.
 pub(crate) fn bucket(key: u64) -> u64 {
     key % BUCKETS
 }

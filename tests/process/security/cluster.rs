@@ -1,10 +1,13 @@
 //! Mutual authentication inside a cluster: members present certificates and the cluster key, and all other callers are
 //! refused.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use flotilla_client::{CollectionSpec, Distance, IndexKind, Key, Record, Search, VectorSpec};
 use flotilla_security::tls::{CertificatePair, TlsClient, TlsClientOptions};
+use flotilla_tests::cluster::ports;
 use flotilla_tests::rpc;
-use flotilla_tests::wait::eventually;
+use flotilla_tests::wait::{eventually, eventually_blocking};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -12,6 +15,8 @@ use super::certificates::Authority;
 use super::*;
 
 const CLUSTER_KEY: &str = "canary-cluster-key-0123456789";
+/// The page with an example of a cluster with TLS.
+const PAGE: &str = include_str!("../../../docs/src/security.md");
 
 fn member(folder: &Path, name: &str, extra_settings: &str) -> PathBuf {
     let path = |file: &str| folder.join(file).display().to_string();
@@ -203,6 +208,83 @@ async fn cluster_accepts_only_members_with_certificate_and_key() {
 }
 
 #[test]
+fn node_requires_a_certificate_with_its_own_address() {
+    let dir = crate::folder();
+    let folder = dir.path();
+    Authority::new(folder, "cluster").sign(folder, "node", Some("flotilla://node"));
+    write_file(folder, "cluster-key", CLUSTER_KEY);
+    let (config, data) = (member(folder, "node", ""), folder.join("n0"));
+    let ports = ["--port=0", "--peer-port=0", "--advertise=db-7.db"];
+    let files = ["node", "--data", path_str(&data), "--config", path_str(&config)];
+    let error = run_failing(&[&files[..], &ports].concat());
+    for part in ["security.peer_tls.cert_file", "db-7.db", "localhost, 127.0.0.1", "--advertise"] {
+        assert!(error.contains(part) && error.lines().count() == 1, "{part}: {error}");
+    }
+    assert!(!data.exists(), "the node has not joined or created a cluster");
+}
+
+#[test]
+fn wrong_authority_is_logged_once_as_a_permanent_error() {
+    let dir = crate::folder();
+    let folder = dir.path();
+    Authority::new(folder, "cluster").sign(folder, "node", Some("flotilla://node"));
+    Authority::new(folder, "foreign").sign(folder, "other", Some("flotilla://node"));
+    write_file(folder, "cluster-key", CLUSTER_KEY);
+    let node = start_node(folder, 0, &member(folder, "node", ""), &[]);
+    let settings = std::fs::read_to_string(member(folder, "other", "")).unwrap();
+    let config = write_file(folder, "other.yaml", settings.replace("cluster.pem", "foreign.pem"));
+    let (data, seed) = (folder.join("n1"), format!("--seed={}", node.peer_address()));
+    let files = ["node", "--data", path_str(&data), "--config", path_str(&config)];
+    let args = [&files[..], &["--port=0", "--peer-port=0", &seed]].concat();
+    let other = Service::spawn(command(crate::binary(), &args)).unwrap();
+    let permanent = "cannot join the cluster until the configuration is corrected";
+    let is_logged = || other.log().contains(permanent).then_some(());
+    eventually_blocking("the node logs the reason", RELOAD_TIMEOUT, is_logged).unwrap();
+    let log = other.stop().unwrap();
+    assert!(log.contains("no authority in the CA file has signed the certificate of the server"), "{log}");
+    assert_eq!(log.matches(permanent).count(), 1, "{log}");
+}
+
+/// Replaces the ports of a script by free ones.
+fn with_free_ports(script: String) -> String {
+    const DOCUMENTED: [u16; 7] = [15_002, 15_003, 15_102, 15_103, 15_202, 15_203, 15_010];
+    let mut chosen = Vec::new();
+    while chosen.len() < DOCUMENTED.len() {
+        let port = ports::free_port(&[IpAddr::V4(Ipv4Addr::LOCALHOST)]).unwrap();
+        if !DOCUMENTED.contains(&port) && !chosen.contains(&port) {
+            chosen.push(port);
+        }
+    }
+    let replace = |script: String, (documented, free): (&u16, &u16)| {
+        script.replace(&documented.to_string(), &free.to_string())
+    };
+    DOCUMENTED.iter().zip(&chosen).fold(script, replace)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn documented_cluster_with_tls_works_as_written() {
+    let _lock = crate::cluster::lock_cluster().await;
+    let version = Command::new("openssl").arg("version").output().map(|output| output.stdout);
+    if !version.is_ok_and(|text| text.starts_with(b"OpenSSL ") && !text.starts_with(b"OpenSSL 1")) {
+        println!("skipped: the example needs OpenSSL 3");
+        return;
+    }
+    let example = PAGE.split("\n### Example: three nodes with TLS\n").nth(1).unwrap();
+    let example = example.split("\n## ").next().unwrap();
+    let blocks = example.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
+    let commands = with_free_ports(blocks.collect());
+    let script = format!("trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT\n{commands}");
+    let dir = crate::folder();
+    // After the timeout, also stops the members.
+    let mut shell = command(Path::new("timeout"), &["150", "bash", "-ec", &script]);
+    let programs = crate::binary().parent().unwrap().display();
+    shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap())).current_dir(dir.path());
+    let finished = run(shell).unwrap();
+    assert_eq!(finished.code, Some(0), "{finished:?}");
+    assert_eq!(finished.stdout.matches(" shard  active ").count(), 3, "{finished:?}");
+}
+
+#[test]
 fn callers_without_tls_get_the_right_advice() {
     let dir = crate::folder();
     let folder = dir.path();
@@ -220,7 +302,15 @@ fn callers_without_tls_get_the_right_advice() {
     let without_tls = run_failing(&["collections", "list", "--to", &plain_url]);
     let with_tls =
         run_failing(&["collections", "list", "--to", &node.url(), "--tls-ca", path_str(&cluster.file)]);
-    for error in [without_tls, with_tls] {
+    let peers = run_failing(&[
+        "collections",
+        "list",
+        "--to",
+        &format!("https://{seed}"),
+        "--tls-ca",
+        path_str(&cluster.file),
+    ]);
+    for error in [without_tls, with_tls, peers] {
         assert!(error.contains("use the address of a router"), "{error}");
     }
 }

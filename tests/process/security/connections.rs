@@ -92,6 +92,18 @@ async fn client_certificates_are_required_except_for_probes() {
     let without_key =
         run_failing(&["collections", "list", "--to", &url, "--tls-ca", ca, "--tls-cert", path_str(&cert)]);
     assert!(without_key.contains("must be set together"), "{without_key}");
+    // Retries would take 30 s.
+    let began = std::time::Instant::now();
+    for ((cert, key), reason) in [
+        (client_authority.sign_expired(folder, "old"), "has expired"),
+        (server_authority.sign(folder, "stranger", None), "the server rejects the client certificate"),
+    ] {
+        let certificate = ["--tls-cert", path_str(&cert), "--tls-key", path_str(&key)];
+        let list = ["collections", "list", "--to", &url, "--tls-ca", ca];
+        let error = run_failing(&[&list[..], &certificate].concat());
+        assert!(error.contains(reason), "{error}");
+    }
+    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     let probe = client(&url, None, Some(&server_authority.file)).await.unwrap();
     assert!(probe.health().await.unwrap(), "health checks require no credentials");
     server.terminate();

@@ -43,6 +43,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Records/Upsert", WRITERS),
     ("flotilla.v1.Records/UpsertStream", WRITERS),
     ("flotilla.v1.Search/Search", ALL),
+    ("flotilla.v1.Search/SearchBatch", ALL),
 ];
 const ALL: [bool; 3] = [true, true, true];
 const WRITERS: [bool; 3] = [false, true, true];
@@ -80,6 +81,10 @@ fn request_message(method: &str) -> Vec<u8> {
         "flotilla.v1.Collections/Create" => {
             let spec = Some(api::collection("docs", 4, vec![]));
             v1::CreateCollectionRequest { spec }.encode_to_vec()
+        }
+        "flotilla.v1.Search/SearchBatch" => {
+            let search = v1::SearchRequest { collection: "docs".to_owned(), ..Default::default() };
+            v1::SearchBatchRequest { searches: vec![search] }.encode_to_vec()
         }
         _ if FILTERED_METHODS.contains(&method) || CLUSTER_METHODS.contains(&method) => vec![],
         // In all other requests the collection is the first field.
@@ -229,7 +234,7 @@ async fn keys_reload_without_restart_and_secrets_stay_hidden() {
     // A damaged file changes nothing and increments a counter.
     let valid = std::fs::read(&file).unwrap();
     write_file(dir.path(), "keys.json", "{\"version\":1,\"keys\":[{\"canary-broken\":1}]}");
-    let failures = "flotilla_security_reload_failures_total{what=\"keys\"} 1";
+    let failures = "flotilla_security_reload_failures_total{file=\"keys\"} 1";
     let (address, admin) = (server.address(), ops.clone());
     let page = async || {
         let admin = admin.clone();

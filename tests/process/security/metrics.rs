@@ -1,6 +1,7 @@
 //! Access to the metrics page, which names collections, tenants and nodes.
 
 use flotilla_tests::api::Api;
+use flotilla_tests::wait::eventually_blocking;
 use flotilla_tests::{http, rpc};
 use tonic::Code;
 
@@ -80,4 +81,6 @@ fn node_without_key_file_serves_metrics_to_members() {
     let node = start_node(dir.path(), "node", &settings);
     assert_eq!(status(node.address(), "/metrics", None), 401);
     assert_eq!(status(node.address(), "/metrics", Some(MEMBER_KEY)), 200);
+    let is_named = || node.service.log().contains(path_str(&missing)).then_some(());
+    eventually_blocking("the log names the missing file", RELOAD_TIMEOUT, is_named).unwrap();
 }

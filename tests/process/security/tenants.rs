@@ -169,6 +169,31 @@ async fn tenants_have_separate_names_limits_and_folders() {
     l.delete("docs", 0).await;
     assert!(l.count("docs").await.unwrap() >= 99);
 
+    // An import into a full collection fails at once. An import that waits for storage shows the reason.
+    let row = |n: u32| format!("{{\"id\": \"new-{n}\", \"text\": \"{}\"}}\n", "x".repeat(1_000));
+    let records = write_file(dir.path(), "new.jsonl", (0..500).map(row).collect::<String>());
+    let import = |key: &str| {
+        let key_file = write_file(dir.path(), "import-key", key);
+        let target = ["--to", &server.url(), "--api-key-file", path_str(&key_file)];
+        let args = ["import", "--collection", "docs", "--records", path_str(&records), "--key", "id"];
+        command(crate::binary(), &[&args[..], &["--without-vectors"], &target].concat())
+    };
+    let began = Instant::now();
+    let finished = run(import(&acme)).unwrap();
+    assert!(
+        finished.code == Some(1) && finished.stderr.contains("max_vectors_per_collection"),
+        "{finished:?}"
+    );
+    assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
+    let waiting = Service::spawn(import(&large)).unwrap();
+    let shows_reason = async || waiting.log().contains("the import waits for the server: ").then_some(());
+    eventually("the import shows why it waits", RELOAD_TIMEOUT, shows_reason).await.unwrap();
+    drop(waiting);
+
+    // The first request to a partition creates its folder.
+    for (caller, name) in [(&a, "more"), (&l, "more"), (&l, "third")] {
+        assert_eq!(caller.count(name).await.unwrap(), 0, "{name}");
+    }
     let tenants = dir.path().join("data/tenants");
     let folders = |tenant: &str| partition_folders(&tenants.join(tenant));
     assert_eq!((folders("acme").len(), folders("beta").len(), folders("large").len()), (4, 2, 6));
@@ -189,7 +214,7 @@ async fn tenants_have_separate_names_limits_and_folders() {
     assert!(output.contains("acme") && output.contains("2/2"), "{output}");
     let page = flotilla_tests::http::get_with_key(server.address(), "/metrics", &ops).unwrap().body;
     assert!(
-        page.contains("flotilla_tenant_refused_total{limit=\"max_collections\",tenant=\"acme\"} 1"),
+        page.contains("flotilla_tenant_rejected_total{limit=\"max_collections\",tenant=\"acme\"} 1"),
         "{page}"
     );
     assert!(page.contains("flotilla_tenant_storage_bytes{tenant=\"acme\"}"), "{page}");
@@ -204,6 +229,7 @@ async fn tenants_have_separate_names_limits_and_folders() {
     assert_eq!(refused_limit(a.upsert("docs", 500..501).await), "max_vectors_per_collection");
     assert_eq!((folders("acme"), folders("beta")), before);
     b.create("plain").await.unwrap();
+    assert_eq!(b.count("plain").await.unwrap(), 0);
     assert_eq!(
         (folders("beta"), partition_folders(&dir.path().join("data/partitions")).len()),
         (before.1, 2)
@@ -382,6 +408,14 @@ async fn storage_limit_holds_for_concurrent_writes() {
     assert!((BYTES_MAX * 8 / 10..=BYTES_MAX).contains(&stored), "{stored} of {BYTES_MAX}");
     // The server keeps refusing writes until records are deleted.
     assert!(upsert(&caller, 9 << 32).await.is_err());
+    assert!(caller.usage().await[0].storage_bytes > 0, "the usage contains records in memory");
+    let filter = api::equal("text", api::text("x".repeat(TEXT_BYTES)));
+    let target = Some(v1::delete_request::Target::Filter(filter));
+    let request = v1::DeleteRequest { collection: "docs".into(), target, ..Default::default() };
+    RecordsClient::new(caller.channel.clone()).delete(caller.request(request)).await.unwrap();
+    assert!(caller.usage().await[0].storage_bytes < BYTES_MAX / 10);
+    let accepted = async || upsert(&caller, 9 << 32).await.ok();
+    eventually("deleted records free the quota", RELOAD_TIMEOUT, accepted).await.unwrap();
     server.terminate();
     server.wait_for_drain();
 }

@@ -5,25 +5,22 @@ use flotilla_node::planted::{self, BUGS, Bug};
 use crate::sweep;
 
 /// Maximum number of seeds per bug.
-const SEEDS_MAX: u64 = 100;
+const SEEDS_MAX: u64 = 200;
 const COVERAGE_BUG: &str = "coverage-hides-missing";
 
 /// A planted bug of the node or of the router.
 #[derive(Clone, Copy, Debug)]
 pub enum PlantedBug {
-    /// A bug in the node.
     Node(Bug, &'static str),
     /// A bug in the router: responses do not list missing partitions.
     Coverage,
 }
 
 impl PlantedBug {
-    /// Returns all bugs.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
         BUGS.iter().map(|(bug, name)| PlantedBug::Node(*bug, name)).chain([PlantedBug::Coverage])
     }
 
-    /// Returns the name of the bug.
     pub fn name(self) -> &'static str {
         match self {
             PlantedBug::Node(_, name) => name,

@@ -23,7 +23,6 @@ thread_local! {
     static HOSTS: RefCell<HashMap<Id, String>> = RefCell::default();
 }
 
-/// Changes the conditions.
 pub fn change(change: impl FnOnce(&mut HostConditions)) {
     CONDITIONS.with_borrow_mut(change);
 }

@@ -65,7 +65,6 @@ pub enum Scenario {
 pub struct ScenarioRun {
     /// The kind of move.
     pub scenario: Scenario,
-    /// The seed.
     pub seed: u64,
     /// The planted bug, if any.
     pub bug: Option<PlantedBug>,
@@ -104,11 +103,9 @@ pub enum SurvivingData {
 /// The point at which the power is cut.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CrashPoint {
-    /// The name of the node.
     pub node: String,
     /// The persist step since the start of the move, from 1.
     pub at: u64,
-    /// The data that survives.
     pub keeps: SurvivingData,
 }
 
@@ -125,7 +122,6 @@ impl fmt::Display for CrashPoint {
 pub struct CrashPointReport {
     /// The statistics of the checks, or a description of the error.
     pub verdict: Result<checker::CheckSummary, String>,
-    /// Details of the run.
     pub details: RunDetails,
     /// A hash that is equal for two runs of the same crash point.
     pub trace: u64,

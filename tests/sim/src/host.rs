@@ -33,7 +33,6 @@ pub struct Member {
     pub is_replica: bool,
     /// The ordinal among the shard nodes. Nodes with the highest ordinals leave first.
     pub ordinal: Option<u32>,
-    /// The settings of the node.
     pub tuning: NodeSettings,
 }
 
@@ -155,7 +154,6 @@ impl Member {
     }
 }
 
-/// Runs the router.
 pub async fn run_router(nodes: Vec<String>) -> turmoil::Result {
     let nodes = nodes.into_iter().map(|name| format!("{name}:{DATA}")).collect();
     let options = flotilla_router::Options { nodes, ..Default::default() };

@@ -49,7 +49,7 @@ struct Arguments {
     /// Activates each planted bug and prints the seed that finds it
     #[arg(long, conflicts_with_all = ["seed", "seeds", "bug"])]
     bugs: bool,
-    /// With --bug: exits with success as soon as one of the first 100 seeds finds the bug
+    /// With --bug: exits with success as soon as one of the first 200 seeds finds the bug
     #[arg(long, requires = "bug", conflicts_with_all = ["seed", "seeds"])]
     find: bool,
     /// Cuts the power of a node at each of its persist steps during this kind of move, each in its own process
@@ -117,10 +117,11 @@ fn main() -> ExitCode {
         report.injected.iter().map(|(kind, times)| format!("{kind:?} {times}")).collect();
     let verbs: Vec<String> = report.verbs.iter().map(|(verb, times)| format!("{verb} {times}")).collect();
     println!(
-        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} calls {} faults {}",
+        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} calls {} faults {}",
         report.trace,
         report.simulated.as_secs_f64(),
         report.healed.as_secs_f64(),
+        report.hibernating_max,
         verbs.join(", "),
         faults.join(", ")
     );

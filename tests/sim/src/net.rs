@@ -135,7 +135,6 @@ impl Connected for ResettableStream {
     fn connect_info(&self) {}
 }
 
-/// Returns the name of the host with this address.
 fn host_name(address: std::net::IpAddr) -> String {
     turmoil::reverse_lookup(address).unwrap_or_else(|| address.to_string())
 }

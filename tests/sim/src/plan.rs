@@ -44,7 +44,6 @@ pub enum FaultKind {
     ReadErrors,
     /// Reads return wrong bits at random.
     ReadFlips,
-    /// The disk is full.
     DiskFull,
     /// A bit in a file flips permanently.
     BitRot,
@@ -62,7 +61,6 @@ pub enum FaultKind {
     ScaleIn,
 }
 
-/// All kinds.
 pub const KINDS: [FaultKind; 23] = [
     FaultKind::Kill,
     FaultKind::KillDuringRecovery,
@@ -100,11 +98,9 @@ pub const SKEW_STEPS_MAX: u32 = 3;
 /// A fault with its time.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
-    /// The kind of fault.
     pub kind: FaultKind,
     /// Time since the start of the storm.
     pub at: Duration,
-    /// Duration.
     pub duration: Duration,
     /// A random number that selects the target and other details, modulo the number of choices.
     pub selector: usize,
@@ -115,6 +111,7 @@ pub struct Fault {
 pub struct NodeSettings {
     heartbeat_ms: u64,
     entries_kept: u64,
+    hibernate_after_ms: u64,
     lanes: usize,
     log_segment_bytes: u64,
     seal_rows: usize,
@@ -127,6 +124,7 @@ impl NodeSettings {
         NodeSettings {
             heartbeat_ms: *[100, 200, 400].choose(rng).unwrap_or(&200),
             entries_kept: *[0, 20, 200].choose(rng).unwrap_or(&20),
+            hibernate_after_ms: 50,
             lanes: rng.random_range(2..=3),
             log_segment_bytes: *[8 << 10, 32 << 10, 128 << 10].choose(rng).unwrap_or(&(32 << 10)),
             seal_rows: rng.random_range(20..=120),
@@ -141,6 +139,7 @@ impl NodeSettings {
         NodeSettings {
             heartbeat_ms: 100,
             entries_kept: 10,
+            hibernate_after_ms: 5_000,
             lanes: 2,
             log_segment_bytes: 16 << 10,
             seal_rows: 20,
@@ -149,11 +148,11 @@ impl NodeSettings {
         }
     }
 
-    /// Applies the settings to the options of a node.
     pub fn apply(&self, options: &mut Options) {
         options.threads = 1;
         options.raft.heartbeat_ms = self.heartbeat_ms;
         options.raft.entries_kept = self.entries_kept;
+        options.raft.hibernate_after_ms = self.hibernate_after_ms;
         options.log.lanes = self.lanes;
         options.log.segment_bytes = self.log_segment_bytes;
         options.log.segments_max = 3;
@@ -165,24 +164,21 @@ impl NodeSettings {
         options.worker.verify_every = Duration::from_secs(3);
         options.worker.space_pause = Duration::from_millis(500);
         options.slots = self.slots;
-        options.equality.every = Duration::from_secs(2);
+        options.divergence.every = Duration::from_secs(2);
     }
 }
 
 /// The complete description of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The seed of this plan.
     pub seed: u64,
     /// Number of shard nodes: 3 or 5.
     pub nodes: usize,
     /// Number of learner-only nodes.
     pub learners: usize,
-    /// Number of routers.
     pub routers: usize,
     /// Number of partitions of the collection.
     pub partitions: u32,
-    /// Number of clients.
     pub clients: usize,
     /// Number of keys, shared by all clients.
     pub keys: u64,
@@ -192,12 +188,13 @@ pub struct Plan {
     pub storm: Duration,
     /// Maximum message latency without faults.
     pub latency: Duration,
-    /// Settings of the nodes.
     pub node_settings: NodeSettings,
     /// Faults, sorted by time.
     pub faults: Vec<Fault>,
     /// Whether a second collection exists, in which the clients replace groups of records.
     pub has_groups: bool,
+    /// Whether all clients rest regularly, so that partitions hibernate.
+    pub has_rests: bool,
 }
 
 impl Plan {
@@ -221,7 +218,15 @@ impl Plan {
             node_settings: NodeSettings::random(rng),
             faults: faults(rng, storm),
             has_groups: rng.random(),
+            has_rests: seed.is_multiple_of(2),
         }
+    }
+
+    /// Returns how long the clients rest at this time since their start: the last 1.5 of every 2.5 s.
+    pub fn rest_at(&self, elapsed: Duration) -> Duration {
+        let phase = elapsed.as_millis() as u64 % 2_500;
+        let is_resting = self.has_rests && phase >= 1_000;
+        Duration::from_millis(if is_resting { 2_500 - phase } else { 0 })
     }
 
     /// Returns the maximum error of a member's wall clock.
@@ -246,6 +251,7 @@ impl Plan {
             node_settings: NodeSettings::small(),
             faults: Vec::new(),
             has_groups: false,
+            has_rests: false,
         }
     }
 }

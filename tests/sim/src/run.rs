@@ -25,6 +25,8 @@ pub struct Report {
     pub trace: u64,
     /// How often each kind of fault was injected.
     pub injected: BTreeMap<FaultKind, u64>,
+    /// The largest number of replicas that hibernated at the same time during the faults.
+    pub hibernating_max: u64,
     /// Number of acknowledged calls per verb.
     pub verbs: BTreeMap<&'static str, u64>,
     /// Simulated time.
@@ -46,7 +48,9 @@ pub fn run(seed: u64) -> Report {
     let injected = fault_injector.injected().clone();
     let verdict = cluster.check_history(outcome);
     let verbs = cluster.recorder.update(|history| history.verbs());
-    Report { verdict, trace: cluster.trace(), injected, verbs, simulated: cluster.sim.elapsed(), healed }
+    let hibernating_max = cluster.state.hibernating_max.load(Ordering::SeqCst);
+    let (trace, simulated) = (cluster.trace(), cluster.sim.elapsed());
+    Report { verdict, trace, injected, hibernating_max, verbs, simulated, healed }
 }
 
 /// Injects the faults, then waits until the cluster has recovered.
@@ -65,6 +69,8 @@ fn inject_and_recover(
         fault_injector.step(sim, sim.elapsed() - begin);
         conditions::step(sim);
         invariant_checker.check(registry, |name| fault_injector.has_disk_errors(name))?;
+        let hibernating: u64 = registry.running().iter().map(|(.., node)| node.hibernating_replicas()).sum();
+        state.hibernating_max.fetch_max(hibernating, Ordering::SeqCst);
     }
     let faults_end = sim.elapsed();
     fault_injector.end_all(sim, faults_end - begin);

@@ -11,7 +11,6 @@ use flotilla_tests::load::VERBS;
 use crate::bugs::PlantedBug;
 use crate::plan::KINDS;
 
-/// Counts by name.
 type NamedCounts = Vec<(String, u64)>;
 
 /// The output of a child process.
@@ -107,7 +106,6 @@ pub fn run_each(runs: &[Vec<String>], jobs: usize, each: impl FnMut(usize, RunOu
     });
 }
 
-/// Returns the arguments for each seed.
 fn seed_arguments(from: u64, count: u64, bug: Option<PlantedBug>) -> Vec<Vec<String>> {
     let planted = bug.map(|bug| ["--bug".to_owned(), bug.name().to_owned()]);
     let arguments = |seed: u64| {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_proto::v1;
@@ -43,6 +43,8 @@ pub struct RunState {
     pub admin_requests: Mutex<Vec<AdminRequest>>,
     /// Whether a request is being planned or applied.
     pub is_planning: AtomicBool,
+    /// The largest number of replicas that hibernated at the same time.
+    pub hibernating_max: AtomicU64,
     /// The results of completed requests.
     pub applied: Mutex<Vec<String>>,
 }
@@ -90,14 +92,14 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
     };
     let owners = owners(&state, &routers[0], &work).await;
     let seed = Seed::fixed(plan.seed);
-    let mut clients = Vec::new();
+    let (mut clients, start) = (Vec::new(), tokio::time::Instant::now());
     for _ in 0..plan.clients {
         let mut client = Client::from_connections(&recorder, routers.clone(), &seed, &work);
-        let state = state.clone();
+        let (state, plan) = (state.clone(), plan.clone());
         clients.push(tokio::spawn(async move {
             while !state.must_stop_clients.load(Ordering::SeqCst) {
                 client.step().await;
-                tokio::time::sleep(client.pause()).await;
+                tokio::time::sleep(client.pause() + plan.rest_at(start.elapsed())).await;
             }
         }));
     }
@@ -187,7 +189,8 @@ async fn execute(router: &Api, admin_request: &AdminRequest) -> Result<String, S
     }
 }
 
-/// Checks the cluster after the faults: replicas are equal, expired records are deleted, and every key can be read.
+/// Checks the cluster after the faults: replicas are equal, the meta group accepts a change, expired records are deleted, and every key
+/// can be read.
 async fn check_final_state(
     plan: &Plan,
     state: &RunState,
@@ -201,6 +204,11 @@ async fn check_final_state(
             Ok(()) => break,
             Err(error) => state.set_unmet_condition(error),
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let resume = v1::ControlRequest { control: v1::MoveControl::Resume.into(), ..Default::default() };
+    while let Err(error) = routers[0].control(resume).await {
+        state.set_unmet_condition(format!("the meta group accepts no change: {error}"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut reader = Client::from_connections(recorder, routers.to_vec(), seed, work);

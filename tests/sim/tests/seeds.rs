@@ -60,6 +60,18 @@ fn seed_run_is_deterministic() {
 }
 
 #[test]
+fn partitions_hibernate_between_calls() {
+    let hibernating = |seed: u32| {
+        let (is_success, output) = sim(&["--seed", &seed.to_string()]);
+        assert!(is_success, "{output}");
+        let count = output.split_whitespace().skip_while(|word| *word != "hibernating").nth(1);
+        count.and_then(|count| count.parse::<u64>().ok()).expect("a number")
+    };
+    // Not every run has time for it: the heartbeat interval and the faults differ.
+    assert!((2..=20).step_by(2).any(|seed| hibernating(seed) >= 3), "no partition hibernates");
+}
+
+#[test]
 fn planted_bugs_are_found() {
     for bug in PLANTED {
         let (is_success, output) = sim(&["--bug", bug, "--find"]);

@@ -52,7 +52,6 @@ enum Verdict {
     Undecided,
 }
 
-/// The state of the register.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct RegisterState {
     /// The value of the last write.
@@ -103,7 +102,6 @@ impl Entry {
     }
 }
 
-/// Returns the operation kind without its value.
 fn without_value(kind: OperationKind) -> OperationKind {
     match kind {
         OperationKind::Upsert(_) => OperationKind::Upsert(0),

@@ -102,7 +102,7 @@ impl Member {
         }
     }
 
-    /// Returns the role.
+    /// Returns whether the member is a node, a replica or a router.
     pub fn role(&self) -> Role {
         self.role
     }
@@ -281,6 +281,13 @@ impl Member {
     pub(super) async fn start(&mut self, launch: &mut LaunchOptions) -> anyhow::Result<()> {
         self.spawn(launch)?;
         self.ready(launch).await
+    }
+
+    /// Deletes the data folder. The next start gets another node id.
+    pub(super) fn delete_data(&mut self) -> anyhow::Result<()> {
+        ensure!(self.service.is_none(), "{} is running", self.name());
+        self.id = 0;
+        std::fs::remove_dir_all(&self.data).with_context(|| format!("cannot delete {}", self.data.display()))
     }
 
     fn service(&self) -> anyhow::Result<&Service> {

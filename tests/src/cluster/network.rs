@@ -27,7 +27,7 @@ const UNSHARE: &[&str] = &["unshare", "--net"];
 /// Creates a network namespace as an ordinary user.
 const UNSHARE_AS_USER: &[&str] = &["unshare", "--user", "--map-root-user", "--net"];
 
-/// The result of [`enter`].
+/// Shows whether the process runs inside the network namespace.
 #[derive(Debug)]
 pub enum EnterResult {
     /// The process runs inside the namespace, and the test continues.

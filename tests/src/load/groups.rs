@@ -27,6 +27,8 @@ const GROUPS: u64 = 2;
 const GROUP_RECORDS_MAX: u64 = 24;
 /// Number of records per message.
 const MESSAGE_RECORDS: usize = 5;
+/// Page size of scans, so that replacements happen between the pages of a group.
+const PAGE_RECORDS: u32 = 8;
 /// Time after which a client cancels a stream that it never ends.
 const CANCEL_AFTER: Duration = Duration::from_millis(200);
 
@@ -199,16 +201,27 @@ impl Client {
         Ok(buckets.iter().map(|bucket| (value(bucket).unwrap_or(0), bucket.count)).collect())
     }
 
-    /// Reads the whole group as one page, which shows one state of each partition.
+    /// Reads the whole group in pages. All of them show the state of the first one, unless a page reports that it is lost.
     async fn generations_by_scan(&self, group: u64) -> Result<BTreeMap<u64, u64>, Status> {
-        let request = v1::ScanRequest {
+        let mut request = v1::ScanRequest {
             collection: self.work.groups.clone().unwrap_or_default(),
             filter: Some(group_filter(group)),
-            limit: GROUP_RECORDS_MAX as u32 * 2,
+            limit: PAGE_RECORDS,
             with_payload: true,
             ..Default::default()
         };
-        Ok(self.count_generations(group, &self.api().scan(request).await?.records))
+        let mut records = Vec::new();
+        loop {
+            let page = self.api().scan(request.clone()).await?;
+            if page.state_changed {
+                return Err(Status::aborted("the state of the first page is lost"));
+            }
+            records.extend(page.records);
+            if page.next.is_empty() {
+                return Ok(self.count_generations(group, &records));
+            }
+            request.next = page.next;
+        }
     }
 
     async fn generations_by_get(&self, group: u64) -> Result<BTreeMap<u64, u64>, Status> {

@@ -13,33 +13,70 @@ const WORDS: &[&str] = &[
     "whom", "whose", "whoever",
 ];
 
-/// Returns the comments of a source file, or the text of a page without its code blocks.
+/// Verbs that plain comments use often.
+const ORDINARY_VERBS: &[&str] = &[
+    "return", "returns", "contain", "contains", "create", "creates", "store", "stores", "send", "sends",
+    "provide", "provides", "used",
+];
+
+/// Returns the comments of a Rust file.
+fn comments(file: &File) -> String {
+    let comments = file.text.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
+    comments.collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the text of a file that people read: comments, messages, and pages without their code blocks.
 fn prose(file: &File) -> String {
-    let after = |mark: &'static str| file.text.lines().filter_map(move |line| Some(line.split_once(mark)?.1));
+    let after = |mark: &'static str| {
+        let comments = file.text.lines().filter_map(move |line| Some(line.split_once(mark)?.1));
+        comments.collect::<Vec<_>>().join("\n")
+    };
     match file.path.rsplit('.').next() {
         Some("rs") => {
-            let comments = file.text.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
-            comments.collect::<Vec<_>>().join("\n")
+            // Literals without a space are names.
+            let messages = file.literals().into_iter().filter(|literal| literal.contains(' '));
+            messages.fold(comments(file), |text, message| text + "\n" + &message)
         }
-        Some("proto") => after("//").collect::<Vec<_>>().join("\n"),
-        Some("yaml") => after("# ").collect::<Vec<_>>().join("\n"),
+        Some("proto") => after("//"),
         Some("md") => file.text.split("```").step_by(2).collect(),
-        _ => String::new(),
+        Some("txt" | "tpl" | "yaml" | "yml") => file.text.clone(),
+        // Scripts: comments, and the documentation of Python functions.
+        _ => {
+            let documentation: Vec<&str> = file.text.split("\"\"\"").skip(1).step_by(2).collect();
+            after("# ") + "\n" + &documentation.join("\n")
+        }
     }
+}
+
+/// Splits a text in lower case into words.
+fn words(text: &str) -> Vec<&str> {
+    text.split(|c: char| !c.is_alphabetic() && c != '\'').filter(|word| !word.is_empty()).collect()
 }
 
 /// Returns the number of stilted constructions in a text.
 pub fn stilted(text: &str) -> usize {
     let text = text.to_lowercase();
-    let words: Vec<&str> =
-        text.split(|c: char| !c.is_alphabetic() && c != '\'').filter(|word| !word.is_empty()).collect();
-    let single = words.iter().filter(|word| WORDS.contains(word)).count();
-    let is_pair = |pair: &&[&str]| match pair[0] {
-        "what" => AFTER_WHAT.contains(&pair[1]),
-        "is" | "are" => pair[1] == "none" || pair[1] == "no",
-        _ => false,
+    let words = words(&text);
+    let is_stilted = |index: &usize| {
+        let (before, after) = (&words[..*index], &words[index + 1..]);
+        match words[*index] {
+            "what" => after.first().is_some_and(|next| AFTER_WHAT.contains(next)),
+            // "There is no ..." and "is no longer" are plain English.
+            "is" | "are" => {
+                before.last() != Some(&"there")
+                    && matches!(after, ["none" | "no", rest @ ..] if rest.first() != Some(&"longer"))
+            }
+            word => WORDS.contains(&word),
+        }
     };
-    single + words.windows(2).filter(is_pair).count()
+    (0..words.len()).filter(is_stilted).count()
+}
+
+/// Returns the number of ordinary verbs per 1,000 words in the comments of all Rust files.
+pub fn ordinary_verbs(tree: &Tree) -> usize {
+    let text = tree.rust().map(comments).collect::<Vec<_>>().join("\n").to_lowercase();
+    let words = words(&text);
+    words.iter().filter(|word| ORDINARY_VERBS.contains(word)).count() * 1_000 / words.len().max(1)
 }
 
 /// Returns the number of stilted constructions of each file that has some.

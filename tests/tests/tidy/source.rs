@@ -5,8 +5,23 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 /// Extensions and names of the files that the text checks cover.
-const TEXT_EXTENSIONS: &[&str] =
-    &["rs", "md", "toml", "yaml", "yml", "proto", "sh", "py", "ts", "json", "Dockerfile", "run", "gitignore"];
+const TEXT_EXTENSIONS: &[&str] = &[
+    "rs",
+    "md",
+    "txt",
+    "toml",
+    "yaml",
+    "yml",
+    "tpl",
+    "proto",
+    "sh",
+    "py",
+    "ts",
+    "json",
+    "Dockerfile",
+    "run",
+    "gitignore",
+];
 /// Folders with generated code, which the checks skip.
 const GENERATED_FOLDER: &str = "generated";
 /// Attributes that mark the next item as test code. The second one marks fuzz targets, which may panic like tests.
@@ -148,6 +163,52 @@ impl File {
         }
         product_lines
     }
+
+    /// Returns the string literals of the product code, without quotes.
+    pub fn literals(&self) -> Vec<String> {
+        let lines: Vec<&str> = self.product_code().into_iter().map(|(_, line)| line).collect();
+        literals(&lines.join("\n"))
+    }
+}
+
+/// Returns the string literals of Rust code, without quotes and without those in comments.
+fn literals(code: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut rest = code;
+    while let Some(start) = rest.find(['"', '\'', '/']) {
+        let (before, token) = rest.split_at(start);
+        let length = if token.starts_with("//") {
+            token.find('\n').unwrap_or(token.len())
+        } else if let Some(text) = token.strip_prefix('"') {
+            let prefix = before.trim_end_matches('#');
+            let end = if prefix.ends_with('r') {
+                text.find(&format!("\"{}", &before[prefix.len()..]))
+            } else {
+                closing_quote(text)
+            };
+            let text = &text[..end.unwrap_or(text.len())];
+            found.push(text.to_owned());
+            (text.len() + 2).min(token.len())
+        } else {
+            // A quote as a character must not start a literal.
+            ["'\"'", "'\\\"'", "'\\''"]
+                .iter()
+                .find(|quote| token.starts_with(**quote))
+                .map_or(1, |quote| quote.len())
+        };
+        rest = &token[length..];
+    }
+    found
+}
+
+/// Returns the position of the first quote that is not escaped.
+fn closing_quote(text: &str) -> Option<usize> {
+    let mut is_escaped = false;
+    text.char_indices().find_map(|(index, c)| {
+        let is_end = c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        is_end.then_some(index)
+    })
 }
 
 /// Returns whether the line contains the whole word.
@@ -230,6 +291,13 @@ mod tests {
         assert_eq!(kept, [(2, "fn a() {}"), (5, "fn b() {}"), (11, "fn d() {}"), (14, "fn f() {}")]);
         assert_eq!(file.code_with("c").len(), 1);
         assert_eq!(test_modules(&file), ["node/src/a/tests", "node/src/a/fuzz"]);
+    }
+
+    #[test]
+    fn literals_exclude_comments_and_characters() {
+        let code = r##"a("b \"c\"", '"', 'd'); // "e"
+            let f: &'static str = r#"g "h""#;"##;
+        assert_eq!(literals(code), [r#"b \"c\""#, r#"g "h""#]);
     }
 
     #[test]

@@ -30,14 +30,12 @@ enum MetricKind {
     Percentile(f64),
 }
 
-/// The order of the groups.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum GroupOrder {
     /// By the number of records.
     Count,
     /// By the value of the group.
     Value,
-    /// By a metric.
     Metric(FieldMetric),
 }
 

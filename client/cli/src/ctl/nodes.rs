@@ -20,20 +20,40 @@ pub async fn run(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
         OutputFormat::Table => print!("{}", table(&map, &report)),
         OutputFormat::Json => println!("{}", as_json(&map, &report)),
     }
-    if let Some(warning) = leader_warning(&report.partitions_without_leader) {
+    let warnings = lost_node_warnings(&map, &report).into_iter();
+    for warning in warnings.chain(leader_warning(&report.partitions_without_leader)) {
         eprintln!("{warning}");
     }
     Ok(())
+}
+
+/// Returns a warning for each node that is down while another node answers at its address.
+fn lost_node_warnings(map: &PlacementMap, report: &v1::NodesResponse) -> Vec<String> {
+    let statuses = statuses(report);
+    let responds = |node: &Node| statuses.get(&node.id.0).is_some_and(|status| status.responds);
+    let down = map.nodes.iter().filter(|node| !responds(node));
+    let warning = |node: &Node| {
+        let successor = map.nodes.iter().find(|other| other.address == node.address && responds(other))?;
+        Some(format!(
+            "node {successor} answers at the address of node {id}. If node {id} has lost its data folder, rebuild its replicas with \
+             `flotilla ctl replace {id} --wait`, and then remove it with `flotilla ctl remove {id}`",
+            successor = successor.id,
+            id = node.id,
+        ))
+    };
+    down.filter_map(warning).collect()
 }
 
 fn leader_warning(partitions: &[u64]) -> Option<String> {
     const LISTED_MAX: usize = 20;
     let listed = join_with_commas(partitions.iter().take(LISTED_MAX));
     let rest = if partitions.len() > LISTED_MAX { ", ..." } else { "" };
-    let text = format!(
-        "{} partitions have no leader ({listed}{rest}): only reads with --consistency any can work there",
-        partitions.len()
-    );
+    let subject = match partitions.len() {
+        1 => "1 partition has".to_owned(),
+        count => format!("{count} partitions have"),
+    };
+    let text =
+        format!("{subject} no leader ({listed}{rest}): only reads with --consistency any can work there");
     (!partitions.is_empty()).then_some(text)
 }
 
@@ -62,9 +82,9 @@ fn table(map: &PlacementMap, report: &v1::NodesResponse) -> String {
         let status = statuses.get(&node.id.0).copied().unwrap_or(&unknown);
         table.row([
             node.id.to_string(),
-            role_word(node.role).to_owned(),
-            state_word(node, status).to_owned(),
-            contact_words(status),
+            role_name(node.role).to_owned(),
+            state_name(node, status).to_owned(),
+            format_last_contact(status),
             replica_count(map, node).to_string(),
             status.replicas_behind.to_string(),
             status.leaders.to_string(),
@@ -83,7 +103,7 @@ fn as_json(map: &PlacementMap, report: &v1::NodesResponse) -> Value {
     let node = |node: &Node| {
         let status = statuses.get(&node.id.0).copied().unwrap_or(&unknown);
         json!({
-            "node": node.id.0, "role": role_word(node.role), "state": state_word(node, status),
+            "node": node.id.0, "role": role_name(node.role), "state": state_name(node, status),
             "draining": node.state == NodeState::Draining, "last_contact_ms": status.last_contact_ms,
             "replicas": replica_count(map, node), "replicas_behind": status.replicas_behind, "leaders": status.leaders,
             "address": node.address, "peer_address": node.peer_address, "zone": node.zone,
@@ -100,14 +120,14 @@ fn replica_count(map: &PlacementMap, node: &Node) -> usize {
     map.partitions().filter(|(_, p)| p.replica_nodes().any(|holder| holder == node.id)).count()
 }
 
-fn role_word(role: NodeKind) -> &'static str {
+fn role_name(role: NodeKind) -> &'static str {
     match role {
         NodeKind::Shard => "shard",
         NodeKind::Replica => "replica",
     }
 }
 
-fn state_word(node: &Node, status: &v1::NodeStatus) -> &'static str {
+fn state_name(node: &Node, status: &v1::NodeStatus) -> &'static str {
     match node.state {
         _ if !status.responds => "down",
         NodeState::Active => "active",
@@ -115,7 +135,7 @@ fn state_word(node: &Node, status: &v1::NodeStatus) -> &'static str {
     }
 }
 
-fn contact_words(status: &v1::NodeStatus) -> String {
+fn format_last_contact(status: &v1::NodeStatus) -> String {
     match status.last_contact_ms.map(Duration::from_millis) {
         _ if status.responds => "now".to_owned(),
         None => "unknown".to_owned(),
@@ -131,19 +151,24 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn node_without_answer_is_down() {
-        let node = |id: u64, state: v1::NodeState| v1::Node {
-            id,
+    /// Returns a map with these nodes: id, address and state.
+    fn map_of(nodes: &[(u64, &str, v1::NodeState)]) -> PlacementMap {
+        let node = |(id, address, state): &(u64, &str, v1::NodeState)| v1::Node {
+            id: *id,
             uuid: format!("00000000-0000-0000-0000-{id:012}"),
-            address: format!("h{id}:1"),
+            address: (*address).to_owned(),
             weight: 1.0,
-            state: state.into(),
+            state: (*state).into(),
             ..Default::default()
         };
+        let nodes = nodes.iter().map(node).collect();
+        map_from_wire(v1::PlacementMap { nodes, ..Default::default() }).unwrap()
+    }
+
+    #[test]
+    fn node_without_answer_is_down() {
         let (active, draining) = (v1::NodeState::Active, v1::NodeState::Draining);
-        let nodes = vec![node(1, draining), node(2, active), node(3, active)];
-        let map = map_from_wire(v1::PlacementMap { nodes, ..Default::default() }).unwrap();
+        let map = map_of(&[(1, "h1:1", draining), (2, "h2:1", active), (3, "h3:1", active)]);
         let nodes = vec![
             v1::NodeStatus {
                 node: 1,
@@ -183,5 +208,16 @@ mod tests {
                 .starts_with("2 partitions have no leader (7,9)")
         );
         assert_eq!(leader_warning(&[]), None);
+    }
+
+    #[test]
+    fn successor_of_a_lost_node_is_named() {
+        let active = v1::NodeState::Active;
+        let map = map_of(&[(1, "a:1", active), (2, "b:1", active), (3, "c:1", active), (4, "a:1", active)]);
+        let status = |node| v1::NodeStatus { node, responds: true, ..Default::default() };
+        let report = v1::NodesResponse { nodes: vec![status(2), status(4)], ..Default::default() };
+        let warnings = lost_node_warnings(&map, &report);
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].starts_with("node 4 answers at the address of node 1."), "{warnings:?}");
     }
 }

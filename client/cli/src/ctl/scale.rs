@@ -9,7 +9,7 @@ use flotilla_client::Client;
 use flotilla_proto::v1;
 use serde_json::json;
 
-use super::POLL;
+use crate::moves::{POLL_INTERVAL, check_not_paused};
 use crate::output::OutputFormat;
 use crate::table::{Align, Table};
 
@@ -32,7 +32,8 @@ impl ScaleArgs {
     pub async fn run(&self, client: &Client, output: OutputFormat) -> anyhow::Result<()> {
         let mut status = client.scale(self.nodes.filter(|_| !self.cancel)).await?;
         while self.wait && status.target == self.nodes && !is_done(&status) {
-            tokio::time::sleep(POLL).await;
+            check_not_paused(&client.moves().await?)?;
+            tokio::time::sleep(POLL_INTERVAL).await;
             status = client.status().await?;
         }
         print(&status, output);
@@ -74,7 +75,13 @@ fn table(status: &v1::StatusResponse) -> String {
     let hold_note = if status.scale_in_blocked_by.is_empty() {
         String::new()
     } else {
-        format!("; cannot shrink now: {}", status.scale_in_blocked_by)
+        let blocker = match status.scale_in_blocked_by.as_str() {
+            "bulk" => "a bulk load or its indexing is running",
+            "moves" => "replicas or slots are moving",
+            "unreachable" => "a node does not answer",
+            other => other,
+        };
+        format!("; cannot decrease now: {blocker}")
     };
     match status.desired_shard_nodes {
         0 => row("desired", "-".to_owned(), "no decision yet".to_owned()),

@@ -24,6 +24,8 @@ use crate::json;
 #[derive(Debug, Default)]
 pub struct FieldPaths {
     paths: BTreeSet<String>,
+    /// Fields that are null in some record. In other records, they can have subfields.
+    null_paths: BTreeSet<String>,
     /// Values that CSV cannot contain: their kind, and the first example.
     unsupported: BTreeMap<&'static str, String>,
 }
@@ -50,11 +52,12 @@ fn has_parent(paths: &BTreeSet<String>, path: &str) -> bool {
 impl FieldPaths {
     /// Returns the columns for the found fields and for declared fields without values.
     fn columns<'a>(self, declared: impl Iterator<Item = &'a String>) -> Vec<String> {
-        let mut paths = self.paths;
-        for path in declared {
+        let FieldPaths { mut paths, null_paths, .. } = self;
+        // In reverse order, subfields come before their parents, which then need no column.
+        for path in declared.cloned().chain(null_paths.into_iter().rev()) {
             let prefix = format!("{path}.");
             if !paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix)) {
-                paths.insert(path.clone());
+                paths.insert(path);
             }
         }
         paths.iter().filter(|path| !has_parent(&paths, path)).cloned().collect()
@@ -65,8 +68,9 @@ impl FieldPaths {
     /// # Errors
     /// Returns an error if there are too many fields for a row.
     pub fn add(&mut self, record: &Record) -> anyhow::Result<()> {
-        let FieldPaths { paths, unsupported } = self;
-        let each = &mut |path: &str, _: &_| {
+        let FieldPaths { paths, null_paths, unsupported } = self;
+        let each = &mut |path: &str, value: &Value| {
+            let paths = if *value == Value::Null { &mut *null_paths } else { &mut *paths };
             if !paths.contains(path) && paths.len() <= CELLS_MAX {
                 paths.insert(path.to_owned());
             }
@@ -183,7 +187,6 @@ impl CsvExporter {
         Ok(CsvExporter { out, columns, delimiter, row })
     }
 
-    /// Writes a record.
     pub fn write(&mut self, record: &Record) -> anyhow::Result<()> {
         let fields = if self.columns.is_all { self.all(record)? } else { self.named(record) };
         let vector =
@@ -212,8 +215,10 @@ impl CsvExporter {
         let paths = &self.columns.fields;
         let (mut cells, mut unknown_field) = (vec![None; paths.len()], None);
         let column_index = |path: &str| paths.binary_search_by(|field| field.as_str().cmp(path)).ok();
-        let each = &mut |path: &str, value: &_| match column_index(path) {
+        let each = &mut |path: &str, value: &Value| match column_index(path) {
             Some(index) => cells[index] = cell(value),
+            // Other records have subfields there, so the cells of their columns stay empty.
+            None if *value == Value::Null => {}
             None => unknown_field = Some(path.to_owned()),
         };
         if let Some(path) =
@@ -237,6 +242,7 @@ impl CsvExporter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::payload;
 
     fn file(records: &[Record], columns: Columns) -> anyhow::Result<String> {
         let dir = tempfile::tempdir()?;
@@ -272,19 +278,27 @@ mod tests {
 
     #[test]
     fn columns_never_nest() {
-        let payload = |text: &str| {
-            let serde_json::Value::Object(fields) = serde_json::from_str(text).unwrap() else {
-                panic!("{text}")
-            };
-            Record { payload: json::payload_from(fields), ..Record::new(1) }
-        };
+        let record = |text: &str| Record { payload: payload(text), ..Record::new(1) };
         let records = [
-            payload(r#"{"at": {"lat": 1, "lon": 2}, "disks": [{"gb": 5}], "x": 1}"#),
-            payload(r#"{"x": {"y": 2}, "x-y": 3}"#),
+            record(r#"{"at": {"lat": 1, "lon": 2}, "disks": [{"gb": 5}], "x": 1}"#),
+            record(r#"{"x": {"y": 2}, "x-y": 3}"#),
         ];
         let columns = columns_of(&records, &["at", "disks.gb", "new", "new.one"], &[]);
         let expected = "key,at.lat,at.lon,disks,new,x,x-y\n\
                         1,1,2,\"[{\"\"gb\"\":5}]\",,1,\n1,,,,,\"{\"\"y\"\":2}\",3\n";
+        assert_eq!(file(&records, columns).unwrap(), expected);
+    }
+
+    #[test]
+    fn null_maps_are_empty_cells() {
+        let record = |key: u64, text: &str| Record { payload: payload(text), ..Record::new(key) };
+        let records = [
+            record(1, r#"{"st": null, "new": null, "x": null}"#),
+            record(2, r#"{"st": {"a": null, "b": {"c": "q"}}, "x": {"y": null}}"#),
+            record(3, r#"{"st": {"a": 4, "b": null}}"#),
+        ];
+        let columns = columns_of(&records, &["new.one"], &[]);
+        let expected = "key,new.one,st.a,st.b.c,x.y\n1,,,,\n2,,,q,\n3,,4,,\n";
         assert_eq!(file(&records, columns).unwrap(), expected);
     }
 

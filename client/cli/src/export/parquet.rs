@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::ensure;
-use flotilla_proto::record::{Payload, Record, Value, Vector};
+use flotilla_proto::record::{FLOAT_INTEGERS_END, Payload, Record, Value, Vector};
 use flotilla_proto::schema::{CollectionSpec, FieldType, VectorForm, datetime_micros};
 use parquet::basic::{Compression, LogicalType, Repetition, TimeUnit, Type as Physical, ZstdLevel};
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, DoubleType, FloatType, Int64Type};
@@ -35,8 +35,6 @@ use crate::json;
 const GROUP_ROWS: usize = 50_000;
 /// Estimated size in bytes at which a row group is written.
 const GROUP_BYTES: usize = 64 << 20;
-/// Largest integer up to which all integers are exact as floats.
-const EXACT_MAX: u64 = 1 << 53;
 
 /// An open Parquet file.
 pub struct ParquetExporter {
@@ -47,9 +45,7 @@ pub struct ParquetExporter {
     bytes: usize,
 }
 
-/// The column of a vector.
 struct VectorColumn {
-    /// Name of the column.
     column: String,
     /// Name of the vector.
     name: String,
@@ -310,7 +306,7 @@ fn as_integer(value: &Value) -> Option<i64> {
 fn float(value: &Value) -> Option<f64> {
     match value {
         Value::Float(float) => Some(*float),
-        Value::Int(number) if number.unsigned_abs() <= EXACT_MAX => Some(*number as f64),
+        Value::Int(number) if number.unsigned_abs() <= FLOAT_INTEGERS_END => Some(*number as f64),
         _ => None,
     }
 }
@@ -368,6 +364,7 @@ mod tests {
 
     use super::*;
     use crate::import::records::Records;
+    use crate::tests::payload;
 
     fn spec(fields: &[(&str, FieldType)]) -> CollectionSpec {
         let dense = VectorSpec::new(2, Distance::Cosine, IndexKind::default());
@@ -392,11 +389,6 @@ mod tests {
         assert_eq!(read.collection(), Some(&serde_json::to_value(spec).unwrap()));
         let next = || read.next_record().unwrap();
         (std::iter::from_fn(next).map(Result::unwrap).collect(), columns)
-    }
-
-    fn payload(text: &str) -> Payload {
-        let serde_json::Value::Object(fields) = serde_json::from_str(text).unwrap() else { panic!("{text}") };
-        json::payload_from(fields)
     }
 
     #[test]

@@ -269,7 +269,9 @@ async fn csv_and_parquet_exports_can_be_imported() {
     // Import the file into another collection with the same fields and vectors.
     client.create_collection(&spec("back")).await.unwrap();
     let args = ["--collection", "back", "--records", file.to_str().unwrap(), "--key", "key"];
-    import(&client, &[&args[..], &["--vector-field", "vector:default"]].concat()).await.unwrap();
+    import(&client, &[&args[..], &["--vector-field", "vector:default", "--mode", "merge"]].concat())
+        .await
+        .unwrap();
     let back = all(&client, "back").await;
     assert_eq!(back.len(), 1_197);
     for (mut record, written) in back.into_iter().zip(&records[3..]) {

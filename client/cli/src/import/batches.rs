@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_proto::limits::BATCH_MAX;
 use flotilla_proto::record::{Key, Payload, Record, Value, Vector};
+use flotilla_proto::schema::CollectionSpec;
 
-use super::csv::EXPORTED_KEY;
+use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use super::records::{InvalidRow, Records, RowPosition};
 use super::row_keys::RowKeys;
 use crate::json;
@@ -77,12 +78,14 @@ pub struct Batches {
     vectors: Option<Vectors>,
     /// Vector name, and the record field that contains the vector.
     field: Option<(String, String)>,
+    /// Columns of an export without a schema that contain vectors, which are not part of the payload.
+    vector_columns: Vec<String>,
     /// Number of records without vectors.
     without_vector: Arc<AtomicU64>,
     key: Option<String>,
     /// Whether the key field is the key column of an export without a schema, which is not part of the payload.
     removes_key: bool,
-    /// The keys without a key field.
+    /// Creates the keys of rows without a key field.
     row_keys: RowKeys,
     /// Whether rows are whole records.
     whole: bool,
@@ -105,6 +108,7 @@ impl Batches {
             records,
             vectors,
             field: None,
+            vector_columns: Vec::new(),
             without_vector,
             key,
             removes_key,
@@ -124,6 +128,17 @@ impl Batches {
     /// Reads vectors from a record field, given as vector name and field name.
     pub fn with_vector_field(self, field: Option<(String, String)>) -> Batches {
         Batches { field, ..self }
+    }
+
+    /// Omits the columns of an export without a schema that contain vectors of the collection, except the selected field.
+    pub fn without_vector_columns(self, spec: Option<&CollectionSpec>) -> Batches {
+        let is_vector = |column: &&str| {
+            let name = column.strip_prefix(VECTOR_PREFIX);
+            spec.zip(name).is_some_and(|(spec, name)| spec.vectors.contains_key(name))
+        };
+        let columns = self.records.exported_vectors().into_iter().filter(is_vector);
+        let vector_columns: Vec<String> = columns.map(str::to_owned).collect();
+        Batches { vector_columns, ..self }
     }
 
     /// Reads rows as whole records. Exported files are always read in this way.
@@ -148,7 +163,7 @@ impl Batches {
 
     /// Calls `visit` with the batches of about the next `rows` rows, until it returns `Break`. [`Batches::next_batch`] returns them
     /// again.
-    pub fn look_ahead(
+    pub fn read_ahead(
         &mut self,
         rows: usize,
         mut visit: impl FnMut(&Batch) -> anyhow::Result<ControlFlow<()>>,
@@ -273,6 +288,9 @@ impl Batches {
                 if self.removes_key {
                     payload.remove(EXPORTED_KEY);
                 }
+                for column in &self.vector_columns {
+                    remove_field(&mut payload, column);
+                }
                 let vectors = vector.into_iter().chain(field_vector).collect();
                 Ok(Record { vectors, payload, ..Record::new(key) })
             }
@@ -301,7 +319,7 @@ impl Batches {
         if let Some(key) = self.records.key() {
             return Ok(key.clone());
         }
-        let value = payload.get(field).or_else(|| json::field(payload, field));
+        let value = json::field(payload, field);
         let value = value.ok_or_else(|| format!("the key field `{field}` is missing"))?;
         json::key_of(value).ok_or_else(|| {
             let text = json::value_to(value);
@@ -362,7 +380,7 @@ pub fn weight(record: &Record) -> usize {
 }
 
 /// Estimates the size of a payload in bytes.
-pub fn payload_bytes(payload: &Payload) -> usize {
+fn payload_bytes(payload: &Payload) -> usize {
     payload.iter().map(|(name, value)| name.len() + value_bytes(value)).sum()
 }
 
@@ -486,7 +504,7 @@ mod tests {
         let mut batches = Batches::new(Records::open(&path).unwrap(), None, None, 1);
         let mut visited = Vec::new();
         batches
-            .look_ahead(9, |batch| {
+            .read_ahead(9, |batch| {
                 visited.push(batch.rows.start);
                 Ok(if batch.rows.start == 1 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })
@@ -494,7 +512,7 @@ mod tests {
         assert_eq!(visited, [0, 1]);
         visited.clear();
         batches
-            .look_ahead(3, |batch| {
+            .read_ahead(3, |batch| {
                 visited.push(batch.rows.start);
                 Ok(ControlFlow::Continue(()))
             })

@@ -1,14 +1,18 @@
 //! Reads records from CSV. The first row contains the column names; each following row is a record.
 //!
-//! A column name is a field path: `owner.team` is the field `team` in the map `owner`. Empty cells are omitted, except that
-//! a quoted empty cell (`""`) in a text column is empty text. Otherwise, quotes do not affect the type.
+//! A column name is a field path: `owner.team` is the field `team` in the map `owner`. If there is also a column `owner`, `owner.team`
+//! is a field with this name instead. Empty cells are omitted, except that a quoted empty cell (`""`) in a text column is empty text.
+//! Otherwise, quotes do not affect the type.
 //!
 //! **Each column has one type.** If the collection declares the field, this is the declared type. Otherwise it is the type
 //! that fits all cells of the column: integer, float, boolean (`true` and `false` in any case), datetime or text. Numbers
-//! with leading zeros or a plus sign, and integers beyond 64 bits, are text: they are usually part, house or phone numbers,
-//! and a conversion would change them. A cell that does not fit its column makes the row invalid, and so does a number with
-//! leading zeros if the collection declares a number. Among numbers, booleans and datetimes, words such as `NA` and `-` are
-//! missing values ([`MissingWords`]).
+//! with leading zeros, integers with a plus sign, and integers beyond 64 bits are text: they are usually part, house or phone
+//! numbers, and a conversion would change them. A cell that does not fit its column makes the row invalid, and so does a
+//! number with leading zeros if the collection declares a number. Among numbers, booleans and datetimes, words such as `NA`
+//! and `-` are missing values ([`MissingWords`]).
+//!
+//! **Keys** equal the value of their field. In a text column, words such as `NA` are missing keys if one of them occurs
+//! several times. A single one can be a key, such as the country code of Namibia.
 //!
 //! [`ColumnTypes::notes`] names text columns that look like numbers or dates, and numbers that lose digits ([`column_notes`]).
 //!
@@ -24,30 +28,32 @@
 //! as text, only if all are lists of text.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::ensure;
 use flotilla_proto::record::{Key, Payload};
 use flotilla_proto::schema::FieldType;
 
-use super::records::{InvalidRow, RowResult, insert_at_path};
+use super::records::{InvalidRow, RowResult, column_path, insert_at_path, without_final_dots};
 use super::source::Input;
 use crate::csv::{Cell, CsvReader, CsvRowError};
+use crate::json;
 use crate::table::truncate;
 
 mod column_notes;
 mod column_type;
 mod decimal_marks;
+mod delimiter;
 mod header;
 mod notation;
 mod type_counts;
 
 use column_type::ColumnType;
 pub use column_type::MissingWords;
+pub use delimiter::{delimiter_beside, delimiter_name, detect_delimiter};
 pub use header::field_name;
 use header::header;
-use notation::with_decimal_point;
-pub use notation::{DecimalMark, decimal_mark, detect_delimiter};
+pub use notation::{DecimalMark, decimal_mark};
 use type_counts::TypeCounts;
 
 /// Maximum size of the rows buffered to infer column types from standard input.
@@ -63,11 +69,20 @@ pub const VECTOR_PREFIX: &str = "vector:";
 #[derive(Clone, Debug, Default)]
 pub struct ColumnTypes {
     declared: BTreeMap<String, ColumnType>,
-    inferred: Vec<(ColumnType, DecimalMark)>,
+    inferred: Vec<InferredColumn>,
     /// The decimal mark of the file; `None`: inferred.
     decimal: Option<DecimalMark>,
     missing: MissingWords,
     notes: Vec<String>,
+}
+
+/// The properties of a column that fit its cells.
+#[derive(Clone, Copy, Debug)]
+struct InferredColumn {
+    kind: ColumnType,
+    decimal: DecimalMark,
+    /// Whether a word such as `NA` occurs several times.
+    repeats_missing_word: bool,
 }
 
 /// A column with its field path and type.
@@ -77,6 +92,7 @@ struct CsvColumn {
     steps: Vec<String>,
     kind: ColumnType,
     decimal: DecimalMark,
+    repeats_missing_word: bool,
 }
 
 /// A row with its position and its text in the file.
@@ -132,7 +148,7 @@ impl ColumnTypes {
 
     /// Returns whether numbers of the file have a decimal comma.
     pub fn has_decimal_comma(&self) -> bool {
-        self.inferred.iter().any(|(_, decimal)| *decimal == DecimalMark::Comma)
+        self.inferred.iter().any(|column| column.decimal == DecimalMark::Comma)
     }
 
     /// Describes changed names, columns with ambiguous numbers, and text columns that look like numbers or dates.
@@ -170,7 +186,11 @@ impl ColumnTypes {
             );
         }
         let (marks, mark_notes) = self.decimal_marks(names, counts, delimiter)?;
-        self.inferred = counts.iter().zip(marks).map(|(count, mark)| count.kind(mark)).collect();
+        let infer = |(count, mark): (&TypeCounts, DecimalMark)| {
+            let (kind, decimal) = count.kind(mark);
+            InferredColumn { kind, decimal, repeats_missing_word: count.repeats_missing_word() }
+        };
+        self.inferred = counts.iter().zip(marks).map(infer).collect();
         let column_notes = self.column_notes(names, counts);
         self.notes.extend(mark_notes.into_iter().chain(column_notes));
         Ok(())
@@ -222,14 +242,16 @@ impl CsvRecordReader {
         let ColumnTypes { declared, inferred, notes, .. } = kinds;
         csv.notes = notes;
         ensure!(inferred.len() == names.len(), "the header changed during the import");
-        let column = |(name, (inferred, decimal)): (String, (ColumnType, DecimalMark))| CsvColumn {
-            steps: name.split('.').map(str::to_owned).collect(),
-            decimal,
+        let all_names: BTreeSet<String> = names.iter().cloned().collect();
+        let column = |(name, inferred): (String, InferredColumn)| CsvColumn {
+            steps: column_path(&name, |parent| all_names.contains(parent)),
             kind: match declared.get(&name) {
-                None => inferred,
-                Some(ColumnType::Text) if inferred == ColumnType::TextLists => inferred,
+                None => inferred.kind,
+                Some(ColumnType::Text) if inferred.kind == ColumnType::TextLists => inferred.kind,
                 Some(declared) => *declared,
             },
+            decimal: inferred.decimal,
+            repeats_missing_word: inferred.repeats_missing_word,
             name,
         };
         csv.columns = names.into_iter().zip(inferred).map(column).collect();
@@ -277,15 +299,18 @@ impl CsvRecordReader {
         };
         self.line = line;
         let key_column = self.key_column.and_then(|index| Some((index, self.columns.get(index)?)));
-        self.key = cells.as_ref().ok().zip(key_column).and_then(|(cells, (index, column))| {
-            let cell = cells.get(index).filter(|cell| !cell.text.is_empty())?;
-            Some(column.key(&cell.text))
-        });
+        self.key = cells
+            .as_ref()
+            .ok()
+            .zip(key_column)
+            .and_then(|(cells, (index, column))| column.key(cells.get(index)?, &self.missing));
         let payload = cells.map_err(|CsvRowError(reason)| reason).and_then(|cells| self.payload(&cells));
+        // Lists can contain maps.
+        let payload = payload.and_then(without_final_dots);
         Ok(Some(payload.map_err(|reason| InvalidRow::new(reason, &text))))
     }
 
-    /// Sets the column that contains the keys.
+    /// Reads the record keys from the first column with this name, if there is one.
     pub fn set_key_column(&mut self, name: &str) {
         self.key_column = self.columns.iter().position(|column| column.name == name);
     }
@@ -295,7 +320,7 @@ impl CsvRecordReader {
         self.columns.first().is_some_and(|column| column.name == EXPORTED_KEY)
     }
 
-    /// Returns the key of the last row; `None` if its cell is empty or no column contains the keys.
+    /// Returns the key of the last row; `None` if it is missing or no column contains the keys.
     pub fn key(&self) -> Option<&Key> {
         self.key.as_ref()
     }
@@ -320,11 +345,12 @@ impl CsvRecordReader {
         let mut payload = Payload::new();
         for (index, (column, cell)) in self.columns.iter().zip(cells).enumerate() {
             let name = &column.name;
+            let is_missing_key = self.key_column == Some(index) && self.key.is_none();
             match column.kind.value(cell, column.decimal, &self.missing) {
                 Ok(Some(_)) if name.is_empty() && !cell.text.trim().is_empty() => {
                     return Err(format!("column {} has a value, but no name in the header", index + 1));
                 }
-                Ok(Some(_)) if name.is_empty() => {}
+                Ok(Some(_)) if name.is_empty() || is_missing_key => {}
                 // The header contains no conflicting paths, so this always succeeds.
                 Ok(Some(value)) => _ = insert_at_path(&mut payload, &column.steps, value),
                 Ok(None) => {}
@@ -341,13 +367,23 @@ impl CsvRecordReader {
 }
 
 impl CsvColumn {
-    /// Converts a cell to a key. With decimal commas, `1.000` is 1000 in a column of numbers, and text elsewhere.
-    fn key(&self, text: &str) -> Key {
-        let is_number = matches!(self.kind, ColumnType::Integer | ColumnType::Float);
-        match (self.decimal, with_decimal_point(text)) {
-            (DecimalMark::Point, _) => Key::from_cell(text),
-            (DecimalMark::Comma, Some(number)) if is_number => Key::from_cell(&number),
-            (DecimalMark::Comma, _) => text.into(),
+    /// Converts a cell to a key, or returns `None` if it is a missing value. Numbers with a fraction keep their digits, and with
+    /// decimal commas, `1.000` is 1000 in a column of numbers, and text elsewhere.
+    fn key(&self, cell: &Cell, missing: &MissingWords) -> Option<Key> {
+        let (trimmed, is_text) = (cell.text.trim_matches(' '), self.kind == ColumnType::Text);
+        let text = if is_text { cell.text.as_str() } else { trimmed };
+        if text.is_empty()
+            || missing.contains(trimmed, self.decimal) && (self.repeats_missing_word || !is_text)
+        {
+            return None;
+        }
+        match self.kind {
+            ColumnType::Integer | ColumnType::Float => {
+                let value = self.kind.value(cell, self.decimal, missing).ok()??;
+                json::key_of(&value).or_else(|| Some(Key::from_cell(&self.decimal.normalized(text)?)))
+            }
+            _ if self.decimal == DecimalMark::Comma => Some(text.into()),
+            _ => Some(Key::from_cell(text)),
         }
     }
 }

@@ -11,14 +11,18 @@ use serde_json::json;
 use super::PreparedImport;
 use super::batches::RejectedRow;
 use super::send::reject_invalid_records;
+use crate::output;
 use crate::progress::Progress;
 use crate::table::{Align, Table};
 
 /// Maximum number of invalid rows to show.
 const SHOWN_MAX: usize = 10;
 
-/// Formats the declared fields of a collection and their types as a table.
+/// Formats the declared fields of a collection and their types as a table. Returns an empty text if there are none.
 pub fn fields_table(fields: &BTreeMap<String, FieldType>) -> String {
+    if fields.is_empty() {
+        return String::new();
+    }
     let mut table = Table::new(&[("field", Align::Left, 60), ("type", Align::Left, 12)]);
     fields.iter().for_each(|(path, kind)| table.row([path.clone(), kind.name().to_owned()]));
     table.render()
@@ -36,7 +40,7 @@ struct DryRunReport {
 
 /// Reads all batches, checks each record against the collection schema, and prints the result.
 pub(super) fn run(prepared: PreparedImport, is_new: bool) -> anyhow::Result<()> {
-    let PreparedImport { mut batches, spec, total, name } = prepared;
+    let PreparedImport { mut batches, spec, total, name, .. } = prepared;
     let progress = Progress::new("dry run", total);
     let mut report = DryRunReport::default();
     while let Some(batch) = batches.next_batch().with_context(|| name.clone())? {
@@ -63,10 +67,9 @@ impl DryRunReport {
 
     fn to_text(&self, spec: &CollectionSpec, is_new: bool) -> String {
         let state = if is_new { "would be created" } else { "already exists" };
-        let mut text = format!("collection `{}` {state}: {} declared fields\n", spec.name, spec.fields.len());
-        if !spec.fields.is_empty() {
-            text.push_str(&fields_table(&spec.fields));
-        }
+        let fields = output::counted(spec.fields.len() as u64, "declared field");
+        let mut text =
+            format!("collection `{}` {state}: {fields}\n{}", spec.name, fields_table(&spec.fields));
         for (name, vector) in &spec.vectors {
             let (form, distance) = (vector.form, vector.distance);
             text.push_str(&format!("vector `{name}`: {} dimensions, {form:?}, {distance:?}\n", vector.dims));
@@ -102,7 +105,7 @@ mod tests {
         while let Some(batch) = batches.next_batch().unwrap() {
             report.add(reject_invalid_records(&spec, batch));
         }
-        let expected = "collection `vms` would be created: 1 declared fields\n  field  type\n  ─────  ───────\n  \
+        let expected = "collection `vms` would be created: 1 declared field\n  field  type\n  ─────  ───────\n  \
                         cpu    integer\nwould be rejected, line 3: 1 cells, but the header has 2\n\
                         {\"dry_run\":true,\"records\":2,\"rejected\":1}\n";
         assert_eq!(report.to_text(&spec, true), expected);

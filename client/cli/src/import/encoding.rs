@@ -65,6 +65,12 @@ impl Encoding {
         Ok(Encoding::of_start(&start).unwrap_or_default())
     }
 
+    /// Like [`Encoding::detect`], for the start of a longer text, which can end within a character.
+    pub fn detect_start(start: &[u8]) -> io::Result<Encoding> {
+        let end = start.iter().rposition(u8::is_ascii).map_or(0, |last| last + 1);
+        Encoding::detect(&start[..end])
+    }
+
     /// Determines the encoding from the bytes of a file. Reads it up to its 10,000th non-ASCII character.
     pub fn detect(mut source: impl Read) -> io::Result<Encoding> {
         let (mut bytes, mut counts) = (Vec::new(), SequenceCounts::default());
@@ -142,7 +148,6 @@ pub struct Utf8Converter<R> {
 }
 
 impl<R: Read> Utf8Converter<R> {
-    /// Creates a converter.
     pub fn new(source: R, encoding: Encoding) -> Utf8Converter<R> {
         Utf8Converter { source, encoding, bytes: Vec::new(), text: String::new(), position: 0 }
     }
@@ -215,6 +220,15 @@ mod tests {
         let mut text = String::new();
         Utf8Converter::new(Trickle(bytes, step), encoding).read_to_string(&mut text).unwrap();
         text
+    }
+
+    #[test]
+    fn start_can_end_within_a_character() {
+        let text = "name;ü".as_bytes();
+        let cut = &text[..text.len() - 1];
+        assert_eq!(Encoding::detect_start(cut).unwrap(), Encoding::Utf8);
+        assert_ne!(Encoding::detect(cut).unwrap(), Encoding::Utf8, "as a whole text");
+        assert_ne!(Encoding::detect_start(b"gr\xfc\xdfe").unwrap(), Encoding::Utf8);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Infers field types from all records of a file.
 //!
 //! A field is declared if all its values have one type: integer, float (also for a mix of integers and floats), boolean,
-//! datetime ([`datetime_micros`]), UUID (with hyphens), or geo point (a map with only `lat` and `lon`). Other text becomes a
+//! datetime ([`datetime_text_micros`]), UUID (with hyphens), or geo point (a map with only `lat` and `lon`). Other text becomes a
 //! keyword field, or a full-text field if it is long on average. Fields with mixed types, or with both values and nested
 //! fields, stay undeclared. Every row is checked, so no row is later rejected because of an inferred type.
 
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_proto::geo::Point;
 use flotilla_proto::limits::FIELDS_MAX;
 use flotilla_proto::record::{Payload, Value, names_on_path};
-use flotilla_proto::schema::{FieldType, check_path, datetime_micros, uuid_of};
+use flotilla_proto::schema::{FieldType, check_path, datetime_text_micros, uuid_of};
 
 /// Maximum number of distinct paths to track. Maps with data as field names would otherwise use unbounded memory.
 const PATHS_MAX: usize = 4_096;
@@ -76,6 +76,11 @@ impl FieldTypeInference {
 
     /// Returns the inferred field types: at most [`FIELDS_MAX`], those with the most values.
     pub fn types(&self) -> BTreeMap<String, FieldType> {
+        self.all_types().into_iter().take(FIELDS_MAX).collect()
+    }
+
+    /// Returns all inferred field types. Fields with the most values are first.
+    pub fn all_types(&self) -> Vec<(String, FieldType)> {
         let mut typed: Vec<(u64, &String, FieldType)> =
             self.paths.iter().filter_map(|(path, stats)| Some((stats.all(), path, stats.kind()?))).collect();
         // The coordinates of a geo point are not separate fields.
@@ -93,13 +98,13 @@ impl FieldTypeInference {
             .collect();
         typed.retain(|(_, path, _)| !parents.contains(*path));
         typed.sort_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(b.1)));
-        typed.into_iter().take(FIELDS_MAX).map(|(_, path, kind)| (path.clone(), kind)).collect()
+        typed.into_iter().map(|(_, path, kind)| (path.clone(), kind)).collect()
     }
 }
 
 impl FieldStats {
     fn text(&mut self, text: &str, value: &Value) {
-        if datetime_micros(value).is_some() {
+        if datetime_text_micros(text).is_some() {
             self.datetimes += 1;
         }
         if text.len() >= UUID_BYTES && uuid_of(value).is_some() {
@@ -153,14 +158,12 @@ impl FieldStats {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::payload;
 
     fn types(rows: &[&str]) -> Vec<(String, &'static str)> {
         let mut inference = FieldTypeInference::default();
         for row in rows {
-            let serde_json::Value::Object(fields) = serde_json::from_str(row).unwrap() else {
-                panic!("{row}")
-            };
-            inference.add(&crate::json::payload_from(fields));
+            inference.add(&payload(row));
         }
         inference.types().into_iter().map(|(path, kind)| (path, kind.name())).collect()
     }

@@ -1,24 +1,28 @@
-//! Finds vectors that an import would store as an ordinary field, because an option is missing.
+//! Finds vectors that an import would omit or store as an ordinary field, because an option is missing.
 //!
-//! Without this check, a repeated import would replace all records with a vector by records without one.
+//! Without these checks, a repeated import would replace all records with a vector by records without one.
+
+use std::ops::ControlFlow;
 
 use anyhow::{bail, ensure};
 use flotilla_proto::record::Value;
 use flotilla_proto::schema::{CollectionSpec, VectorForm};
 
-use super::batches::Batch;
+use super::batches::{Batch, Batches};
 use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use super::records::Records;
+use super::source::SAMPLE_ROWS;
 use crate::cells::for_each_leaf;
 
 /// Name of the vector without `--vector-name`.
 const DEFAULT_VECTOR: &str = "default";
 
 /// Rejects a batch with an undeclared field that contains lists of numbers, as many as a vector of the collection has dimensions.
+/// Whole records contain their vectors elsewhere.
 pub fn check_fields(spec: &CollectionSpec, batch: &Batch) -> anyhow::Result<()> {
-    for record in &batch.records {
+    for record in batch.records.iter().filter(|_| !batch.whole) {
         let mut found = None;
-        // Returns an error for names with dots, which hide the following fields.
+        // Names with dots are paths in the options, too.
         let _ = for_each_leaf(&record.payload, &|_| false, &mut |path, value| {
             if found.is_none() && !spec.fields.contains_key(path) {
                 found = vector_like(spec, value).map(|(name, dims)| (path.to_owned(), name, dims));
@@ -46,22 +50,71 @@ fn vector_like<'a>(spec: &'a CollectionSpec, value: &Value) -> Option<(&'a str, 
     Some((name.as_str(), items.len()))
 }
 
+/// Rejects an input without any vector. Reads `survey` until a record has one, or else the first rows of `batches`.
+pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
+    let (mut has_records, mut has_vector) = (false, false);
+    let mut add = |batch: &Batch| {
+        has_records |= !batch.records.is_empty();
+        has_vector |= batch.records.iter().any(|record| !record.vectors.is_empty());
+        // Without an option, only whole records have vectors.
+        let is_decided = has_vector || has_records && !batch.whole;
+        if is_decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    match survey {
+        Some(mut survey) => {
+            while let Some(batch) = survey.next_batch()?
+                && add(&batch).is_continue()
+            {}
+        }
+        None => batches.read_ahead(SAMPLE_ROWS, |batch| Ok(add(batch)))?,
+    }
+    ensure!(
+        has_vector || !has_records,
+        "the collection has vectors, but the records have none: set --vectors or --vector-field, --mode merge to keep the vectors \
+         of existing records, or --without-vectors to remove them"
+    );
+    Ok(())
+}
+
+/// Rejects an import of one vector into a collection with several, because the replaced records would lose the others. The server
+/// rejects unknown names.
+pub fn check_others(spec: &CollectionSpec, name: &str) -> anyhow::Result<()> {
+    let others: Vec<String> =
+        spec.vectors.keys().filter(|other| *other != name).map(|other| format!("`{other}`")).collect();
+    ensure!(
+        others.is_empty() || !spec.vectors.contains_key(name),
+        "the import contains only the vector `{name}`, so replaced records would lose their other vectors ({}): set --mode merge \
+         to keep the vectors of existing records, or --without-vectors to remove them",
+        others.join(", ")
+    );
+    Ok(())
+}
+
 /// Rejects an export without a schema, such as CSV, unless options select its keys and its vectors. New keys would duplicate its
 /// records.
 pub fn check_export(records: &Records, has_keys: bool, has_vectors: bool) -> anyhow::Result<()> {
     let columns = records.exported_vectors();
-    let Some(column) = columns.first() else {
+    if columns.is_empty() {
         ensure!(
             has_keys || !records.starts_with_exported_key(),
             "the first column is `{EXPORTED_KEY}`, as in a file from `flotilla export`: set --key {EXPORTED_KEY}, or rename the \
              column to import the rows with new keys"
         );
         return Ok(());
+    }
+    let to_options =
+        |column: &&str| vector_options(column, column.strip_prefix(VECTOR_PREFIX).unwrap_or_default());
+    let options: Vec<String> = columns.iter().map(to_options).collect();
+    // One import fills one vector.
+    let advice = if options.len() > 1 {
+        "import the file once for each vector into a collection with all of them: set --mode merge "
+    } else {
+        "set "
     };
-    let options = vector_options(column, column.strip_prefix(VECTOR_PREFIX).unwrap_or_default());
     ensure!(
         has_keys && has_vectors,
-        "the file is an export with keys and vectors, but without its schema: set --key {EXPORTED_KEY} {options}"
+        "the file is an export with keys and vectors, but without its schema: {advice}--key {EXPORTED_KEY} {}",
+        options.join(", then the same with ")
     );
     Ok(())
 }
@@ -98,8 +151,23 @@ mod tests {
             "the field `embedding` contains 3 numbers, like the vector `text` of the collection: set --vector-field embedding \
              --vector-name text, or --without-vectors to write the records without vectors"
         );
+        let dotted = error("my.embedding", list(&[0.5, 1.0, 2.0])).unwrap();
+        assert!(dotted.contains("set --vector-field my.embedding"), "{dotted}");
         assert_eq!(error("sizes", list(&[0.5, 1.0, 2.0])), None, "declared fields are not vectors");
         assert_eq!(error("other", list(&[0.5, 1.0])), None);
         assert_eq!(error("tags", Value::List(vec!["a".into(), "b".into(), "c".into()])), None);
+    }
+
+    #[test]
+    fn other_vectors_of_the_collection_are_named() {
+        let vector = VectorSpec::new(3, Distance::Cosine, IndexKind::Flat);
+        let vectors = |names: &[&str]| CollectionSpec {
+            vectors: names.iter().map(|name| ((*name).to_owned(), vector)).collect(),
+            ..CollectionSpec::default()
+        };
+        let error = check_others(&vectors(&["a", "b", "c"]), "b").unwrap_err().to_string();
+        assert!(error.contains("would lose their other vectors (`a`, `c`): set --mode merge"), "{error}");
+        assert!(check_others(&vectors(&["b"]), "b").is_ok());
+        assert!(check_others(&vectors(&["a"]), "b").is_ok(), "the server rejects unknown names");
     }
 }

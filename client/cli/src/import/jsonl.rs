@@ -11,7 +11,7 @@ use anyhow::ensure;
 use flotilla_proto::record::Record;
 use serde_json::{Map, Value as Json};
 
-use super::records::{InvalidRow, RowResult};
+use super::records::{InvalidRow, RowResult, without_final_dots};
 use super::source::Input;
 use crate::json;
 
@@ -52,7 +52,6 @@ pub struct JsonlRecordReader {
 }
 
 impl JsonlRecordReader {
-    /// Creates a reader.
     pub fn new(file: Input) -> JsonlRecordReader {
         let (text, bytes_max) = (Vec::new(), OBJECT_BYTES_MAX);
         JsonlRecordReader {
@@ -107,7 +106,11 @@ impl JsonlRecordReader {
 
     /// Returns the next row, or `None` at the end.
     pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
-        Ok(self.next_object()?.map(|row| row.map(json::payload_from)))
+        let Some(row) = self.next_object()? else { return Ok(None) };
+        let payload = row.and_then(|fields| {
+            without_final_dots(json::payload_from(fields)).map_err(|reason| self.invalid_row(reason))
+        });
+        Ok(Some(payload))
     }
 
     /// Returns the next row as a whole record, or `None` at the end.
@@ -149,7 +152,8 @@ impl JsonlRecordReader {
         }
     }
 
-    /// Skips the start of the file up to the first object, including the bracket of an array.
+    /// Skips the start of the file up to the first object, including the bracket of an array. If the file starts with an object,
+    /// `text` contains its first characters afterwards.
     fn detect_separator(&mut self) -> anyhow::Result<ObjectSeparator> {
         if self.file.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
             self.file.consume(BYTE_ORDER_MARK.len());
@@ -163,11 +167,7 @@ impl JsonlRecordReader {
                     self.is_array_open = true;
                     return Ok(ObjectSeparator::Comma);
                 }
-                b'{' => {
-                    let line = buffer.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                    let is_alone = line.len() < buffer.len() && line.trim_ascii() == b"{";
-                    return Ok(if is_alone { ObjectSeparator::Comma } else { ObjectSeparator::Line });
-                }
+                b'{' => return self.start_object(),
                 byte if byte.is_ascii_whitespace() => {
                     self.lines += u64::from(byte == b'\n');
                     self.file.consume(1);
@@ -177,12 +177,26 @@ impl JsonlRecordReader {
         }
     }
 
+    /// Moves a `{` and the white space after it to `text`. The objects extend over several lines if the rest of the line is empty.
+    fn start_object(&mut self) -> anyhow::Result<ObjectSeparator> {
+        self.row_line = self.lines + 1;
+        loop {
+            // The buffer can end before the line.
+            match self.file.fill_buf()?.first().copied() {
+                Some(b'\n') => return Ok(ObjectSeparator::Comma),
+                Some(byte) if self.text.is_empty() || byte.is_ascii_whitespace() => self.text.push(byte),
+                _ => return Ok(ObjectSeparator::Line),
+            }
+            self.file.consume(1);
+            self.check_length()?;
+        }
+    }
+
     fn next_line(&mut self) -> anyhow::Result<bool> {
         loop {
-            self.text.clear();
             self.row_line = self.lines + 1;
             let mut limited = (&mut self.file).take(self.bytes_max as u64 + 1);
-            if limited.read_until(b'\n', &mut self.text)? == 0 {
+            if limited.read_until(b'\n', &mut self.text)? == 0 && self.text.is_empty() {
                 return Ok(false);
             }
             self.check_length()?;
@@ -190,12 +204,14 @@ impl JsonlRecordReader {
             if !self.text.trim_ascii().is_empty() {
                 return Ok(true);
             }
+            self.text.clear();
         }
     }
 
     /// Reads the next value of an array, without checking its syntax.
     fn next_value(&mut self) -> anyhow::Result<bool> {
-        let (mut depth, mut is_string, mut is_escaped) = (0_usize, false, false);
+        // The first object can already be open.
+        let (mut depth, mut is_string, mut is_escaped) = (usize::from(!self.text.is_empty()), false, false);
         loop {
             let buffer = self.file.fill_buf()?;
             if buffer.is_empty() {
@@ -344,6 +360,38 @@ mod tests {
             let error = open(truncated).count().unwrap_err().to_string();
             assert_eq!(error, "the file is truncated: its JSON array has no closing `]`");
         }
+    }
+
+    #[test]
+    fn separator_does_not_depend_on_the_buffer() {
+        for (text, lines) in
+            [("\n\n{ \n\"a\": 1\n}\n{\n\"a\": 1}", [3, 6]), ("\r\n{ \"a\": 1}\n\n{\"a\": 1}\n", [2, 4])]
+        {
+            for split in 0..text.len() {
+                // The buffer first contains only the part before `split`.
+                let (start, rest) = text.as_bytes().split_at(split);
+                let mut file = JsonlRecordReader::new(BufReader::new(Box::new(start.chain(rest))));
+                for line in lines {
+                    assert_eq!(file.next_row().unwrap().unwrap().unwrap()["a"], Value::Int(1), "{split}");
+                    assert_eq!(file.line(), line, "{split}");
+                }
+                assert!(file.next_row().unwrap().is_none());
+            }
+        }
+        assert_eq!(rows("{").len(), 1);
+    }
+
+    #[test]
+    fn names_lose_final_dots() {
+        assert_eq!(
+            rows("{\"Nr.\": 1, \"a\": {\"b..\": [{\"c.\": 2}]}, \".\": 3}"),
+            [(1, r#"{".":3,"Nr":1,"a":{"b":[{"c":2}]}}"#.to_owned())]
+        );
+        let invalid = rows("{\"Nr\": 1, \"Nr.\": 2}");
+        assert!(
+            invalid[0].1.starts_with("the fields `Nr` and `Nr.` would have the same name"),
+            "{invalid:?}"
+        );
     }
 
     #[test]

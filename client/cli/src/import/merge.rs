@@ -5,9 +5,7 @@
 //! The import patches the records of a batch, and then inserts those that do not exist. If a new key occurs several times in a
 //! batch, the next attempt patches the inserted record.
 
-use std::time::{Duration, Instant};
-
-use flotilla_client::{Client, Conflict, Error, ErrorKind, Patch, PayloadEdit};
+use flotilla_client::{Client, Conflict, Error, Patch, PayloadEdit};
 use flotilla_proto::record::{Payload, Record, Value};
 use flotilla_proto::schema::{CollectionSpec, FieldType};
 
@@ -16,12 +14,13 @@ use super::send;
 use crate::cells::for_each_leaf;
 
 /// Patches the existing records of a batch. Moves rows that cannot be merged to the rejects of the batch, and leaves only records
-/// that do not exist yet, or that have no values. Returns the number of patched records.
+/// that do not exist yet, or that have no values. Returns the number of patched records. Waits for an overloaded server while `waits`
+/// returns true for its error.
 pub async fn patch_existing(
     client: &Client,
     spec: &CollectionSpec,
     batch: &mut Batch,
-    overload_timeout: Duration,
+    waits: impl Fn(&Error) -> bool,
 ) -> Result<u64, Error> {
     let (mut patches, mut rows) = (Vec::new(), Vec::new());
     for (place, record) in
@@ -46,8 +45,9 @@ pub async fn patch_existing(
     if patches.is_empty() {
         return Ok(0);
     }
-    let (patched, conflicts) = patch(client, &spec.name, patches, overload_timeout).await?;
-    let mut conflicts = conflicts.into_iter().peekable();
+    let mut result = client.patch_despite_overload(&spec.name, patches, waits).await?;
+    result.conflicts.sort_by_key(|conflict| conflict.index);
+    let mut conflicts = result.conflicts.into_iter().peekable();
     for (index, (place, record)) in rows.into_iter().enumerate() {
         match conflicts.next_if(|conflict| conflict.index == index) {
             None => {}
@@ -62,7 +62,7 @@ pub async fn patch_existing(
             }
         }
     }
-    Ok(patched)
+    Ok(result.patched)
 }
 
 /// Returns whether a record has neither values nor vectors, so that an existing record with its key stays as it is.
@@ -75,32 +75,6 @@ pub fn has_no_values(record: &Record) -> bool {
         })
     }
     record.vectors.is_empty() && is_blank(&record.payload)
-}
-
-/// Sends patches and retries while the server is overloaded. A repeated patch has no further effect. Returns the number of
-/// patched records, and the conflicts in the order of the patches.
-async fn patch(
-    client: &Client,
-    collection: &str,
-    patches: Vec<Patch>,
-    overload_timeout: Duration,
-) -> Result<(u64, Vec<Conflict>), Error> {
-    let started = Instant::now();
-    loop {
-        let error = match client.patch(collection, patches.clone()).await {
-            Ok(mut result) => {
-                result.conflicts.sort_by_key(|conflict| conflict.index);
-                return Ok((result.patched, result.conflicts));
-            }
-            Err(error) => error,
-        };
-        match error.kind() {
-            ErrorKind::Wait(pause) if started.elapsed() < overload_timeout => {
-                tokio::time::sleep(*pause).await
-            }
-            _ => return Err(error),
-        }
-    }
 }
 
 /// Returns the patch that sets each field with a value and each vector of the record, or the reason why there is none.

@@ -10,6 +10,7 @@ use flotilla_proto::record::{Payload, Value};
 use flotilla_proto::similar_names::most_similar;
 
 use super::batches::{Batch, Batches, RowContent};
+use super::csv::{delimiter_beside, delimiter_name};
 use super::source::SAMPLE_ROWS;
 use crate::cells::for_each_leaf;
 use crate::json;
@@ -52,7 +53,7 @@ impl NamedFields {
                     self.add(&batch);
                 }
             }
-            None => batches.look_ahead(SAMPLE_ROWS, |batch| {
+            None => batches.read_ahead(SAMPLE_ROWS, |batch| {
                 self.add(batch);
                 Ok(if self.are_found() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?,
@@ -93,7 +94,7 @@ impl NamedFields {
             }
         };
         payload.keys().for_each(|name| add(name));
-        // Returns an error for names with dots, which `payload.keys()` contains.
+        // Names with dots are paths in the options, too.
         let _ = for_each_leaf(payload, &|_| false, &mut |path, _| add(path));
     }
 
@@ -104,9 +105,14 @@ impl NamedFields {
     fn check(&self) -> anyhow::Result<()> {
         let Some((option, field)) = self.missing.first().filter(|_| self.rows > 0) else { return Ok(()) };
         let others = || self.known.iter().map(String::as_str).filter(|name| name != field);
-        let hint = match most_similar(field, others()) {
-            Some(similar) => format!("did you mean `{similar}`?"),
-            None => {
+        let several = others().find_map(|name| Some((name, delimiter_beside(field, name)?)));
+        let hint = match (several, most_similar(field, others())) {
+            (Some((name, delimiter)), _) => format!(
+                "the column `{name}` contains this name; if it consists of several columns, set --delimiter to {}",
+                delimiter_name(delimiter)
+            ),
+            (None, Some(similar)) => format!("did you mean `{similar}`?"),
+            (None, None) => {
                 let names: Vec<&str> = others().take(NAMES_SHOWN_MAX).collect();
                 let more = if others().nth(NAMES_SHOWN_MAX).is_some() { ", .." } else { "" };
                 format!("the rows have [{}{more}]", names.join(", "))
@@ -143,6 +149,11 @@ mod tests {
         assert_eq!(
             error_of("zz", None, vec![Record::new(0).field("id", 7)]).unwrap(),
             "--key: none of 1 rows has a value in the field `zz`; the rows have [id]"
+        );
+        assert_eq!(
+            error_of("id", None, vec![Record::new(0).field("id;name", "7;a")]).unwrap(),
+            "--key: none of 1 rows has a value in the field `id`; the column `id;name` contains this name; if it consists of several \
+             columns, set --delimiter to `;`"
         );
         assert_eq!(error_of("id", None, Vec::new()), None, "an empty input has no fields");
     }

@@ -16,6 +16,7 @@ use super::dry_run;
 use super::field_types::FieldTypeInference;
 use super::records::RowPosition;
 use super::send;
+use crate::output;
 
 /// Options for the vectors of a new collection.
 #[derive(Args, Debug)]
@@ -133,7 +134,6 @@ pub struct VectorSettings {
     pub datatype: Datatype,
     /// The distance metric.
     pub distance: Option<Distance>,
-    /// The index.
     pub index: Option<IndexKind>,
 }
 
@@ -219,7 +219,8 @@ pub async fn create(client: &Client, mut spec: CollectionSpec) -> anyhow::Result
         created = client.create_collection(&spec).await;
     }
     let created = created.context("creating the collection")?.spec;
-    eprintln!("created collection `{}`, {} declared fields", created.name, created.fields.len());
+    let fields = output::counted(created.fields.len() as u64, "declared field");
+    eprintln!("created collection `{}`, {fields}", created.name);
     Ok(created)
 }
 

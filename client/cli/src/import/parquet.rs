@@ -1,10 +1,10 @@
 //! Reads records from Parquet, row by row.
 //!
-//! Each column becomes a field of the same name: `owner.team` is the field `team` in the map `owner`. Text, integers,
-//! floats, booleans, lists, structs and maps keep their type. JSON columns are parsed. Dates and timestamps of every unit
-//! become RFC 3339 text with microseconds, and decimals, UUIDs and times of day become numbers or text ([`scalars`]). NaN and
-//! null values become null, or are omitted within a map. The reader rejects files with binary columns that are not UTF-8, and
-//! names the column.
+//! Each column becomes a field of the same name, without dots at its end: `owner.team` is the field `team` in the map `owner`, unless
+//! a column `owner` contains other values. Text, integers, floats, booleans, lists, structs and maps keep their type. JSON columns are
+//! parsed. Dates and timestamps of every unit become RFC 3339 text with microseconds, and decimals, UUIDs and times of day become
+//! numbers or text ([`scalars`]). NaN and null values become null, or are omitted within a map. The reader rejects files with binary
+//! columns that are not UTF-8, and names the column.
 //!
 //! Exported files contain whole records and the schema of their collection ([`export_layout`]). Other programs that write such a
 //! file again remove the schema ([`edited_export`]).
@@ -29,12 +29,12 @@ use parquet::file::reader::{ChunkReader, FileReader as _, Length};
 use parquet::file::serialized_reader::SerializedFileReader;
 use parquet::record::reader::RowIter;
 use parquet::record::{Field, Row as Fields};
-use parquet::schema::types::ColumnDescriptor;
+use parquet::schema::types::{ColumnDescriptor, TypePtr};
 
 use self::column_tree::ColumnTree;
 use self::int96::Int96Columns;
-use super::csv::VECTOR_PREFIX;
-use super::records::{InvalidRow, RowResult, insert_at_path};
+use super::csv::{VECTOR_PREFIX, field_name};
+use super::records::{InvalidRow, RowResult, column_path, insert_at_path, without_final_dots};
 use crate::datetime::rfc3339;
 use crate::files;
 use crate::json;
@@ -102,14 +102,23 @@ impl ParquetRecordReader {
             })
             .collect();
         let tree = ColumnTree::new(metadata.schema_descr().root_schema(), &mut conversions.into_iter());
-        let path_of = |name: &str| match check_path("name", name) {
-            Ok(_) => name.split('.').map(str::to_owned).collect(),
+        let fields = metadata.schema_descr().root_schema().get_fields();
+        let layout = ExportLayout::read(metadata);
+        if layout.is_none() {
+            check_names(fields.iter().map(|field| field.name()))?;
+        }
+        let is_edited_export = layout.is_none() && edited_export::has_its_columns(fields);
+        // The special columns of an export are not fields.
+        let has_special_columns = layout.is_some() || is_edited_export;
+        let has_values = |name: &str| {
+            let is_column = |field: &TypePtr| field.is_primitive() && field_name(field.name()) == name;
+            !has_special_columns && fields.iter().any(is_column)
+        };
+        let path_of = |name: &str| match check_path("name", field_name(name)) {
+            Ok(_) => column_path(field_name(name), has_values),
             Err(_) => vec![name.to_owned()],
         };
-        let fields = metadata.schema_descr().root_schema().get_fields();
         let paths = fields.iter().map(|field| (field.name().to_owned(), path_of(field.name()))).collect();
-        let layout = ExportLayout::read(metadata);
-        let is_edited_export = layout.is_none() && edited_export::has_its_columns(fields);
         let int96 = match int96.is_empty() {
             true => None,
             false => Some(Int96Columns::new(catch_panics(|| SerializedFileReader::new(source))?, int96)),
@@ -137,6 +146,7 @@ impl ParquetRecordReader {
             true => edited_export::restored(payload),
             false => payload,
         });
+        let payload = payload.and_then(without_final_dots);
         Ok(Some(payload.map_err(|reason| InvalidRow::new(reason, b""))))
     }
 
@@ -218,9 +228,11 @@ impl ParquetRecordReader {
             (ColumnTree::Column(ValueConversion::Int96(column)), Field::TimestampMillis(_)) => {
                 datetime_value(self.int96.as_ref().and_then(|int96| int96.next_micros(*column)))
             }
-            (ColumnTree::Column(ValueConversion::Json), Field::Str(text)) => serde_json::from_str(text)
-                .map(json::value_from)
-                .map_err(|error| format!("not JSON ({error})")),
+            (ColumnTree::Column(ValueConversion::Json), Field::Str(text)) => {
+                let json = serde_json::from_str(text).map_err(|error| format!("not JSON ({error})"))?;
+                json::check_numbers(&json, text.as_bytes())?;
+                Ok(json::value_from(json))
+            }
             (ColumnTree::Column(ValueConversion::Uuid), Field::Bytes(bytes)) => scalars::uuid(bytes.data()),
             (ColumnTree::Column(ValueConversion::TimeNanos), Field::Long(nanos)) => {
                 scalars::time_of_day(u64::try_from(*nanos).ok())
@@ -256,6 +268,21 @@ fn catch_panics<T>(read: impl FnOnce() -> ParquetResult<T>) -> anyhow::Result<T>
         Ok(result) => Ok(result?),
         Err(_) => anyhow::bail!("the file is corrupt"),
     }
+}
+
+/// Rejects columns that differ only in the dots at the end of their names.
+fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
+    let mut columns: HashMap<&str, &str> = HashMap::new();
+    for name in names {
+        let other = columns.insert(field_name(name), name).filter(|other| *other != name);
+        if let Some(other) = other {
+            anyhow::bail!(
+                "the columns `{other}` and `{name}` would have the same name, because names cannot end with a dot; rename one of \
+                 them"
+            );
+        }
+    }
+    Ok(())
 }
 
 fn check_column_type(column: &ColumnDescriptor) -> anyhow::Result<()> {

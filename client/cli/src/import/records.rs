@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::Path;
 
-use flotilla_proto::record::{Key, Payload, Record, Value};
+use flotilla_proto::record::{Key, Payload, Record, Value, names_on_path};
 
-use super::csv::CsvRecordReader;
+use super::csv::{CsvRecordReader, field_name};
 use super::jsonl::JsonlRecordReader;
 use super::parquet::ParquetRecordReader;
 use super::source::ImportSource;
@@ -52,6 +52,55 @@ impl InvalidRow {
 /// A parsed or an invalid row.
 pub type RowResult = Result<Payload, InvalidRow>;
 
+/// Removes the dots at the end of all field names, which filters cannot contain. Also changes the names in lists.
+///
+/// # Errors
+/// Returns an error with both names if two fields would have the same name.
+pub(super) fn without_final_dots(mut fields: Payload) -> Result<Payload, String> {
+    rename_fields(&mut fields)?;
+    Ok(fields)
+}
+
+fn rename_fields(fields: &mut Payload) -> Result<(), String> {
+    let is_renamed = |name: &&String| name.ends_with('.') && !field_name(name).is_empty();
+    for name in fields.keys().filter(is_renamed).cloned().collect::<Vec<String>>() {
+        let new_name = field_name(&name);
+        if fields.contains_key(new_name) {
+            return Err(format!(
+                "the fields `{new_name}` and `{name}` would have the same name, because names cannot end with a dot; rename one of \
+                 them"
+            ));
+        }
+        if let Some(value) = fields.remove(&name) {
+            fields.insert(new_name.to_owned(), value);
+        }
+    }
+    fields.values_mut().try_for_each(rename_fields_in)
+}
+
+fn rename_fields_in(value: &mut Value) -> Result<(), String> {
+    match value {
+        Value::Map(fields) => rename_fields(fields),
+        Value::List(items) => items.iter_mut().try_for_each(rename_fields_in),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the column that contains a parent of the field `name`: for `owner.team`, the column `owner`. `has_values` returns whether a
+/// column with a name exists and contains values instead of maps.
+pub(super) fn parent_column(name: &str, has_values: impl Fn(&str) -> bool) -> Option<&str> {
+    names_on_path(name).find(|parent| *parent != name && has_values(parent))
+}
+
+/// Returns the path to the field of a column. A dot creates a subfield, except if another column contains the values of its
+/// parent.
+pub(super) fn column_path(name: &str, has_values: impl Fn(&str) -> bool) -> Vec<String> {
+    match parent_column(name, has_values) {
+        Some(_) => vec![name.to_owned()],
+        None => name.split('.').map(str::to_owned).collect(),
+    }
+}
+
 /// Inserts a value at a path. Returns `false` if the path or a part of it already has a value.
 #[must_use]
 pub(super) fn insert_at_path(payload: &mut Payload, steps: &[String], value: Value) -> bool {
@@ -78,13 +127,10 @@ pub struct Records {
     collection: Option<serde_json::Value>,
 }
 
-/// Source of the rows.
 pub(super) enum RowSource {
-    /// JSON Lines.
+    /// JSON Lines or a JSON array.
     Jsonl(JsonlRecordReader),
-    /// CSV.
     Csv(Box<CsvRecordReader>),
-    /// Parquet.
     Parquet(Box<ParquetRecordReader>),
     /// No file: this many empty records, which only get a key and a vector.
     Empty(u64),
@@ -122,7 +168,7 @@ impl Records {
         matches!(&self.rows, RowSource::Jsonl(file) if file.starts_with_whole_record())
     }
 
-    /// Returns the next row, or `None` at the end. Reading can continue after a [`InvalidRow`], but not after an error.
+    /// Returns the next row, or `None` at the end. Reading can continue after an [`InvalidRow`], but not after an error.
     pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
         Ok(match &mut self.rows {
             RowSource::Jsonl(file) => file.next_row()?,
@@ -136,7 +182,7 @@ impl Records {
         })
     }
 
-    /// Sets the column that contains the keys.
+    /// Reads the record keys from this column. Has no effect on files other than CSV.
     pub fn keyed_by(mut self, column: Option<&str>) -> Records {
         if let (RowSource::Csv(file), Some(column)) = (&mut self.rows, column) {
             file.set_key_column(column);

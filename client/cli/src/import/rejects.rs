@@ -13,7 +13,7 @@ use super::batches::{RejectedRow, RowContent};
 use crate::files;
 use crate::json;
 
-/// The rejects file.
+/// A JSON Lines file with the rejected rows of an import, up to a maximum number of rows.
 pub struct RejectsFile {
     file: files::File,
     count: u64,

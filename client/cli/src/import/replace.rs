@@ -2,7 +2,8 @@
 
 use std::io::Write as _;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
 use flotilla_client::{Client, Filter, ReplaceResult};
 use flotilla_proto::record::Record;
 use flotilla_proto::schema::CollectionSpec;
@@ -12,41 +13,91 @@ use tokio::sync::mpsc;
 use super::batches::Batches;
 use super::send::reject_invalid_records;
 use crate::progress::Progress;
-use crate::record_selector;
+use crate::{filter_arg, record_selector};
 
 /// Maximum number of batches to read ahead.
 const BATCHES_AHEAD: usize = 2;
 
-/// Replaces all records that match `filter` with the imported records. The first invalid row aborts the import without any
-/// change, and so does a filter that matches records in spite of an unknown field, unless `allow_unknown_fields` is set.
-pub async fn replace(
+/// Options of a replacement.
+#[derive(Args, Debug)]
+pub struct ReplaceArgs {
+    /// Atomically replace all records that match this filter with the records of the file. Each new record must match the
+    /// filter
+    #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse, allow_hyphen_values = true,
+          conflicts_with_all = ["mode", "ttl", "rejects", "resume"])]
+    pub replace: Option<Filter>,
+    /// With --replace: accept a filter on fields that neither the schema nor any record has
+    #[arg(long, requires = "replace")]
+    allow_unknown_fields: bool,
+    /// With --replace: confirm that the file is complete, although it is empty or has less than half as many records as match the
+    /// filter
+    #[arg(long, requires = "replace")]
+    yes: bool,
+}
+
+impl ReplaceArgs {
+    /// Replaces all records that match `filter` with the imported records.
+    ///
+    /// # Errors
+    /// Nothing changes if a row is invalid, if the filter matches records in spite of an unknown field, or if the input has so few
+    /// records that it is probably incomplete. Options accept the last two cases.
+    pub async fn run(
+        &self,
+        client: &Client,
+        spec: CollectionSpec,
+        filter: &Filter,
+        batches: Batches,
+        progress: Progress,
+    ) -> anyhow::Result<ReplaceResult> {
+        // If the filter matches records in spite of an unknown field, the name is probably misspelled. If it matches none, the
+        // import adds the first records with this field.
+        let matching = client.count(&spec.name, Some(filter)).await?;
+        if matching.count > 0 {
+            record_selector::check_warnings(&matching.coverage, self.allow_unknown_fields)?;
+        }
+        let replaced = if self.yes { 0 } else { matching.count };
+        replace(client, spec, filter.clone(), replaced, batches, progress).await
+    }
+}
+
+/// Rejects an input with less than half as many records as it replaces. Such an input is usually the output of a program that
+/// failed.
+fn check_complete(records: u64, replaced: u64) -> anyhow::Result<()> {
+    let deleted = replaced.saturating_sub(records);
+    ensure!(
+        records >= deleted,
+        "the input has {records} records, but {replaced} records match the filter: this would delete at least {deleted} records; \
+         use --yes to confirm"
+    );
+    Ok(())
+}
+
+/// Replaces the records. `replaced` is the number of records that match the filter, or 0 if the input may have any size.
+async fn replace(
     client: &Client,
     spec: CollectionSpec,
     filter: Filter,
-    allow_unknown_fields: bool,
+    replaced: u64,
     mut batches: Batches,
     progress: Progress,
 ) -> anyhow::Result<ReplaceResult> {
     // `None` marks the end of the set. If the channel closes without it, the set is incomplete.
     let (sender, receiver) = mpsc::channel::<Option<Vec<Record>>>(BATCHES_AHEAD);
     let name = spec.name.clone();
-    // If the filter matches records in spite of an unknown field, the name is probably misspelled. If it matches none, the import
-    // adds the first records with this field.
-    let matching = client.count(&name, Some(&filter)).await?;
-    if matching.count > 0 {
-        record_selector::check_warnings(&matching.coverage, allow_unknown_fields)?;
-    }
     let reader = tokio::task::spawn_blocking(move || -> anyhow::Result<()> {
+        let mut records = 0;
         while let Some(batch) = batches.next_batch()? {
             let batch = reject_invalid_records(&spec, batch);
             if let Some(reject) = batch.rejects.first() {
                 bail!("{}: {}", reject.place, reject.reason);
             }
+            records += batch.records.len() as u64;
             progress.advance(batch.records.len() as u64);
             if sender.blocking_send(Some(batch.records)).is_err() {
                 return Ok(());
             }
         }
+        check_complete(records, replaced)?;
         progress.finish();
         let _ = sender.blocking_send(None);
         Ok(())
@@ -82,4 +133,20 @@ pub fn report(result: &ReplaceResult, without_vector: u64, seconds: f64) -> anyh
         line["without_vector"] = without_vector.into();
     }
     Ok(writeln!(std::io::stdout().lock(), "{line}")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_inputs_are_rejected() {
+        for (records, replaced) in [(0, 0), (1, 1), (1, 2), (50, 100), (200, 100), (5, 0)] {
+            assert!(check_complete(records, replaced).is_ok(), "{records} {replaced}");
+        }
+        for (records, replaced) in [(0, 1), (1, 3), (49, 100)] {
+            let error = check_complete(records, replaced).unwrap_err().to_string();
+            assert!(error.contains(&format!("delete at least {} records", replaced - records)), "{error}");
+        }
+    }
 }

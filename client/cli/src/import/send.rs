@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use flotilla_client::{Client, Error, UpsertResult, WriteMode};
+use flotilla_proto::api_error::TenantLimit;
 use flotilla_proto::record::Record;
 use flotilla_proto::schema::CollectionSpec;
 use tokio::sync::mpsc;
@@ -27,7 +28,7 @@ const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of batches that wait for a worker.
 const BATCHES_AHEAD: usize = 2;
 
-/// Summary of an import.
+/// Numbers of written, rejected and skipped rows of an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportSummary {
     /// Number of acknowledged records.
@@ -78,6 +79,8 @@ pub struct ImportSink {
     records: AtomicU64,
     inserted: AtomicU64,
     conflicts: AtomicU64,
+    /// The reasons for which the import has waited, without numbers.
+    wait_reasons: Mutex<BTreeSet<String>>,
 }
 
 impl ImportSink {
@@ -100,6 +103,7 @@ impl ImportSink {
             records: AtomicU64::new(0),
             inserted: AtomicU64::new(0),
             conflicts: AtomicU64::new(0),
+            wait_reasons: Mutex::default(),
         }
     }
 
@@ -167,8 +171,9 @@ impl ImportSink {
                     break;
                 }
             }
-            let (name, records) = (&self.spec.name, &batch.records);
-            let written = upsert(&self.client, name, records, self.mode, self.ttl);
+            let (name, records, started) = (&self.spec.name, &batch.records, Instant::now());
+            let waits = |error: &Error| self.waits(error, started);
+            let written = self.client.upsert_despite_overload(name, records, self.mode, self.ttl, waits);
             match written.await {
                 // An earlier row of the batch has the same key, so the next attempt merges these records.
                 Ok(result) if self.merges && !result.conflicts.is_empty() => {
@@ -200,13 +205,32 @@ impl ImportSink {
 
     /// Patches the existing records of a batch, so that it contains only new ones.
     async fn merge_existing(&self, batch: &mut Batch) -> anyhow::Result<()> {
-        match merge::patch_existing(&self.client, &self.spec, batch, OVERLOAD_TIMEOUT).await {
+        let started = Instant::now();
+        let waits = |error: &Error| self.waits(error, started);
+        match merge::patch_existing(&self.client, &self.spec, batch, waits).await {
             Ok(patched) => {
                 self.add_written(patched, 0);
                 self.add_rejects(batch)
             }
             Err(error) => Err(anyhow::Error::from(error).context("merging a batch")),
         }
+    }
+
+    /// Returns whether a batch waits for the server after this error. `started` is the time of its first attempt. Prints each reason
+    /// once.
+    fn waits(&self, error: &Error, started: Instant) -> bool {
+        // The number of vectors does not decrease by itself.
+        let is_permanent = error.tenant_limit() == Some(TenantLimit::Vectors.name());
+        if is_permanent || started.elapsed() >= OVERLOAD_TIMEOUT {
+            return false;
+        }
+        let message = error.to_string();
+        // Each message can contain other numbers, such as the delay.
+        let reason = message.chars().filter(|c| !c.is_ascii_digit()).collect();
+        if self.wait_reasons.lock().unwrap_or_else(PoisonError::into_inner).insert(reason) {
+            self.progress.print(&format!("the import waits for the server: {message}"));
+        }
+        true
     }
 
     fn add_written(&self, records: u64, inserted: u64) {
@@ -295,7 +319,9 @@ pub async fn upsert(
     mode: WriteMode,
     ttl: Duration,
 ) -> Result<UpsertResult, Error> {
-    client.upsert_despite_overload(collection, records, mode, ttl, OVERLOAD_TIMEOUT).await
+    let started = Instant::now();
+    let waits = |_: &Error| started.elapsed() < OVERLOAD_TIMEOUT;
+    client.upsert_despite_overload(collection, records, mode, ttl, waits).await
 }
 
 /// Reads all batches and writes them with this number of workers, in the order of the rows for each key. Stops at the first error.
@@ -342,7 +368,6 @@ async fn run_worker(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Record;
     use flotilla_proto::schema::FieldType;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Opens the input of an import: a file or standard input, in one of several formats.
 //!
-//! Files are read twice: a first pass counts the rows and infers the CSV column types before anything is written. Standard
+//! Files are read several times: all rows are counted and the CSV column types inferred before anything is written. Standard
 //! input can only be read once, so its types are inferred from the first [`SAMPLE_ROWS`] rows, which are buffered. Later
 //! rows that do not fit these types are rejected.
 //!
@@ -15,7 +15,9 @@ use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use flotilla_proto::schema::FieldType;
 
-use super::csv::{ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, decimal_mark, detect_delimiter};
+use super::csv::{
+    ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, decimal_mark, delimiter_name, detect_delimiter,
+};
 use super::encoding::{Encoding, Utf8Converter};
 use super::jsonl::JsonlRecordReader;
 use super::parquet::ParquetRecordReader;
@@ -64,12 +66,12 @@ pub struct FormatArgs {
     /// CSV delimiter: a character or `tab` [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = csv::delimiter)]
     delimiter: Option<u8>,
-    /// Decimal mark of numbers in CSV: `.` or `,` [default: detected]
+    /// Decimal mark of numbers in CSV: `.` or `,`. The other one then separates thousands [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = decimal_mark)]
     decimal: Option<DecimalMark>,
     /// Text that means a missing value in the number, boolean and datetime columns of CSV, such as `k.A.`; can be repeated. Empty
-    /// cells, `-`, `NA`, `N/A` and `NULL` always do
-    #[arg(long, value_name = "TEXT")]
+    /// cells, `-`, `NA`, `N/A`, `NaN`, `NULL` and `None` are always missing values
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     missing: Vec<String>,
     /// Encoding of CSV and JSON [default: detected]
     #[arg(long, value_enum)]
@@ -196,7 +198,7 @@ impl ImportSource {
         self.encoding = self.encoding.or(detected);
         let mut start = Vec::new();
         self.file(path)?.take(START_BYTES).read_to_end(&mut start)?;
-        let delimiter = self.delimiter_of(&start);
+        let delimiter = self.delimiter_of(&start)?;
         self.column_types = std::mem::take(&mut self.column_types).with_decimal(self.decimal_with(delimiter));
         let input = self.file(path)?;
         let rows = self.column_types.infer(input, delimiter)?;
@@ -207,8 +209,8 @@ impl ImportSource {
     }
 
     /// Returns the delimiter of a CSV file with this start in UTF-8.
-    fn delimiter_of(&self, start: &[u8]) -> u8 {
-        self.delimiter.unwrap_or_else(|| detect_delimiter(start, self.default_delimiter()))
+    fn delimiter_of(&self, start: &[u8]) -> anyhow::Result<u8> {
+        self.delimiter.map_or_else(|| detect_delimiter(start, self.default_delimiter()), Ok)
     }
 
     fn default_delimiter(&self) -> u8 {
@@ -225,9 +227,7 @@ impl ImportSource {
     fn print_notation(&self, delimiter: u8, encoding: Option<Encoding>, has_decimal_comma: bool) {
         let mut found = Vec::new();
         if self.delimiter.is_none() && delimiter != self.default_delimiter() {
-            let delimiter =
-                if delimiter == b'\t' { "tab".to_owned() } else { format!("`{}`", char::from(delimiter)) };
-            found.push(format!("delimiter {delimiter}"));
+            found.push(format!("delimiter {}", delimiter_name(delimiter)));
         }
         if let Some(encoding) = encoding.filter(|encoding| *encoding != Encoding::Utf8) {
             found.push(format!("encoding {}", encoding.name()));
@@ -273,7 +273,7 @@ impl ImportSource {
             }
             (Format::Csv, None) => {
                 let (input, start, encoding) = self.stdin()?;
-                let delimiter = self.delimiter_of(&start);
+                let delimiter = self.delimiter_of(&start)?;
                 let column_types = self.column_types.clone().with_decimal(self.decimal_with(delimiter));
                 let file = CsvRecordReader::open(input, delimiter, column_types, SAMPLE_ROWS)?;
                 self.print_notation(delimiter, encoding, file.has_decimal_comma());
@@ -300,6 +300,7 @@ impl ImportSource {
         let length = if self.format == Format::Csv { START_BYTES } else { 3 };
         std::io::stdin().take(length).read_to_end(&mut bytes)?;
         let detected = match self.format {
+            Format::Csv if bytes.len() as u64 == length => Encoding::detect_start(&bytes)?,
             Format::Csv => Encoding::detect(&bytes[..])?,
             Format::Jsonl | Format::Parquet => Encoding::marked(&bytes[..])?,
         };

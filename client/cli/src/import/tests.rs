@@ -244,6 +244,73 @@ async fn misspelled_fields_are_rejected_before_the_first_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_without_vectors_need_an_option() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = flotilla::open(dir.path().join("data")).await.unwrap();
+    let write = |name: &str, text: &str| {
+        let path = dir.path().join(name);
+        std::fs::write(&path, text).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    let first = write("first.jsonl", r#"{"key": 1, "payload": {}, "vectors": {"default": [1, 2]}}"#);
+    let whole = write("whole.jsonl", r#"{"key": 1, "payload": {"n": 1}}"#);
+    let plain = write("plain.csv", "id,n\n1,2\n");
+    let (first, whole, plain) = (first.as_str(), whole.as_str(), plain.as_str());
+    let run = async |args: &[&str]| {
+        import(&client, &[&["--collection", "c", "--records"][..], args].concat()).await
+    };
+    run(&[first, "--whole-records", "--create", "--distance", "dot"]).await.unwrap();
+    for args in [&[whole, "--whole-records"][..], &[plain, "--key", "id"]] {
+        let error = format!("{:#}", run(args).await.unwrap_err());
+        assert!(error.contains("the collection has vectors, but the records have none"), "{error}");
+        run(&[args, &["--mode", "merge"]].concat()).await.unwrap();
+        assert_eq!(record(&client, 1).await.vectors["default"], vec![1.0, 2.0].into());
+    }
+    run(&[plain, "--key", "id", "--without-vectors"]).await.unwrap();
+    assert!(record(&client, 1).await.vectors.is_empty());
+    client.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn import_of_one_vector_keeps_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = flotilla::open(dir.path().join("data")).await.unwrap();
+    let (whole, export) = (dir.path().join("whole.jsonl"), dir.path().join("export.csv"));
+    std::fs::write(&whole, r#"{"key": 1, "payload": {"n": 1}, "vectors": {"a": [1, 2], "b": [3, 4]}}"#)
+        .unwrap();
+    std::fs::write(&export, "key,n,vector:a,vector:b\n1,5,\"[5,6]\",\"[7,8]\"\n2,6,\"[1,0]\",\"[0,1]\"\n")
+        .unwrap();
+    let (whole, export) = (whole.to_str().unwrap(), export.to_str().unwrap());
+    let run = async |args: &[&str]| {
+        import(&client, &[&["--collection", "c", "--records"][..], args].concat()).await
+    };
+    run(&[whole, "--whole-records", "--create", "--distance", "dot"]).await.unwrap();
+    let error = format!("{:#}", run(&[export]).await.unwrap_err());
+    let expected = "set --mode merge --key key --vector-field vector:a --vector-name a, then the same with --vector-field vector:b \
+                    --vector-name b";
+    assert!(error.contains(expected), "{error}");
+    let of = |field, name| [export, "--key", "key", "--vector-field", field, "--vector-name", name];
+    let (a, b) = (of("vector:a", "a"), of("vector:b", "b"));
+    let error = format!("{:#}", run(&a).await.unwrap_err());
+    assert!(error.contains("would lose their other vectors (`b`)"), "{error}");
+    assert_eq!(record(&client, 1).await.vectors["b"], vec![3.0, 4.0].into());
+    for args in [&a, &b] {
+        run(&[&args[..], &["--mode", "merge"]].concat()).await.unwrap();
+    }
+    for (key, n, a, b) in [(1_u64, 5_i64, [5.0_f32, 6.0], [7.0_f32, 8.0]), (2, 6, [1.0, 0.0], [0.0, 1.0])] {
+        let record = record(&client, key).await;
+        assert_eq!(record.payload, [("n".to_owned(), n.into())].into());
+        assert_eq!(
+            record.vectors,
+            [("a".to_owned(), a.to_vec().into()), ("b".to_owned(), b.to_vec().into())].into()
+        );
+    }
+    run(&[&a[..], &["--without-vectors"]].concat()).await.unwrap();
+    assert!(!record(&client, 1).await.vectors.contains_key("b"));
+    client.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whole_records_can_create_a_collection() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();

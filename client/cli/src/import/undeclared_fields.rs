@@ -3,51 +3,131 @@
 //! In undeclared fields, dates are compared as text. A column of a CSV file can also contain numbers in one file and text in the
 //! next.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use flotilla_proto::record::names_on_path;
+use flotilla_client::{Aggregate, Aggregation, AggregationResult, Client};
+use flotilla_proto::limits::{AGGREGATIONS_MAX, FIELDS_MAX};
+use flotilla_proto::record::{Value, names_on_path};
 use flotilla_proto::schema::{CollectionSpec, FieldType};
 
 use super::batches::{Batch, Batches};
 use super::field_types::FieldTypeInference;
 
-/// Maximum number of fields in the note.
-const FIELDS_SHOWN_MAX: usize = 8;
+/// Maximum time for searching the existing records for text.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Prints which fields of the first batch an existing collection does not declare, except for whole records.
-pub fn print(
-    spec: &CollectionSpec,
-    batches: &mut Batches,
-    key: Option<&str>,
-    is_csv: bool,
-) -> anyhow::Result<()> {
-    batches.look_ahead(1, |batch| {
-        if let Some(note) = note(spec, batch, key, is_csv).filter(|_| !batch.whole) {
-            eprintln!("{note}");
-        }
-        Ok(ControlFlow::Break(()))
-    })
+/// Fields of a file that an existing collection does not declare.
+#[derive(Debug, Default)]
+pub struct UndeclaredFields {
+    /// The types to declare: of all fields for CSV, and of those with dates for other formats. If these are more than the collection
+    /// can declare, only the fields with the most values.
+    types: BTreeMap<String, FieldType>,
+    /// Number of fields beyond this maximum.
+    omitted: usize,
+    /// Fields with numbers in the file and text in existing records.
+    with_text: Vec<String>,
 }
 
-/// Returns a note with the command that declares the fields of a batch: all for CSV, and those with dates for other formats.
-fn note(spec: &CollectionSpec, batch: &Batch, key: Option<&str>, is_csv: bool) -> Option<String> {
-    let mut inference = FieldTypeInference::default();
-    batch.records.iter().for_each(|record| inference.add(&record.payload));
-    let is_declared = |path: &str| names_on_path(path).any(|name| spec.fields.contains_key(name));
-    let mut options = String::new();
-    let types = inference.types().into_iter().filter(|(path, kind)| {
-        (is_csv || *kind == FieldType::Datetime) && key != Some(path.as_str()) && !is_declared(path)
-    });
-    for (path, kind) in types.take(FIELDS_SHOWN_MAX) {
-        options.push_str(&format!(" --field '{path}:{}'", kind.name()));
+impl UndeclaredFields {
+    /// Returns the fields of the first batch. Whole records have none.
+    pub fn of_first(
+        spec: &CollectionSpec,
+        batches: &mut Batches,
+        key: Option<&str>,
+        is_csv: bool,
+    ) -> anyhow::Result<UndeclaredFields> {
+        let mut fields = UndeclaredFields::default();
+        batches.read_ahead(1, |batch| {
+            if !batch.whole {
+                fields = UndeclaredFields::of(spec, batch, key, is_csv);
+            }
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(fields)
     }
-    (!spec.strict && !options.is_empty()).then(|| {
-        format!(
-            "the collection does not declare some fields of the file: it compares their dates as text, and another file can \
-             have other types; to declare them, run `flotilla collections update {}{options}`",
-            spec.name
-        )
-    })
+
+    fn of(spec: &CollectionSpec, batch: &Batch, key: Option<&str>, is_csv: bool) -> UndeclaredFields {
+        if spec.strict {
+            return UndeclaredFields::default();
+        }
+        let mut inference = FieldTypeInference::default();
+        batch.records.iter().for_each(|record| inference.add(&record.payload));
+        let is_declared = |path: &str| names_on_path(path).any(|name| spec.fields.contains_key(name));
+        let mut types = inference.all_types();
+        types.retain(|(path, kind)| {
+            (is_csv || *kind == FieldType::Datetime) && key != Some(path.as_str()) && !is_declared(path)
+        });
+        let free = FIELDS_MAX.saturating_sub(spec.fields.len());
+        let omitted = types.len().saturating_sub(free);
+        UndeclaredFields { types: types.into_iter().take(free).collect(), omitted, with_text: Vec::new() }
+    }
+
+    /// Prints a note with the command that declares the fields, if there are any.
+    pub async fn print(mut self, client: &Client, collection: &str) {
+        self.find_text(client, collection).await;
+        if let Some(note) = self.note(collection) {
+            eprintln!("{note}");
+        }
+    }
+
+    /// Selects the type `keyword` for numbers if existing records have text in the same field, such as the code `0042`.
+    async fn find_text(&mut self, client: &Client, collection: &str) {
+        let numbers = self.types.iter().filter(|(_, kind)| is_number(**kind)).take(AGGREGATIONS_MAX);
+        let request = numbers.fold(None, |request: Option<Aggregate>, (path, _)| {
+            // Every text is at least as large as the empty one, and is not comparable with numbers.
+            let texts = Aggregation::ranges(path, [(Some(Value::from("")), None)]);
+            Some(request.unwrap_or_default().with(path, texts))
+        });
+        let Some(request) = request else { return };
+        // Without a result, the note contains only a general warning.
+        let search = tokio::time::timeout(SEARCH_TIME_MAX, client.aggregate(collection, request));
+        let Ok(Ok(found)) = search.await else { return };
+        for (path, texts) in found.results {
+            if matches!(texts, AggregationResult::Buckets { buckets, .. } if buckets.iter().any(|b| b.count > 0))
+            {
+                self.types.insert(path.clone(), FieldType::Keyword);
+                self.with_text.push(path);
+            }
+        }
+    }
+
+    /// Returns the note, or `None` without fields.
+    fn note(&self, collection: &str) -> Option<String> {
+        if self.types.is_empty() {
+            return None;
+        }
+        let options: String =
+            self.types.iter().map(|(path, kind)| format!(" --field '{path}:{}'", kind.name())).collect();
+        let mut note = format!(
+            "the collection does not declare some fields of the file: it compares their dates as text, and another file can have \
+             other types; to declare them, run `flotilla collections update {collection}{options}`"
+        );
+        if self.omitted > 0 {
+            note.push_str(&format!(
+                "; this command omits {} fields, because a collection can declare at most {FIELDS_MAX}",
+                self.omitted
+            ));
+        }
+        if !self.with_text.is_empty() {
+            note.push_str(&format!(
+                "; existing records have text in `{}`: import the file again after the command, so that its numbers become text",
+                self.with_text.join("`, `")
+            ));
+        }
+        // Filters on a declared number do not find existing text such as `01067`.
+        if self.types.values().any(|kind| is_number(*kind)) {
+            note.push_str(
+                "; existing records can have other types in these fields, and codes such as postal codes need the type `keyword`",
+            );
+        }
+        Some(note)
+    }
+}
+
+fn is_number(kind: FieldType) -> bool {
+    matches!(kind, FieldType::Integer | FieldType::Float)
 }
 
 #[cfg(test)]
@@ -66,11 +146,59 @@ mod tests {
             .field("since", "2026-01-31")
             .field("zip", "01067");
         let batch = Batch { records: vec![record], ..Batch::default() };
-        let csv = note(&spec, &batch, Some("id"), true).unwrap();
+        let note = |spec: &CollectionSpec, is_csv| {
+            UndeclaredFields::of(spec, &batch, Some("id"), is_csv).note(&spec.name)
+        };
+        let csv = note(&spec, true).unwrap();
         assert!(csv.ends_with("update shops --field 'since:datetime' --field 'zip:keyword'`"), "{csv}");
-        let json = note(&spec, &batch, Some("id"), false).unwrap();
+        let json = note(&spec, false).unwrap();
         assert!(json.ends_with("update shops --field 'since:datetime'`"), "{json}");
         spec.strict = true;
-        assert_eq!(note(&spec, &batch, Some("id"), true), None);
+        assert_eq!(note(&spec, true), None);
+    }
+
+    #[test]
+    fn command_declares_as_many_fields_as_possible() {
+        let note_of = |count: usize| {
+            let spec = CollectionSpec { name: "shops".into(), ..CollectionSpec::default() };
+            let record = (0..count).fold(Record::new(1), |record, i| record.field(&format!("f{i:03}"), "A"));
+            let batch = Batch { records: vec![record], ..Batch::default() };
+            UndeclaredFields::of(&spec, &batch, None, true).note("shops").unwrap()
+        };
+        let all = note_of(FIELDS_MAX);
+        assert_eq!(all.matches("--field").count(), FIELDS_MAX);
+        assert!(all.ends_with("--field 'f255:keyword'`"), "{all}");
+        let most = note_of(FIELDS_MAX + 3);
+        assert_eq!(most.matches("--field").count(), FIELDS_MAX);
+        assert!(most.ends_with("omits 3 fields, because a collection can declare at most 256"), "{most}");
+    }
+
+    #[test]
+    fn numbers_that_can_be_codes_are_reported() {
+        let spec = CollectionSpec { name: "shops".into(), ..CollectionSpec::default() };
+        let batch = Batch { records: vec![Record::new(1).field("zip", 10115)], ..Batch::default() };
+        let note = UndeclaredFields::of(&spec, &batch, None, true).note("shops").unwrap();
+        let expected = "--field 'zip:integer'`; existing records can have other types in these fields, and codes such as postal \
+                        codes need the type `keyword`";
+        assert!(note.ends_with(expected), "{note}");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn numbers_with_existing_text_become_keywords() {
+        let dir = tempfile::tempdir().unwrap();
+        let client = flotilla::open(dir.path()).await.unwrap();
+        let spec = CollectionSpec { name: "shops".into(), partitions: 1, ..CollectionSpec::default() };
+        client.create_collection(&spec).await.unwrap();
+        let existing =
+            vec![Record::new(1).field("zip", "01067").field("n", 1), Record::new(2).field("zip", 7)];
+        client.upsert("shops", existing).await.unwrap();
+        let record = Record::new(3).field("zip", 10115).field("n", 2);
+        let batch = Batch { records: vec![record], ..Batch::default() };
+        let mut fields = UndeclaredFields::of(&spec, &batch, None, true);
+        fields.find_text(&client, "shops").await;
+        let note = fields.note("shops").unwrap();
+        assert!(note.contains("--field 'n:integer' --field 'zip:keyword'`"), "{note}");
+        assert!(note.contains("existing records have text in `zip`: import the file again"), "{note}");
+        client.close().await.unwrap();
     }
 }

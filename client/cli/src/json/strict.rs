@@ -1,4 +1,4 @@
-//! Parses JSON without a silent loss: rejects names that occur twice, and integers that would be rounded.
+//! Parses JSON without a silent loss: rejects names that occur twice, and numbers that would be rounded ([`is_rounded`]).
 
 use std::fmt;
 
@@ -6,12 +6,15 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Vis
 use serde_json::error::Category;
 use serde_json::{Map, Value as Json};
 
+use super::rounding::is_rounded;
 use crate::table::truncate;
 
 /// Maximum number of characters of a name or number in an error.
 const SHOWN_CHARS_MAX: usize = 64;
-/// Integers below this number, and above its negative, fit 64 bits.
-const INTEGERS_END: f64 = 9_223_372_036_854_775_808.0;
+/// No number below this one, and above its negative, is rounded.
+const LONG_NUMBERS_START: f64 = 1e11;
+/// The error for a number that no float can contain.
+pub const NUMBER_TOO_LARGE: &str = "the number is too large; the maximum is about 1.8e308";
 
 /// Parses an object. Returns the position and the reason as error.
 pub fn object_from(text: &[u8]) -> Result<Map<String, Json>, String> {
@@ -19,24 +22,32 @@ pub fn object_from(text: &[u8]) -> Result<Map<String, Json>, String> {
         Ok(UniqueNames(json)) => json,
         Err(error) => return Err(reason(text, &error)),
     };
-    check_integers(&json, text)?;
+    check_numbers(&json, text)?;
     match json {
         Json::Object(fields) => Ok(fields),
         _ => Err("not a JSON object".to_owned()),
     }
 }
 
-/// Checks that no integer was rounded when `text` was parsed as `json`.
-pub fn check_integers(json: &Json, text: &[u8]) -> Result<(), String> {
+/// Checks that no number was rounded when `text` was parsed as `json`.
+pub fn check_numbers(json: &Json, text: &[u8]) -> Result<(), String> {
     if has_large_float(json)
-        && let Some(integer) = rounded_integer(text)
+        && let Some(number) = rounded_number(text)
     {
-        let integer = truncate(integer, SHOWN_CHARS_MAX);
-        return Err(format!(
-            "the integer {integer} needs more than 64 bits and would be rounded; write it as text"
-        ));
+        let shown = truncate(number, SHOWN_CHARS_MAX);
+        return Err(match number.contains('.') {
+            true => format!("the decimal {shown} would be rounded; write it as text"),
+            false => {
+                format!("the integer {shown} needs more than 64 bits and would be rounded; write it as text")
+            }
+        });
     }
     Ok(())
+}
+
+/// Returns whether JSON is invalid because of a number such as `1e400`.
+pub fn is_number_too_large(error: &serde_json::Error) -> bool {
+    error.to_string().starts_with("number out of range")
 }
 
 fn reason(text: &[u8], error: &serde_json::Error) -> String {
@@ -47,6 +58,9 @@ fn reason(text: &[u8], error: &serde_json::Error) -> String {
     if std::str::from_utf8(text).is_err() {
         return "not valid UTF-8; files of older programs often need --encoding windows-1252".to_owned();
     }
+    if is_number_too_large(error) {
+        return format!("column {column}: {NUMBER_TOO_LARGE}");
+    }
     let rest = text.get(column.saturating_sub(1)..).filter(|_| error.line() == 1).unwrap_or_default();
     match ["NaN", "Infinity"].into_iter().find(|number| rest.starts_with(number.as_bytes())) {
         Some(number) => format!("column {column}: JSON has no {number}; write null"),
@@ -55,7 +69,7 @@ fn reason(text: &[u8], error: &serde_json::Error) -> String {
 }
 
 /// JSON in which no object contains the same name twice.
-struct UniqueNames(Json);
+pub struct UniqueNames(pub Json);
 
 impl<'de> Deserialize<'de> for UniqueNames {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<UniqueNames, D::Error> {
@@ -121,18 +135,20 @@ impl<'de> Visitor<'de> for UniqueNamesVisitor {
     }
 }
 
-/// Returns whether a number was converted to a float that may have been an integer beyond 64 bits.
+/// Returns whether a number was converted to a float that may have been rounded.
 fn has_large_float(json: &Json) -> bool {
     match json {
-        Json::Number(number) => number.is_f64() && number.as_f64().is_some_and(|x| x.abs() >= INTEGERS_END),
+        Json::Number(number) => {
+            number.is_f64() && number.as_f64().is_some_and(|x| x.abs() >= LONG_NUMBERS_START)
+        }
         Json::Array(items) => items.iter().any(has_large_float),
         Json::Object(fields) => fields.values().any(has_large_float),
         _ => false,
     }
 }
 
-/// Returns the first integer of valid JSON that neither a float nor 64 bits can contain.
-fn rounded_integer(text: &[u8]) -> Option<&str> {
+/// Returns the first number of valid JSON that a record would contain in rounded form.
+fn rounded_number(text: &[u8]) -> Option<&str> {
     let (mut position, mut is_string) = (0, false);
     while let Some(byte) = text.get(position).copied() {
         position += match byte {
@@ -156,15 +172,6 @@ fn rounded_integer(text: &[u8]) -> Option<&str> {
     None
 }
 
-fn is_rounded(number: &str) -> bool {
-    let is_integer = !number.contains(['.', 'e', 'E']);
-    is_integer
-        && number.parse::<i64>().is_err()
-        && number.parse::<u64>().is_err()
-        // JavaScript writes floats below 1e21 as integers: their first digits, followed by zeros.
-        && number.parse().is_ok_and(|x: f64| x.to_string() != number && format!("{x:.0}") != number)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -185,8 +192,9 @@ mod tests {
                 Ok(serde_json::from_str(text).unwrap())
             );
         }
-        // A power of two, and a float as JavaScript writes it.
-        assert!(parsed(r#"{"a": 18446744073709551616, "b": 123456789012345680000}"#).is_ok());
+        // A power of two, a float as JavaScript writes it, and a text.
+        let text = r#"{"a": 18446744073709551616, "b": 123456789012345680000, "c": "99999999999999.99"}"#;
+        assert!(parsed(text).is_ok());
     }
 
     #[test]
@@ -197,6 +205,11 @@ mod tests {
                 r#"{"text": "\"7", "id": [1, 123456789012345678901]}"#,
                 "the integer 123456789012345678901 needs more than 64 bits and would be rounded; write it as text",
             ),
+            (
+                r#"{"sum": 99999999999999.99}"#,
+                "the decimal 99999999999999.99 would be rounded; write it as text",
+            ),
+            (r#"{"a": 1e400}"#, "column 11: the number is too large; the maximum is about 1.8e308"),
             (r#"{"a": NaN}"#, "column 7: JSON has no NaN; write null"),
             (r#"{"a": 1}{"a": 2}"#, "column 9: invalid JSON"),
             ("[1]", "not a JSON object"),

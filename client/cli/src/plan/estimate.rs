@@ -46,7 +46,6 @@ pub struct Estimate {
     pub notes: Vec<String>,
 }
 
-/// Calculates the estimate.
 pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
     let vectors = workload.vectors as f64;
     let raw = vectors * workload.dims as f64 * 4.0;

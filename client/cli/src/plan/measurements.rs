@@ -12,7 +12,6 @@ pub const DIMS: u64 = 384;
 /// A measured value and its source.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Measurement {
-    /// The value.
     pub value: f64,
     /// Path of the results file in the repository.
     pub file: &'static str,

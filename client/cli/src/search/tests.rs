@@ -3,6 +3,7 @@
 use clap::Parser as _;
 use flotilla_client::Collection;
 use flotilla_client::filter::{self, Combine as _};
+use flotilla_proto::fulltext::Language;
 use flotilla_proto::limits::TEXT_EXPANSIONS_MAX;
 use flotilla_proto::record::{Record, Value};
 use flotilla_proto::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
@@ -12,11 +13,15 @@ use super::*;
 const SUBJECTS: [&str; 5] =
     ["Disk full", "Upload failed: disk full", "Diskette found", "Full backup of the host", "Nothing to tell"];
 
+const ABOUTS: [&str; 4] =
+    ["Renew the certificates", "They certify hosts", "The certificate of a host", "Certifications"];
+
 fn record(n: u64) -> Record {
-    let subject = SUBJECTS[(n % 5) as usize];
+    let (subject, about) = (SUBJECTS[(n % 5) as usize], ABOUTS[(n % 4) as usize]);
     let subject =
         if n.is_multiple_of(7) { Value::List(vec![subject.into(), "host".into()]) } else { subject.into() };
-    Record::new(n).field("subject", subject).field("n", n as i64).vector("default", vec![n as f32, 1.0])
+    let record = Record::new(n).field("subject", subject).field("about", about).field("n", n as i64);
+    record.vector("default", vec![n as f32, 1.0])
 }
 
 async fn fill(client: &Client, name: &str, partitions: u32) -> anyhow::Result<Collection> {
@@ -24,7 +29,11 @@ async fn fill(client: &Client, name: &str, partitions: u32) -> anyhow::Result<Co
     let spec = CollectionSpec {
         name: name.to_owned(),
         vectors: [("default".to_owned(), vector)].into(),
-        fields: [("subject".to_owned(), FieldType::Text)].into(),
+        fields: [
+            ("subject".to_owned(), FieldType::Text),
+            ("about".to_owned(), FieldType::TextIn(Language::English)),
+        ]
+        .into(),
         partitions,
         ..Default::default()
     };
@@ -52,6 +61,9 @@ async fn text_search_is_independent_of_partitions() {
         Search::text(text_query("disk full").phrase()).limit(100),
         Search::text(text_query("full dis").prefix_last()).limit(100),
         Search::text(text_query("dusk").fuzzy_edits(1)).limit(100),
+        Search::text(TextQuery::new("about", "hosts certificat").prefix_last()).limit(100),
+        Search::text(TextQuery::new("about", "the certificat").phrase().prefix_last()).limit(100),
+        Search::text(TextQuery::new("about", "certificats").fuzzy_edits(1)).limit(100),
         Search::text(text_query("disk"))
             .filter(filter::lt("n", 60).and(filter::phrase("subject", "disk full"))),
         Search::new(vec![50.5, 1.0]).with_text(text_query("upload host"), Fusion::rrf()).limit(30),
@@ -104,14 +116,17 @@ async fn omitted_words_cause_a_warning() {
     let words: Vec<String> = (0..=TEXT_EXPANSIONS_MAX).map(|n| format!("w{n}")).collect();
     let subject = words.join(" ");
     let record = Record::new(1_000).field("subject", subject).vector("default", vec![0.0, 1.0]);
-    client.upsert("docs", vec![record]).await.unwrap();
-    let warnings = async |word: &str| {
-        let query = TextQuery::new("subject", word).prefix_last();
+    let about = Record::new(1_001).field("about", words.join(" ")).vector("default", vec![0.0, 1.0]);
+    client.upsert("docs", vec![record, about]).await.unwrap();
+    let warnings = async |field: &str, word: &str| {
+        let query = TextQuery::new(field, word).prefix_last();
         client.search("docs", Search::text(query)).await.unwrap().coverage.warnings
     };
     let expected = "a word of the text query matches too many words";
-    assert!(warnings("w").await[0].starts_with(expected));
-    assert!(warnings("dis").await.is_empty());
+    for (field, word) in [("subject", "dis"), ("about", "certificat")] {
+        assert!(warnings(field, "w").await[0].starts_with(expected));
+        assert!(warnings(field, word).await.is_empty());
+    }
     client.close().await.unwrap();
 }
 
@@ -136,6 +151,8 @@ fn text_arguments_are_validated() {
     assert_eq!(error, "--vector-weight and --text-weight require --fusion weighted");
     let text_only = parse("--text disk --text-field subject --phrase --prefix").unwrap();
     assert!(!text_only.query.has_vector() && text_only.words.phrase && text_only.words.prefix);
+    let negative = parse("--key -LxY --text -5 --text-field subject --score-threshold -0.5").unwrap();
+    assert_eq!((negative.query.key.as_deref(), negative.query.text.as_deref()), (Some("-LxY"), Some("-5")));
     for invalid in [
         "--text disk",
         "--key 7 --text-field subject",
@@ -148,4 +165,12 @@ fn text_arguments_are_validated() {
     ] {
         assert!(parse(invalid).is_err(), "{invalid}");
     }
+}
+
+#[test]
+fn missing_query_is_reported_with_all_choices() {
+    let arguments = ["--collection", "c"].map(str::to_owned);
+    let error = crate::tests::parsed::<SearchArgs>(&arguments).unwrap_err().to_string();
+    let choices = "<--vector <JSON>|--vector-file <FILE>|--key <KEY>|--positive <KEY>|--text <WORDS>>";
+    assert!(error.contains(choices), "{error}");
 }

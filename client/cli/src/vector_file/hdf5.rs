@@ -195,7 +195,6 @@ impl<R: Read + Seek> Hdf5File<'_, R> {
         Ok(())
     }
 
-    /// Returns the layout of a dataset.
     fn dataset(&mut self, address: u64) -> Result<MatrixLayout> {
         let messages = self.messages(address)?;
         let message = |kind: u16, name: &str| {

@@ -9,6 +9,7 @@ use super::*;
 const README: &str = include_str!("../../../../README.md");
 const LIMITS: &str = include_str!("../../../../docs/src/limits.md");
 const BOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src");
+const API: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/flotilla/v1");
 
 /// Splits an example into words like a shell. Supports spaces, single quotes and `$(...)`; `>` or `|` ends the command.
 fn words(line: &str) -> Vec<String> {
@@ -93,6 +94,12 @@ fn client_commands_share_their_options() {
             assert_eq!(to.get_env(), Some("FLOTILLA_URL".as_ref()), "{path}");
             assert_eq!(to.get_default_values(), ["http://127.0.0.1:15002"], "{path}");
         }
+        // Filters can start with a minus sign, as in `-5 <= n < 5`.
+        let is_filter = |argument: &&clap::Arg| argument.get_id().as_str().starts_with("filter");
+        assert!(
+            command.get_arguments().filter(is_filter).all(clap::Arg::is_allow_hyphen_values_set),
+            "{path}"
+        );
         for argument in command.get_positionals() {
             let names = argument.get_value_names().unwrap_or_default();
             let has_option =
@@ -121,10 +128,40 @@ fn documented_commands_parse() {
     assert!(count > 80, "{count}");
 }
 
+/// Converts a field name from JSON to the `.proto` files.
+fn snake_case(name: &str) -> String {
+    let mut snake_case = String::new();
+    for char in name.chars() {
+        if char.is_ascii_uppercase() {
+            snake_case.push('_');
+        }
+        snake_case.push(char.to_ascii_lowercase());
+    }
+    snake_case
+}
+
+#[test]
+fn documented_messages_contain_only_fields_of_the_api() {
+    let files = std::fs::read_dir(API).unwrap();
+    let api: String = files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+    let page = std::fs::read_to_string(format!("{BOOK}/clients.md")).unwrap();
+    let mut count = 0;
+    for block in page.split("\n## gRPC\n").nth(1).unwrap().split("```").skip(1).step_by(2) {
+        let parts: Vec<&str> = block.split('"').collect();
+        // Every other part is in quotes. A colon follows the name of a field.
+        for pair in parts[1..].chunks_exact(2).filter(|pair| pair[1].trim_start().starts_with(':')) {
+            let is_payload = pair[0] == "cpu";
+            let declaration = format!(" {} = ", snake_case(pair[0]));
+            assert!(is_payload || api.contains(&declaration), "the API has no field `{}`", pair[0]);
+            count += 1;
+        }
+    }
+    assert!(count > 20, "{count}");
+}
+
 #[test]
 fn documented_limits_are_correct() {
-    let table = LIMITS.split("## Limits").nth(1).unwrap().split("\n## ").next().unwrap();
-    let rows = table.lines().filter_map(|line| line.strip_prefix("| ")).skip(1);
+    let rows = LIMITS.lines().filter_map(|line| line.strip_prefix("| ")).skip(1);
     let documented: Vec<u64> =
         rows.map(|row| row.split('|').nth(1).unwrap().trim().parse().unwrap()).collect();
     let limits = [
@@ -143,6 +180,7 @@ fn documented_limits_are_correct() {
         REPLACES_OPEN_MAX as u64,
         PROJECTION_MAX as u64,
         u64::from(LIMIT_MAX),
+        SEARCHES_MAX as u64,
         EXAMPLES_MAX as u64,
         u64::from(GROUP_SIZE_MAX),
         AGGREGATIONS_MAX as u64,
@@ -150,6 +188,7 @@ fn documented_limits_are_correct() {
         u64::from(TERMS_MAX),
         GROUPS_MAX as u64,
         RANGES_MAX as u64,
+        HAVING_MAX as u64,
         PERCENTS_MAX as u64,
         GROUP_BYTES_MAX as u64,
         u64::from(EF_MAX),

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::keys::{KEYS, Key, ValueKind};
 use super::member::{Member, MemberRole};
-use super::{Config, SHARD_KEY, Setting, Settings, unit};
+use super::{Config, ConfigText, ProblemList, SHARD_KEY, Setting, Settings, unit};
 
 /// Arguments of `flotilla config`.
 #[derive(Args, Debug)]
@@ -29,10 +29,14 @@ enum Action {
     /// Checks a file and the environment variables without starting a server; prints every problem with its line and exits with 1
     #[command(after_help = "Examples:
   flotilla config check flotilla.yaml
-  SHARD_ID=2 flotilla config check cluster.yaml    as shard 2 uses the file")]
+  SHARD_ID=2 flotilla config check cluster.yaml      as shard 2 uses the file
+  flotilla config check --skip-files flotilla.yaml   for a server on another machine")]
     Check {
         /// The YAML file
         file: PathBuf,
+        /// Do not read the files that the configuration names, to check a configuration for another machine
+        #[arg(long)]
+        skip_files: bool,
         /// Output format
         #[arg(long, value_enum, default_value = "table")]
         output: OutputFormat,
@@ -65,8 +69,8 @@ impl ConfigArgs {
     /// Runs the command; the error lists every problem.
     pub fn run(self) -> anyhow::Result<()> {
         match self.action {
-            Action::Check { file, output } => {
-                let message = check(&file, std::env::vars)?;
+            Action::Check { file, skip_files, output } => {
+                let message = check(&file, skip_files, std::env::vars)?;
                 output::print(output, &message, &json!({"valid": true, "message": message}))
             }
             Action::Show { config, output } => {
@@ -81,24 +85,51 @@ impl ConfigArgs {
     }
 }
 
-/// Checks a file with these environment variables, as a server that starts with them. Returns the result for the user.
+/// Checks a file with these environment variables, as a server that starts with them. `skip_files` skips the files that the
+/// configuration names. Returns the result for the user.
+///
+/// # Errors
+/// All problems, one per line.
 pub(super) fn check<E: Iterator<Item = (String, String)>>(
     file: &Path,
+    skip_files: bool,
     environment: impl Fn() -> E,
 ) -> anyhow::Result<String> {
-    let settings = Settings::load(Some(file), environment(), &[])?;
-    let valid = format!("{}: valid, {} keys set", file.display(), settings.len());
-    let bind = Config::from(&settings).server.bind;
-    let shard = settings.shards().first().filter(|_| settings.get(SHARD_KEY).is_none());
-    let Some(shard) = shard else {
-        Member::of(&settings, bind)?;
-        return Ok(valid);
-    };
+    let text = ConfigText::read(file);
+    let (settings, invalid) = Settings::parse_valid(Some(&text), environment(), &[]);
+    let config = Config::from(&settings);
     // All shards can share the file. Each process then gets its id from elsewhere, so the check uses the first one.
-    let flags = [(SHARD_KEY, "--shard-id", shard.id.to_string())];
-    let member = Member::of(&Settings::load(Some(file), environment(), &flags)?, bind)?;
-    let note = if member.kind == MemberRole::Shard { "; each shard also needs its own SHARD_ID" } else { "" };
-    Ok(valid + note)
+    let first_shard = settings.shards().first().filter(|_| settings.get(SHARD_KEY).is_none());
+    let shard_id = first_shard.map(|shard| (SHARD_KEY, "--shard-id", shard.id.to_string()));
+    let (own_settings, _) = Settings::parse_valid(Some(&text), environment(), shard_id.as_slice());
+    let (role, mut found) = (MemberRole::of(&settings), ProblemList::default());
+    let member = found.record(Member::of(&own_settings, config.server.bind));
+    found.record(config.check_keys(role));
+    found.record(config.check_telemetry());
+    if !skip_files {
+        // A shared file does not determine the node that uses the certificate, and a single process needs no address.
+        let is_known = first_shard.is_none() && role != MemberRole::Standalone;
+        let own_host = member.as_ref().and_then(|member| member.host.as_deref());
+        found.record(config.check_files(role, own_host.filter(|_| is_known)));
+    }
+    let has_host = member.as_ref().is_some_and(|member| member.host.is_some());
+    let mut problems = ProblemList::default();
+    problems.add(invalid.to_string());
+    found.iter().filter(|problem| !invalid.may_cause(problem)).for_each(|problem| problems.add(problem));
+    problems.into_result()?;
+
+    let mut notes = member.map(|member| config.missing_settings(&member)).unwrap_or_default();
+    if first_shard.is_some() && role == MemberRole::Shard {
+        notes.push("each shard also needs its own SHARD_ID".to_owned());
+    }
+    if !skip_files {
+        notes.extend(config.security.certificate_warning());
+    }
+    if !skip_files && first_shard.is_none() && !has_host {
+        notes.extend(config.certificate_note(role));
+    }
+    let valid = format!("{}: valid, {} keys set", file.display(), settings.len());
+    Ok([vec![valid], notes].concat().join("; "))
 }
 
 /// Returns the value of each key. A key without a value is null.

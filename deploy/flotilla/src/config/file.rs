@@ -21,9 +21,8 @@ pub(super) fn parse(name: &str, text: &str) -> Parsed {
         Ok(root) => walk(&Source { name, text }, "", &root, &mut parsed),
         Err(error) => {
             let line = error.location().map_or(String::new(), |location| format!(":{}", location.line()));
-            parsed
-                .problems
-                .push(ConfigProblem::new(format!("{name}{line}"), format!("invalid YAML: {error}")));
+            let message = format!("invalid YAML: {error}");
+            parsed.problems.push(ConfigProblem::new(format!("{name}{line}"), "", message));
         }
     }
     parsed
@@ -72,15 +71,16 @@ fn add_value(source: &Source, path: &str, value: &Value, parsed: &mut Parsed) {
         walk(source, path, value, parsed);
     } else {
         let leaf = first_leaf(path, value);
-        let hint =
-            keys::nearest(&leaf).map_or(String::new(), |similar| format!("; did you mean `{similar}`?"));
-        parsed.problem(source, path, format!("unknown key `{leaf}`{hint}"));
+        let similar = keys::nearest(&leaf);
+        let hint = similar.map_or(String::new(), |similar| format!("; did you mean `{similar}`?"));
+        let message = format!("unknown key `{leaf}`{hint}");
+        parsed.problems.push(ConfigProblem::new(source.location(path), similar.unwrap_or(&leaf), message));
     }
 }
 
 impl Parsed {
     fn problem(&mut self, source: &Source, path: &str, message: String) {
-        self.problems.push(ConfigProblem::new(source.location(path), message));
+        self.problems.push(ConfigProblem::new(source.location(path), path, message));
     }
 }
 
@@ -147,8 +147,17 @@ fn first_leaf(path: &str, value: &Value) -> String {
     }
 }
 
-/// Returns the line number, from 1, of the dotted `path` in block-style YAML, or `None` for keys in braces.
+/// Returns the line number, from 1, of the dotted `path`. For a key in braces, returns the line of the innermost section that starts a
+/// line.
 fn line_of(text: &str, path: &str) -> Option<usize> {
+    let mut sections = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
+    let line = sections.find_map(|section| line_of_block_key(text, section));
+    // The whole file can be in braces.
+    line.or_else(|| Some(text.lines().position(|line| line.trim_start().starts_with('{'))? + 1))
+}
+
+/// Returns the line number, from 1, of the dotted `path` in block-style YAML, or `None` for keys in braces.
+fn line_of_block_key(text: &str, path: &str) -> Option<usize> {
     let mut open: Vec<(usize, String)> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let content = line.trim_start();

@@ -93,7 +93,7 @@ pub struct Key {
     pub is_live: bool,
 }
 
-/// Returns the key with this name.
+/// Returns the key with this full name, such as `cache.enabled`, or `None` if it does not exist.
 pub fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }

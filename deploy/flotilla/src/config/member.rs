@@ -9,10 +9,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow};
 use flotilla_node::server::Bootstrap;
 
-use super::Settings;
+use super::{ProblemList, Settings};
 
 /// How long the first shard looks for other members before it creates a cluster.
 pub const BOOTSTRAP_AFTER: Duration = Duration::from_secs(10);
@@ -99,9 +99,18 @@ pub fn check_unique(shards: &[Shard]) -> Result<(), String> {
 }
 
 fn host_and_port(text: &str) -> Result<(&str, u16), String> {
-    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains('/'));
     let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
     parts.ok_or_else(|| format!("must be host:port, got {text}"))
+}
+
+/// Checks the addresses of a flag such as `--seed`.
+///
+/// # Errors
+/// If one of them is not `host:port`, for example because it contains a scheme.
+pub fn check_addresses(flag: &str, addresses: &[String]) -> anyhow::Result<()> {
+    let result = addresses.iter().try_for_each(|address| host_and_port(address).map(drop));
+    result.map_err(|error| anyhow!("{flag}: {error}"))
 }
 
 /// Returns the number at the end of a shard's name: a number, or the name of a pod (`db-shard-2`).
@@ -122,14 +131,47 @@ pub enum MemberRole {
     Shard,
     /// A read replica, which does not vote.
     Replica,
-    /// A router.
+    /// A router, which stores no records.
     Router,
+}
+
+impl MemberRole {
+    /// The keys that determine the role.
+    pub const KEYS: [&str; 4] =
+        ["cluster.enabled", "cluster.mode", "replication.enabled", "replication.role"];
+
+    /// Returns the role that `settings` describe.
+    pub fn of(settings: &Settings) -> MemberRole {
+        let is_clustered = settings.flag("cluster.enabled") || settings.flag("replication.enabled");
+        match settings.text("cluster.mode").as_str() {
+            _ if !is_clustered => MemberRole::Standalone,
+            "router" => MemberRole::Router,
+            _ if is_replica(settings) => MemberRole::Replica,
+            _ => MemberRole::Shard,
+        }
+    }
+}
+
+fn is_replica(settings: &Settings) -> bool {
+    settings.text("replication.role") == "replica"
+}
+
+fn optional_text(settings: &Settings, name: &str) -> Option<String> {
+    Some(settings.text(name)).filter(|text| !text.is_empty())
+}
+
+/// Returns the value of a key that contains `host:port`, if it is set. With `allows_scheme`, it can be a URL.
+fn optional_address(settings: &Settings, name: &str, allows_scheme: bool) -> anyhow::Result<Option<String>> {
+    let Some(text) = optional_text(settings, name) else { return Ok(None) };
+    let address = text.split_once("://").filter(|_| allows_scheme).map_or(text.as_str(), |(_, rest)| rest);
+    host_and_port(address).map_err(|error| anyhow!("{name}: {error}"))?;
+    Ok(Some(text))
 }
 
 /// The configured role of this process in the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Member {
-    /// The role.
+    /// Determines whether the process stores records, and whether its replicas vote.
     pub kind: MemberRole,
     /// The address for connections of other members.
     pub peer_address: SocketAddr,
@@ -153,60 +195,53 @@ impl Member {
     /// Returns the role that `settings` describe for a process that listens on `bind`.
     ///
     /// # Errors
-    /// If keys contradict each other, or a required key is missing.
+    /// If keys contradict each other, or a required key is missing. Contains all problems.
     pub fn of(settings: &Settings, bind: IpAddr) -> anyhow::Result<Member> {
-        let is_clustered = settings.flag("cluster.enabled") || settings.flag("replication.enabled");
-        let is_replica = settings.text("replication.role") == "replica";
-        let kind = match settings.text("cluster.mode").as_str() {
-            _ if !is_clustered => MemberRole::Standalone,
-            "router" => MemberRole::Router,
-            _ if is_replica => MemberRole::Replica,
-            _ => MemberRole::Shard,
-        };
-        if kind == MemberRole::Router && is_replica {
-            bail!("cluster.mode is router and replication.role is replica: a router stores no data");
+        let mut problems = ProblemList::default();
+        let kind = MemberRole::of(settings);
+        if kind == MemberRole::Router && is_replica(settings) {
+            problems.add("cluster.mode is router and replication.role is replica: a router stores no data");
         }
-        let optional_text = |name: &str| Some(settings.text(name)).filter(|text| !text.is_empty());
-        let peer_address = match optional_text("replication.bind_address") {
-            Some(text) => text.parse().with_context(|| format!("replication.bind_address: {text}"))?,
-            None => SocketAddr::new(bind, PEER_PORT),
-        };
-        let address = |name: &str| match optional_text(name) {
-            Some(text) => match host_and_port(&text) {
-                Ok(_) => Ok(Some(text)),
-                Err(error) => bail!("{name}: {error}"),
-            },
-            None => Ok(None),
-        };
-        let ordinal = optional_text("cluster.shard_id").map(|text| ordinal(&text)).transpose();
-        let ordinal = ordinal.context("cluster.shard_id")?;
+        let peer_address = optional_text(settings, "replication.bind_address").and_then(|text| {
+            let address = text.parse::<SocketAddr>();
+            problems.record(address.map_err(|_| {
+                anyhow!("replication.bind_address: must be an IP address and a port, got {text}")
+            }))
+        });
+        let peer_address = peer_address.unwrap_or(SocketAddr::new(bind, PEER_PORT));
+        let shard_id = optional_text(settings, "cluster.shard_id");
+        let ordinal = shard_id.as_deref().map(ordinal).transpose().context("cluster.shard_id");
+        let ordinal = problems.record(ordinal).flatten();
         let shards = settings.shards();
         let own_shard = shards.iter().find(|shard| Some(shard.id) == ordinal);
-        if kind == MemberRole::Shard && !shards.is_empty() {
-            ensure!(
-                own_shard.is_some(),
+        let has_invalid_id = shard_id.is_some() && ordinal.is_none();
+        if kind == MemberRole::Shard && !shards.is_empty() && own_shard.is_none() && !has_invalid_id {
+            problems.add(format!(
                 "cluster.shard_id: must be the id of one of cluster.shards, got {}",
-                optional_text("cluster.shard_id").unwrap_or_else(|| "nothing".to_owned())
-            );
+                shard_id.as_deref().unwrap_or("nothing")
+            ));
         }
         // All shards use the same peer port.
         let others = shards.iter().filter(|shard| Some(shard.id) != ordinal);
         let others = others.map(|shard| format!("{}:{}", shard.host(), peer_address.port()));
-        let master = address("replication.master_address")?;
+        let master =
+            problems.record(optional_address(settings, "replication.master_address", false)).flatten();
+        let router = problems.record(optional_address(settings, "cluster.router_address", true)).flatten();
         let is_first = kind == MemberRole::Shard
             && master.is_none()
             && match shards.iter().map(|shard| shard.id).min() {
                 Some(first) => ordinal == Some(first),
                 None => ordinal == Some(0),
             };
+        problems.into_result()?;
         Ok(Member {
             kind,
             peer_address,
             seeds: master.into_iter().chain(others).collect(),
-            router: address("cluster.router_address")?,
+            router,
             nodes: shards.iter().map(|shard| shard.address.clone()).collect(),
             ordinal,
-            host: own_shard.map(|shard| shard.host().to_owned()),
+            host: own_shard.map(|shard| shard.host().trim_matches(['[', ']']).to_owned()),
             weight: own_shard.map_or(1.0, |shard| shard.weight),
             bootstrap: if is_first { Bootstrap::After(BOOTSTRAP_AFTER) } else { Bootstrap::Never },
         })
@@ -280,12 +315,34 @@ mod tests {
             ("cluster:\n  shards: \"0=a:1, 0=b:1\"\n", "0=b:1 and 0=a:1 have the same id"),
             ("cluster:\n  shard_id: here\n", "cluster.shard_id: `here` does not end in a number"),
             ("replication:\n  master_address: a\n", "replication.master_address: must be host:port, got a"),
-            ("replication:\n  bind_address: a:1\n", "replication.bind_address: a:1"),
+            ("replication:\n  master_address: http://a:1\n", "must be host:port, got http://a:1"),
+            (
+                "replication:\n  bind_address: a:1\n",
+                "replication.bind_address: must be an IP address and a port, got a:1",
+            ),
         ] {
             let error = member(text).unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
         }
         let error = member(&format!("cluster:\n  enabled: true\n  shard_id: 7\n{SHARDS}")).unwrap_err();
         assert!(error.contains("must be the id of one of cluster.shards, got 7"), "{error}");
+    }
+
+    #[test]
+    fn addresses_of_members_have_no_scheme() {
+        let check = |address: &str| {
+            check_addresses("--seed", &[address.to_owned()]).map_err(|error| error.to_string())
+        };
+        for address in ["db-0.db:15003", "127.0.0.1:15003", "[::1]:15003"] {
+            assert_eq!(check(address), Ok(()));
+        }
+        for address in
+            ["http://127.0.0.1:15003", "https://db-0.db:15003", "db-0.db", "db-0.db:15003/", ":15003"]
+        {
+            assert_eq!(check(address), Err(format!("--seed: must be host:port, got {address}")));
+        }
+        let router =
+            "replication:\n  enabled: true\n  role: replica\ncluster:\n  router_address: https://a:15010\n";
+        assert_eq!(member(router).unwrap().router.as_deref(), Some("https://a:15010"));
     }
 }

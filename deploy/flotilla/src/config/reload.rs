@@ -2,14 +2,15 @@
 //!
 //! The server compares the text of the file every second. It loads a changed file like at the start, with the same environment
 //! variables and flags. If the file is valid, changes of live keys take effect at once, and changes of other keys are logged as
-//! requiring a restart. If it is invalid, the server logs every problem once and keeps the previous configuration.
+//! requiring a restart. If it is invalid, the server logs every problem once and keeps the previous configuration. A stream, such as
+//! a pipe, is read only once.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::keys::KEYS;
 use super::member::Member;
-use super::{Config, ConfigProblem, Settings};
+use super::{Config, ConfigProblem, ConfigText, Settings};
 
 /// Interval between two checks of the file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -17,10 +18,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A configuration file and its last valid content.
 #[derive(Debug)]
 pub struct WatchedConfig {
+    /// The file to check for changes, unless the configuration comes from a stream.
     file: Option<PathBuf>,
     flags: Vec<(&'static str, &'static str, String)>,
     settings: Settings,
-    last_text: Result<Vec<u8>, String>,
+    last_text: Option<ConfigText>,
 }
 
 impl WatchedConfig {
@@ -32,9 +34,9 @@ impl WatchedConfig {
         file: Option<PathBuf>,
         flags: Vec<(&'static str, &'static str, String)>,
     ) -> Result<WatchedConfig, super::InvalidConfig> {
-        // Read the text before the settings: then the first check detects a change in between.
-        let last_text = text_of(&file);
-        let settings = Settings::load(file.as_deref(), std::env::vars(), &flags)?;
+        let last_text = file.as_deref().map(ConfigText::read);
+        let settings = Settings::parse(last_text.as_ref(), std::env::vars(), &flags)?;
+        let file = file.filter(|path| path.is_file());
         Ok(WatchedConfig { file, flags, settings, last_text })
     }
 
@@ -51,12 +53,12 @@ impl WatchedConfig {
         Member::of(&self.settings, self.config().server.bind)
     }
 
-    /// Whether this key is set.
+    /// Returns whether the file, the environment or a flag sets this key. False if the key has its default.
     pub fn is_set(&self, key: &str) -> bool {
         self.settings.get(key).is_some()
     }
 
-    /// Checks the file forever and calls `apply` after each change of a live key. Returns at once without a file.
+    /// Checks the file forever and calls `apply` after each change of a live key. Returns at once without a file, and for a stream.
     pub async fn follow(mut self, apply: impl Fn(&Config)) {
         if self.file.is_none() {
             return;
@@ -79,16 +81,17 @@ impl WatchedConfig {
 
     /// Checks the file. Returns whether a live key has changed.
     fn check_file(&mut self) -> bool {
-        let text = text_of(&self.file);
+        let Some(path) = &self.file else { return false };
+        let text = Some(ConfigText::read(path));
         if text == self.last_text {
             return false;
         }
+        let loaded = Settings::parse(text.as_ref(), std::env::vars(), &self.flags);
         self.last_text = text;
-        let loaded = Settings::load(self.file.as_deref(), std::env::vars(), &self.flags);
         match loaded {
             Ok(settings) => self.take(settings),
             Err(invalid) => {
-                for ConfigProblem { location, message: problem } in invalid.0 {
+                for ConfigProblem { location, message: problem, .. } in invalid.0 {
                     tracing::error!(
                         location,
                         problem,
@@ -124,16 +127,25 @@ impl WatchedConfig {
     }
 }
 
-fn text_of(file: &Option<PathBuf>) -> Result<Vec<u8>, String> {
-    match file {
-        Some(path) => flotilla_node::env::fs::read(path).map_err(|error| error.to_string()),
-        None => Ok(Vec::new()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn stream_is_read_once() {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(b"server: {max_connections: 11}\nsecurity: {api_keys_file: keys.json}\n").unwrap();
+        drop(writer);
+        let stream = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+        let watched = WatchedConfig::load(Some(stream), Vec::new()).unwrap();
+        let config = watched.config();
+        assert_eq!(config.server.max_connections, 11);
+        assert_eq!(config.security.api_keys_file, Some("keys.json".into()));
+        watched.follow(|_| panic!("a stream does not change")).await;
+    }
 
     #[test]
     fn live_key_is_reloaded_and_invalid_file_is_ignored() {

@@ -1,13 +1,15 @@
 //! The typed configuration: one struct per section, with the defaults filled in.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_node::meta::autoscale;
 use flotilla_node::storage::Compression;
 use flotilla_node::storage::vector_cache::Eviction;
 use flotilla_proto::schema::{Hnsw, IndexKind, Lsh, Quantization};
+use flotilla_qdrant::QdrantApi;
 use flotilla_router::TenantSettings;
 use flotilla_router::admission::Limits;
 
@@ -70,6 +72,37 @@ impl Config {
             running_max: max_size.saturating_mul(cores),
             waiting_max: queue_size,
         }
+    }
+}
+
+/// `qdrant.*`
+#[derive(Clone, Debug, PartialEq)]
+pub struct Qdrant {
+    /// Further port with the same APIs as `server.port`; 0 disables it.
+    pub rest_port: u16,
+    /// Another such port; 0 disables it.
+    pub grpc_port: u16,
+    /// Maximum size of a request to the REST API of Qdrant, in bytes.
+    pub body_bytes_max: u64,
+}
+
+impl Config {
+    /// Returns the APIs of Qdrant, for the ports of a router.
+    pub fn qdrant_api(&self) -> Arc<QdrantApi> {
+        let body_bytes_max = usize::try_from(self.qdrant.body_bytes_max).unwrap_or(usize::MAX);
+        Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max }))
+    }
+
+    /// Returns the addresses of the further ports that are enabled.
+    pub fn qdrant_addresses(&self) -> Vec<SocketAddr> {
+        let mut ports = vec![self.qdrant.rest_port, self.qdrant.grpc_port];
+        // A single port can serve both APIs.
+        ports.dedup();
+        ports
+            .into_iter()
+            .filter(|port| *port != 0)
+            .map(|port| SocketAddr::new(self.server.bind, port))
+            .collect()
     }
 }
 
@@ -139,7 +172,7 @@ pub struct Memory {
 /// `cache.*`
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cache {
-    /// Whether the caches are enabled.
+    /// False disables the query cache and the vector cache.
     pub enabled: bool,
     /// Size of the query cache in MiB.
     pub query_size_mb: u64,
@@ -161,7 +194,7 @@ pub struct Performance {
 /// `cluster.*`
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cluster {
-    /// Default number of partitions of a new collection.
+    /// Default number of partitions of a new collection; 0 uses one per shard node.
     pub partitions: u32,
     /// Default number of voting replicas per partition; 0 uses one per node, up to 3.
     pub replication_factor: u32,
@@ -178,6 +211,8 @@ pub struct Cluster {
 pub struct Config {
     /// Ports, connections and requests.
     pub server: Server,
+    /// The APIs of Qdrant.
+    pub qdrant: Qdrant,
     /// Data folder and segments.
     pub storage: Storage,
     /// The write-ahead log, and the lines on standard error.
@@ -188,7 +223,7 @@ pub struct Config {
     pub replication: Replication,
     /// Memory usage.
     pub memory: Memory,
-    /// Caches.
+    /// Query cache and vector cache.
     pub cache: Cache,
     /// CPU usage.
     pub performance: Performance,
@@ -248,6 +283,11 @@ impl From<&Settings> for Config {
                     max_size: narrow("server.thread_pool.max_size") as usize,
                     queue_size: narrow("server.thread_pool.queue_size") as usize,
                 },
+            },
+            qdrant: Qdrant {
+                rest_port: u16::try_from(settings.number("qdrant.rest_port")).unwrap_or(u16::MAX),
+                grpc_port: u16::try_from(settings.number("qdrant.grpc_port")).unwrap_or(u16::MAX),
+                body_bytes_max: settings.number("qdrant.body_bytes_max"),
             },
             storage: Storage {
                 data_dir: settings.path("storage.data_dir"),

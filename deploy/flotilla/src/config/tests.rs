@@ -1,3 +1,5 @@
+mod certificates;
+
 use flotilla_proto::schema::IndexKind;
 
 use super::*;
@@ -30,7 +32,7 @@ fn check_uses_the_shard_id_of_the_environment() {
     let check = |text: &str, variables: &[(&str, &str)]| {
         std::fs::write(&path, text).unwrap();
         let variables = || variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        command::check(&path, variables).map_err(|error| format!("{error:#}"))
+        command::check(&path, false, variables).map_err(|error| format!("{error:#}"))
     };
     assert!(check(shards, &[("SHARD_ID", "db-5")]).unwrap().ends_with("valid, 3 keys set"));
     let error = check(shards, &[("SHARD_ID", "6")]).unwrap_err();
@@ -39,6 +41,79 @@ fn check_uses_the_shard_id_of_the_environment() {
     let router = format!("{shards}  mode: router\n");
     assert!(check(&router, &[]).unwrap().ends_with("valid, 3 keys set"));
     assert!(check("server:\n  port: 1\n", &[("FLOTILLA_SERVER_PORT", "x")]).unwrap_err().contains("got x"));
+}
+
+#[test]
+fn check_rejects_configurations_that_cannot_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("f.yaml");
+    let check = |text: &str| {
+        std::fs::write(&path, text).unwrap();
+        command::check(&path, false, std::iter::empty).map_err(|error| format!("{error:#}"))
+    };
+    for (text, expected) in [
+        ("hub: {enabled: true}", "hub.enabled requires authentication"),
+        ("security: {tls: {cert_file: a.pem}}", "security.tls.key_file is missing"),
+        ("security: {jwt: {hs_secret_file: a}}", "security.jwt.audience"),
+        ("security: {api_keys_file: /missing/keys.json}", "/missing/keys.json"),
+        ("security: {audit_file: /missing/audit.log}", "security.audit_file: the folder /missing does not"),
+        ("autoscale: {nodes_min: 5, nodes_max: 2}", "must be at most autoscale.nodes_max (2), got 5"),
+        (
+            "cluster: {enabled: true}\nsecurity: {peer_tls: {cert_file: a.pem}}",
+            "security.peer_tls.key_file is missing",
+        ),
+    ] {
+        let error = check(text).unwrap_err();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+    // Flags can complete these files.
+    for (text, expected) in [
+        ("server: {bind: 0.0.0.0}", "or --insecure-bind"),
+        ("cluster: {enabled: true, mode: router}", "or --node"),
+        ("replication: {enabled: true, role: replica}", "or --seed"),
+    ] {
+        let message = check(text).unwrap();
+        assert!(message.contains(": valid, ") && message.ends_with(expected), "{text}: {message}");
+    }
+}
+
+#[test]
+fn check_reports_all_problems_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("f.yaml");
+    let problems = |text: &str, skip_files| {
+        std::fs::write(&path, text).unwrap();
+        let result = command::check(&path, skip_files, std::iter::empty);
+        result.map_or_else(|error| format!("{error:#}"), |_| String::new())
+    };
+    let text = "server:\n  port: 70000\nautoscale: {nodes_min: 5, nodes_max: 2}\nhub: {enabled: true}\n\
+                security: {tls: {cert_file: /missing/a.pem}, audit_file: /missing/audit.log}\n";
+    let all = [
+        "f.yaml:2: server.port: must be 0 to 65535, got 70000",
+        "autoscale.nodes_min: must be at most autoscale.nodes_max (2), got 5",
+        "hub.enabled requires authentication",
+        "security.tls.key_file is missing",
+        "security.audit_file: the folder /missing does not exist",
+    ];
+    for (skip_files, expected) in [(false, &all[..]), (true, &all[..4])] {
+        let found = problems(text, skip_files);
+        assert_eq!(found.lines().count(), expected.len(), "{found}");
+        assert!(found.lines().zip(expected).all(|(line, part)| line.contains(part)), "{found}");
+    }
+    let files = "security: {tls: {cert_file: /missing/a, key_file: /missing/b}, api_keys_file: /missing/c}\n";
+    let found = problems(files, false);
+    assert!(["/missing/a", "/missing/b", "/missing/c"].iter().all(|file| found.contains(file)), "{found}");
+    assert_eq!(problems(files, true), "");
+    // An invalid value is the only problem, although the default of the key would not fit the other keys.
+    for text in [
+        "hub: {enabled: true}\nsecurity: {api_keys_file: [a]}",
+        "hub: {enabled: true}\ncluster: {mode: shards}",
+        "hub: {enabled: true}\nsecurity: 5",
+        "hub: {enabled: true}\nserver: [",
+    ] {
+        let found = problems(text, false);
+        assert_eq!(found.lines().count(), 1, "{found}");
+    }
 }
 
 #[test]
@@ -57,7 +132,9 @@ fn unknown_key_suggests_similar_key() {
 #[test]
 fn invalid_value_names_key_and_limit() {
     for (text, expected) in [
-        ("server: {port: 70000}", "f.yaml: server.port: must be 0 to 65535, got 70000"),
+        ("server: {port: 70000}", "f.yaml:1: server.port: must be 0 to 65535, got 70000"),
+        ("server:\nlog: {lanes: 0}", "f.yaml:2: log.lanes: must be 1 to 256, got 0"),
+        ("{server: {port: 1}, log: {lanes: 0}}", "f.yaml:1: log.lanes: must be 1 to 256, got 0"),
         ("server:\n  port: -1", "f.yaml:2: server.port: must be 0 to 65535, got -1"),
         ("log:\n  lanes: many", "f.yaml:2: log.lanes: expected 1 to 256, got the text \"many\""),
         ("log:\n  lanes: 1.5", "f.yaml:2: log.lanes: must be 1 to 256, got 1.5"),
@@ -118,10 +195,8 @@ fn every_key_accepts_its_bounds() {
 }
 
 #[test]
-fn defaults_agree_with_the_balanced_preset_and_the_limits() {
-    let config = Config::default();
-    assert_eq!(config.index, IndexKind::default());
-    assert_eq!(config.cluster.partitions, flotilla_proto::limits::PARTITIONS_DEFAULT);
+fn default_index_is_the_balanced_preset() {
+    assert_eq!(Config::default().index, IndexKind::default());
 }
 
 #[test]

@@ -69,7 +69,7 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Creates an inventory with this number of machines.
+    /// Creates an inventory of `machines` virtual machines. Equal arguments give equal machines.
     pub fn new(seed: u64, machines: u64) -> Inventory {
         Inventory { seed, machines }
     }
@@ -98,7 +98,7 @@ impl SplitMix64 {
         self.next_u64() % bound.max(1)
     }
 
-    /// Returns one of the choices.
+    /// Returns a random element of `choices`, which must not be empty.
     pub fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.next_below(choices.len() as u64) as usize]
     }

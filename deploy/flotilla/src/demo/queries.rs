@@ -34,7 +34,6 @@ async fn timed<T, E>(request: impl Future<Output = Result<T, E>>) -> Result<Time
     Ok(Timed { result, millis: started.elapsed().as_secs_f64() * 1e3 })
 }
 
-/// The results of all queries.
 pub struct QueryResults {
     near: Timed<SearchResult>,
     near_and_large: Timed<SearchResult>,
@@ -44,7 +43,6 @@ pub struct QueryResults {
 }
 
 impl QueryResults {
-    /// Runs all queries.
     pub async fn run(client: &Client) -> anyhow::Result<QueryResults> {
         let search = |filter, exact| client.search(COLLECTION, vector_search(filter, exact));
         let scan = Scan::new().filter(owned_and_huge()).limit(LIMIT).with(RecordParts::PAYLOAD);
@@ -135,7 +133,7 @@ fn same_hits(before: &[(Key, f32)], after: &[(Key, f32)]) -> anyhow::Result<()> 
 
 fn title(description: &str, millis: f64, coverage: Option<&Coverage>) -> String {
     let coverage =
-        coverage.map_or(String::new(), |coverage| format!(", {}", output::coverage_words(coverage)));
+        coverage.map_or(String::new(), |coverage| format!(", {}", output::format_coverage(coverage)));
     format!("\n{description} ({millis:.1} ms{coverage})\n")
 }
 

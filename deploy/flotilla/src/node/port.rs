@@ -135,7 +135,7 @@ impl DataPort {
             };
             (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
         };
-        flotilla_port::pages::index()
+        flotilla_port::pages::index(None)
             .route("/metrics", get(metrics))
             .route("/livez", get(|| async { "alive\n" }))
             .route("/readyz", get(ready))

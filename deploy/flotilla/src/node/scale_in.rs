@@ -60,7 +60,7 @@ impl ScaleInPolicy {
         let (mut published, mut last_error) = (0, String::new());
         loop {
             tokio::time::sleep(INTERVAL).await;
-            // All other nodes return an error. The minimum is 0 until the first node has registered.
+            // Nodes that do not lead the meta group return an error. The minimum is 0 until the first node has registered.
             let Ok(nodes_min @ 1..) = node.shard_nodes_min().await else { continue };
             let updated = tokio::time::timeout(TIMEOUT, self.update(nodes_min)).await;
             match updated.unwrap_or_else(|_| Err(anyhow::anyhow!("no response within {TIMEOUT:?}"))) {
@@ -71,6 +71,7 @@ impl ScaleInPolicy {
                     (published, last_error) = (nodes_min, String::new());
                 }
                 Err(error) => {
+                    node.record_policy_failure();
                     let error = format!("{error:#}");
                     if error != last_error {
                         tracing::warn!(

@@ -198,7 +198,7 @@ impl Disk {
         counts.torn += u64::from(kept > 0 && lost > 0);
     }
 
-    /// Returns the paths of all files.
+    /// Returns the paths of all files, without folders.
     pub fn files(&self) -> Vec<PathBuf> {
         self.state.lock().tree.paths().into_iter().map(|(path, _)| self.root.join(path)).collect()
     }

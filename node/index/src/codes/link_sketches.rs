@@ -24,7 +24,7 @@ pub fn block_words(dims: usize) -> usize {
     dims.div_ceil(8) * SLOTS / 4 + 4 * SLOTS
 }
 
-/// Returns the number of blocks for `rows` rows.
+/// Returns the number of blocks for `rows` links, at most 32 per block.
 pub fn blocks(rows: usize) -> usize {
     rows.div_ceil(SLOTS)
 }
@@ -68,7 +68,7 @@ impl<'a> LinkSketches<'a> {
         self.bytes.get(start..start + self.stride).unwrap_or_default()
     }
 
-    /// Returns the blocks of a vertex.
+    /// Returns the blocks of a vertex. Empty if the vertex does not exist.
     #[inline]
     pub fn blocks_of(&self, vertex: u32) -> impl Iterator<Item = SketchBlock<'a>> + use<'a> {
         let pairs = self.pairs;

@@ -57,7 +57,6 @@ impl PackedCodes {
         }
     }
 
-    /// Returns the blocks of sketches.
     pub(super) fn blocks(&self) -> impl Iterator<Item = SketchBlock<'_>> {
         let bytes = match &self.storage {
             PackedStorage::Blocks(blocks) => blocks.as_ref(),

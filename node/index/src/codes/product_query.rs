@@ -4,21 +4,16 @@
 //! The table entries are bytes, so that the tables fit into the L1 cache (12 KiB with 384 dims). This rounding increases the
 //! error of the codes by about 1 %.
 
-use super::super::distance::prefetch::prefetch;
 use super::super::distance::product_kernels::{CENTROIDS_MAX, LANES, PRODUCT_KERNELS};
-use super::{CentredVector, Codes, ROUNDING, RowCode, codebooks, part};
+use super::{CentredVector, Codes, ROUNDING, RowCode, RowCodes, codebooks};
 
-/// Cache lines of a row to prefetch.
-const LINES_AHEAD: usize = 4;
 /// Maximum value of a table entry.
 const ENTRY_MAX: f32 = 255.0;
 
 /// A query that is prepared for product codes.
 #[derive(Debug)]
 pub struct ProductQuery<'a> {
-    /// The codes of all rows; `stride` is the length of one in bytes.
-    codes: &'a [u8],
-    stride: usize,
+    codes: RowCodes<'a>,
     /// For each subvector: the dot product with each centroid, in steps above the lowest one.
     counts: Vec<[u8; CENTROIDS_MAX]>,
     /// Part of the distance that is the same for all rows.
@@ -32,7 +27,7 @@ impl<'a> ProductQuery<'a> {
     pub(super) fn new(codes: &'a Codes, centred: &CentredVector) -> ProductQuery<'a> {
         let mut products = vec![[0.0f32; CENTROIDS_MAX]; codebooks::subvectors(codes.dims())];
         let (mut widest_range, mut lowest_sum) = (0.0f32, 0.0f32);
-        let groups = products.iter_mut().zip(codes.books()).zip(codebooks::split(&centred.values));
+        let groups = products.iter_mut().zip(codes.codebooks()).zip(codebooks::split(&centred.values));
         let lowest_products: Vec<f32> = groups
             .map(|((products, codebook), values)| {
                 (PRODUCT_KERNELS.products)(&values, codebook, products);
@@ -50,11 +45,8 @@ impl<'a> ProductQuery<'a> {
                 *count = ((product - lowest) * scale + ROUNDING).to_bits() as u8;
             }
         }
-        let (start, stride) = (codes.layout.rows, codes.layout.row);
-        let codes = codes.bytes().get(start..start + codes.len() * stride).unwrap_or_default();
         ProductQuery {
-            codes,
-            stride,
+            codes: codes.row_codes(),
             counts,
             base: centred.base,
             step: centred.weight * step,
@@ -62,7 +54,6 @@ impl<'a> ProductQuery<'a> {
         }
     }
 
-    /// Returns the distance to a row with this code.
     #[inline]
     pub(super) fn distance_to_code(&self, row: RowCode<'_>) -> f32 {
         let codes: &[u8] = bytemuck::cast_slice(row.bytes);
@@ -72,7 +63,7 @@ impl<'a> ProductQuery<'a> {
     /// Returns the distance to a row, computed from its code.
     #[inline]
     pub(in super::super) fn one(&self, row: u32) -> f32 {
-        self.distance_to_code(RowCode::read(part(self.codes, row, self.stride)))
+        self.distance_to_code(self.codes.row(row))
     }
 
     #[inline]
@@ -82,7 +73,7 @@ impl<'a> ProductQuery<'a> {
 
     #[inline]
     pub(in super::super) fn prefetch(&self, row: u32) {
-        prefetch(part(self.codes, row, self.stride), LINES_AHEAD);
+        self.codes.prefetch(row);
     }
 }
 

@@ -2,12 +2,12 @@
 
 use super::super::Distance;
 use super::super::distance::code_kernels::CODE_KERNELS;
-use super::{Codes, RowCode, dot};
+use super::{Codes, RowCode, RowCodes, dot};
 
 /// A row that is compared with others.
 #[derive(Clone, Copy, Debug)]
 pub struct CodedRowQuery<'a> {
-    codes: &'a Codes,
+    codes: RowCodes<'a>,
     bytes: &'a [i8],
     /// Part of the distance that is the same for all other rows.
     base: f32,
@@ -17,15 +17,15 @@ pub struct CodedRowQuery<'a> {
 
 impl<'a> CodedRowQuery<'a> {
     pub(super) fn new(codes: &'a Codes, row: u32) -> CodedRowQuery<'a> {
-        let RowCode { bytes, add, unit } = codes.row(row);
-        let centre = &codes.centre;
+        let (row_codes, centre) = (codes.row_codes(), &codes.centre);
+        let RowCode { bytes, add, unit } = row_codes.row(row);
         let (base, weight) = match codes.header.distance {
             Distance::Euclidean => (add, -2.0),
             // This is `1 - dot(row - centre, centre)`, since `add` is `-dot(row, centre)`.
             Distance::Cosine => (1.0 + add + dot(centre, centre), -1.0),
             _ => (add + dot(centre, centre), -1.0),
         };
-        CodedRowQuery { codes, bytes, base, scale: weight * unit }
+        CodedRowQuery { codes: row_codes, bytes, base, scale: weight * unit }
     }
 
     #[inline]

@@ -1,17 +1,29 @@
 //! A query for scalar codes and for blocks of sketches.
 
 use super::super::distance::code_kernels::{BoundCondition, CODE_KERNELS, NibblePair, SLOTS, SketchBlock};
-use super::{CentredVector, Codes, ROUNDING, RowCode, nearest, unit};
+use super::{CentredVector, Codes, ROUNDING, RowCode, RowCodes, nearest, unit};
 
 /// Factor of the error bound of sketches in a graph search. With 1.9, as in the paper, the error of one row in 30 exceeds its
 /// bound. A graph search tolerates such misses, because most rows have several links. Measured on 100,000 x 384 at `ef` 48
 /// (2026-11): recall 0.9518 with 0.3, 0.9522 with 0.5, and 0.9524 with 1.0, which reads 351 instead of 308 scalar codes.
 const ERROR_FACTOR: f32 = 0.5;
+/// Number of signs in a group.
+const GROUP: usize = 4;
+/// Number of combinations of the signs of a group.
+const CHOICES: usize = 1 << GROUP;
+/// For each sign of a group: 1 for the combinations that contain it as a positive sign, and 0 for all others. Multiplications by
+/// these factors replace branches, so that the compiler vectorizes the loop.
+const SIGN_FACTORS: [[f32; CHOICES]; GROUP] = [
+    [0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0],
+    [0.0, 0.0, 1.0, 1.0, 0.0, 0.0, 1.0, 1.0, 0.0, 0.0, 1.0, 1.0, 0.0, 0.0, 1.0, 1.0],
+    [0.0, 0.0, 0.0, 0.0, 1.0, 1.0, 1.0, 1.0, 0.0, 0.0, 0.0, 0.0, 1.0, 1.0, 1.0, 1.0],
+    [0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0],
+];
 
 /// A query that is prepared for scalar codes and for blocks of sketches.
 #[derive(Debug)]
 pub struct ScalarQuery<'a> {
-    codes: &'a Codes,
+    codes: RowCodes<'a>,
     bytes: Vec<i8>,
     /// Lookup tables: for each group of four signs, the contribution of each of its 16 values.
     counts: Vec<NibblePair>,
@@ -48,7 +60,7 @@ impl<'a> ScalarQuery<'a> {
         bytes.resize(codes.header.width(), 0);
         let error_factor = ERROR_FACTOR * length * weight;
         ScalarQuery {
-            codes,
+            codes: codes.row_codes(),
             bytes,
             counts: Vec::new(),
             base,
@@ -78,6 +90,11 @@ impl<'a> ScalarQuery<'a> {
     }
 
     #[inline]
+    pub(in super::super) fn prefetch(&self, row: u32) {
+        self.codes.prefetch(row);
+    }
+
+    #[inline]
     pub(in super::super) fn one(&self, row: u32) -> f32 {
         let row = self.codes.row(row);
         self.finish(row, (CODE_KERNELS.bytes)(&self.bytes, row.bytes))
@@ -94,30 +111,31 @@ impl<'a> ScalarQuery<'a> {
 /// Creates the lookup tables: for each group of four values, the sum for each of the 16 combinations of signs, in steps above
 /// the lowest sum of the group. Also returns the size of a step and the total of the lowest sums.
 fn lookup_tables(query: &[f32]) -> (Vec<NibblePair>, f32, f32) {
-    let spans = query.chunks(4).map(|four| four.iter().map(|value| value.abs()).sum::<f32>());
-    let (groups, widest) =
-        spans.clone().fold((0usize, 0.0f32), |(n, widest), span| (n + 1, widest.max(span)));
-    let lowest = -spans.sum::<f32>();
+    let (groups, rest) = query.as_chunks::<GROUP>();
+    let mut last = [0.0; GROUP];
+    last[..rest.len()].copy_from_slice(rest);
+    let groups = groups.iter().chain([&last]);
+    let (mut widest, mut total) = (0.0f32, 0.0f32);
+    for group in groups.clone() {
+        let span = group.iter().map(|value| value.abs()).sum::<f32>();
+        (widest, total) = (widest.max(span), total + span);
+    }
     // The limit ensures that the sum over all groups fits into 16 bits.
-    let entry_max = (65_535 / groups.max(1)).clamp(1, 255) as f32;
+    let entry_max = (65_535 / query.len().div_ceil(GROUP).max(1)).clamp(1, 255) as f32;
     let step = if widest > 0.0 && widest.is_finite() { 2.0 * widest / entry_max } else { 1.0 };
     let scale = step.recip();
-    let mut counts = vec![[0u8; SLOTS]; query.len().div_ceil(8)];
-    for (eight, pair) in query.chunks(8).zip(&mut counts) {
-        for (four, half) in eight.chunks(4).zip(pair.as_chunks_mut::<{ SLOTS / 2 }>().0) {
-            // Relative to the lowest sum, each positive sign adds twice its value.
-            let doubled: [f32; 4] =
-                std::array::from_fn(|i| four.get(i).map_or(0.0, |value| 2.0 * value * scale));
-            let mut sums = [-doubled.iter().map(|value| value.min(0.0)).sum::<f32>(); SLOTS / 2];
-            for i in [3, 2, 1, 0] {
-                for choices in sums.chunks_exact_mut(2 << i) {
-                    choices[1 << i..].iter_mut().for_each(|sum| *sum += doubled[i]);
-                }
-            }
-            for (count, sum) in half.iter_mut().zip(sums) {
-                *count = (sum + ROUNDING).to_bits() as u8;
-            }
+    let mut counts = vec![[0u8; SLOTS]; query.len().div_ceil(2 * GROUP)];
+    let tables = counts.as_flattened_mut().as_chunks_mut::<CHOICES>().0;
+    for (table, group) in tables.iter_mut().zip(groups) {
+        // Relative to the lowest sum, each positive sign adds twice its value.
+        let doubled = group.map(|value| 2.0 * value * scale);
+        let mut sums = [-doubled.iter().map(|value| value.min(0.0)).sum::<f32>(); CHOICES];
+        for (value, factors) in doubled.iter().zip(&SIGN_FACTORS) {
+            sums.iter_mut().zip(factors).for_each(|(sum, factor)| *sum += value * factor);
+        }
+        for (count, sum) in table.iter_mut().zip(sums) {
+            *count = (sum + ROUNDING).to_bits() as u8;
         }
     }
-    (counts, step, lowest)
+    (counts, step, -total)
 }

@@ -16,8 +16,8 @@ use super::super::{Duplicates, Neighbor, Stats, TopK, VectorQuery};
 use super::packed::PackedCodes;
 use super::{CodeKind, Codes, ScalarQuery, SketchQuery};
 
-/// Factor of the error bound of sketches.
-const ERROR_FACTOR: f32 = 1.5;
+/// Factor of the error bound of sketches, for the codes of a graph.
+pub const ERROR_FACTOR: f32 = 1.5;
 /// Minimum number of rows whose distances are computed together. The bound does not decrease before that.
 const BATCH_MIN: usize = 16;
 /// Scalar codes: the scan re-ranks this many times `k` candidates, and at least `RERANK_MIN` more than `k`.
@@ -73,6 +73,9 @@ pub struct CodeScan<'a> {
     pub k: usize,
     /// Number of candidates to re-rank with the full vectors. `None` uses the default of the codes.
     pub rerank_count: Option<usize>,
+    /// Factor of the error bound of sketches, about one standard deviation. With a larger factor, the scan misses fewer rows and
+    /// reads more.
+    pub error_factor: f32,
 }
 
 impl CodeScan<'_> {
@@ -98,8 +101,8 @@ impl CodeScan<'_> {
             std::mem::swap(&mut batch, &mut next_batch);
             next_batch.fill(&mut rows, prefetch_row);
             let bound = candidates.top.bound();
-            sketch_query.each(batch.rows(), |row, distance, error| {
-                if distance - ERROR_FACTOR * error <= bound {
+            sketch_query.for_each(batch.rows(), |row, distance, error| {
+                if distance - self.error_factor * error <= bound {
                     candidates.add(row);
                 }
             });
@@ -142,7 +145,7 @@ impl CodeScan<'_> {
         mut accepts: impl FnMut(u32) -> bool,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        let query = self.codes.scalar_query(self.query.vector).with_error_factor(ERROR_FACTOR);
+        let query = self.codes.scalar_query(self.query.vector).with_error_factor(self.error_factor);
         let mut candidates = ScanCandidates::new(self, query);
         for block in packed.blocks() {
             let mut mask = candidates.query.links_within(&block, candidates.top.bound());
@@ -207,7 +210,7 @@ impl<'a> ScanCandidates<'a> {
     #[inline]
     fn add(&mut self, row: u32) {
         if self.has_bytes {
-            self.scan.codes.prefetch(row);
+            self.query.prefetch(row);
         } else {
             prefetch(self.scan.query.rows.row(row), LINES_AHEAD);
         }

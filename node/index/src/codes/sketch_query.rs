@@ -53,7 +53,7 @@ impl<'a> SketchQuery<'a> {
     /// Calls `found` with each of these rows, its estimated distance, and the error of the estimate (about one standard
     /// deviation).
     #[inline]
-    pub(in super::super) fn each(&self, rows: &[u32], mut found: impl FnMut(u32, f32, f32)) {
+    pub(in super::super) fn for_each(&self, rows: &[u32], mut found: impl FnMut(u32, f32, f32)) {
         let sketches = self.codes.sketches();
         for rows in rows.chunks(BATCH_MAX) {
             let mut estimates = SketchEstimates::NONE;

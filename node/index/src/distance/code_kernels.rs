@@ -33,7 +33,6 @@ type Planes = fn(&[[u64; PLANES]], &SketchTable<'_>, &EstimateTerms, &[u32], &mu
 /// `error` (`f32` each), then the number of set bits (`u32`).
 #[derive(Clone, Copy, Debug)]
 pub struct SketchTable<'a> {
-    /// The bytes of all sketches.
     pub bytes: &'a [u8],
     /// Bytes from one sketch to the next.
     pub stride: usize,
@@ -63,9 +62,7 @@ pub const BATCH_MAX: usize = 64;
 /// The distance estimates of up to [`BATCH_MAX`] rows. A row without a sketch has an infinite distance.
 #[derive(Clone, Copy, Debug)]
 pub struct SketchEstimates {
-    /// Estimated distances.
     pub distances: [f32; BATCH_MAX],
-    /// Errors of the estimates.
     pub errors: [f32; BATCH_MAX],
 }
 

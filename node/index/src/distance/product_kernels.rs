@@ -8,7 +8,6 @@
 use std::arch::is_x86_feature_detected;
 use std::sync::LazyLock;
 
-/// Values of a subvector.
 pub const SUBVECTOR_DIMS: usize = 8;
 /// Centroids that are stored interleaved.
 pub const LANES: usize = 8;

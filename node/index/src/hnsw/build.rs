@@ -5,18 +5,29 @@
 //! block changes at the same time, a search may read both old and new links, which can reduce the quality slightly. Threads
 //! change a block only under the lock of its vertex. A new vertex gets its own links on all layers before other vertices link
 //! to it, so no search reaches a vertex without links.
+//!
+//! **Extension.** If an old graph contains the first rows, the build keeps its vertices with their layers and links, and inserts only
+//! the other rows. Rows of the old graph may be removed. A vertex that linked to one of them selects its links again, from its
+//! other links and those of the removed vertex, as in FreshDiskANN (Singh et al., 2021). This takes about 1/20 of an insertion.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 
 use super::super::distance::prefetch::prefetch;
-use super::super::{Cancelled, Codes, Distance, Duplicates, Progress, Rows, duplicates};
+use super::super::{BaseIndex, Cancelled, Codes, Distance, Duplicates, Progress, Rows, duplicates};
 use super::beam::Scratch;
 use super::coded::CodeMetric;
 use super::format::{Graph, LayerParts};
 use super::layer::{Layer, QueryDistance as _, RowMetric, VectorMetric, descend};
+use super::old_graph::OldGraph;
 use super::{HnswBuildParams, LAYERS_MAX, NONE, repair};
+
+/// Maximum relative difference between the squared norms of normalised vectors, which is the rounding of 32-bit floats.
+///
+/// If the norms differ more, links by Euclidean distance can reduce the recall: with differences up to 0.1 % and 60 % almost
+/// equal rows, from 1.00 to 0.97 (4,000 x 32, 2026-12).
+const SQUARED_NORM_TOLERANCE: f32 = 2e-5;
 
 /// Builds a graph over `rows` with up to `threads` threads (at least one). With one thread, the result is always the same.
 /// Needs about `8 m + 13` bytes per row in addition to the graph.
@@ -30,28 +41,63 @@ pub fn build(
     threads: usize,
     progress: &Progress,
 ) -> Result<Graph, Cancelled> {
-    let duplicates = duplicates::find(rows, progress)?;
-    // For unit vectors, both distances have the same order. The Euclidean distance is also exact between almost equal vectors,
-    // where rounding errors of the dot product would hide which one is nearer.
-    let exact_distance = if distance == Distance::Cosine { Distance::Euclidean } else { distance };
-    build_by(&VectorMetric(rows, exact_distance), &duplicates, params, threads, progress)
+    extend(None, rows, distance, params, threads, progress)
 }
 
-/// Like [`build`], but computes distances from scalar codes. `duplicates` contains the words of the [`Duplicates`] of the rows.
+/// Like [`build`], but keeps the vertices of `base` and inserts only the other rows. Inserts all rows if `base` is very small or was
+/// built with another number of links.
 ///
 /// # Errors
 /// [`Cancelled`] if `progress` was cancelled before the end.
-pub fn build_by_codes(
+pub fn extend(
+    base: Option<BaseIndex<'_, Graph>>,
+    rows: Rows<'_>,
+    distance: Distance,
+    params: &HnswBuildParams,
+    threads: usize,
+    progress: &Progress,
+) -> Result<Graph, Cancelled> {
+    let duplicates = duplicates::find(rows, progress)?;
+    build_by(base, &VectorMetric(rows, link_distance(rows, distance)), &duplicates, params, threads, progress)
+}
+
+/// Returns the distance that determines the links. Between rows of equal norm, the Euclidean distance has the same order as the
+/// dot product. It is also exact between almost equal vectors, where rounding errors of the dot product would hide which one is
+/// nearer.
+fn link_distance(rows: Rows<'_>, distance: Distance) -> Distance {
+    match distance {
+        Distance::Cosine => Distance::Euclidean,
+        Distance::Dot if has_equal_norms(rows) => Distance::Euclidean,
+        _ => distance,
+    }
+}
+
+/// Whether all rows have the same norm, except for zero vectors.
+fn has_equal_norms(rows: Rows<'_>) -> bool {
+    let squared_norm = |row| -Distance::Dot.between(rows.row(row), rows.row(row));
+    let mut squares = (0..rows.len() as u32).map(squared_norm).filter(|square| *square != 0.0);
+    squares
+        .next()
+        .is_none_or(|first| squares.all(|square| (square - first).abs() <= SQUARED_NORM_TOLERANCE * first))
+}
+
+/// Like [`extend`], but computes distances from scalar codes. `duplicates` contains the words of the [`Duplicates`] of the rows.
+///
+/// # Errors
+/// [`Cancelled`] if `progress` was cancelled before the end.
+pub fn extend_by_codes(
+    base: Option<BaseIndex<'_, Graph>>,
     codes: &Codes,
     duplicates: &[u32],
     params: &HnswBuildParams,
     threads: usize,
     progress: &Progress,
 ) -> Result<Graph, Cancelled> {
-    build_by(&CodeMetric(codes), duplicates, params, threads, progress)
+    build_by(base, &CodeMetric(codes), duplicates, params, threads, progress)
 }
 
 fn build_by<M: RowMetric>(
+    base: Option<BaseIndex<'_, Graph>>,
     metric: &M,
     duplicate_words: &[u32],
     params: &HnswBuildParams,
@@ -59,19 +105,15 @@ fn build_by<M: RowMetric>(
     progress: &Progress,
 ) -> Result<Graph, Cancelled> {
     let duplicates = Duplicates::new(duplicate_words);
-    let layers = create_layers(metric.len() as u32, duplicates, params);
+    let old = base.and_then(|base| OldGraph::new(&base, params.links_max()));
+    let tops = old.as_ref().map_or_else(Vec::new, OldGraph::tops);
+    let layers = create_layers(metric.len() as u32, duplicates, &tops, params);
     let builder = Builder { layers, metric, duplicates, params };
-    let next = AtomicU32::new(0);
-    let extra_threads = threads.clamp(1, metric.len().max(1)) - 1;
-    std::thread::scope(|scope| {
-        let handles: Vec<_> =
-            (0..extra_threads).map(|_| scope.spawn(|| builder.insert_all(&next, progress))).collect();
-        let own_result = builder.insert_all(&next, progress);
-        let results = handles
-            .into_iter()
-            .map(|handle| handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        results.fold(own_result, Result::and)
-    })?;
+    let old = old.filter(|old| builder.layers_with(old) > 1);
+    if let Some(old) = &old {
+        builder.keep_vertices(old, threads, progress)?;
+    }
+    builder.insert_rows(old.as_ref(), threads, progress)?;
     if let Some(entry) = builder.entry_row() {
         repair::make_reachable(&builder.layers[0], entry, metric, duplicates, progress)?;
     }
@@ -95,13 +137,21 @@ fn top_layer(seed: u64, row: u32, m: u64) -> usize {
 }
 
 /// Creates all layers, bottom first, with their vertices but without links. Layer 0 always exists. It has a vertex per row, but
-/// only the first of several equal rows is linked and may be in the upper layers.
-fn create_layers(len: u32, duplicates: Duplicates<'_>, params: &HnswBuildParams) -> Vec<LayerBuilder> {
+/// only the first of several equal rows is linked and may be in the upper layers. `tops` contains the highest layers of the first
+/// rows, if they are known.
+fn create_layers(
+    len: u32,
+    duplicates: Duplicates<'_>,
+    tops: &[usize],
+    params: &HnswBuildParams,
+) -> Vec<LayerBuilder> {
     let m = params.links();
     let mut layers = vec![LayerBuilder::new(Vec::new(), Vec::new(), len as usize, 2 * m)];
     let mut upper_rows: Vec<(u32, usize)> = (0..len)
         .filter(|row| duplicates.is_first(*row))
-        .map(|row| (row, top_layer(params.seed, row, m as u64)))
+        .map(|row| {
+            (row, tops.get(row as usize).copied().unwrap_or_else(|| top_layer(params.seed, row, m as u64)))
+        })
         .filter(|(_, top)| *top > 0)
         .collect();
     for number in 1..LAYERS_MAX {
@@ -192,6 +242,34 @@ impl Layer for LayerBuilder {
     }
 }
 
+/// Calls `work` for each row below `count` with up to `threads` threads, in order. Each thread has its own buffers.
+fn for_each_row(
+    count: u32,
+    threads: usize,
+    work: impl Fn(u32, &mut BuildBuffers) -> Result<(), Cancelled> + Sync,
+) -> Result<(), Cancelled> {
+    let next = AtomicU32::new(0);
+    let run = || -> Result<(), Cancelled> {
+        let mut buffers = BuildBuffers::default();
+        loop {
+            let row = next.fetch_add(1, Ordering::Relaxed);
+            if row >= count {
+                return Ok(());
+            }
+            work(row, &mut buffers)?;
+        }
+    };
+    let extra_threads = threads.clamp(1, count.max(1) as usize) - 1;
+    std::thread::scope(|scope| {
+        let handles: Vec<_> = (0..extra_threads).map(|_| scope.spawn(run)).collect();
+        let own_result = run();
+        let results = handles
+            .into_iter()
+            .map(|handle| handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        results.fold(own_result, Result::and)
+    })
+}
+
 /// State shared by all threads.
 struct Builder<'a, M> {
     layers: Vec<LayerBuilder>,
@@ -217,24 +295,71 @@ impl<M: RowMetric> Builder<'_, M> {
         (top.len() > 0).then(|| top.row(0))
     }
 
-    /// Inserts rows until none remain.
-    fn insert_all(&self, next: &AtomicU32, progress: &Progress) -> Result<(), Cancelled> {
-        let mut buffers = BuildBuffers::default();
-        let entry = self.entry_row();
-        loop {
-            let row = next.fetch_add(1, Ordering::Relaxed);
-            if row as usize >= self.metric.len() {
-                return Ok(());
+    /// Returns the number of layers that contain vertices of `old`. In these, the first vertex is one of them.
+    fn layers_with(&self, old: &OldGraph<'_>) -> usize {
+        self.layers.iter().take_while(|layer| layer.len() > 0 && layer.row(0) < old.rows()).count()
+    }
+
+    /// Links the vertices of `old`, and the entry if it is a new row.
+    fn keep_vertices(
+        &self,
+        old: &OldGraph<'_>,
+        threads: usize,
+        progress: &Progress,
+    ) -> Result<(), Cancelled> {
+        for_each_row(old.rows(), threads, |row, buffers| {
+            self.keep_links(old, row, buffers);
+            progress.advance(0)
+        })?;
+        let count = self.layers_with(old);
+        if count < self.layers.len()
+            && let Some(entry) = self.entry_row()
+        {
+            self.insert(entry, count, &mut BuildBuffers::default());
+        }
+        Ok(())
+    }
+
+    /// Copies the links of a kept row on its layers. Selects them again where the row linked to removed ones.
+    fn keep_links(&self, old: &OldGraph<'_>, row: u32, buffers: &mut BuildBuffers) {
+        for (number, layer) in self.layers.iter().enumerate() {
+            let Some(vertex) = layer.vertex(row) else { return };
+            let fresh = &mut buffers.scratch.fresh;
+            let has_removed = old.links(number, row, fresh);
+            let _guard = layer.locks[vertex as usize].lock();
+            if !has_removed {
+                layer.set_links(vertex, fresh.iter().filter_map(|linked| layer.vertex(*linked)));
+                continue;
             }
-            if Some(row) != entry && self.duplicates.is_first(row) {
-                self.insert(row, &mut buffers);
-            }
-            progress.advance(1)?;
+            fresh.sort_unstable();
+            fresh.dedup();
+            fresh.retain(|linked| *linked != row);
+            *fresh = fresh.iter().filter_map(|linked| layer.vertex(*linked)).collect();
+            buffers.candidates.clear();
+            self.select_again(layer, vertex, buffers);
         }
     }
 
-    fn insert(&self, row: u32, buffers: &mut BuildBuffers) {
-        let top = self.choose_links(row, buffers);
+    /// Inserts all rows except the entry and the vertices of `old`.
+    fn insert_rows(
+        &self,
+        old: Option<&OldGraph<'_>>,
+        threads: usize,
+        progress: &Progress,
+    ) -> Result<(), Cancelled> {
+        let (entry, kept_rows) = (self.entry_row(), old.map_or(0, OldGraph::rows));
+        for_each_row(self.metric.len() as u32, threads, |row, buffers| {
+            let is_linked = Some(row) == entry || old.is_some_and(|old| old.has_vertex(row));
+            if !is_linked && self.duplicates.is_first(row) {
+                self.insert(row, self.layers.len(), buffers);
+            }
+            progress.advance(u64::from(row >= kept_rows))
+        })
+    }
+
+    /// Links a row on its layers among the `count` lowest ones. The search starts at the first vertex of the highest of these.
+    fn insert(&self, row: u32, count: usize, buffers: &mut BuildBuffers) {
+        let top = self.choose_links(row, count, buffers);
         let vertices =
             || self.layers[..=top].iter().zip(0..).filter_map(|(l, i)| Some((l, i, l.vertex(row)?)));
         for (layer, number, vertex) in vertices() {
@@ -250,14 +375,14 @@ impl<M: RowMetric> Builder<'_, M> {
         }
     }
 
-    /// Searches from the entry down and selects the links of a row on each of its layers, into `buffers.chosen`. Returns the
-    /// highest of these layers.
-    fn choose_links(&self, row: u32, buffers: &mut BuildBuffers) -> usize {
+    /// Searches the `count` lowest layers from the top down and selects the links of a row on each of its layers, into
+    /// `buffers.chosen`. Returns the highest of these layers.
+    fn choose_links(&self, row: u32, count: usize, buffers: &mut BuildBuffers) -> usize {
         let mut probe = self.metric.from(row);
-        let top = (1..self.layers.len()).take_while(|i| self.layers[*i].vertex(row).is_some()).count();
+        let top = (1..count).take_while(|i| self.layers[*i].vertex(row).is_some()).count();
         buffers.chosen.resize_with(self.layers.len(), Vec::new);
         let mut start = 0;
-        for (number, layer) in self.layers.iter().enumerate().rev() {
+        for (number, layer) in self.layers.iter().enumerate().take(count).rev() {
             let nearest = if number > top {
                 let distance = probe.one(layer.row(start));
                 descend(layer, &mut probe, (start, distance), &mut buffers.scratch.fresh).0
@@ -283,12 +408,20 @@ impl<M: RowMetric> Builder<'_, M> {
         if layer.add_link(vertex, new.0) {
             return;
         }
-        let mut probe = self.metric.from(layer.row(vertex));
         buffers.scratch.fresh.clear();
         buffers.scratch.fresh.extend(layer.links(vertex));
         buffers.candidates.clear();
         buffers.candidates.push(new);
-        probe.each(layer, &buffers.scratch.fresh, |link, distance| buffers.candidates.push((link, distance)));
+        self.select_again(layer, vertex, buffers);
+    }
+
+    /// Selects the links of a vertex from `buffers.candidates` and the vertices in `buffers.scratch.fresh`. The caller must hold its
+    /// lock.
+    fn select_again(&self, layer: &LayerBuilder, vertex: u32, buffers: &mut BuildBuffers) {
+        let mut probe = self.metric.from(layer.row(vertex));
+        probe.for_each(layer, &buffers.scratch.fresh, |link, distance| {
+            buffers.candidates.push((link, distance))
+        });
         buffers.candidates.sort_unstable_by_key(|(link, distance)| (*distance, *link));
         select(layer, self.metric, &buffers.candidates, layer.stride, &mut buffers.pruned);
         layer.set_links(vertex, buffers.pruned.iter().map(|(link, _)| *link));

@@ -1,6 +1,7 @@
 //! Graph searches and builds that use quantized codes instead of rows.
 
 use super::super::Codes;
+use super::super::codes::link_sketches::LinkSketches;
 use super::super::codes::row_query::CodedRowQuery;
 use super::super::codes::{ProductQuery, ScalarQuery, SketchQuery};
 use super::super::neighbor::to_ordered;
@@ -10,14 +11,14 @@ use super::visited::Visited;
 /// A query for scalar codes. On layer 0, it first checks the sketches that are stored with the links, and then reads the scalar
 /// codes only of rows that may be near enough.
 pub(super) struct ScalarProbe<'a> {
-    codes: &'a Codes,
+    links: LinkSketches<'a>,
     query: &'a ScalarQuery<'a>,
     pub(super) distances: u64,
 }
 
 impl<'a> ScalarProbe<'a> {
     pub(super) fn new(codes: &'a Codes, query: &'a ScalarQuery<'a>) -> Self {
-        Self { codes, query, distances: 0 }
+        Self { links: codes.link_sketches(), query, distances: 0 }
     }
 }
 
@@ -36,7 +37,7 @@ impl QueryDistance for ScalarProbe<'_> {
 
     #[inline]
     fn prefetch_row(&self, row: u32) {
-        self.codes.prefetch(row);
+        self.query.prefetch(row);
     }
 
     /// Queries per CPU second for 100,000 x 384 at recall 0.95 and 0.99 (2026-11, AVX-512): 30,800 and 14,200 with 1, 35,200
@@ -54,13 +55,13 @@ impl QueryDistance for ScalarProbe<'_> {
         mut found: impl FnMut(u32, u32),
     ) {
         fresh.clear();
-        for block in vertices.iter().flat_map(|vertex| self.codes.link_sketches(*vertex)) {
+        for block in vertices.iter().flat_map(|vertex| self.links.blocks_of(*vertex)) {
             let mut mask = self.query.links_within(&block, bound);
             while mask != 0 {
                 let link = block.links[mask.trailing_zeros() as usize];
                 mask &= mask - 1;
                 if visited.first(link) {
-                    self.codes.prefetch(link);
+                    self.query.prefetch(link);
                     fresh.push(link);
                 }
             }
@@ -74,7 +75,7 @@ impl QueryDistance for ScalarProbe<'_> {
 
     #[inline]
     fn prefetch<L: Layer>(&self, _: &L, vertex: u32) {
-        self.codes.prefetch_link_sketches(vertex);
+        self.links.prefetch(vertex);
     }
 }
 
@@ -96,7 +97,7 @@ impl QueryDistance for SketchProbe<'_> {
     fn one(&mut self, row: u32) -> u32 {
         let mut result = u32::MAX;
         self.distances += 1;
-        self.query.each(&[row], |_, distance, _| result = to_ordered(distance));
+        self.query.for_each(&[row], |_, distance, _| result = to_ordered(distance));
         result
     }
 
@@ -104,7 +105,7 @@ impl QueryDistance for SketchProbe<'_> {
     fn four(&mut self, rows: [u32; 4]) -> [u32; 4] {
         let (mut distances, mut i) = ([u32::MAX; 4], 0);
         self.distances += 4;
-        self.query.each(&rows, |_, distance, _| {
+        self.query.for_each(&rows, |_, distance, _| {
             distances[i & 3] = to_ordered(distance);
             i += 1;
         });

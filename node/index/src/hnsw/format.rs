@@ -375,10 +375,12 @@ impl<'a> GraphView<'a> {
 
 /// One layer of a frozen graph.
 pub(super) struct FrozenLayer<'a> {
-    rows: &'a [u32],
+    /// The row of each vertex, ascending; empty for layer 0.
+    pub(super) rows: &'a [u32],
     below: &'a [u32],
     links: &'a [u32],
-    stride: usize,
+    /// Link slots per vertex.
+    pub(super) stride: usize,
     len: usize,
 }
 

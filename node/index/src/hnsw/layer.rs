@@ -11,7 +11,6 @@ pub(super) trait Layer {
     /// Number of vertices.
     fn len(&self) -> usize;
 
-    /// Returns the row of a vertex.
     fn row(&self, vertex: u32) -> u32;
 
     /// Returns the links of a vertex; none if the vertex does not exist.
@@ -36,7 +35,7 @@ pub(super) trait QueryDistance {
 
     /// Calls `found` with each vertex of `fresh` and its distance.
     #[inline]
-    fn each<L: Layer>(&mut self, layer: &L, fresh: &[u32], mut found: impl FnMut(u32, u32)) {
+    fn for_each<L: Layer>(&mut self, layer: &L, fresh: &[u32], mut found: impl FnMut(u32, u32)) {
         let (fours, rest) = fresh.as_chunks::<4>();
         for (i, four) in fours.iter().enumerate() {
             let ahead = fours.get(i + 1).map_or(rest, |four| four);
@@ -75,7 +74,7 @@ pub(super) trait QueryDistance {
                 fresh.push(link);
             }
         }
-        self.each(layer, fresh, found);
+        self.for_each(layer, fresh, found);
     }
 
     /// Prefetches the data that [`QueryDistance::expand`] reads first.
@@ -162,7 +161,7 @@ pub(super) fn descend<L: Layer, M: QueryDistance>(
         fresh.clear();
         fresh.extend(layer.links(vertex).filter(|link| (*link as usize) < layer.len()));
         let previous = vertex;
-        probe.each(layer, fresh, |link, link_distance| {
+        probe.for_each(layer, fresh, |link, link_distance| {
             if link_distance < distance {
                 (vertex, distance) = (link, link_distance);
             }

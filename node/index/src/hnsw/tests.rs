@@ -1,9 +1,9 @@
 use std::sync::Arc;
 
 use super::super::conformance;
-use super::super::test_vectors::{SeededRandom, clustered, with_copies};
+use super::super::test_vectors::{Sample, SeededRandom, clustered, with_copies};
 use super::*;
-use crate::Preset;
+use crate::{BaseIndex, Preset};
 
 fn backing(bytes: Vec<u8>) -> Backing {
     Arc::new(bytes)
@@ -58,9 +58,48 @@ fn almost_equal_rows_do_not_hide_other_rows() {
     let (mut sample, is_copy) = with_copies(&clustered(17, 1200, 16, 30), 514, 1, 5);
     let mut random = SeededRandom::new(4);
     sample.data.iter_mut().for_each(|value| *value *= 1.0 + f32::EPSILON / 2.0 * random.signed());
-    let params = HnswBuildParams::default();
-    let recall = conformance::recall_of_others::<Graph>(&params, Distance::Cosine, &sample, &is_copy);
-    assert!(recall >= 0.99, "{recall}");
+    for distance in [Distance::Cosine, Distance::Dot] {
+        let params = HnswBuildParams::default();
+        let recall = conformance::recall_of_others::<Graph>(&params, distance, &sample, &is_copy);
+        assert!(recall >= 0.99, "{distance:?}: {recall}");
+    }
+}
+
+/// 30 % of the rows differ by about 1e-5, so rounding errors hide the differences between their dot products.
+#[test]
+fn dot_product_has_high_recall_near_almost_equal_rows() {
+    let (mut sample, is_copy) = with_copies(&clustered(17, 2800, 16, 30), 1200, 1, 5);
+    let mut random = SeededRandom::new(4);
+    for row in sample.data.chunks_mut(16) {
+        row.iter_mut().for_each(|value| *value += 1e-5 * random.signed());
+        let norm = row.iter().map(|value| value * value).sum::<f32>().sqrt();
+        row.iter_mut().for_each(|value| *value /= norm);
+    }
+    let (rows, params) = (sample.rows(), HnswBuildParams::default());
+    let graph = build(rows, Distance::Dot, &params, 1, &Progress::new()).unwrap();
+    let copy = rows.row(is_copy.iter().position(|is_copy| *is_copy).unwrap() as u32);
+    let mut hits = 0;
+    for _ in 0..100 {
+        let vector: Vec<f32> = copy.iter().map(|value| value + 0.25 * random.signed()).collect();
+        let query = VectorQuery::new(rows, Distance::Dot, &vector);
+        let farthest = query.exact(10)[9].distance + 4.0 * f32::EPSILON;
+        let found = graph.search(&query, 10, 100, &mut Stats::default());
+        hits += found.iter().filter(|neighbor| neighbor.distance <= farthest).count();
+    }
+    // 942, and 765 with links by dot product.
+    assert!(hits >= 900, "{hits} of 1000");
+}
+
+#[test]
+fn dot_product_of_normalized_rows_creates_same_graph_as_cosine() {
+    let mut sample = clustered(3, 500, 8, 10);
+    sample.data[..8].fill(0.0);
+    let build_bytes = |sample: &Sample, distance| {
+        build(sample.rows(), distance, &HnswBuildParams::default(), 1, &Progress::new()).unwrap().to_bytes()
+    };
+    assert!(build_bytes(&sample, Distance::Dot) == build_bytes(&sample, Distance::Cosine));
+    sample.data[8..16].iter_mut().for_each(|value| *value *= 1.01);
+    assert!(build_bytes(&sample, Distance::Dot) != build_bytes(&sample, Distance::Cosine));
 }
 
 #[test]
@@ -154,4 +193,51 @@ fn parallel_searches_return_same_results() {
             scope.spawn(|| (0..200u32).for_each(|row| assert_eq!(search(row), expected[row as usize])));
         }
     });
+}
+
+/// Extends graphs of the first rows, with and without new layers and removed rows. The result must be as good as a new graph.
+#[test]
+fn extended_graph_finds_nearest_rows() {
+    let (sample, _) = with_copies(&clustered(9, 2_900, 16, 30), 100, 7, 5);
+    let params = HnswBuildParams::default();
+    for (old_rows, removed_every, threads) in
+        [(100, 1_000, 1), (300, 7, 1), (1_500, 1_000, 2), (2_999, 6, 1), (3_000, 5, 2), (3_000, 5_000, 1)]
+    {
+        let old = Rows::new(&sample.data[..old_rows * 16], 16).unwrap();
+        let old = build(old, Distance::Cosine, &params, 1, &Progress::new()).unwrap();
+        let kept: Vec<u32> =
+            (0..old_rows as u32).filter(|row| !(row + 1).is_multiple_of(removed_every)).collect();
+        let all = kept.iter().copied().chain(old_rows as u32..3_000);
+        let data: Vec<f32> = all.flat_map(|row| sample.rows().row(row)).copied().collect();
+        let (rows, progress) = (Rows::new(&data, 16).unwrap(), Progress::new());
+        let base = Some(BaseIndex { index: &old, kept: &kept });
+        let graph = extend(base, rows, Distance::Cosine, &params, threads, &progress).unwrap();
+        let context = format!("{old_rows} old rows, {} kept", kept.len());
+        assert_eq!(progress.done() as usize, 3_000 - old_rows, "only new rows are inserted: {context}");
+        let graph = Graph::open(backing(graph.to_bytes())).unwrap();
+        let mut hits = 0;
+        for row in 0..100 {
+            let query = VectorQuery::new(rows, Distance::Cosine, rows.row(row * 23));
+            let all = graph.search(&query, 3_000, 0, &mut Stats::default());
+            assert_eq!(all.len(), rows.len(), "all rows are reachable: {context}");
+            let found = graph.search(&query, 10, 100, &mut Stats::default());
+            let is_found = |row| found.iter().any(|neighbor| neighbor.row == row);
+            hits += query.exact(10).iter().filter(|neighbor| is_found(neighbor.row)).count();
+        }
+        assert!(hits >= 970, "{hits} of 1,000 hits: {context}");
+    }
+}
+
+#[test]
+fn graph_with_other_links_is_not_extended() {
+    let sample = clustered(9, 500, 8, 10);
+    let params = HnswBuildParams { m: 8, ..HnswBuildParams::default() };
+    let old = Rows::new(&sample.data[..400 * 8], 8).unwrap();
+    let other = HnswBuildParams { m: 9, ..params };
+    let old = build(old, Distance::Cosine, &other, 1, &Progress::new()).unwrap();
+    let kept: Vec<u32> = (0..400).collect();
+    let (base, progress) = (Some(BaseIndex { index: &old, kept: &kept }), Progress::new());
+    let extended = extend(base, sample.rows(), Distance::Cosine, &params, 1, &progress).unwrap();
+    let new = build(sample.rows(), Distance::Cosine, &params, 1, &Progress::new()).unwrap();
+    assert_eq!((progress.done(), extended.to_bytes()), (500, new.to_bytes()));
 }

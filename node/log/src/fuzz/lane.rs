@@ -192,12 +192,10 @@ fn damage(files: &mut BTreeMap<u32, Vec<u8>>, input: &mut Input<'_>) {
     }
 }
 
-/// Returns the quarantined groups.
 fn quarantined_groups(recovered: &RecoveredLane) -> BTreeSet<GroupId> {
     recovered.quarantine.by_group.keys().copied().collect()
 }
 
-/// Returns the recovered content of a group.
 fn recovered_content(recovered: &RecoveredLane, files: &BTreeMap<u32, Vec<u8>>, id: GroupId) -> GroupContent {
     let Some(group) = recovered.groups.get(&id) else { return GroupContent::default() };
     let state = group.state();

@@ -18,6 +18,11 @@ use crate::{OpenError, Options, RecoveryReport};
 const LANES_MAX: usize = 256;
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 4 << 10..=1 << 30;
 
+/// Whether the folder contains a log whose creation has completed.
+pub fn exists(dir: &Path) -> io::Result<bool> {
+    fs::exists(&format_path(dir))
+}
+
 /// Opens all lanes and starts their writer loops.
 #[allow(clippy::type_complexity)]
 pub fn open(
@@ -112,7 +117,6 @@ fn check_no_records(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Creates a new log.
 fn create_log(dir: &Path, options: &Options) -> io::Result<usize> {
     for name in fs::read_dir(dir)?.into_iter().filter(|name| name.starts_with("lane-")) {
         fs::remove_dir_all(&dir.join(name))?;
@@ -120,7 +124,8 @@ fn create_log(dir: &Path, options: &Options) -> io::Result<usize> {
     for number in 0..options.lanes {
         let lane = lane_dir(dir, number);
         fs::create_dir_all(&lane)?;
-        segment::create(&lane, number as u32, 1, 1, 1, options.segment_bytes)?;
+        let file_len = segment::next_file_len(None, options.segment_bytes);
+        segment::create(&lane, number as u32, 1, 1, 1, file_len)?;
     }
     fs::sync_dir(dir)?;
     fs::write_atomic(&format_path(dir), format_text(options.lanes).as_bytes())?;
@@ -155,7 +160,7 @@ fn open_lane(
     Ok(Writer {
         lane: Arc::new(lane),
         dir: dir.to_owned(),
-        ledger: replayed.ledger,
+        live_index: replayed.live_index,
         numbers: replayed.numbers,
         oldest: replayed.oldest,
         keeps_damaged_segments,
@@ -176,7 +181,8 @@ fn start_new_segment(
 ) -> io::Result<(Arc<segment::Segment>, u64)> {
     let number = replayed.numbers.last().copied().unwrap_or(replayed.oldest) + 1;
     let (oldest, seq) = (replayed.oldest, replayed.next_seq);
-    let segment = segment::create(dir, lane as u32, number, oldest, seq, options.segment_bytes)?;
+    let file_len = segment::next_file_len(None, options.segment_bytes);
+    let segment = segment::create(dir, lane as u32, number, oldest, seq, file_len)?;
     let segment = Arc::new(segment);
     replayed.numbers.insert(number);
     replayed.segments.insert(number, segment.clone());

@@ -27,7 +27,9 @@ impl Writer {
             if oldest == self.active.header.number || self.must_keep_segments() {
                 return Ok(());
             }
-            if self.ledger.entry_ranges(oldest).next().is_some() && !self.copy_live_entries(oldest).await? {
+            if self.live_index.entry_ranges(oldest).next().is_some()
+                && !self.copy_live_entries(oldest).await?
+            {
                 return Ok(());
             }
             self.delete_segment(oldest).await?;
@@ -40,7 +42,7 @@ impl Writer {
     }
 
     async fn delete_segment(&mut self, number: u32) -> io::Result<()> {
-        for (group, kind, index, body) in self.ledger.marks_in(number) {
+        for (group, kind, index, body) in self.live_index.marks_in(number) {
             self.push(kind, group, index, &body).await?;
         }
         // The next existing segment. Numbers in between may be missing after a loss that no longer affects any group.
@@ -50,7 +52,7 @@ impl Writer {
         self.lane.lock().segments.remove(&number);
         fs::remove_file(&segment::path(&self.dir, number))?;
         fs::sync_dir(&self.dir)?;
-        self.ledger.remove_segment(number);
+        self.live_index.remove_segment(number);
         self.numbers.remove(&number);
         self.oldest = next;
         Ok(())
@@ -59,7 +61,7 @@ impl Writer {
     /// Copies the live entries of the oldest segment to the end if the lane has too many segments and these entries are few.
     /// Returns true if the segment can be deleted now.
     async fn copy_live_entries(&mut self, number: u32) -> io::Result<bool> {
-        let bytes: u64 = self.ledger.entry_ranges(number).map(|(_, range)| range.bytes).sum();
+        let bytes: u64 = self.live_index.entry_ranges(number).map(|(_, range)| range.bytes).sum();
         let is_small = bytes <= self.lane.options.segment_bytes / 4;
         if self.numbers.len() <= self.lane.options.segments_max || !is_small {
             return Ok(false);
@@ -84,7 +86,7 @@ impl Writer {
             }
         }
         drop(shared);
-        self.ledger.remove_segment(number);
+        self.live_index.remove_segment(number);
         Ok(true)
     }
 
@@ -94,7 +96,7 @@ impl Writer {
         loaded: &segment::SegmentContent,
         source: &segment::Segment,
     ) -> Option<LiveEntries> {
-        let ranges: BTreeMap<_, _> = self.ledger.entry_ranges(source.header.number).collect();
+        let ranges: BTreeMap<_, _> = self.live_index.entry_ranges(source.header.number).collect();
         let (mut live, mut is_intact) = (LiveEntries::new(), true);
         segment::scan(loaded, &source.header, false, |offset, record| match record {
             ScannedRecord::Record(header, _)

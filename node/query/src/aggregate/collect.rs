@@ -93,7 +93,7 @@ impl<'a> Collector<'a> {
             }
             AggregationKind::Terms { .. }
             | AggregationKind::Ranges(_)
-            | AggregationKind::Histogram { .. }
+            | AggregationKind::Histogram(_)
             | AggregationKind::DateHistogram(_) => Accumulators::Groups(GroupTable::default()),
         };
         accumulators.resize(groups);
@@ -118,16 +118,16 @@ impl<'a> Collector<'a> {
             }
             (_, None) => {}
             (Accumulators::Moments(moments), Some(reader)) => {
-                reader.each(rows, |group, cell| moments[group as usize].add(datum(cell)));
+                reader.for_each(rows, |group, cell| moments[group as usize].add(datum(cell)));
             }
             (Accumulators::Quantiles(quantiles), Some(reader)) => {
-                reader.each(rows, |group, cell| {
+                reader.for_each(rows, |group, cell| {
                     let number = datum(cell).number();
                     number.into_iter().for_each(|number| quantiles[group as usize].add(number));
                 });
             }
             (Accumulators::Distinct { counters, terms }, Some(reader)) => {
-                reader.each(rows, |group, cell| match cell {
+                reader.for_each(rows, |group, cell| match cell {
                     ColumnValue::Term(term) => {
                         terms.insert((group, term));
                     }
@@ -163,7 +163,9 @@ impl<'a> Collector<'a> {
     /// Returns the approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         let own = match &self.accumulators {
-            Accumulators::Moments(moments) => moments.len() * (size_of::<Moments>() + 16),
+            Accumulators::Moments(list) => {
+                list.iter().map(|moments| size_of::<Moments>() + moments.bytes()).sum()
+            }
             Accumulators::Quantiles(list) => {
                 list.iter().map(|quantiles| size_of::<Quantiles>() + quantiles.bytes()).sum()
             }

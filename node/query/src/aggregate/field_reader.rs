@@ -90,7 +90,7 @@ impl FieldReader<'_> {
         payloads: &mut Vec<Option<Payload>>,
     ) -> Result<(), Fault> {
         self.cells.clear();
-        if let Some(column) = self.column.as_ref().filter(|column| column.has_no_odd_rows())
+        if let Some(column) = self.column.as_ref().filter(|column| column.is_complete())
             && column.read_singles(rows, scratch, &mut self.cells)
         {
             if !self.is_single || self.starts.len() != rows.len() + 1 {
@@ -102,7 +102,7 @@ impl FieldReader<'_> {
         }
         self.starts.clear();
         match self.column.take() {
-            Some(column) if column.has_no_odd_rows() => {
+            Some(column) if column.is_complete() => {
                 self.read(&column, rows, scratch);
                 self.column = Some(column);
             }
@@ -111,7 +111,7 @@ impl FieldReader<'_> {
                 let (starts, cells) = (std::mem::take(&mut self.starts), std::mem::take(&mut self.cells));
                 for (position, row) in rows.iter().enumerate() {
                     self.starts.push(self.cells.len() as u32);
-                    if column.is_odd(*row) {
+                    if column.is_unindexed(*row) {
                         self.decode(segment, *row, position, payloads)?;
                     } else {
                         let range = starts[position] as usize..starts[position + 1] as usize;
@@ -200,7 +200,7 @@ impl FieldReader<'_> {
 
     /// Calls `callback` with the group and each cell of these rows. `rows` contains pairs of (position in the block, group) in
     /// order of position. Rows without cells cost nothing if most rows have none.
-    pub(super) fn each(&self, rows: &[(u32, u32)], mut callback: impl FnMut(u32, ColumnValue)) {
+    pub(super) fn for_each(&self, rows: &[(u32, u32)], mut callback: impl FnMut(u32, ColumnValue)) {
         if let Some(cells) = self.singles() {
             let pairs =
                 rows.iter().filter_map(|(position, group)| Some((*group, *cells.get(*position as usize)?)));

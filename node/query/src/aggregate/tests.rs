@@ -190,7 +190,7 @@ fn payload() -> impl Strategy<Value = Payload> {
     prop::collection::btree_map(prop::sample::select(names).prop_map(str::to_owned), value(), 0..6)
 }
 
-/// Payloads whose values mostly match the declared types.
+/// Payloads with values that mostly match the declared types.
 fn matching_payload() -> impl Strategy<Value = Payload> {
     let typical = (0usize..9, -3i64..4, any::<bool>(), 0i64..40, prop::option::weighted(0.05, payload()));
     typical.prop_map(|(word, integer, truth, day, other)| {

@@ -15,7 +15,7 @@ use flotilla_storage::store::{Options, Store};
 use flotilla_storage::test_data::TestRandom;
 use flotilla_storage::{StoredRow, View};
 
-use crate::{PartitionSearch, search};
+use crate::{PartialHit, PartitionSearch, SearchResult, candidates_per_hit, search};
 
 const DIMS: usize = 64;
 const CLUSTERS: u64 = 60;
@@ -89,11 +89,14 @@ impl RecallFixture {
     }
 
     fn search_keys(&self, query: &[f32], filter: Option<&CompiledFilter>, exact: bool) -> Vec<Key> {
-        let request = PartitionSearch { exact, ..new_search(query, filter) };
+        let result = self.search(&PartitionSearch { exact, ..new_search(query, filter) });
+        result.hits.into_iter().map(|hit| hit.key).collect()
+    }
+
+    fn search(&self, request: &PartitionSearch) -> SearchResult {
         let view: View = self.store.view();
         let segments: Vec<&dyn SegmentView> = view.segments().collect();
-        let result = search(&segments, &self.spec, &request, &|| false).unwrap();
-        result.hits.into_iter().map(|hit| hit.key).collect()
+        search(&segments, &self.spec, request, &|| false).unwrap()
     }
 
     /// Returns the fraction of the exact results that were found. Checks that the number of hits is the same.
@@ -156,6 +159,46 @@ fn filtered_search_has_high_recall() {
     }
 }
 
+/// The records form 6 large clusters of random vectors, which are hard for quantized codes: with 1 or 2 candidates per hit, the
+/// recall of binary and product codes is 0.2 to 0.3 lower than with 10.
+#[test]
+fn recall_does_not_decrease_with_the_limit() {
+    let queries: Vec<Vec<f32>> = (0..QUERIES).map(|n| vector(600_000 + n * 10)).collect();
+    let quantizations = [Quantization::Scalar, Quantization::Binary, Quantization::Product];
+    for quantization in [None].into_iter().chain(quantizations.map(Some)) {
+        let (dir, index) = (tempfile::tempdir().unwrap(), graph(quantization));
+        let mut fixture = RecallFixture::new(dir.path(), index);
+        fixture.write((0..6_000).map(|n| n * 10));
+        fixture.settle();
+        let recalls = [10, 50, 100].map(|limit| {
+            let candidates_per_hit = candidates_per_hit(&index);
+            let mut found = 0;
+            for query in &queries {
+                let request = PartitionSearch { limit, candidates_per_hit, ..new_search(query, None) };
+                let hits = fixture.search(&request).hits;
+                let exact = fixture.search(&PartitionSearch { exact: true, ..request }).hits;
+                assert_eq!((hits.len(), exact.len()), (limit, limit));
+                found += exact.iter().filter(|hit| hits.iter().any(|other| other.key == hit.key)).count();
+            }
+            found as f64 / (queries.len() * limit) as f64
+        });
+        let recall_min = recalls[0] - 0.06;
+        assert!(recalls[0] >= 0.5, "{quantization:?}: {recalls:?}");
+        assert!(recalls.iter().all(|recall| *recall >= recall_min), "{quantization:?}: {recalls:?}");
+    }
+}
+
+#[test]
+fn default_candidates_per_hit_depend_on_quantization_and_ef() {
+    let candidates = |quantization, ef_search| {
+        let hnsw = Hnsw { ef_search, ..Hnsw::default() };
+        candidates_per_hit(&IndexKind::Quantized(hnsw, quantization))
+    };
+    assert_eq!([50, 100, 400].map(|ef| candidates(Quantization::Binary, ef)), [5, 10, 10]);
+    assert_eq!([5, 50, 400].map(|ef| candidates(Quantization::Scalar, ef)), [0, 2, 2]);
+    assert_eq!(candidates_per_hit(&graph(None)), 0);
+}
+
 /// After half of the records were deleted and as many inserted, the recall must be that of a newly built graph.
 #[test]
 fn recall_survives_deletes_and_inserts() {
@@ -184,6 +227,51 @@ fn recall_survives_deletes_and_inserts() {
             );
         }
     }
+}
+
+/// Returns the recall of searches over all fixtures, which each contain one partition, and the number of computed distances.
+fn measure_partitions(fixtures: &[RecallFixture], queries: &[Vec<f32>]) -> (f64, u64) {
+    let (mut found, mut distances) = (0, 0);
+    for query in queries {
+        let [approximate, exact] = [false, true].map(|exact| {
+            let request = PartitionSearch { exact, ..new_search(query, None) };
+            let results = fixtures.iter().map(|fixture| fixture.search(&request));
+            let (mut hits, mut computed): (Vec<PartialHit>, u64) = (Vec::new(), 0);
+            for result in results {
+                computed += result.plan.distances;
+                hits.extend(result.hits);
+            }
+            hits.sort();
+            hits.truncate(LIMIT);
+            (hits, computed)
+        });
+        distances += approximate.1;
+        let is_found = |hit: &&PartialHit| approximate.0.iter().any(|other| other.key == hit.key);
+        found += exact.0.iter().filter(is_found).count();
+    }
+    (found as f64 / (queries.len() * LIMIT) as f64, distances)
+}
+
+#[test]
+fn partitions_share_the_candidates() {
+    const PARTITIONS: u64 = 4;
+    let dirs: Vec<tempfile::TempDir> = (0..PARTITIONS).map(|_| tempfile::tempdir().unwrap()).collect();
+    let open = |(partition, dir): (u64, &tempfile::TempDir)| {
+        let mut fixture = RecallFixture::new(dir.path(), graph(None));
+        fixture.write((0..8_000).filter(|n| ((n * 2_654_435_761) >> 16) % PARTITIONS == partition));
+        fixture.settle();
+        fixture
+    };
+    let mut fixtures: Vec<RecallFixture> = (0..).zip(&dirs).map(open).collect();
+    let queries = queries(0..1_000);
+    let separate = measure_partitions(&fixtures, &queries);
+    for fixture in &mut fixtures {
+        let spec = CollectionSpec { partitions: PARTITIONS as u32, ..(*fixture.spec).clone() };
+        fixture.spec = Arc::new(spec);
+    }
+    let shared = measure_partitions(&fixtures, &queries);
+    assert!(shared.0 >= separate.0 - 0.01, "recall {} instead of {}", shared.0, separate.0);
+    assert!(shared.1 * 10 < separate.1 * 9, "{} distances instead of {}", shared.1, separate.1);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flotilla_index::Progress;
 use flotilla_proto::filter::{Bounds, CompiledFilter, Filter};
 use flotilla_proto::fulltext::{
-    Analyzer, Clause, Language, MatchMode, TermExpansion, TextQuery, bm25, words,
+    Analyzer, Clause, Language, MatchMode, QueryWord, TermExpansion, TextQuery, WordSpan, bm25, words,
 };
 use flotilla_proto::record::{Key, Record, Value};
 use flotilla_proto::schema::{CollectionSpec, FieldType};
@@ -157,17 +157,27 @@ fn weighted_clauses(partitions: &[Vec<&dyn SegmentView>], query: &TextQuery) -> 
         let request = TextStatsRequest::new(&query.field, query.analyzer, expansions, 100_000, clauses);
         partitions.iter().map(|segments| text_stats(segments, &request, &|| false).unwrap()).collect()
     };
-    let expansions = request_stats(query.words.clone(), &[]);
-    let mut clauses = Vec::new();
-    for (number, expansion) in query.words.iter().enumerate() {
-        let mut terms: BTreeMap<String, u32> = [(expansion.word().to_owned(), 0)].into();
-        for stats in &expansions {
-            assert!(!stats.expansions[number].1);
-            for (word, _) in &stats.expansions[number].0 {
-                terms.insert(word.clone(), expansion.edits_to(word).unwrap().into());
+    let mut clauses: Vec<Clause> = Vec::new();
+    for word in &query.words {
+        let mut clause = Clause { terms: vec![(word.terms.word().to_owned(), 0)], ..Clause::default() };
+        for expansion in word.expansions() {
+            let mut found = BTreeSet::new();
+            for stats in request_stats(vec![expansion.clone()], &[]) {
+                let (words, is_truncated) = &stats.expansions[0];
+                assert!(!is_truncated);
+                found.extend(words.iter().map(|(word, _)| word.clone()));
+            }
+            let known: BTreeSet<String> = clause.terms.iter().map(|(term, _)| term.clone()).collect();
+            let (matching, analyzer) = match expansion.matches_forms() {
+                true => (&mut clause.forms, query.analyzer),
+                false => (&mut clause.terms, Analyzer::default()),
+            };
+            for word in found.into_iter().filter(|word| !known.contains(&analyzer.term_of_form(word))) {
+                let edits = expansion.edits_to(&word).unwrap().into();
+                matching.push((word, edits));
             }
         }
-        clauses.push(Clause { terms: terms.into_iter().collect(), weight: 0.0 });
+        clauses.push(clause);
     }
     let stats = request_stats(vec![], &clauses);
     let sum = |of: &dyn Fn(&TextStats) -> u64| stats.iter().map(of).sum::<u64>();
@@ -208,10 +218,28 @@ fn best_of_partitions(
     hits.into_iter().map(|hit| (hit.key, (-hit.distance).to_bits())).collect()
 }
 
-/// Returns the texts of a record as words with their positions.
-fn texts(record: &Record, analyzer: Analyzer) -> Vec<Vec<(u32, String)>> {
+struct RecordWord {
+    position: u32,
+    term: String,
+    form: String,
+}
+
+impl RecordWord {
+    /// Returns the edit distance to a word of a query; `None` if it does not match.
+    fn edits(&self, word: &QueryWord) -> Option<u8> {
+        word.terms.edits_to(&self.term).or_else(|| word.forms.as_ref()?.edits_to(&self.form))
+    }
+}
+
+/// Returns the words of each text of a record.
+fn texts(record: &Record, analyzer: Analyzer) -> Vec<Vec<RecordWord>> {
+    let to_word = |word: WordSpan<'_>| RecordWord {
+        position: word.position,
+        term: word.term(analyzer),
+        form: word.term(analyzer.unstemmed()),
+    };
     let to_words = |value: &Value| match value {
-        Value::Text(text) => Some(words(text).map(|word| (word.position, word.term(analyzer))).collect()),
+        Value::Text(text) => Some(words(text).map(to_word).collect()),
         _ => None,
     };
     match record.payload.get("deep") {
@@ -231,28 +259,29 @@ fn naive(
     limit: usize,
 ) -> Vec<(Key, u32)> {
     let all: Vec<_> = records.iter().map(|r| (*r, texts(r, query.analyzer))).collect();
-    let length = |texts: &[Vec<(u32, String)>]| {
+    let length = |texts: &[Vec<RecordWord>]| {
         f64::from(bm25::rounded_length(texts.iter().map(Vec::len).sum::<usize>() as u32))
     };
     let with_words: Vec<_> = all.iter().filter(|(_, texts)| length(texts) > 0.0).collect();
     let n = with_words.len() as f64;
     let mean = with_words.iter().map(|(_, texts)| length(texts)).sum::<f64>() / n;
-    let tf = |texts: &[Vec<(u32, String)>], expansion: &TermExpansion| {
-        let edits = texts.iter().flatten().filter_map(|(_, word)| expansion.edits_to(word));
+    let tf = |texts: &[Vec<RecordWord>], query_word: &QueryWord| {
+        let edits = texts.iter().flatten().filter_map(|word| word.edits(query_word));
         edits.map(|edits| 1.0 / f64::from(1 << edits)).sum::<f64>()
     };
-    let idf = |expansion: &TermExpansion| {
-        let containing = all.iter().filter(|(_, texts)| tf(texts, expansion) > 0.0).count() as f64;
+    let idf = |word: &QueryWord| {
+        let containing = all.iter().filter(|(_, texts)| tf(texts, word) > 0.0).count() as f64;
         ((n - containing + 0.5) / (containing + 0.5)).ln_1p()
     };
     let idfs: Vec<f64> = query.words.iter().map(idf).collect();
-    let phrases = |texts: &[Vec<(u32, String)>]| {
-        let positions = |text: &Vec<(u32, String)>| text.iter().map(|(n, _)| *n).collect::<BTreeSet<u32>>();
+    let phrases = |texts: &[Vec<RecordWord>]| {
+        let positions =
+            |text: &Vec<RecordWord>| text.iter().map(|word| word.position).collect::<BTreeSet<u32>>();
         let starts =
             texts.iter().flat_map(|text| positions(text).into_iter().map(move |start| (text, start)));
-        let is_match = |(text, start): &(&Vec<(u32, String)>, u32)| {
-            query.words.iter().zip(*start..).all(|(expansion, wanted)| {
-                text.iter().any(|(position, word)| *position == wanted && expansion.edits_to(word).is_some())
+        let is_match = |(text, start): &(&Vec<RecordWord>, u32)| {
+            query.words.iter().zip(*start..).all(|(query_word, wanted)| {
+                text.iter().any(|word| word.position == wanted && word.edits(query_word).is_some())
             })
         };
         starts.filter(is_match).count() as f64
@@ -262,7 +291,7 @@ fn naive(
         if filter.is_some_and(|filter| !filter.matches(&record.key, &record.payload)) {
             continue;
         }
-        let tfs: Vec<f64> = query.words.iter().map(|expansion| tf(texts, expansion)).collect();
+        let tfs: Vec<f64> = query.words.iter().map(|word| tf(texts, word)).collect();
         let part =
             |idf: f64, tf: f64| idf * (tf * 2.2) / (tf + 1.2 * (1.0 - 0.75 + 0.75 * length(texts) / mean));
         let (is_hit, score) = match query.match_mode {
@@ -346,6 +375,67 @@ fn text_search_reads_segments_without_text_index() {
     {
         let hits: usize = (100..106).map(|seed| check(seed, before, kind).0).sum();
         assert!(hits > 300, "too few hits for a meaningful test: {hits}");
+    }
+}
+
+/// Words with stems that are shorter or spelled differently.
+const INFLECTED_WORDS: [(Language, &str); 7] = [
+    (Language::English, "certificate certificates certification certify happy happily studies study"),
+    (Language::German, "Häuser Haus Kündigungen verfügbar Verfügbarkeit Straßen"),
+    (Language::French, "connexions connexion disponibilité disponible"),
+    (Language::Spanish, "habló hablaré disponibilidad"),
+    (Language::Finnish, "talossa taloissa palvelimilla"),
+    (Language::Russian, "книги книга серверами"),
+    (Language::Turkish, "IŞIKLAR Işık kitapları"),
+];
+
+#[test]
+fn beginning_of_a_word_finds_its_records() {
+    for (language, words) in INFLECTED_WORDS {
+        for kind in [FieldType::TextIn(language), FieldType::TextIgnoringAccents(Some(language))] {
+            check_beginnings(kind, &words.split(' ').collect::<Vec<&str>>());
+        }
+    }
+}
+
+/// Searches for all beginnings of the words, of which each record contains one. Half of the records are sealed.
+fn check_beginnings(kind: FieldType, words: &[&str]) {
+    let mut parts = [TextFixture::new(Some(kind)), TextFixture::new(Some(kind))];
+    for (n, word) in words.iter().enumerate() {
+        if n == words.len() / 2 {
+            parts.iter_mut().for_each(TextFixture::seal);
+        }
+        let text = Value::Map([("text".to_owned(), Value::from(format!("7 {word}")))].into());
+        parts[n % 2].upsert(vec![Record::new(n as u64).field("deep", text)]);
+    }
+    let (views, analyzer) = (views(&parts), kind.analyzer());
+    let records: Vec<&Record> = parts.iter().flat_map(|part| part.records.values()).collect();
+    let convert = |word: &str, analyzer: Analyzer| {
+        let mut term = String::new();
+        analyzer.term_into(word, &mut term);
+        term
+    };
+    let starts_with = |word: &str, beginning: &str| {
+        convert(word, analyzer.unstemmed()).starts_with(&convert(beginning, analyzer.unstemmed()))
+    };
+    for word in words {
+        for beginning in word.char_indices().map(|(end, char)| &word[..end + char.len_utf8()]) {
+            assert!(starts_with(word, beginning), "{kind:?}: {beginning}");
+            let is_hit = |other: &str| {
+                starts_with(other, beginning) || convert(other, analyzer) == convert(beginning, analyzer)
+            };
+            let expected: BTreeSet<Key> =
+                (0_u64..).zip(words).filter(|(_, other)| is_hit(other)).map(|(n, _)| n.into()).collect();
+            for (text, mode) in
+                [(beginning.to_owned(), MatchMode::All), (format!("7 {beginning}"), MatchMode::Phrase)]
+            {
+                let query = TextQuery::new(&spec(Some(kind)), "deep.text", &text, mode, true, 0).unwrap();
+                let hits = search_partitions(&views, &query, None, 100);
+                assert_eq!(hits, naive(&records, &query, None, 100), "{kind:?}: {query:?}");
+                let found: BTreeSet<Key> = hits.into_iter().map(|(key, _)| key).collect();
+                assert_eq!(found, expected, "{kind:?}: {text}");
+            }
+        }
     }
 }
 
@@ -443,7 +533,7 @@ fn damaged_text_index_returns_fault() {
         let options = Options { seal_rows: 1 << 30, ..Options::default() };
         let is_detected = Store::open(&folder, spec(Some(TEXT)), options).map(|(store, _)| {
             let view = store.view();
-            let clause = |word: &str| Clause { terms: vec![(word.into(), 0)], weight: 1.0 };
+            let clause = |word: &str| Clause { terms: vec![(word.into(), 0)], forms: vec![], weight: 1.0 };
             let text = TextSearch::new(
                 "deep.text",
                 Analyzer::default(),

@@ -37,10 +37,10 @@ pub struct AppendQueue {
     queue: mpsc::Sender<QueuedAppend>,
 }
 
-/// One append.
+/// Log entries or a heartbeat of one group.
 #[derive(Debug)]
 pub struct Append {
-    /// The group.
+    /// The group that the entries belong to.
     pub group: PartitionId,
     /// Encoded vote, previous log id and commit index.
     pub head: Bytes,
@@ -104,7 +104,6 @@ async fn run(channel: AuthenticatedChannel, to: peer::To, mut queue: mpsc::Recei
     }
 }
 
-/// One open stream.
 #[derive(Default)]
 struct OpenStream {
     waiting: Vec<QueuedAppend>,

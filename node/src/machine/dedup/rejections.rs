@@ -23,7 +23,7 @@ fn bytes_of(rejected: &RejectedRecord) -> usize {
 /// The rejected records of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedRecords {
-    /// The listed records.
+    /// Rejected records with their keys and reasons.
     pub listed: Vec<RejectedRecord>,
     /// Number of further rejected records.
     pub unlisted: u64,

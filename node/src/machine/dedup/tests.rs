@@ -28,11 +28,11 @@ fn other_write_with_the_same_id_is_rejected() {
     }
     for (dedup, window) in [(&source, None), (&target, Some(0))] {
         assert_eq!(
-            dedup.seen(window, with_hash(78)),
-            Some(Reply::Rejected(Rejection::ReusedId { serial: 6 }))
+            dedup.find_reply(window, with_hash(78)),
+            Some(Reply::Rejected(Rejection::ReusedId { client: 1, serial: 6 }))
         );
         for retry in [with_hash(77), with_hash(0)] {
-            assert!(matches!(dedup.seen(window, retry), Some(Reply::Written { affected: 3, .. })));
+            assert!(matches!(dedup.find_reply(window, retry), Some(Reply::Written { affected: 3, .. })));
         }
     }
 }
@@ -85,11 +85,14 @@ fn replies_move_with_their_keys() {
     let (own, received) = (target.window_id(&key(25)), target.window_id(&key(15)));
     assert_eq!((own, received), (None, Some(0)));
     assert_eq!(
-        target.seen(received, id(1, 1)),
+        target.find_reply(received, id(1, 1)),
         Some(Reply::Written { affected: 4, inserted: 0, log_index: 9 })
     );
-    assert_eq!(target.seen(received, id(1, 2)), None, "the source partition did not receive it");
-    assert_eq!(target.seen(own, id(1, 2)), Some(Reply::Written { affected: 2, inserted: 0, log_index: 8 }));
+    assert_eq!(target.find_reply(received, id(1, 2)), None, "the source partition did not receive it");
+    assert_eq!(
+        target.find_reply(own, id(1, 2)),
+        Some(Reply::Written { affected: 2, inserted: 0, log_index: 8 })
+    );
     assert_eq!(target.window_ids(None).collect::<Vec<_>>(), [None, Some(0)]);
     assert_eq!(target.window_ids(Some(3)).collect::<Vec<_>>(), [None]);
 }
@@ -106,8 +109,8 @@ fn area_with_several_origins_keeps_all_replies() {
         .for_each(|part| third.import_replies(2, 3, part));
     let (a, b) = (third.window_id(&key(15)), third.window_id(&key(25)));
     assert!(a.is_some() && b.is_some() && a != b);
-    assert!(third.seen(a, id(1, 2)).is_some() && third.seen(a, id(1, 1)).is_none());
-    assert!(third.seen(b, id(1, 1)).is_some() && third.seen(b, id(1, 2)).is_none());
+    assert!(third.find_reply(a, id(1, 2)).is_some() && third.find_reply(a, id(1, 1)).is_none());
+    assert!(third.find_reply(b, id(1, 1)).is_some() && third.find_reply(b, id(1, 2)).is_none());
     third.remove_area(&area_of_tens(&[1]));
     assert_eq!(third.window_id(&key(15)), None);
     assert!(third.window_id(&key(25)).is_some());
@@ -117,7 +120,7 @@ fn area_with_several_origins_keeps_all_replies() {
 
 /// Returns the number of changes that a partition reports for a request by filter.
 fn reported_count(dedup: &Dedup, request: RequestId) -> u64 {
-    let count = |window| match dedup.seen(window, request) {
+    let count = |window| match dedup.find_reply(window, request) {
         Some(Reply::Written { affected, log_index, .. }) if dedup.is_applied_here(window, log_index) => {
             affected
         }

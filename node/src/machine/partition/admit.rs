@@ -39,7 +39,7 @@ impl PartitionMachine {
         items: Vec<T>,
         key: impl Fn(&T) -> Vec<u8>,
     ) -> Result<AdmittedItems<T>, Rejection> {
-        let dedup = self.ledger.dedup.lock();
+        let dedup = self.published_state.dedup.lock();
         let mut groups: BTreeMap<WindowId, Vec<T>> = BTreeMap::new();
         if dedup.pieces.is_empty() || items.is_empty() {
             groups.insert(None, items);
@@ -56,7 +56,7 @@ impl PartitionMachine {
             repeated_at: 0,
         };
         for (window, items) in groups {
-            match request.and_then(|request| dedup.seen(window, request)) {
+            match request.and_then(|request| dedup.find_reply(window, request)) {
                 Some(Reply::Rejected(rejection)) => return Err(rejection),
                 Some(Reply::Written { affected, inserted, log_index }) => {
                     let keys: BTreeSet<Vec<u8>> = items.iter().map(&key).collect();
@@ -86,9 +86,9 @@ impl PartitionMachine {
             repeated_count: WriteCount::default(),
             repeated_at: 0,
         };
-        let dedup = self.ledger.dedup.lock();
+        let dedup = self.published_state.dedup.lock();
         for window in dedup.window_ids(self.moves.incoming.as_ref().map(|incoming| incoming.id)) {
-            match request.and_then(|request| dedup.seen(window, request)) {
+            match request.and_then(|request| dedup.find_reply(window, request)) {
                 Some(Reply::Rejected(rejection)) => return Err(rejection),
                 Some(Reply::Written { affected, inserted, log_index }) => {
                     admitted.repeated_at = admitted.repeated_at.max(log_index);
@@ -117,7 +117,7 @@ impl PartitionMachine {
         if !self.presence.write_closed.is_empty() {
             keys.retain(|key| !self.presence.write_closed.contains(&key.to_bytes()));
         }
-        let dedup = self.ledger.dedup.lock();
+        let dedup = self.published_state.dedup.lock();
         for key in keys {
             let window = if dedup.pieces.is_empty() { None } else { dedup.window_id(&key.to_bytes()) };
             if let Some((_, keys)) = admitted.new_items.iter_mut().find(|(other, _)| *other == window) {

@@ -24,7 +24,7 @@ impl PartitionMachine {
             let count = apply(self, items)?;
             total += count;
             if let Some(request) = request {
-                self.ledger.dedup.lock().record(window, request, index, count);
+                self.published_state.dedup.lock().record(window, request, index, count);
             }
         }
         let WriteCount { affected, inserted } = total;
@@ -55,7 +55,7 @@ impl PartitionMachine {
     /// Stores the written keys of an area that the partition is giving away.
     fn record_touched<'a>(&mut self, index: LogIndex, keys: impl Iterator<Item = &'a [u8]>) {
         let Some(outgoing) = self.moves.outgoing.as_mut().filter(|o| !o.is_overflowed) else { return };
-        let mut touched = self.ledger.touched.lock();
+        let mut touched = self.published_state.touched.lock();
         for key in keys.filter(|key| outgoing.area.contains(key)) {
             touched.insert(key.to_vec(), index);
         }

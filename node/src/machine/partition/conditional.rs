@@ -72,7 +72,6 @@ fn to_items<T>(changes: impl Iterator<Item = (Vec<u8>, T)>) -> Vec<CommandItem<T
 pub(super) type RejectedItems = Vec<(u32, RejectedRecord)>;
 
 impl PartitionMachine {
-    /// Writes each row if its condition holds.
     pub(super) fn upsert_if(
         &mut self,
         index: LogIndex,
@@ -148,7 +147,7 @@ impl PartitionMachine {
         rejected: RejectedRecords,
     ) {
         let Some(request) = request else { return };
-        let mut dedup = self.ledger.dedup.lock();
+        let mut dedup = self.published_state.dedup.lock();
         dedup.record(window, request, index, written);
         dedup.refuse(window, request, index, rejected);
     }
@@ -161,9 +160,9 @@ impl PartitionMachine {
     ) -> Result<(u64, RejectedItems), Rejection> {
         let (mut written, mut rejected) = (0, Vec::new());
         let Some(request) = request else { return Ok((0, rejected)) };
-        let dedup = self.ledger.dedup.lock();
+        let dedup = self.published_state.dedup.lock();
         for (window, items) in repeated_items {
-            let Some(stored) = dedup.refused(*window, request) else {
+            let Some(stored) = dedup.find_rejected_records(*window, request) else {
                 return Err(Rejection::ResultForgotten { serial: request.serial });
             };
             let by_key: BTreeMap<(&[u8], u32), &RejectedRecord> = stored

@@ -44,8 +44,8 @@ impl PartitionMachine {
             MoveStep::Shipped { id, upto } => self.shipped(id, upto),
             MoveStep::Freeze { id } => self.moves.freeze(index, id),
             MoveStep::HandOver { id } => self.moves.hand_over(id),
-            MoveStep::End { id, given_away } => {
-                self.end(id, given_away);
+            MoveStep::End { id, is_committed } => {
+                self.end(id, is_committed);
                 Ok(())
             }
             MoveStep::BeginImport { id, from, area, epoch, begun, fence } => {
@@ -54,12 +54,12 @@ impl PartitionMachine {
                 let had_incoming = self.moves.incoming.is_some();
                 let result = self.moves.begin_import(new);
                 if had_incoming && self.moves.incoming.is_none() {
-                    self.ledger.dedup.lock().remove_move(id);
+                    self.published_state.dedup.lock().remove_move(id);
                 }
                 result
             }
             MoveStep::Import(import) => return self.import(index, import),
-            MoveStep::EndImport { id, taken } => self.end_import(id, taken),
+            MoveStep::EndImport { id, is_committed } => self.end_import(id, is_committed),
             MoveStep::Drop { id, keys, is_last } => return self.drop_rows(index, id, &keys, is_last),
         };
         Ok(result.map(|()| 0))
@@ -67,7 +67,7 @@ impl PartitionMachine {
 
     fn forget_touched(&mut self, all: bool) {
         if all {
-            self.ledger.touched.lock().clear();
+            self.published_state.touched.lock().clear();
         }
     }
 
@@ -75,26 +75,26 @@ impl PartitionMachine {
         if self.moves.outgoing.as_ref().is_none_or(|o| o.id != id) {
             return Err(StepRejection::Ended);
         }
-        self.ledger.touched.lock().retain(|_, log_index| *log_index > upto);
+        self.published_state.touched.lock().retain(|_, log_index| *log_index > upto);
         Ok(())
     }
 
-    fn end(&mut self, id: u64, given_away: bool) {
+    fn end(&mut self, id: u64, is_committed: bool) {
         if self.moves.outgoing.as_ref().is_none_or(|o| o.id != id) {
             return;
         }
         self.forget_touched(true);
-        if let Some(area) = self.moves.end(id, given_away) {
-            self.ledger.dedup.lock().remove_area(&area);
+        if let Some(area) = self.moves.end(id, is_committed) {
+            self.published_state.dedup.lock().remove_area(&area);
         }
     }
 
-    fn end_import(&mut self, id: u64, taken: bool) -> Result<(), StepRejection> {
-        if !self.moves.end_import(id, taken) {
+    fn end_import(&mut self, id: u64, is_committed: bool) -> Result<(), StepRejection> {
+        if !self.moves.end_import(id, is_committed) {
             return Err(StepRejection::OutOfOrder);
         }
-        if !taken {
-            self.ledger.dedup.lock().remove_move(id);
+        if !is_committed {
+            self.published_state.dedup.lock().remove_move(id);
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl PartitionMachine {
         let received = self.store.upsert(index, rows)?.affected;
         incoming.rows += received;
         self.store.delete(index, &deleted_keys)?;
-        let mut dedup = self.ledger.dedup.lock();
+        let mut dedup = self.published_state.dedup.lock();
         replies.into_iter().for_each(|part| dedup.import_replies(id, index, part));
         rejections.into_iter().for_each(|part| dedup.import_rejections(id, index, part));
         Ok(Ok(received))

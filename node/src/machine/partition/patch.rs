@@ -245,9 +245,9 @@ impl PartitionMachine {
         repeated: &[WindowId],
     ) -> Result<Vec<RejectedRecords>, Rejection> {
         let Some(request) = request else { return Ok(Vec::new()) };
-        let dedup = self.ledger.dedup.lock();
+        let dedup = self.published_state.dedup.lock();
         let rejections_of = |window: &WindowId| {
-            let rejected = dedup.refused(*window, request);
+            let rejected = dedup.find_rejected_records(*window, request);
             let RejectedRecords { listed, unlisted } =
                 rejected.ok_or(Rejection::ResultForgotten { serial: request.serial })?;
             let own = listed.iter().filter(|record| dedup.window_id(&record.key) == *window);

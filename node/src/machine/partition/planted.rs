@@ -25,6 +25,6 @@ impl PartitionMachine {
         if planted::has(Bug::WindowDropped) {
             return self.encode_with(&Dedup::default());
         }
-        self.encode_with(&self.ledger.dedup.lock())
+        self.encode_with(&self.published_state.dedup.lock())
     }
 }

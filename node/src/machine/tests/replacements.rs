@@ -85,7 +85,7 @@ fn replacement_is_atomic_and_keeps_newer_records() {
         stored_records(&replica),
         [(3, 7, 9), (4, 7, 1), (5, 7, 9), (6, 7, 1), (10, 7, 1), (11, 8, 0)]
     );
-    let done = replica.machine.ledger().replaces.borrow().done.to_vec();
+    let done = replica.machine.published_state().replaces.borrow().done.to_vec();
     assert_eq!(done, [AppliedReplacement { id: A, written: 3, inserted: 1, removed: 3, index: 8 }]);
     assert_eq!(replica.digest(9, false), recount(&replica.store.view(), &|| false).unwrap());
     // Repeated steps change nothing.
@@ -115,7 +115,7 @@ fn later_replacement_wins() {
     assert_eq!(written(&mut replica, 10, settle(A, 3)), 3);
     replica.publish(10);
     assert_eq!(stored_records(&replica), [(1, 7, 1), (2, 7, 1), (3, 7, 1)]);
-    assert!(!replica.machine.ledger().replaces.borrow().staged.iter().any(|_| true));
+    assert!(!replica.machine.published_state().replaces.borrow().staged.iter().any(|_| true));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn staged_records_survive_restart() {
     drop(replica);
     let mut replica = open(dir.path());
     let staged: Vec<_> =
-        replica.machine.ledger().replaces.borrow().staged.iter().map(|s| (s.0, s.2)).collect();
+        replica.machine.published_state().replaces.borrow().staged.iter().map(|s| (s.0, s.2)).collect();
     assert_eq!(staged, [(A, 1), (B, 0)]);
     replica.apply(5, Operation::Replace(ReplacementStep::Forget { ids: vec![B] }));
     assert_eq!(replica.apply(6, stage(B, 1, Vec::new())), rejected(ReplaceRejection::Unknown));
@@ -143,7 +143,7 @@ fn staged_records_survive_restart() {
     let replica = open(dir.path());
     assert_eq!(stored_records(&replica), [(2, 7, 1), (3, 7, 1), (4, 7, 1), (8, 7, 1)]);
     assert_eq!(replica.store.view().presence().generation, 1);
-    assert_eq!(replica.machine.ledger().replaces.borrow().done.len(), 1);
+    assert_eq!(replica.machine.published_state().replaces.borrow().done.len(), 1);
 }
 
 #[test]

@@ -261,7 +261,6 @@ impl TestReplica {
         self.open = Some(opened);
     }
 
-    /// Returns the stored records by key.
     fn stored_records(&mut self) -> BTreeMap<Key, (LogIndex, Payload, Option<u64>)> {
         let applied = self.applied;
         self.test_machine().publish(applied);

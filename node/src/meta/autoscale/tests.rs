@@ -91,11 +91,11 @@ fn simulate_day(seed: u64) -> String {
         let decision = autoscaler.observe(&day.observation(second));
         day.follow(second, decision.nodes);
         if last.as_ref() != Some(&decision) {
-            let hold = decision.hold.map_or("-", ScaleInBlocker::word);
+            let blocker = decision.scale_in_blocker.map_or("-", ScaleInBlocker::word);
             let (nodes, reason, members) = (decision.nodes, decision.reason.word(), day.members);
             writeln!(
                 text,
-                "{} nodes {members} desired {nodes} {reason:<9} blocked by {hold:<11} {}",
+                "{} nodes {members} desired {nodes} {reason:<9} blocked by {blocker:<11} {}",
                 clock(second),
                 decision.note
             )
@@ -199,33 +199,33 @@ fn scale_in_requires_spare_capacity_and_no_blocker() {
         repeat_observation(&mut Autoscaler::new(Options::default()), &mut observation, 1_900)
     };
     let calm = after(steady(4, 0.1));
-    assert_eq!((calm.nodes, calm.reason, calm.hold), (3, ScaleReason::LowLoad, None));
-    let nodes_and_hold = |observation: ClusterObservation| {
+    assert_eq!((calm.nodes, calm.reason, calm.scale_in_blocker), (3, ScaleReason::LowLoad, None));
+    let nodes_and_blocker = |observation: ClusterObservation| {
         let decision = after(observation);
-        (decision.nodes, decision.hold)
+        (decision.nodes, decision.scale_in_blocker)
     };
     assert_eq!(
-        nodes_and_hold(ClusterObservation { is_moving: true, ..steady(4, 0.1) }),
+        nodes_and_blocker(ClusterObservation { is_moving: true, ..steady(4, 0.1) }),
         (4, Some(ScaleInBlocker::Moves))
     );
     assert_eq!(
-        nodes_and_hold(ClusterObservation { waiting_vectors: 1_000_000, ..steady(4, 0.1) }),
+        nodes_and_blocker(ClusterObservation { waiting_vectors: 1_000_000, ..steady(4, 0.1) }),
         (4, Some(ScaleInBlocker::BulkLoad))
     );
     assert_eq!(
-        nodes_and_hold(ClusterObservation { members: 5, ..steady(4, 0.1) }),
+        nodes_and_blocker(ClusterObservation { members: 5, ..steady(4, 0.1) }),
         (5, Some(ScaleInBlocker::UnreachableNode))
     );
     assert_eq!(
-        nodes_and_hold(ClusterObservation { replicas_per_partition_max: 4, ..steady(4, 0.1) }),
+        nodes_and_blocker(ClusterObservation { replicas_per_partition_max: 4, ..steady(4, 0.1) }),
         (4, None),
         "each replica needs its own node"
     );
-    assert_eq!(nodes_and_hold(steady(1, 0.0)), (1, None));
-    assert_eq!(nodes_and_hold(steady(2, 0.29)).0, 1, "a single node has no other node that could fail");
+    assert_eq!(nodes_and_blocker(steady(1, 0.0)), (1, None));
+    assert_eq!(nodes_and_blocker(steady(2, 0.29)).0, 1, "a single node has no other node that could fail");
     let mut full = steady(3, 0.1);
     full.figures.iter_mut().for_each(|node| node.memory_used = 60 * GIB);
-    assert_eq!(nodes_and_hold(full).0, 3, "two nodes could not tolerate a failure");
+    assert_eq!(nodes_and_blocker(full).0, 3, "two nodes could not tolerate a failure");
 }
 
 #[test]

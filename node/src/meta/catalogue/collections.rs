@@ -145,6 +145,7 @@ impl Catalogue {
         let replication_factor = self.map.collections[index].spec.replication_factor;
         let mut spec = self.map.collections[index].spec.clone();
         let mut slots = self.map.collections[index].slots.clone();
+        let has_splits = !splits.is_empty();
         split(&mut spec, &mut slots, splits);
         spec.partitions = partitions;
         spec.check()?;
@@ -152,7 +153,9 @@ impl Catalogue {
         let epoch = self.next_epoch();
         let placement = &mut self.map.collections[index];
         placement.partitions.extend(added);
-        placement.replacements.open.clear();
+        if has_splits {
+            placement.replacements.open.clear();
+        }
         (placement.spec, placement.slots, placement.epoch) = (spec, slots, epoch);
         Ok(Outcome::Placement(placement.clone()))
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::placement::{NodeKind, ReplicaChange, SlotMove};
+use flotilla_proto::placement::{NodeKind, NodeState, ReplicaChange, SlotMove};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome};
@@ -33,7 +33,7 @@ pub struct MoveList {
 pub enum MoveKind {
     /// Adds a replica, removes one, or both.
     Replica {
-        /// Partition of the replica.
+        /// The partition that gets or loses a replica.
         partition: PartitionId,
         /// Node that gets a replica.
         add: Option<NodeId>,
@@ -51,10 +51,10 @@ pub enum MoveKind {
     },
 }
 
-/// A planned move.
+/// A move that has no id yet, because it is not queued.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlannedMove {
-    /// Id of the collection.
+    /// The collection of the replica or the slots.
     pub collection: CollectionId,
     /// Replica or slots to move.
     pub kind: MoveKind,
@@ -64,7 +64,7 @@ pub struct PlannedMove {
     pub reason: String,
 }
 
-/// State of a move.
+/// The stage of a move between its request and its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveState {
     /// Waits for earlier moves or for capacity.
@@ -82,11 +82,11 @@ pub enum MoveState {
 /// A move with its state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Move {
-    /// Id of the move.
+    /// Unique number. Moves start in the order of their ids.
     pub id: u64,
-    /// The planned move.
+    /// The replica or the slots to move, and the purpose.
     pub planned: PlannedMove,
-    /// Its state.
+    /// Whether the move waits, runs or has ended.
     pub state: MoveState,
     /// Progress in thousandths.
     pub permille: u16,
@@ -128,7 +128,7 @@ impl MoveList {
         self.list.values()
     }
 
-    /// Returns the move with this id.
+    /// Returns the move with this id, or `None` if it is unknown or ended long ago.
     pub fn get(&self, id: u64) -> Option<&Move> {
         self.list.get(&id)
     }
@@ -195,6 +195,21 @@ impl Catalogue {
         Ok(Outcome::Moves((first..=self.moves.last).collect()))
     }
 
+    /// Queues the moves away from a node and marks it as draining, or changes nothing.
+    pub(super) fn drain(
+        &mut self,
+        node: NodeId,
+        epoch: Epoch,
+        moves: Vec<PlannedMove>,
+    ) -> Result<Outcome, ChangeError> {
+        if self.map.node(node).is_none() {
+            return Err(ChangeError::NoNode(node.0));
+        }
+        let queued = self.queue(epoch, moves)?;
+        self.set_node_state(node, NodeState::Draining)?;
+        Ok(queued)
+    }
+
     /// Starts a move and adds it to the map. A move that is no longer possible fails instead.
     pub(super) fn start_move(&mut self, id: u64) -> Result<Outcome, ChangeError> {
         let started = self.moves.get_mut(id)?;
@@ -212,6 +227,12 @@ impl Catalogue {
     }
 
     fn add_to_map(&mut self, id: u64, collection: CollectionId, kind: MoveKind) -> Result<(), String> {
+        if let MoveKind::Replica { add: Some(node), remove: None, .. } = kind
+            && self.map.node(node).is_some_and(|n| n.role == NodeKind::Shard && !n.accepts_replicas())
+        {
+            // The moves of the drain are already planned, so this replica would stay on the node.
+            return Err(format!("node {node} is draining"));
+        }
         let nodes: Vec<NodeId> = self.map.nodes.iter().map(|node| node.id).collect();
         let is_learner_node =
             |node: NodeId| self.map.node(node).is_some_and(|node| node.role == NodeKind::Replica);

@@ -1,10 +1,15 @@
 //! Members of the cluster and voters of the meta group.
 
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::limits::NODES_MAX;
-use flotilla_proto::placement::{Node, NodeKind, NodeState};
+use std::collections::BTreeSet;
 
-use super::{Catalogue, ChangeError, Outcome};
+use flotilla_proto::ids::{META_GROUP, NodeId};
+use flotilla_proto::limits::NODES_MAX;
+use flotilla_proto::placement::{Node, NodeKind, NodeState, Partition};
+
+use super::{Catalogue, ChangeError, Outcome, scaling};
+
+/// Number of voters of the meta group in a cluster with enough nodes.
+const META_VOTERS: usize = 3;
 
 impl Catalogue {
     /// Adds a node, or updates a known one. A new node gets an id. Rejects a removed node, an ordinal that belongs to
@@ -86,25 +91,27 @@ impl Catalogue {
     pub(super) fn remove_node(&mut self, node: NodeId) -> Result<Outcome, ChangeError> {
         let found = self.map.node(node).ok_or(ChangeError::NoNode(node.0))?;
         let uuid = found.uuid;
-        let has_replica = |(_, p): &(_, &flotilla_proto::placement::Partition)| {
-            p.replicas.contains(&node)
-                || p.change.is_some_and(|c| c.add == Some(node) || c.remove == Some(node))
-        };
-        let replicas = self.map.partitions().filter(has_replica).count();
+        let replicas = scaling::voting_replicas(&self.map, node);
         if replicas > 0 {
             let reason =
                 format!("node {node} still has {replicas} voting replicas; drain or replace it first");
             return Err(ChangeError::Invalid("remove".into(), reason));
         }
         if self.map.meta.contains(&node) {
-            let reason = format!(
-                "node {node} still votes in the meta group; another node replaces it within seconds, so retry"
-            );
+            // A reachable node keeps its vote until it is drained.
+            if found.state == NodeState::Active {
+                let reason = format!(
+                    "node {node} still votes in the meta group: run `flotilla ctl drain {node}`, then retry"
+                );
+                return Err(ChangeError::Invalid("remove".into(), reason));
+            }
+            let reason =
+                format!("node {node} still votes in the meta group; this ends within seconds, so retry");
             return Err(ChangeError::Stale(reason));
         }
         self.map.nodes.retain(|other| other.id != node);
         self.removed_nodes.insert(uuid, node);
-        self.fleet.node_left(node);
+        self.scaling.node_left(node);
         let epoch = self.next_epoch();
         for collection in &mut self.map.collections {
             for partition in &mut collection.partitions {
@@ -128,28 +135,34 @@ impl Catalogue {
         Ok(Outcome::Epoch(self.map.epoch))
     }
 
-    /// Returns the desired voters of the meta group: three shard nodes that are not draining, or one if there are fewer than
-    /// three. Present voters are preferred. An unreachable voter stays until a reachable node can replace it.
-    pub fn desired_voters(&self, alive: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        let candidates: Vec<NodeId> =
-            self.map.nodes.iter().filter(|node| node.accepts_replicas()).map(|node| node.id).collect();
-        let size = if candidates.len() >= 3 { 3 } else { 1 };
-        let mut voters: Vec<NodeId> = self
-            .map
-            .meta
-            .iter()
-            .copied()
-            .filter(|node| candidates.contains(node) && alive(*node))
-            .take(size)
-            .collect();
-        for node in
-            candidates.iter().copied().filter(|node| alive(*node)).chain(self.map.meta.iter().copied())
-        {
-            if voters.len() < size && !voters.contains(&node) {
-                voters.push(node);
-            }
+    /// Returns the replicas that the meta group should have: voters on three shard nodes, or on one if fewer than three can vote, and
+    /// learners on all other nodes. `leader` is one of the present `voters`.
+    ///
+    /// Active nodes vote first, and present voters before others. A draining node can vote as long as it stores replicas, so that
+    /// three running nodes have three voters. An unreachable voter stays until a reachable node can replace it.
+    pub fn desired_meta_group(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        leader: NodeId,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Partition {
+        let is_candidate = |node: &&Node| {
+            let is_needed =
+                || node.role == NodeKind::Shard && scaling::voting_replicas(&self.map, node.id) > 0;
+            (node.accepts_replicas() || is_needed()) && (is_alive(node.id) || voters.contains(&node.id))
+        };
+        let mut candidates: Vec<&Node> = self.map.nodes.iter().filter(is_candidate).collect();
+        candidates.sort_by_key(|node| {
+            let is_voter = voters.contains(&node.id);
+            (!is_alive(node.id), !node.accepts_replicas(), !is_voter, node.id != leader)
+        });
+        candidates.truncate(if candidates.len() >= META_VOTERS { META_VOTERS } else { 1 });
+        let mut desired: Vec<NodeId> = candidates.iter().map(|node| node.id).collect();
+        if desired.is_empty() {
+            desired.push(leader);
         }
-        voters.sort_unstable();
-        if voters.len() < size { self.map.meta.clone() } else { voters }
+        desired.sort_unstable();
+        let others = self.map.nodes.iter().map(|node| node.id).filter(|node| !desired.contains(node));
+        Partition { learners: others.collect(), ..Partition::new(META_GROUP, desired) }
     }
 }

@@ -7,12 +7,18 @@
 //! 3. **Close** cancels a replacement. The router that opened it does this, or a partition that waited too long. A change of
 //!    the collection's fields or slots also cancels it, as the staged records no longer fit.
 //!
+//! A client can repeat its request. Each attempt is a replacement of its own, and the newest one cancels the others, so that the
+//! staged records of two attempts never mix. After the commit, every attempt returns the committed replacement.
+//!
+//! **Slot moves.** No replacement opens while slots of the collection move, and a move only begins after all open replacements
+//! have ended. The order of the changes in this catalogue decides which of both waits, so they never block each other.
+//!
 //! Only the newest replacements are stored. A commit contains the generation that all partitions have reached, so that a
 //! replacement is kept until every partition has applied it.
 
 use flotilla_proto::ids::CollectionId;
 use flotilla_proto::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
-use flotilla_proto::placement::ReplacementId;
+use flotilla_proto::placement::{CommittedReplacement, OpenReplacement, ReplacementId};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome};
@@ -23,22 +29,27 @@ const OPEN_AGE_MS_MAX: u64 = 3_600_000;
 /// A step of a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplacementPhase {
-    /// Opens it.
+    /// Opens it, so that partitions can stage records.
     Open {
         /// Unix time of the request in milliseconds.
         now_ms: u64,
+        /// Id of the client's request.
+        request: ReplacementId,
     },
     /// Commits it; all partitions have staged their records.
     Commit {
         /// Latest generation that every partition has applied.
         settled: u64,
+        /// Hash of the filter and the new records.
+        content_hash: u64,
     },
     /// Cancels it.
     Close,
 }
 
 impl Catalogue {
-    /// Applies a step of a replacement. Steps are idempotent: for a committed replacement, each returns its generation.
+    /// Applies a step of a replacement. Steps are idempotent: they return a committed replacement unchanged. `Open` also
+    /// returns it if another attempt of the request was committed.
     pub(super) fn replace(
         &mut self,
         collection: CollectionId,
@@ -48,47 +59,65 @@ impl Catalogue {
         let index = self.map.collections.iter().position(|placement| placement.id == collection);
         let index = index.ok_or_else(|| ChangeError::NoCollection(collection.to_string()))?;
         let placement = &mut self.map.collections[index];
+        let is_moving = placement.slot_move.is_some();
         let (epoch, replacements) = (placement.epoch, &mut placement.replacements);
-        if let Some(generation) = replacements.generation_of(id) {
-            return Ok(Outcome::Replaced { epoch, generation });
+        let of_request = match phase {
+            ReplacementPhase::Open { request, .. } => replacements.committed_by_request(request),
+            ReplacementPhase::Commit { .. } | ReplacementPhase::Close => None,
+        };
+        if let Some(committed) = of_request.or(replacements.committed_by_id(id)).copied() {
+            return Ok(Outcome::Replaced { epoch, committed: Some(committed) });
         }
         match phase {
             ReplacementPhase::Open { .. } if replacements.is_open(id) => {
-                return Ok(Outcome::Replaced { epoch: self.map.epoch, generation: 0 });
+                return Ok(Outcome::Replaced { epoch: self.map.epoch, committed: None });
             }
-            ReplacementPhase::Open { now_ms } => {
+            ReplacementPhase::Open { .. } if is_moving => {
+                let reason = "slots of the collection are moving; retry later";
+                return Err(ChangeError::Stale(reason.to_owned()));
+            }
+            ReplacementPhase::Open { now_ms, request } => {
+                // The client repeats the request, so it has given up the earlier attempt.
+                replacements.open.retain(|open| open.request != request);
                 if replacements.open.len() >= REPLACES_OPEN_MAX {
-                    replacements.open.retain(|(_, opened)| now_ms.saturating_sub(*opened) < OPEN_AGE_MS_MAX);
+                    let is_recent = |opened_ms| now_ms.saturating_sub(opened_ms) < OPEN_AGE_MS_MAX;
+                    replacements.open.retain(|open| is_recent(open.opened_ms));
                 }
                 if replacements.open.len() >= REPLACES_OPEN_MAX {
                     let reason = format!("the collection already has {REPLACES_OPEN_MAX} open replacements");
                     return Err(ChangeError::Full(reason));
                 }
-                replacements.open.push((id, now_ms));
+                replacements.open.push(OpenReplacement { id, request, opened_ms: now_ms });
             }
-            ReplacementPhase::Commit { settled } => {
-                if !replacements.is_open(id) {
-                    let reason = "the replacement was cancelled: the collection changed, or it took too long. Start it again";
+            ReplacementPhase::Commit { settled, content_hash } => {
+                let Some(OpenReplacement { request, .. }) =
+                    replacements.open.iter().find(|open| open.id == id).copied()
+                else {
+                    let reason = "the replacement was cancelled: the collection changed, another attempt began, or it took too \
+                                  long. Start it again";
                     return Err(ChangeError::Stale(reason.to_owned()));
-                }
+                };
                 let is_full = replacements.committed.len() >= REPLACES_KEPT_MAX;
-                if is_full && replacements.committed.first().is_some_and(|(oldest, _)| *oldest <= settled) {
+                if is_full
+                    && replacements.committed.first().is_some_and(|oldest| oldest.generation <= settled)
+                {
                     replacements.committed.remove(0);
                 } else if is_full {
                     let reason =
                         format!("a partition has not applied the last {REPLACES_KEPT_MAX} replacements yet");
                     return Err(ChangeError::Full(reason));
                 }
-                replacements.open.retain(|(open, _)| *open != id);
+                replacements.open.retain(|open| open.id != id);
                 replacements.generation += 1;
-                replacements.committed.push((replacements.generation, id));
                 let generation = replacements.generation;
+                let committed = CommittedReplacement { generation, id, request, content_hash };
+                replacements.committed.push(committed);
                 let epoch = self.next_epoch();
                 self.map.collections[index].epoch = epoch;
-                return Ok(Outcome::Replaced { epoch, generation });
+                return Ok(Outcome::Replaced { epoch, committed: Some(committed) });
             }
-            ReplacementPhase::Close => replacements.open.retain(|(open, _)| *open != id),
+            ReplacementPhase::Close => replacements.open.retain(|open| open.id != id),
         }
-        Ok(Outcome::Replaced { epoch: self.next_epoch(), generation: 0 })
+        Ok(Outcome::Replaced { epoch: self.next_epoch(), committed: None })
     }
 }

@@ -24,6 +24,11 @@ pub fn replica_count(replication_factor: u32, nodes: usize) -> u32 {
     }
 }
 
+/// Returns the number of replicas for a replication factor in a cluster with enough nodes.
+pub fn full_replica_count(replication_factor: u32) -> usize {
+    if replication_factor == 0 { REPLICATION_FACTOR_DEFAULT as usize } else { replication_factor as usize }
+}
+
 /// Returns the load of each node after all running changes of the map.
 pub fn loads(map: &PlacementMap) -> BTreeMap<NodeId, PlacementLoad> {
     let mut loads: BTreeMap<NodeId, PlacementLoad> =
@@ -146,6 +151,7 @@ mod tests {
     fn default_number_of_replicas_depends_on_nodes() {
         assert_eq!([0, 1, 2, 3, 9].map(|nodes| replica_count(0, nodes)), [1, 1, 2, 3, 3]);
         assert_eq!(replica_count(5, 1), 5);
+        assert_eq!([0, 1, 5].map(full_replica_count), [3, 1, 5]);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_proto::ids::Epoch;
+use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::tenant::{ClassLimits, Tenancy, TenantClass, TenantLimit, split_qualified_name};
 
 use super::{Catalogue, ChangeError, Outcome, Owner};
@@ -40,7 +41,6 @@ impl Catalogue {
         self.map.collections.iter().filter_map(|c| c.tenancy.as_ref()).filter(move |t| t.tenant == tenant)
     }
 
-    /// Sets the limits of each class.
     pub(super) fn set_classes(&mut self, classes: ClassLimits) -> Outcome {
         self.classes = classes;
         self.update_tenancies(|_| {})
@@ -63,6 +63,7 @@ impl Catalogue {
     /// Changes the tenant data of collections and updates their limits. Changed collections get a new epoch.
     fn update_tenancies(&mut self, change: impl Fn(&mut Tenancy)) -> Outcome {
         let Catalogue { map, classes, .. } = self;
+        let map: &mut PlacementMap = map;
         let next = Epoch(map.epoch.0 + 1);
         for placement in &mut map.collections {
             let Some(tenancy) = placement.tenancy.as_mut() else { continue };

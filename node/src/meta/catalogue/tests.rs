@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_proto::ids::PartitionId;
-use flotilla_proto::placement::NodeKind;
+use flotilla_proto::placement::{NodeKind, NodeState};
 use flotilla_proto::schema::Strategy;
 
 use super::moves::{MoveKind, MoveState};
@@ -111,6 +111,15 @@ fn removed_nodes_cannot_rejoin() {
 }
 
 #[test]
+fn voter_of_the_meta_group_is_drained_before_its_removal() {
+    let mut catalogue = with_nodes(3);
+    catalogue.set_voters(vec![NodeId(1)]).unwrap();
+    assert!(error_of(catalogue.remove_node(NodeId(1))).contains("run `flotilla ctl drain 1`, then retry"));
+    catalogue.set_node_state(NodeId(1), NodeState::Draining).unwrap();
+    assert!(error_of(catalogue.remove_node(NodeId(1))).contains("this ends within seconds"));
+}
+
+#[test]
 fn replica_nodes_hold_a_learner_of_each_partition() {
     let mut catalogue = with_nodes(1);
     create(&mut catalogue, spec("a"));
@@ -160,20 +169,42 @@ fn voters(catalogue: &Catalogue, partition: PartitionId) -> Vec<NodeId> {
     catalogue.map.partition(partition).unwrap().1.replicas.clone()
 }
 
+/// Returns the desired voters of the meta group. Node 1 leads it.
+fn meta_voters(catalogue: &Catalogue, present: &[u64], dead: &[u64]) -> Vec<u64> {
+    let present = present.iter().copied().map(NodeId).collect();
+    let desired = catalogue.desired_meta_group(&present, NodeId(1), |node| !dead.contains(&node.0));
+    let nodes = desired.replicas.len() + desired.learners.len();
+    assert_eq!(nodes, catalogue.map.nodes.len(), "every node has a replica: {desired:?}");
+    desired.replicas.iter().map(|node| node.0).collect()
+}
+
 #[test]
 fn meta_group_replaces_unreachable_voters() {
     let mut catalogue = with_nodes(2);
-    catalogue.map.meta = vec![NodeId(1)];
-    assert_eq!(catalogue.desired_voters(|_| true), [NodeId(1)]);
+    assert_eq!(meta_voters(&catalogue, &[1], &[]), [1]);
     catalogue.add_node(node(3)).unwrap();
+    assert_eq!(meta_voters(&catalogue, &[1], &[3]), [1], "an unreachable node cannot become a voter");
     catalogue.add_node(node(4)).unwrap();
-    assert_eq!(catalogue.desired_voters(|_| true), [NodeId(1), NodeId(2), NodeId(3)]);
-    catalogue.map.meta = vec![NodeId(1), NodeId(2), NodeId(3)];
-    assert_eq!(catalogue.desired_voters(|n| n != NodeId(2)), [NodeId(1), NodeId(3), NodeId(4)]);
-    let few = catalogue.desired_voters(|n| n == NodeId(1));
-    assert_eq!(few, [NodeId(1), NodeId(2), NodeId(3)], "there is no other node");
+    assert_eq!(meta_voters(&catalogue, &[1], &[]), [1, 2, 3]);
+    assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[2]), [1, 3, 4]);
+    assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[2, 4]), [1, 2, 3], "no other node can replace it");
     catalogue.set_node_state(NodeId(1), NodeState::Draining).unwrap();
-    assert_eq!(catalogue.desired_voters(|_| true), [NodeId(2), NodeId(3), NodeId(4)]);
+    assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[]), [2, 3, 4]);
+}
+
+#[test]
+fn draining_node_votes_while_it_stores_replicas_and_no_other_node_can() {
+    let mut catalogue = with_nodes(3);
+    let spec = CollectionSpec { partitions: 1, replication_factor: 3, ..spec("a") };
+    create(&mut catalogue, spec);
+    catalogue.set_node_state(NodeId(2), NodeState::Draining).unwrap();
+    assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[2]), [1, 2, 3]);
+    assert_eq!(meta_voters(&catalogue, &[1], &[]), [1, 2, 3], "three running nodes have three voters");
+    catalogue.add_node(node(4)).unwrap();
+    assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[]), [1, 3, 4]);
+    catalogue.map.nodes.pop();
+    catalogue.map.collections.clear();
+    assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[]), [1], "the node is empty");
 }
 
 fn replica_move(collection: CollectionId, add: Option<u64>, remove: Option<u64>) -> PlannedMove {
@@ -216,6 +247,26 @@ fn moves_of_a_partition_run_in_order() {
 }
 
 #[test]
+fn node_drains_only_if_its_moves_are_queued() {
+    let mut catalogue = with_nodes(3);
+    let placement = create(&mut catalogue, CollectionSpec { partitions: 1, ..spec("a") });
+    let drain = |catalogue: &mut Catalogue, node, epoch| {
+        let moves = vec![replica_move(placement.id, Some(3), Some(1))];
+        catalogue.apply_change(Change::Drain { node: NodeId(node), epoch, moves })
+    };
+    let before = catalogue.clone();
+    assert!(error_of(drain(&mut catalogue, 1, Epoch(0))).contains("plan again"));
+    let epoch = catalogue.map.epoch;
+    assert_eq!(drain(&mut catalogue, 9, epoch), Err(ChangeError::NoNode(9)));
+    assert_eq!(catalogue, before);
+    assert_eq!(drain(&mut catalogue, 1, epoch), Ok(Outcome::Moves(vec![1])));
+    assert_eq!(catalogue.map.node(NodeId(1)).unwrap().state, NodeState::Draining);
+    let empty = Change::Drain { node: NodeId(2), epoch: catalogue.map.epoch, moves: Vec::new() };
+    assert_eq!(catalogue.apply_change(empty), Ok(Outcome::Moves(Vec::new())));
+    assert_eq!(catalogue.map.node(NodeId(2)).unwrap().state, NodeState::Draining);
+}
+
+#[test]
 fn impossible_move_fails_at_start() {
     let mut catalogue = with_nodes(2);
     let placement = create(&mut catalogue, CollectionSpec { partitions: 1, ..spec("a") });
@@ -225,6 +276,17 @@ fn impossible_move_fails_at_start() {
         catalogue.start_move(id).unwrap();
         assert_eq!(catalogue.moves.get(id).unwrap().state, MoveState::Failed);
     }
+    assert_eq!(catalogue.map.partition(PartitionId(1)).unwrap().1.change, None);
+}
+
+#[test]
+fn drained_node_gets_no_additional_replica() {
+    let mut catalogue = with_nodes(2);
+    let placement = create(&mut catalogue, CollectionSpec { partitions: 1, ..spec("a") });
+    catalogue.queue(catalogue.map.epoch, vec![replica_move(placement.id, Some(2), None)]).unwrap();
+    catalogue.drain(NodeId(2), catalogue.map.epoch, Vec::new()).unwrap();
+    catalogue.start_move(1).unwrap();
+    assert_eq!(catalogue.moves.get(1).map(|m| m.state), Some(MoveState::Failed));
     assert_eq!(catalogue.map.partition(PartitionId(1)).unwrap().1.change, None);
 }
 
@@ -307,39 +369,93 @@ fn split_ranges_keep_their_partition() {
     assert_eq!(after.partition_of(&"a".into()).unwrap().id, after.partition_of(&"g".into()).unwrap().id);
 }
 
+fn open(n: u64) -> ReplacementPhase {
+    ReplacementPhase::Open { now_ms: 1, request: (0, n) }
+}
+
+fn commit(settled: u64) -> ReplacementPhase {
+    ReplacementPhase::Commit { settled, content_hash: 5 }
+}
+
+/// Returns the epoch, and the generation of the committed replacement or 0.
+fn replaced(outcome: Result<Outcome, ChangeError>) -> (u64, u64) {
+    match outcome.unwrap() {
+        Outcome::Replaced { epoch, committed } => (epoch.0, committed.map_or(0, |c| c.generation)),
+        other => panic!("{other:?}"),
+    }
+}
+
 #[test]
 fn replacement_ends_by_commit_close_or_layout_change() {
     let mut catalogue = with_nodes(1);
     let placement = create(&mut catalogue, spec("a"));
-    let (collection, open) = (placement.id, ReplacementPhase::Open { now_ms: 1 });
-    let generation = |outcome: Result<Outcome, ChangeError>| match outcome.unwrap() {
-        Outcome::Replaced { epoch, generation } => (epoch.0, generation),
-        other => panic!("{other:?}"),
-    };
-    let epoch = placement.epoch.0;
-    assert_eq!(generation(catalogue.replace(collection, (1, 1), open)), (epoch + 1, 0));
+    let (collection, epoch) = (placement.id, placement.epoch.0);
+    assert_eq!(replaced(catalogue.replace(collection, (1, 1), open(1))), (epoch + 1, 0));
     assert_eq!(
-        generation(catalogue.replace(collection, (1, 1), open)),
+        replaced(catalogue.replace(collection, (1, 1), open(1))),
         (epoch + 1, 0),
         "opening twice has no effect"
     );
     assert_eq!(catalogue.map.collections[0].epoch.0, epoch, "opening does not change the epoch");
-    let commit = ReplacementPhase::Commit { settled: 0 };
-    assert_eq!(generation(catalogue.replace(collection, (1, 1), commit)), (epoch + 2, 1));
+    assert_eq!(replaced(catalogue.replace(collection, (1, 1), commit(0))), (epoch + 2, 1));
     assert_eq!(catalogue.map.collections[0].epoch.0, epoch + 2, "the commit changes the epoch");
-    for phase in [commit, open, ReplacementPhase::Close] {
-        assert_eq!(generation(catalogue.replace(collection, (1, 1), phase)), (epoch + 2, 1), "{phase:?}");
+    for phase in [commit(0), open(1), ReplacementPhase::Close] {
+        assert_eq!(replaced(catalogue.replace(collection, (1, 1), phase)), (epoch + 2, 1), "{phase:?}");
     }
-    generation(catalogue.replace(collection, (1, 2), open));
-    generation(catalogue.replace(collection, (1, 2), ReplacementPhase::Close));
-    assert!(error_of(catalogue.replace(collection, (1, 2), commit)).contains("was cancelled"));
-    generation(catalogue.replace(collection, (1, 3), open));
+    replaced(catalogue.replace(collection, (1, 2), open(2)));
+    replaced(catalogue.replace(collection, (1, 2), ReplacementPhase::Close));
+    assert!(error_of(catalogue.replace(collection, (1, 2), commit(0))).contains("was cancelled"));
+    replaced(catalogue.replace(collection, (1, 3), open(3)));
     catalogue.update("a", BTreeMap::from([("f".into(), FieldType::Bool)]), BTreeMap::new()).unwrap();
-    assert!(error_of(catalogue.replace(collection, (1, 3), commit)).contains("was cancelled"));
+    assert!(error_of(catalogue.replace(collection, (1, 3), commit(0))).contains("was cancelled"));
     assert!(matches!(
-        catalogue.replace(Uuid::from_u128(99), (1, 3), open),
+        catalogue.replace(Uuid::from_u128(99), (1, 3), open(3)),
         Err(ChangeError::NoCollection(_))
     ));
+}
+
+#[test]
+fn replacements_open_only_while_no_slots_move() {
+    let mut catalogue = with_nodes(1);
+    let collection = create(&mut catalogue, CollectionSpec { partitions: 1, ..spec("a") }).id;
+    replaced(catalogue.replace(collection, (1, 1), open(1)));
+    catalogue.grow("a", 2, &[NodeId(1)], Vec::new()).unwrap();
+    let partitions = &catalogue.map.collections[0].partitions;
+    let kind = MoveKind::Slots { from: partitions[0].id, to: partitions[1].id, slots: vec![3] };
+    let new = PlannedMove { collection, kind, bytes: 0, reason: "grow".into() };
+    catalogue.queue(catalogue.map.epoch, vec![new]).unwrap();
+    catalogue.start_move(1).unwrap();
+    assert!(
+        error_of(catalogue.replace(collection, (1, 2), open(2)))
+            .contains("slots of the collection are moving")
+    );
+    assert_eq!(replaced(catalogue.replace(collection, (1, 1), commit(0))).1, 1, "it began before the move");
+    assert_eq!(replaced(catalogue.replace(collection, (1, 3), open(1))).1, 1, "its request is committed");
+    catalogue.end_move(1, None).unwrap();
+    assert_eq!(replaced(catalogue.replace(collection, (1, 2), open(2))).1, 0);
+}
+
+#[test]
+fn only_the_newest_attempt_of_a_request_is_committed() {
+    let mut catalogue = with_nodes(1);
+    let collection = create(&mut catalogue, spec("a")).id;
+    for attempt in [(1, 1), (2, 1)] {
+        assert_eq!(replaced(catalogue.replace(collection, attempt, open(1))).1, 0);
+    }
+    replaced(catalogue.replace(collection, (3, 1), open(2)));
+    assert!(error_of(catalogue.replace(collection, (1, 1), commit(0))).contains("another attempt began"));
+    assert_eq!(replaced(catalogue.replace(collection, (2, 1), commit(0))).1, 1);
+    assert_eq!(
+        replaced(catalogue.replace(collection, (3, 1), commit(0))).1,
+        2,
+        "it belongs to another request"
+    );
+    let expected = CommittedReplacement { generation: 1, id: (2, 1), request: (0, 1), content_hash: 5 };
+    match catalogue.replace(collection, (4, 1), open(1)).unwrap() {
+        Outcome::Replaced { committed, .. } => assert_eq!(committed, Some(expected)),
+        other => panic!("{other:?}"),
+    }
+    assert!(catalogue.map.collections[0].replacements.open.is_empty());
 }
 
 #[test]
@@ -349,20 +465,23 @@ fn unapplied_replacements_are_kept() {
     let collection = create(&mut catalogue, spec("a")).id;
     let kept = REPLACES_KEPT_MAX as u64;
     for n in 1..=kept + 1 {
-        catalogue.replace(collection, (1, n), ReplacementPhase::Open { now_ms: 0 }).unwrap();
-        let committed = catalogue.replace(collection, (1, n), ReplacementPhase::Commit { settled: 0 });
+        catalogue.replace(collection, (1, n), open(n)).unwrap();
+        let committed = catalogue.replace(collection, (1, n), commit(0));
         assert_eq!(committed.is_ok(), n <= kept, "{n}");
     }
-    catalogue.replace(collection, (1, kept + 1), ReplacementPhase::Commit { settled: 1 }).unwrap();
+    catalogue.replace(collection, (1, kept + 1), commit(1)).unwrap();
     let replacements = &catalogue.map.collections[0].replacements;
     assert_eq!((replacements.generation, replacements.committed.len() as u64), (kept + 1, kept));
-    assert_eq!((replacements.generation_of((1, 1)), replacements.generation_of((1, 2))), (None, Some(2)));
-    let open = REPLACES_OPEN_MAX as u64;
-    for n in 0..=open {
-        let opened = catalogue.replace(collection, (2, n), ReplacementPhase::Open { now_ms: 1_000 });
-        assert_eq!(opened.is_ok(), n < open, "{n}");
+    let generation_of = |id| replacements.committed_by_id(id).map(|committed| committed.generation);
+    assert_eq!((generation_of((1, 1)), generation_of((1, 2))), (None, Some(2)));
+    let count = REPLACES_OPEN_MAX as u64;
+    let open_at = |now_ms, n| ReplacementPhase::Open { now_ms, request: (2, n) };
+    for n in 0..=count {
+        let opened = catalogue.replace(collection, (2, n), open_at(1_000, n));
+        assert_eq!(opened.is_ok(), n < count, "{n}");
     }
     // An old open replacement is dropped for a new one.
-    catalogue.replace(collection, (2, open), ReplacementPhase::Open { now_ms: 3_601_000 }).unwrap();
-    assert_eq!(catalogue.map.collections[0].replacements.open, [((2, open), 3_601_000)]);
+    catalogue.replace(collection, (2, count), open_at(3_601_000, count)).unwrap();
+    let opened = &catalogue.map.collections[0].replacements.open;
+    assert_eq!(opened.iter().map(|open| open.id).collect::<Vec<_>>(), [(2, count)]);
 }

@@ -70,7 +70,7 @@ impl FakeReplicas {
 }
 
 impl DigestSource for FakeReplicas {
-    fn ask(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>> {
+    fn request_digest(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>> {
         self.requests.lock().push((node, query.clone()));
         async move {
             match self.digests[&node] {

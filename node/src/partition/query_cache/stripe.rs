@@ -1,5 +1,6 @@
 //! One stripe of the query cache: stored results by request hash, recently seen requests, and running computations.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_proto::ids::PartitionId;
 use flotilla_query::SearchResult;
+use tokio::sync::oneshot;
 
 use super::{CacheKey, CachedState, InFlightEntry, PendingResult, bytes_of};
 
@@ -76,17 +78,20 @@ impl CacheStripe {
     }
 
     /// Returns a handle to a running computation of this request and state, if a caller still waits for it.
-    pub fn pending(&self, key: &CacheKey, state: &CachedState) -> Option<PendingResult> {
-        let entry = self.in_flight.get(&key.hash)?;
-        if !entry.question.matches(key) || !entry.scene.is(state) {
+    pub fn pending(&mut self, key: &CacheKey, state: &CachedState) -> Option<PendingResult> {
+        let entry = self.in_flight.get_mut(&key.hash)?;
+        if !entry.key.matches(key) || !entry.state.is(state) {
             return None;
         }
-        Some(PendingResult { result_receiver: entry.told.clone(), _alive: entry.alive.upgrade()? })
+        let alive = entry.alive.upgrade()?;
+        let (result_sender, result_receiver) = oneshot::channel();
+        entry.waiting.push(result_sender);
+        Some(PendingResult { result_receiver, _alive: alive })
     }
 
     /// Adds a running computation. Returns false if another one with the same hash is active.
     pub fn start(&mut self, entry: InFlightEntry) -> bool {
-        let hash = entry.question.hash;
+        let hash = entry.key.hash;
         if self.in_flight.get(&hash).is_some_and(|other| other.alive.strong_count() > 0) {
             return false;
         }
@@ -94,20 +99,25 @@ impl CacheStripe {
         true
     }
 
-    /// Removes the computation with this number.
-    pub fn finish(&mut self, hash: u64, number: u64) {
-        if self.in_flight.get(&hash).is_some_and(|entry| entry.number == number) {
-            self.in_flight.remove(&hash);
+    /// Removes the computation with this number, and returns the callers that wait for its result.
+    pub fn finish(&mut self, hash: u64, number: u64) -> Vec<oneshot::Sender<Arc<SearchResult>>> {
+        match self.in_flight.entry(hash) {
+            Entry::Occupied(entry) if entry.get().number == number => entry.remove().waiting,
+            _ => Vec::new(),
         }
     }
 
-    /// Stores a result if its request was seen before. Evicts other results to stay within `bytes_max`.
+    /// Records a request. Returns whether it was seen before.
+    pub fn is_repeated(&mut self, hash: u64) -> bool {
+        let recent = &mut self.recent_hashes[hash as usize % RECENT_HASHES];
+        std::mem::replace(recent, hash) == hash || self.entries.contains_key(&hash)
+    }
+
+    /// Stores a result. Evicts other results to stay within `bytes_max`.
     pub fn insert(&mut self, mut entry: CacheEntry, bytes_max: u64) {
         let (hash, bytes, partition) = (entry.key.hash, entry.bytes, entry.key.partition);
-        let recent = &mut self.recent_hashes[hash as usize % RECENT_HASHES];
-        let was_seen = std::mem::replace(recent, hash) == hash || self.entries.contains_key(&hash);
         self.remove(hash);
-        if !was_seen || bytes > bytes_max {
+        if bytes > bytes_max {
             return;
         }
         while self.bytes + bytes > bytes_max {

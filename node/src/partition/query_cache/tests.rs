@@ -23,7 +23,8 @@ impl CacheClient {
     }
 
     fn key(&self, n: u64) -> CacheKey {
-        CacheKey::new(PartitionId(1), n.to_le_bytes().to_vec(), self.spec.clone())
+        let search = PartitionSearch { limit: n as usize, ..PartitionSearch::default() };
+        CacheKey::new(PartitionId(1), Arc::new(search), 1, self.spec.clone())
     }
 
     fn flight(&self, n: u64, serial: u64) -> InFlight {
@@ -51,7 +52,7 @@ impl CacheClient {
 
 /// Returns a result that identifies the search and the state.
 fn result_of(n: u64, serial: u64) -> Arc<SearchResult> {
-    let hit = PartialHit { key: Key::Number(n), distance: 0.0, version: serial };
+    let hit = PartialHit { key: Key::Number(n), distance: 0.0, version: serial, segment: 0, row: 0 };
     Arc::new(SearchResult { hits: vec![hit], ..SearchResult::default() })
 }
 
@@ -74,7 +75,7 @@ fn repeated_search_of_same_state_is_cached() {
     );
     let stats = client.cache.stats();
     assert_eq!((stats.hits, stats.shared, stats.misses), (2, 0, 7));
-    assert_eq!(stats.answers, 1);
+    assert_eq!(stats.entries, 1);
     assert_eq!(client.cache.bytes_of(PartitionId(1)), stats.bytes);
     client.cache.clear();
     assert_eq!(client.cache.stats().bytes, 0);
@@ -91,7 +92,7 @@ fn results_expire() {
 
 #[test]
 fn least_recently_used_result_is_evicted() {
-    let result_bytes = bytes_of(&result_of(0, 0)) + 8;
+    let result_bytes = bytes_of(&result_of(0, 0)) + DECODED_BYTES_PER_BYTE as u64;
     let bytes_max = 8 * result_bytes * STRIPES as u64;
     let client = CacheClient::new(cache(bytes_max, TTL));
     for n in 0..4_000 {
@@ -102,7 +103,7 @@ fn least_recently_used_result_is_evicted() {
         assert!(client.cache.stats().bytes <= bytes_max);
     }
     let stats = client.cache.stats();
-    assert!(stats.answers > 4 * STRIPES as u64, "{stats:?}");
+    assert!(stats.entries > 4 * STRIPES as u64, "{stats:?}");
     assert!(client.is_miss(1, 1), "the least recently used entry is evicted");
     let none = CacheClient::new(cache(0, TTL));
     assert!(!none.cache.is_active());
@@ -158,5 +159,11 @@ async fn waiters_retry_after_failed_computation() {
     };
     drop(computation.start());
     assert_eq!(pending.answer().await, None);
+    let computation = client.flight(1, 7);
+    let CacheLookup::Pending(pending) = client.cache.find(&client.key(1), &state(7)) else {
+        panic!("the computation is not shared")
+    };
+    drop(computation);
+    assert_eq!(pending.answer().await, None, "the computation was not started");
     drop(client.flight(1, 7));
 }

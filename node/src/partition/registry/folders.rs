@@ -38,24 +38,31 @@ pub(super) struct ReplicaFolders {
     tenants: PathBuf,
     /// Folders of partitions in separate tenant storage. All others are in `partitions`.
     tenant_folders: RwLock<BTreeMap<PartitionId, PathBuf>>,
+    /// Partitions that had a folder with a suffix at the start, after an interrupted replacement or removal, and were not removed
+    /// since.
+    interrupted: RwLock<BTreeSet<PartitionId>>,
 }
 
 impl ReplicaFolders {
     /// Reads the existing folders from the disk.
     pub fn new(partitions: PathBuf) -> ReplicaFolders {
         let tenants = partitions.with_file_name("tenants");
-        let mut tenant_folders = BTreeMap::new();
+        let (mut tenant_folders, mut interrupted) = (BTreeMap::new(), BTreeSet::new());
+        let mut list = |folder: &Path| {
+            let names = fs::read_dir(folder).unwrap_or_default();
+            let with_suffix = names.iter().filter(|name| name.contains('.'));
+            interrupted.extend(with_suffix.filter_map(|name| partition_of_name(name)));
+            names.iter().filter_map(|name| partition_of_name(name)).collect::<Vec<PartitionId>>()
+        };
+        list(&partitions);
         for tenant in fs::read_dir(&tenants).unwrap_or_default() {
             let tenant_folder = tenants.join(&tenant);
-            for id in fs::read_dir(&tenant_folder)
-                .unwrap_or_default()
-                .iter()
-                .filter_map(|name| partition_of_name(name))
-            {
+            for id in list(&tenant_folder) {
                 tenant_folders.insert(id, tenant_folder.join(id.to_string()));
             }
         }
-        ReplicaFolders { partitions, tenants, tenant_folders: RwLock::new(tenant_folders) }
+        let (tenant_folders, interrupted) = (RwLock::new(tenant_folders), RwLock::new(interrupted));
+        ReplicaFolders { partitions, tenants, tenant_folders, interrupted }
     }
 
     pub fn of(&self, id: PartitionId) -> PathBuf {
@@ -67,12 +74,29 @@ impl ReplicaFolders {
     pub fn assign(&self, id: PartitionId, tenancy: Option<&Tenancy>) -> PathBuf {
         let tenancy = tenancy.filter(|tenancy| tenancy.isolation == Isolation::Storage);
         if let Some(tenancy) = tenancy.filter(|tenancy| check_tenant("tenant", &tenancy.tenant).is_ok())
-            && !self.on_disk().contains(&id)
+            && !self.is_on_disk(id)
         {
             let folder = self.tenants.join(&tenancy.tenant).join(id.to_string());
             self.tenant_folders.write().insert(id, folder);
         }
         self.of(id)
+    }
+
+    /// Records that all files of the partition were removed. If it is created again, its tenant determines the folder.
+    pub fn mark_removed(&self, id: PartitionId) {
+        self.interrupted.write().remove(&id);
+    }
+
+    /// Whether the partition has a folder. Does not list the folders, because the start calls this for thousands of partitions.
+    fn is_on_disk(&self, id: PartitionId) -> bool {
+        let tenant_folder = self.tenant_folders.read().get(&id).cloned();
+        let exists = |folder: &Path| {
+            let exists = |path: &Path| fs::exists(path).unwrap_or(false);
+            exists(folder) || exists(&removal_name(folder))
+        };
+        self.interrupted.read().contains(&id)
+            || tenant_folder.as_deref().is_some_and(exists)
+            || exists(&self.partitions.join(id.to_string()))
     }
 
     /// Returns the partitions that have a folder here, including folders with a suffix. After a power failure, such a folder
@@ -117,6 +141,10 @@ mod tests {
         assert_eq!(folders.assign(PartitionId(1), None), first);
         assert_eq!(folders.assign(PartitionId(2), Some(&separate)), shared);
         assert_eq!(folders.on_disk(), [PartitionId(1), PartitionId(2)].into());
+        // The folder also stays while its removal is incomplete.
+        std::fs::rename(&shared, removal_name(&shared)).unwrap();
+        assert_eq!(folders.assign(PartitionId(2), Some(&separate)), shared);
+        std::fs::rename(removal_name(&shared), &shared).unwrap();
         // During the replacement of its state or its removal, the partition keeps its folder.
         std::fs::rename(&first, data.path().join("tenants/acme/1.old")).unwrap();
         assert_eq!(open().of(PartitionId(1)), first);

@@ -73,7 +73,7 @@ impl Registry {
             return false;
         }
         let _guard = self.change_lock.lock().await;
-        let entry = self.replicas.write().remove(&id);
+        let entry = self.take_entry(id).await;
         if let Some(ReplicaEntry::Serving(replica)) = &entry {
             replica.stop().await;
         }
@@ -94,7 +94,7 @@ impl Registry {
         match self.replicas.read().get(&id) {
             Some(ReplicaEntry::Quarantined(_)) => true,
             Some(ReplicaEntry::Serving(replica)) => replica.quarantine_reason().is_some(),
-            Some(ReplicaEntry::Opening) | None => false,
+            _ => false,
         }
     }
 }

@@ -12,20 +12,20 @@ const WRITES: u64 = 150;
 const SEARCHES: u64 = 4;
 const SEARCH_TASKS: u64 = 4;
 
-fn search(n: u64) -> PartitionSearch {
+fn search(n: u64) -> Arc<PartitionSearch> {
     let query = vec![n as f32, 1.0];
-    PartitionSearch {
+    Arc::new(PartitionSearch {
         vector: "default".into(),
         query,
         limit: 5,
         ef: 10,
         exact: true,
         ..PartitionSearch::default()
-    }
+    })
 }
 
 fn cache_key(replica: &Replica, n: u64) -> Option<CacheKey> {
-    Some(CacheKey::new(replica.id(), n.to_le_bytes().to_vec(), replica.spec()))
+    Some(CacheKey::new(replica.id(), search(n), 8, replica.spec()))
 }
 
 async fn run_search(replica: &Replica, n: u64) -> PartitionSearchResult {
@@ -37,7 +37,7 @@ async fn compute_again(replica: &Replica, n: u64, log_index: LogIndex) -> Option
     let found =
         replica.search(search(n), None, ReadTerms { at: log_index, ..linearizable_terms() }).await.unwrap();
     assert_eq!(found.cache_duration, None);
-    (found.at == log_index).then_some(found)
+    (found.view.at == log_index).then_some(found)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -72,12 +72,12 @@ async fn cached_result_contains_acknowledged_writes() {
                 let before = acked.load(std::sync::atomic::Ordering::SeqCst);
                 let found = run_search(&replica, n).await;
                 assert!(
-                    found.at >= before,
+                    found.view.at >= before,
                     "the result is from log index {}, but {before} was acknowledged",
-                    found.at
+                    found.view.at
                 );
-                if let Some(recomputed) = compute_again(&replica, n, found.at).await {
-                    assert_eq!(found.answer.hits, recomputed.answer.hits, "search {n} at {}", found.at);
+                if let Some(recomputed) = compute_again(&replica, n, found.view.at).await {
+                    assert_eq!(found.answer.hits, recomputed.answer.hits, "search {n} at {}", found.view.at);
                     compared += 1;
                 }
             }
@@ -95,8 +95,8 @@ async fn cached_result_contains_acknowledged_writes() {
     }
     let cached = run_search(&replica, 1).await;
     assert!(cached.cache_duration.is_some());
-    assert_eq!(cached.answer.hits, compute_again(&replica, 1, cached.at).await.unwrap().answer.hits);
-    let stats = node.answers.stats();
+    assert_eq!(cached.answer.hits, compute_again(&replica, 1, cached.view.at).await.unwrap().answer.hits);
+    let stats = node.query_cache.stats();
     println!("{compared} results compared, {stats:?}");
     assert!(stats.hits > 0 && stats.misses > 0, "{stats:?}");
     drop(replica);
@@ -110,7 +110,7 @@ async fn identical_searches_are_computed_once() {
     let replica = node.replica(1).await.unwrap();
     upsert(&replica, 0..20).await.unwrap();
     for aborts in [false, true] {
-        let before = node.answers.stats();
+        let before = node.query_cache.stats();
         let reads = node.reads.clone().acquire_many_owned(READ_PERMITS).await.unwrap();
         let spawn = || {
             let replica = replica.clone();
@@ -118,7 +118,7 @@ async fn identical_searches_are_computed_once() {
         };
         let first = spawn();
         let wait_for = |misses, shared| {
-            let (cache, before) = (node.answers.clone(), before);
+            let (cache, before) = (node.query_cache.clone(), before);
             eventually("searches share one computation", TEST_TIMEOUT, async move || {
                 let now = cache.stats();
                 (now.misses - before.misses == misses && now.shared - before.shared >= shared).then_some(())

@@ -12,7 +12,7 @@ async fn memory_pressure_rejects_writes_but_not_deletes() {
     let node = ReplicaTestNode::open(dir.path(), 1).await;
     let replica = node.replica(1).await.unwrap();
     upsert(&replica, 0..30).await.unwrap();
-    node.room.apply_memory_sample(81, 100);
+    node.resources.apply_memory_sample(81, 100);
     let Err(ApiError::Exhausted { what, .. }) = upsert(&replica, 30..40).await else {
         panic!("the write was accepted")
     };
@@ -31,10 +31,10 @@ async fn memory_pressure_rejects_writes_but_not_deletes() {
         (replica.growing_bytes() == 0 && usage.of(MemoryPurpose::Vectors) == 0).then_some(())
     });
     sealed.await.unwrap();
-    node.room.apply_memory_sample(50, 100);
+    node.resources.apply_memory_sample(50, 100);
     upsert(&replica, 30..40).await.unwrap();
 
-    node.room.apply_disk_sample(0, 100 << 30);
+    node.resources.apply_disk_sample(0, 100 << 30);
     let Err(ApiError::Exhausted { what, .. }) = upsert(&replica, 40..50).await else {
         panic!("the write was accepted")
     };
@@ -50,7 +50,7 @@ async fn memory_pressure_stops_graph_builds() {
     let node = ReplicaTestNode::open(dir.path(), 1).await;
     let replica = node.replica(1).await.unwrap();
     upsert(&replica, 0..40).await.unwrap();
-    node.room.apply_memory_sample(86, 100);
+    node.resources.apply_memory_sample(86, 100);
     replica.seal_early().await.unwrap();
     let sealed =
         eventually("rows are sealed", TEST_TIMEOUT, async || (replica.growing_bytes() == 0).then_some(()));
@@ -58,13 +58,13 @@ async fn memory_pressure_stops_graph_builds() {
     replica.cancel_builds();
     let waiting = replica.status().waiting_vectors;
     assert_eq!(waiting, 40, "the vectors are sealed and wait for their graph");
-    node.room.apply_memory_sample(10, 100);
+    node.resources.apply_memory_sample(10, 100);
     let built = eventually("graphs are built", TEST_TIMEOUT, async || {
         (replica.status().waiting_vectors == 0).then_some(())
     });
     built.await.unwrap();
     // A worker that waits for memory can still be stopped.
-    node.room.apply_memory_sample(99, 100);
+    node.resources.apply_memory_sample(99, 100);
     drop(replica);
     tokio::time::timeout(TEST_TIMEOUT, node.close()).await.unwrap();
 }

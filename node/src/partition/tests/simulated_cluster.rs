@@ -119,8 +119,8 @@ impl SimulatedPartition {
         }
     }
 
-    pub fn ledger(&mut self) -> Arc<PublishedState> {
-        self.running().machine.ledger()
+    pub fn published_state(&mut self) -> Arc<PublishedState> {
+        self.running().machine.published_state()
     }
 
     pub fn view(&mut self) -> View {
@@ -444,15 +444,15 @@ impl MoveSource for SimulatedEndpoint {
         self.world.partitions.lock()[self.at].view()
     }
 
-    fn ledger(&self) -> Arc<PublishedState> {
-        self.world.partitions.lock()[self.at].ledger()
+    fn published_state(&self) -> Arc<PublishedState> {
+        self.world.partitions.lock()[self.at].published_state()
     }
 }
 
 impl MoveTarget for SimulatedEndpoint {
     async fn begin(&self, step: MoveStep) -> StepResult<ImportCursor> {
         let cursor = |partition: &mut SimulatedPartition, _| {
-            partition.ledger().moves().incoming.as_ref().map(|i| i.cursor.clone())
+            partition.published_state().moves().incoming.as_ref().map(|i| i.cursor.clone())
         };
         let result = self.world.step_at(self.at, step, cursor)?;
         Ok(result.map(|cursor| cursor.expect("the import has begun")))
@@ -466,7 +466,7 @@ impl MoveTarget for SimulatedEndpoint {
 pub struct SimulatedMoveContext(pub Arc<SimulatedCluster>);
 
 impl MoveContext for SimulatedMoveContext {
-    type Taker = SimulatedEndpoint;
+    type Target = SimulatedEndpoint;
 
     fn target(&self, _: &CollectionPlacement, id: PartitionId) -> SimulatedEndpoint {
         SimulatedEndpoint { world: self.0.clone(), at: id.0 as usize - 1 }

@@ -3,8 +3,11 @@
 
 use std::sync::Arc;
 
+use flotilla_proto::placement::OpenReplacement;
+
 use super::simulated_cluster::{SimulatedCluster, SimulatedEndpoint, SimulatedMoveContext};
-use crate::worker::slot_moves::{MoveLimits, SlotMover, next_task};
+use crate::machine::moves::SlotMoves;
+use crate::worker::slot_moves::{MoveLimits, MoveTask, SlotMover, next_task};
 
 /// Runs the slot movers of all partitions until every move is complete.
 async fn run_moves(cluster: &Arc<SimulatedCluster>, limits: MoveLimits, abort_one_in: u64) {
@@ -17,11 +20,12 @@ async fn run_moves(cluster: &Arc<SimulatedCluster>, limits: MoveLimits, abort_on
         let map = cluster.map.lock().clone();
         let moves = {
             let partitions = &mut cluster.partitions.lock();
-            let is_settled = partitions.iter_mut().all(|partition| partition.ledger().moves().is_settled());
+            let is_settled =
+                partitions.iter_mut().all(|partition| partition.published_state().moves().is_settled());
             if is_settled && map.collections[0].slot_move.is_none() {
                 break;
             }
-            partitions[index].ledger().moves()
+            partitions[index].published_state().moves()
         };
         if let Some(task) = next_task(&map, flotilla_proto::ids::PartitionId(index as u64 + 1), &moves) {
             let _ = mover.run_task(&map, &moves, task).await;
@@ -82,6 +86,19 @@ async fn run_seeds(is_range: bool, faults: u32, abort_one_in: u64) {
         let _replay = SeedReporter(seed);
         run(seed, is_range, faults, abort_one_in).await;
     }
+}
+
+#[test]
+fn slot_move_begins_after_open_replacements() {
+    let cluster = SimulatedCluster::new(1, false);
+    cluster.start_move(1);
+    let mut map = cluster.map.lock().clone();
+    let source = map.collections[0].slot_move.as_ref().unwrap().from;
+    let moves = SlotMoves::default();
+    assert_eq!(next_task(&map, source, &moves), Some(MoveTask::Run));
+    let open = OpenReplacement { id: (1, 1), request: (1, 1), opened_ms: 0 };
+    map.collections[0].replacements.open.push(open);
+    assert_eq!(next_task(&map, source, &moves), None);
 }
 
 #[tokio::test]

@@ -2,7 +2,9 @@
 
 use flotilla_env::fs;
 use flotilla_env::sim::{Disk, PowerCut};
+use flotilla_proto::ids::PartitionId;
 use flotilla_proto::placement::PlacementMap;
+use flotilla_proto::tenant::{Isolation, Tenancy, TenantClass};
 
 use crate::partition::test_node::{ReplicaTestNode, TEST_TIMEOUT, linearizable_terms, placement, upsert};
 use crate::worker;
@@ -24,6 +26,21 @@ async fn stale_map_removes_no_replicas() {
     assert_eq!(replica.count(None, linearizable_terms()).await.unwrap().0, 10);
     node.registry.reconcile(&PlacementMap::default(), true).await;
     assert_eq!(std::fs::read_dir(dir.path().join("partitions")).unwrap().count(), 0);
+    node.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tenant_determines_the_folder_after_an_interrupted_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("partitions/1.dropped")).unwrap();
+    let node = ReplicaTestNode::empty(dir.path(), worker::Options::default());
+    let (class, isolation) = (TenantClass::Default, Isolation::Storage);
+    let tenancy = Tenancy { tenant: "acme".into(), class, isolation, limits: class.limits(), is_full: false };
+    let mut map = placement(1);
+    map.collections[0].tenancy = Some(tenancy);
+    node.registry.reconcile(&map, true).await;
+    assert_eq!(node.registry.folder_of(PartitionId(1)), dir.path().join("tenants/acme/1"));
+    assert!(dir.path().join("tenants/acme/1").exists() && !dir.path().join("partitions/1.dropped").exists());
     node.close().await;
 }
 

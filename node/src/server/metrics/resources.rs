@@ -56,32 +56,32 @@ impl ResourceMetrics {
         let options = |name: &str, help: &str| Opts::new(format!("flotilla_{name}"), help);
         let gauge = |name, help| IntGauge::with_opts(options(name, help)).ok();
         let counter = |name, help| IntCounterVec::new(options(name, help), &["cache"]).ok();
-        let help = "memory in bytes by collection and purpose, without mapped files; an empty collection is the node itself";
+        let help = "Memory in bytes by collection and purpose, without mapped files; an empty collection is the node itself";
         Some(ResourceMetrics {
             registry,
             lanes,
             memory: IntGaugeVec::new(options("memory_bytes", help), &["collection", "purpose"]).ok()?,
             pressure: Gauge::with_opts(options(
                 "memory_pressure",
-                "memory usage relative to the limit, 0 to 1",
+                "Memory usage relative to the limit, 0 to 1",
             ))
             .ok()?,
             pressure_step: gauge(
-                "memory_retreat",
-                "step of the reaction to memory pressure, 0 (normal) to 5",
+                "memory_pressure_step",
+                "Step of the reaction to memory pressure, 0 (normal) to 5",
             )?,
-            usage: gauge("memory_usage_bytes", "memory of the process in bytes, without mapped files")?,
-            limit: gauge("memory_limit_bytes", "memory limit of the process in bytes; 0 if unknown")?,
+            usage: gauge("memory_usage_bytes", "Memory of the process in bytes, without mapped files")?,
+            limit: gauge("memory_limit_bytes", "Memory limit of the process in bytes; 0 if unknown")?,
             cpu: Gauge::with_opts(options("cpu_usage", "CPU usage of the process, in cores")).ok()?,
-            disk_free: gauge("disk_free_bytes", "free space on the data folder's disk, in bytes")?,
+            disk_free: gauge("disk_free_bytes", "Free space on the data folder's disk, in bytes")?,
             disk_reserve: gauge(
                 "disk_reserve_bytes",
-                "free disk space in bytes below which writes are rejected",
+                "Free disk space in bytes below which writes are rejected",
             )?,
-            hits: counter("cache_hits_total", "cache hits")?,
-            shared: counter("cache_shared_total", "answers shared with an identical concurrent request")?,
-            misses: counter("cache_misses_total", "cache misses")?,
-            cached: GaugeVec::new(options("cache_bytes", "size of the cache in bytes"), &["cache"]).ok()?,
+            hits: counter("cache_hits_total", "Cache hits")?,
+            shared: counter("cache_shared_total", "Answers shared with an identical concurrent request")?,
+            misses: counter("cache_misses_total", "Cache misses")?,
+            cached: GaugeVec::new(options("cache_bytes", "Size of the cache in bytes"), &["cache"]).ok()?,
         })
     }
 
@@ -107,7 +107,6 @@ impl ResourceMetrics {
         self.all().into_iter().flat_map(Collector::desc).collect()
     }
 
-    /// Current values of the metrics.
     pub fn collect(&self) -> Vec<MetricFamily> {
         self.read_memory();
         self.read_usage();
@@ -139,7 +138,7 @@ impl ResourceMetrics {
     }
 
     fn read_usage(&self) {
-        let resources = self.registry.room();
+        let resources = self.registry.resources();
         let ((used, limit), disk) = (resources.memory(), resources.disk());
         self.pressure.set(resources.pressure());
         self.pressure_step.set(resources.pressure_step() as i64);
@@ -151,7 +150,7 @@ impl ResourceMetrics {
     }
 
     fn read_caches(&self) {
-        let stats = self.registry.answers().stats();
+        let stats = self.registry.query_cache().stats();
         raise_to(&self.hits, QUERY_CACHE, stats.hits);
         raise_to(&self.shared, QUERY_CACHE, stats.shared);
         raise_to(&self.misses, QUERY_CACHE, stats.misses);

@@ -28,7 +28,7 @@ impl From<ApiError> for AttemptError {
 /// A move in progress, with its fence and sequence number.
 struct MoveAttempt<'a, H, R: MoveContext> {
     mover: &'a SlotMover<H, R>,
-    target: R::Taker,
+    target: R::Target,
     id: u64,
     area: Arc<KeySet>,
     fence: LogIndex,
@@ -74,7 +74,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
     }
 
     fn outgoing(&self, id: u64) -> Option<OutgoingMove> {
-        self.source.ledger().moves().outgoing.clone().filter(|outgoing| outgoing.id == id)
+        self.source.published_state().moves().outgoing.clone().filter(|outgoing| outgoing.id == id)
     }
 
     fn report_progress(&self, id: u64, phase: &'static str, share: f64, rows: u64) {
@@ -153,7 +153,7 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
             let remaining = self
                 .mover
                 .source
-                .ledger()
+                .published_state()
                 .touched
                 .lock()
                 .values()
@@ -170,7 +170,7 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
 
     /// Sends the current state of every key touched after `sent_index`. Returns the log index of that state.
     async fn send_round(&mut self, sent_index: LogIndex) -> Result<LogIndex, AttemptError> {
-        // Get the view first: the ledger then contains all keys touched up to its log index.
+        // Get the view first: the published state then contains all keys touched up to its log index.
         let view = self.mover.source.state();
         let (upto, limits) = (view.at, self.mover.limits);
         let mut after: Option<Vec<u8>> = None;
@@ -196,8 +196,8 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
 
     /// Returns the keys touched after `sent_index` and up to `upto`, in key order.
     fn touched(&self, sent_index: LogIndex, upto: LogIndex, after: Option<Vec<u8>>) -> Vec<Vec<u8>> {
-        let ledger = self.mover.source.ledger();
-        let touched = ledger.touched.lock();
+        let published_state = self.mover.source.published_state();
+        let touched = published_state.touched.lock();
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let range = touched.range::<Vec<u8>, _>((start, Bound::Unbounded));
         let keys = range.filter(|(_, index)| **index > sent_index && **index <= upto);
@@ -206,11 +206,11 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
 
     /// Sends the replies to client requests, so that the target can recognize repeated requests. This completes the import.
     async fn send_replies(&mut self) -> Result<(), AttemptError> {
-        let ledger = self.mover.source.ledger();
-        let replies = ledger.export_replies(&self.area).into_iter();
+        let published_state = self.mover.source.published_state();
+        let replies = published_state.export_replies(&self.area).into_iter();
         let reply_batches =
             replies.map(|batch| ImportBatch { replies: vec![batch], ..ImportBatch::default() });
-        let rejections = ledger.export_rejections(&self.area).into_iter();
+        let rejections = published_state.export_rejections(&self.area).into_iter();
         let rejection_batches =
             rejections.map(|batch| ImportBatch { rejections: vec![batch], ..ImportBatch::default() });
         let batches: Vec<ImportBatch> = reply_batches.chain(rejection_batches).collect();

@@ -12,7 +12,6 @@ const KEYS_PER_PAGE: usize = 4_096;
 /// A batch of rows, and the position of the scan.
 #[derive(Debug, Default)]
 pub(super) struct RowBatch {
-    /// The rows.
     pub rows: Vec<StoredRow>,
     /// The last scanned key; `None` at the end of the view.
     pub after: Option<Vec<u8>>,

@@ -9,6 +9,7 @@ use flotilla_proto::ids::LogIndex;
 use super::lazy_index::LazyIndexes;
 use crate::byte_strings::{ByteStrings, SharedByteStrings};
 use crate::column::VectorColumn;
+use crate::lazy_codes::LazyCodes;
 use crate::row::{StoredRow, split_expiry};
 use crate::shape::VectorShape;
 use crate::vectors;
@@ -36,6 +37,7 @@ struct ColumnData {
     /// The row of each slot.
     map: Vec<u32>,
     norms: Vec<f32>,
+    codes: LazyCodes,
 }
 
 impl Chunk {
@@ -100,7 +102,6 @@ impl Chunk {
         Chunk { base: left.base, keys, sorted, versions, deleted_at, columns, payloads, lazy_indexes }
     }
 
-    /// Number of rows, as a `usize`.
     pub fn rows(&self) -> usize {
         self.keys.len()
     }
@@ -115,7 +116,6 @@ impl Chunk {
         u32::try_from(self.rows()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the key of a row of the chunk.
     pub fn key(&self, row: u32) -> &[u8] {
         self.keys.get(row)
     }
@@ -145,6 +145,11 @@ impl Chunk {
         &self.lazy_indexes
     }
 
+    /// Memory size of the indexes and codes that were created for searches, in bytes.
+    pub fn lazy_bytes(&self) -> usize {
+        self.lazy_indexes.bytes() + self.columns.iter().map(|column| column.codes.bytes()).sum::<usize>()
+    }
+
     /// Returns the values of the vector with this ordinal.
     pub fn column<'a>(&'a self, ordinal: usize, shape: &'a VectorShape) -> Option<VectorColumn<'a>> {
         let values = self.columns.get(ordinal)?;
@@ -156,6 +161,7 @@ impl Chunk {
             slot_rows: (values.map.len() < self.rows()).then_some(values.map.as_slice()),
             norms: Some(&values.norms),
             checksums: None,
+            codes: &values.codes,
         })
     }
 
@@ -185,6 +191,7 @@ impl ColumnData {
             data: [left.data.as_slice(), &right.data].concat(),
             map: left.map.iter().copied().chain(right.map.iter().map(|row| row + shift)).collect(),
             norms: [left.norms.as_slice(), &right.norms].concat(),
+            codes: LazyCodes::default(),
         }
     }
 }

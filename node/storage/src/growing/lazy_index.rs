@@ -40,7 +40,6 @@ pub struct LazyIndexes {
 trait FieldIndex: Sized {
     /// Approximate memory size, in bytes.
     fn bytes(&self) -> usize;
-    /// Number of rows in the index.
     fn rows(&self) -> u32;
 }
 
@@ -133,7 +132,6 @@ fn visit_rows<T: FieldIndex>(
     (next..rows).try_for_each(|row| visit(row, None))
 }
 
-/// The values of a field.
 #[derive(Debug)]
 struct FieldValues {
     /// The comparable values with their rows, sorted by value.
@@ -201,7 +199,7 @@ impl FieldValues {
     }
 
     /// Returns the rows with a value that passes; `None` if the index cannot evaluate the test.
-    fn passing(&self, leaf: &FieldCondition) -> Option<Bitset> {
+    fn matching_rows(&self, leaf: &FieldCondition) -> Option<Bitset> {
         let FieldValues { sorted, present, .. } = self;
         let before = |bound: &Scalar| sorted.partition_point(|(value, _)| order(value, bound).is_lt());
         let after = |bound: &Scalar| sorted.partition_point(|(value, _)| order(value, bound).is_le());
@@ -351,7 +349,7 @@ impl FieldWords {
 
     /// Implements [`SegmentView::words`](crate::SegmentView::words) for a chunk that starts at the row `base`. Requests the mark
     /// of each word only once.
-    pub fn each(
+    pub fn for_each(
         &self,
         base: u32,
         rows: &[u32],
@@ -505,7 +503,7 @@ impl FilterIndex for Chunk {
                 let field = (leaf.field.clone(), leaf.kind);
                 let values =
                     self.lazy_indexes().values.get(&field, |parts| FieldValues::of(self, leaf, parts));
-                values.and_then(|values| values.passing(leaf)).map(PartialMatch::decided)
+                values.and_then(|values| values.matching_rows(leaf)).map(PartialMatch::decided)
             }
         };
         Ok(result.unwrap_or_else(|| PartialMatch::undecided(Chunk::rows(self))))

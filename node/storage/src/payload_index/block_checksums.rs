@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::super::Fault;
 use super::{damaged, io_fault};
 
-/// Name of the file with the checksums.
 pub(super) const CHECKSUMS_FILE: &str = "checks";
 const MAGIC: [u8; 8] = *b"FLPAYIDX";
 /// Format version of the folder; other versions are rejected.

@@ -1,8 +1,8 @@
 //! Reads declared fields by column: many rows at once, without their payloads.
 //!
-//! A column contains the values described in [`fields`](super::fields). A row with any other value in the field is *odd*: it has
-//! no complete cells here, and callers must read its payload. Text is represented by the ordinal of its term, in the byte order
-//! of the terms. The terms themselves are read afterwards, each once.
+//! A column contains the values described in [`fields`](super::fields). A row with any other value in the field is *unindexed*:
+//! it has no complete cells here, and callers must read its payload. Text is represented by the ordinal of its term, in the byte
+//! order of the terms. The terms themselves are read afterwards, each once.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -20,10 +20,10 @@ use super::super::Fault;
 use super::fields::IndexLayout;
 use super::{damaged, io_fault};
 
-/// A value in a column.
+/// A value of a declared field. Text is represented by the ordinal of its term.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ColumnValue {
-    /// An integer.
+    /// An integer up to `i64::MAX`.
     Integer(i64),
     /// An integer above `i64::MAX`. Columns never contain one.
     Unsigned(u64),
@@ -58,7 +58,7 @@ const PREFIX_LISTS_MAX: (usize, usize) = (4, 1_024);
 pub struct FieldColumn {
     dir: PathBuf,
     values: TypedColumn,
-    odd: Bitset,
+    unindexed_rows: Bitset,
     is_complete: bool,
     prefixes: Arc<Mutex<BTreeMap<usize, TermPrefixes>>>,
 }
@@ -85,7 +85,6 @@ pub struct ColumnBuffers {
 /// The locations of a block's values.
 #[derive(Default)]
 struct ValueLocations {
-    /// The row of each value.
     value_rows: Vec<u32>,
     /// The position of that row among the requested rows.
     positions: Vec<u32>,
@@ -118,7 +117,7 @@ impl Columns {
         &self,
         field: &str,
         dir: &Path,
-        odd: &dyn Fn() -> tantivy::Result<Bitset>,
+        unindexed_rows: &dyn Fn() -> tantivy::Result<Bitset>,
     ) -> tantivy::Result<Option<FieldColumn>> {
         let found = self.fields.binary_search_by(|(path, ..)| path.as_str().cmp(field)).ok();
         let found = found.and_then(|index| self.fields.get(index).zip(self.prefixes.get(index)));
@@ -133,26 +132,26 @@ impl Columns {
                 return Ok(None);
             }
         };
-        let odd = odd()?;
-        let is_complete = odd.words().iter().all(|word| *word == 0);
+        let unindexed_rows = unindexed_rows()?;
+        let is_complete = unindexed_rows.words().iter().all(|word| *word == 0);
         let prefixes = prefixes.clone();
-        Ok(Some(FieldColumn { dir: dir.to_owned(), values, odd, is_complete, prefixes }))
+        Ok(Some(FieldColumn { dir: dir.to_owned(), values, unindexed_rows, is_complete, prefixes }))
     }
 }
 
 impl FieldColumn {
     /// Whether the column lacks values of the row, so that callers must read its payload.
-    pub fn is_odd(&self, row: u32) -> bool {
-        self.odd.contains(row)
+    pub fn is_unindexed(&self, row: u32) -> bool {
+        self.unindexed_rows.contains(row)
     }
 
-    /// Whether no row is odd.
-    pub fn has_no_odd_rows(&self) -> bool {
+    /// Whether no row is unindexed.
+    pub fn is_complete(&self) -> bool {
         self.is_complete
     }
 
     /// Passes each cell of these rows (ascending) to `each`, with the position of its row among them. Cells are sorted by this
-    /// position, then in column order. Odd rows are read like others; the caller must skip them.
+    /// position, then in column order. Unindexed rows are read like others; the caller must skip them.
     pub fn read(&self, rows: &[u32], buffers: &mut ColumnBuffers, mut each: impl FnMut(u32, ColumnValue)) {
         let ColumnBuffers { locations, integers, floats, bools, ordinals } = buffers;
         match &self.values {
@@ -264,7 +263,7 @@ impl FieldColumn {
         }
     }
 
-    /// Number of terms in the column.
+    /// Number of distinct terms; 0 for columns without text.
     pub fn terms(&self) -> u64 {
         self.dictionary().map_or(0, |column| column.num_terms() as u64)
     }

@@ -29,8 +29,8 @@ pub(super) const TERM_COST: u64 = 16;
 pub(super) struct FieldIndexes {
     pub(super) rows: u32,
     exists: OrdinalField,
-    odd: OrdinalField,
-    /// Ordinals of the fields without odd rows.
+    unindexed: OrdinalField,
+    /// Ordinals of the fields without unindexed rows.
     is_regular: BTreeSet<u64>,
     hidden: OrdinalField,
     several: OrdinalField,
@@ -90,15 +90,15 @@ impl FieldIndexes {
             fields.insert(path, (declared, values));
         }
         let (hidden, several) = (ordinals(layout.hidden)?, ordinals(layout.several)?);
-        let (exists, odd) = (ordinals(layout.exists)?, ordinals(layout.odd)?);
+        let (exists, unindexed) = (ordinals(layout.exists)?, ordinals(layout.unindexed)?);
         let mut is_regular = BTreeSet::new();
         for (declared, _) in fields.values() {
-            let term = Term::from_field_u64(odd.field, declared.ordinal);
-            if odd.terms.get_term_info(&term)?.is_none() {
+            let term = Term::from_field_u64(unindexed.field, declared.ordinal);
+            if unindexed.terms.get_term_info(&term)?.is_none() {
                 is_regular.insert(declared.ordinal);
             }
         }
-        Ok(FieldIndexes { rows, exists, odd, is_regular, hidden, several, fields })
+        Ok(FieldIndexes { rows, exists, unindexed, is_regular, hidden, several, fields })
     }
 
     /// Returns the words of a field, if it is indexed as text with this analyzer.
@@ -112,9 +112,9 @@ impl FieldIndexes {
     }
 
     /// Returns the rows in which a field reaches a value that its index cannot represent; all rows if the field is not indexed.
-    pub(super) fn odd(&self, field: &str) -> tantivy::Result<Bitset> {
+    pub(super) fn unindexed_rows(&self, field: &str) -> tantivy::Result<Bitset> {
         match self.fields.get(field) {
-            Some((declared, _)) => self.rows_with(&self.odd, declared.ordinal),
+            Some((declared, _)) => self.rows_with(&self.unindexed, declared.ordinal),
             None => Ok(Bitset::full(self.rows())),
         }
     }
@@ -127,11 +127,13 @@ impl FieldIndexes {
     }
 
     /// Returns the number of rows for each term of a keyword field. Returns `None` if the field has more than `terms_max` terms or
-    /// any odd rows.
+    /// any unindexed rows.
     pub(super) fn term_counts(&self, field: &str, terms_max: usize) -> tantivy::Result<Option<TermCounts>> {
         let Some((declared, FieldStructure::Terms(terms))) = self.fields.get(field) else { return Ok(None) };
         let terms = terms.postings();
-        if terms.terms().num_terms() > terms_max || self.rows_with(&self.odd, declared.ordinal)?.count() > 0 {
+        if terms.terms().num_terms() > terms_max
+            || self.rows_with(&self.unindexed, declared.ordinal)?.count() > 0
+        {
             return Ok(None);
         }
         let mut counts = Vec::with_capacity(terms.terms().num_terms());
@@ -140,13 +142,13 @@ impl FieldIndexes {
             let Ok(text) = std::str::from_utf8(term) else { return Ok(None) };
             counts.push((text.to_owned(), u64::from(info.doc_freq)));
         }
-        // No row is odd, so each row with a value has a term.
+        // No row is unindexed, so each row with a value has a term.
         let rows = self.rows_with(&self.exists, declared.ordinal)?.count() as u64;
         Ok(Some(TermCounts { terms: counts, rows }))
     }
 
-    /// Returns the rows in which a value that is not odd passes, and a superset of rows that may pass if some are undecided.
-    /// Returns `None` if the index cannot evaluate the test.
+    /// Returns the rows in which an indexed value passes, and a superset of rows that may pass if some are undecided. Returns
+    /// `None` if the index cannot evaluate the test.
     fn evaluate_regular(
         &self,
         declared: &DeclaredField,
@@ -212,12 +214,12 @@ impl FieldIndexes {
         }
     }
 
-    /// Returns the odd rows of a field; `None` if it has none, as is usual.
-    fn odd_rows(&self, declared: &DeclaredField) -> tantivy::Result<Option<Bitset>> {
+    /// Returns the unindexed rows of a field; `None` if it has none, as is usual.
+    fn unindexed_rows_if_any(&self, declared: &DeclaredField) -> tantivy::Result<Option<Bitset>> {
         if self.is_regular.contains(&declared.ordinal) {
             return Ok(None);
         }
-        self.rows_with(&self.odd, declared.ordinal).map(Some)
+        self.rows_with(&self.unindexed, declared.ordinal).map(Some)
     }
 
     fn rows_with(&self, ordinals: &OrdinalField, ordinal: u64) -> tantivy::Result<Bitset> {
@@ -236,7 +238,7 @@ impl FilterIndex for FieldIndexes {
     }
 
     /// Leaves these rows undecided: all, if the field is not indexed; those with the field, if the index cannot evaluate the
-    /// test; otherwise only odd rows and possible matches.
+    /// test; otherwise only unindexed rows and possible matches.
     fn evaluate(&self, leaf: &FieldCondition) -> tantivy::Result<PartialMatch> {
         let Some((declared, values)) = self.fields.get(&leaf.field) else {
             return Ok(PartialMatch::undecided(self.rows()));
@@ -248,7 +250,7 @@ impl FilterIndex for FieldIndexes {
         if leaf.kind == Some(declared.kind)
             && let Some((sure, possible)) = self.evaluate_regular(declared, values, &leaf.test)?
         {
-            return Ok(match (self.odd_rows(declared)?, possible) {
+            return Ok(match (self.unindexed_rows_if_any(declared)?, possible) {
                 (None, None) => PartialMatch::decided(sure),
                 (None, Some(possible)) => PartialMatch::with_undecided(sure, possible),
                 (Some(mut maybe), possible) => {
@@ -296,7 +298,9 @@ impl FilterIndex for FieldIndexes {
             FieldStructure::Text(_) | FieldStructure::Points(_) => None,
         };
         let Some(sure) = found else { return Ok(None) };
-        let Some(mut maybe) = self.odd_rows(declared)? else { return Ok(Some(PartialMatch::decided(sure))) };
+        let Some(mut maybe) = self.unindexed_rows_if_any(declared)? else {
+            return Ok(Some(PartialMatch::decided(sure)));
+        };
         maybe.and(rows);
         maybe.or(&sure);
         Ok(Some(PartialMatch::with_undecided(sure, maybe)))
@@ -352,13 +356,13 @@ impl<'a> Postings<'a> {
     }
 
     pub(super) fn add(&mut self, info: &TermInfo, found: &mut Bitset) -> tantivy::Result<()> {
-        self.each(info, |row| {
+        self.for_each(info, |row| {
             found.insert(row);
         })
     }
 
     /// Passes each row of the list to `visit`, ascending.
-    pub(super) fn each(&mut self, info: &TermInfo, mut visit: impl FnMut(u32)) -> tantivy::Result<()> {
+    pub(super) fn for_each(&mut self, info: &TermInfo, mut visit: impl FnMut(u32)) -> tantivy::Result<()> {
         let blocks = match &mut self.open {
             Some(blocks) => {
                 self.terms.reset_block_postings_from_terminfo(info, blocks)?;

@@ -28,7 +28,6 @@ const TWO_63: f64 = 9_223_372_036_854_775_808.0;
 pub(super) enum AcceptedValues<T> {
     /// These values, ascending.
     Values(Vec<T>),
-    /// All values in a range.
     Range(RangeInclusive<T>),
     /// All values except these (ascending).
     Except(Vec<T>),

@@ -34,7 +34,7 @@ use tantivy::directory::{TerminatingWrite as _, WritePtr};
 use tantivy::{Directory as _, HasLen as _};
 
 use super::super::payload_reader::{self, FieldCallback, InvalidPayload, push_varint};
-use super::super::row::{each_stored_field, push_expiry, split_expiry};
+use super::super::row::{for_each_stored_field, push_expiry, split_expiry};
 use super::super::{Compression, Fault};
 use super::directory::{TantivyFolder, VerifiedFile};
 use super::{damaged, io_fault};
@@ -363,7 +363,7 @@ impl PayloadFile {
         let packed = self.packed(row)?;
         let result = match self.parts(&packed) {
             Ok(PackedPayload::Shaped { shape, values, .. }) => shape.fields(wanted, values, each),
-            Ok(PackedPayload::Whole(stored)) => each_stored_field(stored, wanted, each),
+            Ok(PackedPayload::Whole(stored)) => for_each_stored_field(stored, wanted, each),
             Err(error) => Err(error),
         };
         result.map_err(|_| self.invalid_payload(row))

@@ -78,7 +78,7 @@ impl KeywordTerms {
             if rows.len() + info.doc_freq as usize > max {
                 return Ok(None);
             }
-            postings.each(&info, |row| rows.push(row))?;
+            postings.for_each(&info, |row| rows.push(row))?;
         }
         if wanted.len() > 1 {
             // A row may contain several of the terms.

@@ -16,6 +16,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::Compression;
 
+mod forms;
 mod growing;
 mod merged;
 mod values;

@@ -7,6 +7,9 @@
 //! last word of a value and the first word of the next. So for a condition that requires several words in one value, the index
 //! returns the rows that contain all of them, and the payload decides.
 //!
+//! **Forms.** Terms of a language are stems. Prefixes, patterns and edits also need the forms of words, so the index contains the
+//! same words a second time by form, with the same positions. A query reads the postings of its terms and of its forms.
+//!
 //! **Searching** reads the postings of all terms in parallel, for a window of rows at a time, so that the memory used does not
 //! grow with the segment. One byte per row contains the length of its texts; [`bm25::rounded_length`] rounds lengths like tantivy
 //! does.
@@ -17,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
 use flotilla_proto::filter::Predicate;
-use flotilla_proto::fulltext::{MatchMode, TermExpansion, bm25, count_phrases, fold_part};
+use flotilla_proto::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25, count_phrases, fold_part};
 use tantivy::error::DataCorruption;
 use tantivy::fieldnorm::{FieldNormReader, FieldNormReaders};
 use tantivy::index::InvertedIndexReader;
@@ -41,14 +44,40 @@ const WORD_LIST_BYTES_MAX: usize = 8 << 20;
 pub(crate) struct TextIndex {
     dir: PathBuf,
     rows: u32,
-    field: Field,
-    terms: Arc<InvertedIndexReader>,
-    /// The index of the words as in a text without options.
-    unstemmed: Arc<InvertedIndexReader>,
+    analyzer: Analyzer,
+    terms: WordPostings,
+    /// The same as `terms` if the field has no language.
+    forms: WordPostings,
+    /// All forms: see [`TextIndex::word_list`].
     word_list: OnceLock<Option<WordList>>,
     norms: FieldNormReaders,
     /// The totals over all rows: see [`TextIndex::totals`].
     totals: OnceLock<(u64, u64)>,
+}
+
+/// The postings of the words in a tantivy field.
+struct WordPostings {
+    field: Field,
+    reader: Arc<InvertedIndexReader>,
+}
+
+impl WordPostings {
+    fn open(reader: &SegmentReader, field: Field) -> tantivy::Result<WordPostings> {
+        Ok(WordPostings { field, reader: reader.inverted_index(field)? })
+    }
+
+    fn term(&self, word: &str) -> Term {
+        Term::from_field_text(self.field, word)
+    }
+
+    /// Returns the postings of a word; `None` if no row contains it.
+    fn read(&self, word: &str, option: IndexRecordOption) -> tantivy::Result<Option<SegmentPostings>> {
+        Ok(self.reader.read_postings(&self.term(word), option)?)
+    }
+
+    fn add_rows(&self, word: &str, found: &mut Bitset) -> tantivy::Result<()> {
+        add_term(&self.reader, &self.term(word), found)
+    }
 }
 
 /// The index's result for a condition on words.
@@ -95,11 +124,16 @@ impl TextIndex {
         declared: &DeclaredField,
         rows: u32,
     ) -> tantivy::Result<TextIndex> {
-        let (field, norms) = (declared.field, reader.fieldnorms_readers().clone());
-        let terms = reader.inverted_index(field)?;
-        let unstemmed = reader.inverted_index(declared.written.unwrap_or(field))?;
-        let (word_list, totals) = (OnceLock::new(), OnceLock::new());
-        Ok(TextIndex { dir: dir.to_owned(), rows, field, terms, unstemmed, word_list, norms, totals })
+        Ok(TextIndex {
+            dir: dir.to_owned(),
+            rows,
+            analyzer: declared.kind.analyzer(),
+            terms: WordPostings::open(reader, declared.field)?,
+            forms: WordPostings::open(reader, declared.forms.unwrap_or(declared.field))?,
+            word_list: OnceLock::new(),
+            norms: reader.fieldnorms_readers().clone(),
+            totals: OnceLock::new(),
+        })
     }
 
     /// Returns the rows with a text that passes; `None` if the index cannot evaluate the test.
@@ -116,7 +150,7 @@ impl TextIndex {
         })
     }
 
-    /// Returns the rows that may pass a prefix or a pattern. A text with a run of letters and digits has a word that contains the
+    /// Returns the rows that may pass a prefix or a pattern. A text with a run of letters and digits has a form that contains the
     /// run, except in the rows in `hidden`. Returns `None` if the condition contains no letters or digits.
     pub(super) fn maybe_matching(
         &self,
@@ -128,23 +162,23 @@ impl TextIndex {
             Predicate::Prefix(prefix) => longest_run(prefix),
             _ => return Ok(None),
         };
-        let run = fold_part(&run);
+        let run = fold_part(&run, self.analyzer);
         if run.is_empty() {
             return Ok(None);
         }
         let finder = memchr::memmem::Finder::new(run.as_bytes());
-        let unstemmed = &self.unstemmed;
-        let mut postings = Postings::new(unstemmed);
+        let forms = &self.forms.reader;
+        let mut postings = Postings::new(forms);
         match self.word_list()? {
             Some(word_list) => {
                 for word in word_list.words_containing(&finder) {
-                    if let Some(info) = unstemmed.terms().get(word)? {
+                    if let Some(info) = forms.terms().get(word)? {
                         postings.add(&info, &mut hidden)?;
                     }
                 }
             }
             None => {
-                let mut stream = unstemmed.terms().stream()?;
+                let mut stream = forms.terms().stream()?;
                 while let Some((term, info)) = stream.next() {
                     if finder.find(term).is_some() {
                         postings.add(info, &mut hidden)?;
@@ -155,13 +189,13 @@ impl TextIndex {
         Ok(Some(WordMatches { rows: hidden, is_sure: false }))
     }
 
-    /// Returns all words concatenated, built on first use; `None` if they are too large.
+    /// Returns all forms concatenated, built on first use; `None` if they are too large.
     fn word_list(&self) -> tantivy::Result<Option<&WordList>> {
         if let Some(word_list) = self.word_list.get() {
             return Ok(word_list.as_ref());
         }
         let mut word_list = WordList::default();
-        let mut stream = self.unstemmed.terms().stream()?;
+        let mut stream = self.forms.reader.terms().stream()?;
         while word_list.text.len() <= WORD_LIST_BYTES_MAX && stream.advance() {
             word_list.text.extend_from_slice(stream.key());
             word_list.text.push(b'\n');
@@ -171,14 +205,10 @@ impl TextIndex {
         Ok(self.word_list.get_or_init(|| is_complete.then_some(word_list)).as_ref())
     }
 
-    fn term(&self, word: &str) -> Term {
-        Term::from_field_text(self.field, word)
-    }
-
     fn with_any(&self, words: &[String]) -> tantivy::Result<Bitset> {
         let mut found = Bitset::new(self.rows as usize);
         for word in words {
-            add_term(&self.terms, &self.term(word), &mut found)?;
+            self.terms.add_rows(word, &mut found)?;
         }
         Ok(found)
     }
@@ -186,7 +216,7 @@ impl TextIndex {
     fn with_all(&self, words: &[String]) -> tantivy::Result<Bitset> {
         let mut infos = Vec::with_capacity(words.len());
         for word in words {
-            match self.terms.get_term_info(&self.term(word))? {
+            match self.terms.reader.get_term_info(&self.terms.term(word))? {
                 Some(info) => infos.push(info),
                 None => return Ok(Bitset::new(self.rows as usize)),
             }
@@ -196,7 +226,7 @@ impl TextIndex {
         let mut all: Option<Bitset> = None;
         for info in &infos {
             let mut rows = Bitset::new(self.rows as usize);
-            Postings::new(&self.terms).add(info, &mut rows)?;
+            Postings::new(&self.terms.reader).add(info, &mut rows)?;
             match &mut all {
                 Some(all) => all.and(&rows),
                 None => all = Some(rows),
@@ -214,7 +244,8 @@ impl TextIndex {
         for (position, word) in words.iter().enumerate() {
             *bits.entry(word).or_default() |= 1 << position;
         }
-        let mut positions = self.positions(bits)?;
+        let mut positions = WordPositions::default();
+        positions.add(&self.terms, bits)?;
         let candidates: Vec<u32> = found.iter().collect();
         found = Bitset::new(self.rows as usize);
         for row in candidates {
@@ -224,19 +255,6 @@ impl TextIndex {
         }
         Ok(found)
     }
-
-    /// Returns the positions of these words. Each word has bits that identify it.
-    pub(super) fn positions<'a>(
-        &self,
-        words: impl IntoIterator<Item = (&'a str, u64)>,
-    ) -> tantivy::Result<WordPositions> {
-        let mut cursors = Vec::new();
-        for (word, bits) in words {
-            let option = IndexRecordOption::WithFreqsAndPositions;
-            cursors.extend(self.terms.read_postings(&self.term(word), option)?.map(|cursor| (cursor, bits)));
-        }
-        Ok(WordPositions { cursors, found: Vec::new(), scratch: Vec::new() })
-    }
 }
 
 fn longest_run(text: &str) -> String {
@@ -245,15 +263,29 @@ fn longest_run(text: &str) -> String {
 }
 
 /// Positions of words in rows, which must be requested in ascending order.
-pub(super) struct WordPositions {
+#[derive(Default)]
+struct WordPositions {
     cursors: Vec<(SegmentPostings, u64)>,
     found: Vec<(u32, u64)>,
     scratch: Vec<u32>,
 }
 
 impl WordPositions {
+    /// Adds words, each with bits that identify it.
+    fn add<'a>(
+        &mut self,
+        postings: &WordPostings,
+        words: impl IntoIterator<Item = (&'a str, u64)>,
+    ) -> tantivy::Result<()> {
+        for (word, bits) in words {
+            let cursor = postings.read(word, IndexRecordOption::WithFreqsAndPositions)?;
+            self.cursors.extend(cursor.map(|cursor| (cursor, bits)));
+        }
+        Ok(())
+    }
+
     /// Returns the positions in `row`, ascending, each with the bits of its word.
-    pub(super) fn of(&mut self, row: u32) -> &[(u32, u64)] {
+    fn of(&mut self, row: u32) -> &[(u32, u64)] {
         self.found.clear();
         for (cursor, bits) in &mut self.cursors {
             if cursor.doc() < row {
@@ -279,7 +311,7 @@ pub(crate) struct AcceptedRows<'a> {
 
 impl TextIndex {
     fn lengths(&self) -> tantivy::Result<TextLengths> {
-        let norms = self.norms.get_field(self.field)?;
+        let norms = self.norms.get_field(self.terms.field)?;
         match norms {
             Some(norms) if norms.num_docs() == self.rows => Ok(TextLengths(norms)),
             _ => Err(TantivyError::DataCorruption(DataCorruption::comment_only(
@@ -310,14 +342,15 @@ impl TextIndex {
     ) -> tantivy::Result<TermStats> {
         let mut stats = TermStats::empty(query.len());
         (stats.records, stats.words) = self.totals(rows)?;
-        for (terms, count) in query.clauses().iter().zip(&mut stats.containing) {
-            *count = match terms.as_slice() {
-                [(word, _)] if rows.is_all => self.terms.doc_freq(&self.term(word))?.into(),
-                terms => {
+        for (clause, count) in query.clauses().iter().zip(&mut stats.containing) {
+            *count = match (clause.terms.as_slice(), clause.forms.as_slice()) {
+                ([(term, _)], []) if rows.is_all => {
+                    self.terms.reader.doc_freq(&self.terms.term(term))?.into()
+                }
+                (terms, forms) => {
                     let mut found = Bitset::new(self.rows as usize);
-                    for (word, _) in terms {
-                        add_term(&self.terms, &self.term(word), &mut found)?;
-                    }
+                    terms.iter().try_for_each(|(term, _)| self.terms.add_rows(term, &mut found))?;
+                    forms.iter().try_for_each(|(form, _)| self.forms.add_rows(form, &mut found))?;
                     found.iter().filter(|row| (rows.is_accepted)(*row)).count() as u64
                 }
             };
@@ -332,16 +365,17 @@ impl TextIndex {
         rows: &AcceptedRows<'_>,
         top_words: &mut TopWords,
     ) -> tantivy::Result<()> {
+        let postings = if expansion.matches_forms() { &self.forms.reader } else { &self.terms.reader };
         let mut count = |term: &[u8], info: &TermInfo| -> tantivy::Result<()> {
             // Indexed text is always valid UTF-8.
             let Ok(word) = std::str::from_utf8(term) else { return Ok(()) };
-            let count = if rows.is_all { info.doc_freq.into() } else { self.count(info, rows)? };
+            let count = if rows.is_all { info.doc_freq.into() } else { count_rows(postings, info, rows)? };
             top_words.add(word, count);
             Ok(())
         };
         let prefix = expansion.word();
         if expansion.is_prefix() {
-            let mut stream = self.terms.terms().range().ge(prefix).into_stream()?;
+            let mut stream = postings.terms().range().ge(prefix).into_stream()?;
             while let Some((term, info)) = stream.next() {
                 if !term.starts_with(prefix.as_bytes()) {
                     break;
@@ -350,7 +384,7 @@ impl TextIndex {
             }
         }
         if expansion.edits_max() > 0 {
-            let mut stream = self.terms.terms().search(ExpansionAutomaton(expansion)).into_stream()?;
+            let mut stream = postings.terms().search(ExpansionAutomaton(expansion)).into_stream()?;
             while let Some((term, info)) = stream.next() {
                 if !(expansion.is_prefix() && term.starts_with(prefix.as_bytes())) {
                     count(term, info)?;
@@ -358,16 +392,6 @@ impl TextIndex {
             }
         }
         Ok(())
-    }
-
-    fn count(&self, info: &TermInfo, rows: &AcceptedRows<'_>) -> tantivy::Result<u64> {
-        let mut blocks = self.terms.read_block_postings_from_terminfo(info, IndexRecordOption::Basic)?;
-        let mut count = 0;
-        while !blocks.docs().is_empty() {
-            count += blocks.docs().iter().filter(|row| (rows.is_accepted)(**row)).count() as u64;
-            blocks.advance();
-        }
-        Ok(count)
     }
 
     /// See [`SegmentView::occurrences`](crate::SegmentView::occurrences). Reads all postings, one window of rows at a time.
@@ -382,7 +406,7 @@ impl TextIndex {
         let lengths = self.lengths().map_err(to_fault)?;
         let cursors = self.cursors(query).map_err(to_fault)?;
         let mut positions = match mode {
-            MatchMode::Phrase => Some(self.positions(query.words()).map_err(to_fault)?),
+            MatchMode::Phrase => Some(self.positions(query).map_err(to_fault)?),
             MatchMode::Any | MatchMode::All => None,
         };
         // Cheap checks come before reading positions.
@@ -398,7 +422,8 @@ impl TextIndex {
             }
             if occurrences.satisfies(mode) { each(row, &occurrences) } else { Ok(()) }
         };
-        if first_mode == MatchMode::All && query.clauses().iter().all(|terms| terms.len() == 1) {
+        let has_one_word = |clause: &Clause| clause.terms.len() == 1 && clause.forms.is_empty();
+        if first_mode == MatchMode::All && query.clauses().iter().all(has_one_word) {
             return intersect(cursors, query.len(), &mut visit);
         }
         let mut window = TallyWindow::new(cursors, query.len());
@@ -410,17 +435,45 @@ impl TextIndex {
         Ok(())
     }
 
+    fn positions(&self, query: &TermQuery) -> tantivy::Result<WordPositions> {
+        let mut positions = WordPositions::default();
+        positions.add(&self.terms, query.terms())?;
+        positions.add(&self.forms, query.forms())?;
+        Ok(positions)
+    }
+
     fn cursors(&self, query: &TermQuery) -> tantivy::Result<Vec<PostingsCursor>> {
         let mut cursors = Vec::new();
-        for (clause, terms) in query.clauses().iter().enumerate() {
-            for (word, edits) in terms {
-                let postings = self.terms.read_postings(&self.term(word), IndexRecordOption::WithFreqs)?;
-                let share = bm25::edit_shares(*edits);
-                cursors.extend(postings.map(|postings| PostingsCursor { postings, clause, share }));
+        for (number, clause) in query.clauses().iter().enumerate() {
+            for (index, words) in [(&self.terms, &clause.terms), (&self.forms, &clause.forms)] {
+                for (word, edits) in words {
+                    let postings = index.read(word, IndexRecordOption::WithFreqs)?;
+                    let share = bm25::edit_shares(*edits);
+                    cursors.extend(postings.map(|postings| PostingsCursor {
+                        postings,
+                        clause: number,
+                        share,
+                    }));
+                }
             }
         }
         Ok(cursors)
     }
+}
+
+/// Returns the number of accepted rows that contain a word.
+fn count_rows(
+    postings: &InvertedIndexReader,
+    info: &TermInfo,
+    rows: &AcceptedRows<'_>,
+) -> tantivy::Result<u64> {
+    let mut blocks = postings.read_block_postings_from_terminfo(info, IndexRecordOption::Basic)?;
+    let mut count = 0;
+    while !blocks.docs().is_empty() {
+        count += blocks.docs().iter().filter(|row| (rows.is_accepted)(**row)).count() as u64;
+        blocks.advance();
+    }
+    Ok(count)
 }
 
 struct TextLengths(FieldNormReader);

@@ -12,14 +12,20 @@ use tantivy::tokenizer::{TextAnalyzer, Token, TokenStream, Tokenizer, TokenizerM
 const CACHED_TERMS_MAX: usize = 16_384;
 const CACHED_WORD_BYTES_MAX: usize = 48;
 
-/// Returns tantivy's own analyzers, and one for each type of text field, under the name of the type.
+/// Returns tantivy's own analyzers, and those for the terms and the forms of each type of text field.
 pub(super) fn analyzers() -> TokenizerManager {
     let analyzers = TokenizerManager::default();
-    for kind in FieldType::all().filter(|kind| kind.is_text()) {
-        let tokenizer = WordTokenizer(TermCache::new(kind.analyzer()));
-        analyzers.register(kind.name(), TextAnalyzer::from(tokenizer));
+    for analyzer in Analyzer::all().flat_map(|analyzer| [analyzer, analyzer.unstemmed()]) {
+        let tokenizer = WordTokenizer(TermCache::new(analyzer));
+        analyzers.register(&tokenizer_name(analyzer), TextAnalyzer::from(tokenizer));
     }
     analyzers
+}
+
+/// Returns the name of the tokenizer for an analyzer. Segments store it.
+pub(super) fn tokenizer_name(analyzer: Analyzer) -> String {
+    let suffix = if analyzer.is_unstemmed { "/unstemmed" } else { "" };
+    format!("{}{suffix}", FieldType::text(analyzer).name())
 }
 
 #[derive(Clone)]

@@ -202,7 +202,7 @@ fn add_field(
     declared: &DeclaredField,
     payload: &Payload,
 ) {
-    let (mut exists, mut is_odd, mut has_hidden, mut texts) = (false, false, false, 0_u32);
+    let (mut exists, mut is_unindexed, mut has_hidden, mut texts) = (false, false, false, 0_u32);
     visit_values(payload, &declared.path, &mut |value| {
         exists = true;
         // Points are read below, because a point can consist of several values.
@@ -212,11 +212,11 @@ fn add_field(
         match IndexValue::of(declared.kind, value) {
             IndexValue::Text(text) => {
                 document.add_text(declared.field, text);
-                if let Some(written) = declared.written {
+                if let Some(forms) = declared.forms {
                     texts += 1;
-                    has_hidden |= hides_parts(text);
-                    if written != declared.field {
-                        document.add_text(written, text);
+                    has_hidden |= hides_parts(text, declared.kind.analyzer());
+                    if forms != declared.field {
+                        document.add_text(forms, text);
                     }
                 }
             }
@@ -224,7 +224,7 @@ fn add_field(
             IndexValue::Integer(integer) => document.add_i64(declared.field, integer),
             IndexValue::Float(float) => document.add_f64(declared.field, float),
             IndexValue::Bool(flag) => document.add_bool(declared.field, flag),
-            IndexValue::Odd => is_odd = true,
+            IndexValue::Unindexed => is_unindexed = true,
         }
         false
     });
@@ -233,7 +233,7 @@ fn add_field(
     }
     let marks = [
         (layout.exists, exists),
-        (layout.odd, is_odd),
+        (layout.unindexed, is_unindexed),
         (layout.hidden, has_hidden),
         (layout.several, texts > 1),
     ];

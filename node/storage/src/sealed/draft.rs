@@ -2,7 +2,7 @@
 //!
 //! **Which rows are kept.** The new segment contains every row that is live at the log index `floor`, which is durable once the
 //! manifest contains the segment. Rows deleted later are kept with their deletion marks, because a replay from `floor` expects
-//! them. Rows keep their order. All versions are at or below `floor`, so each key occurs at most once.
+//! them. Rows keep their order, source by source. All versions are at or below `floor`, so each key occurs at most once.
 //!
 //! **Memory.** Values are streamed through buffers. Vectors of sealed sources are read from their files instead of their maps, so
 //! that a merge does not load them all into memory. Only a few integers per row stay in memory.
@@ -24,7 +24,7 @@ use super::file::{FileEntry, FileWriter, cast};
 use super::header::{
     ColumnHeader, SegmentHeader, ends_name, inverted_name, norms_name, rows_name, sums_name, vectors_name,
 };
-use super::{SealedSegment, keys};
+use super::{BaseSegment, SealedSegment, keys};
 use crate::column::slot_checksum;
 use crate::growing::ChunkList;
 use crate::shape::{Shapes, VectorShape};
@@ -142,6 +142,14 @@ impl Draft {
         match self.sources.as_slice() {
             [Source::Sealed(sealed)] if sealed.rows() == self.rows => Some(sealed),
             _ => None,
+        }
+    }
+
+    /// Returns the first source segment with its kept rows, if it is sealed. These rows are the first ones of the new segment.
+    pub fn first_segment(&self) -> Option<BaseSegment<'_>> {
+        match (self.sources.first()?, self.kept.first()?) {
+            (Source::Sealed(segment), kept) => Some(BaseSegment { segment, kept }),
+            (Source::Frozen(_), _) => None,
         }
     }
 

@@ -44,6 +44,11 @@ impl ExpiryTimes {
         words.get(row as usize).map_or(0, |word| u64::from_le_bytes(*word))
     }
 
+    /// Whether a live row may have an expiry time.
+    pub fn has_expiring_rows(&self) -> bool {
+        self.earliest.load(Ordering::Relaxed) != u64::MAX
+    }
+
     /// Returns the live rows that expire at or before `until`.
     pub fn expired_rows(&self, until: u64, is_live: impl Fn(u32) -> bool) -> Vec<u32> {
         if self.earliest.load(Ordering::Relaxed) > until {

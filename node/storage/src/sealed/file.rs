@@ -32,7 +32,6 @@ pub(super) struct FileWriter {
 }
 
 impl FileWriter {
-    /// Creates the file `name` in `dir`.
     pub fn create(dir: &Path, name: &str) -> Result<FileWriter, Fault> {
         let path = dir.join(name);
         let file = fs::create(&path).map_err(|error| Fault::io(&path, &error))?;

@@ -14,7 +14,7 @@ use crate::stamped_file::FileFormat;
 pub(crate) const HEADER: &str = "SEGMENT";
 
 /// The format version applies to all files in the folder.
-pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 5 };
+pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 6 };
 
 pub(super) const VERSIONS: &str = "versions";
 
@@ -54,7 +54,6 @@ pub(super) fn graph_name(ordinal: usize) -> String {
 pub(crate) struct SegmentHeader {
     /// Number of the segment and its folder.
     pub number: u64,
-    /// Number of rows.
     pub rows: u32,
     /// The collection's vectors when the segment was written.
     pub shapes: Vec<VectorShape>,
@@ -102,7 +101,6 @@ impl SegmentHeader {
         Ok(header)
     }
 
-    /// Returns the entry of the file `name`.
     pub fn file(&self, dir: &Path, name: &str) -> Result<&FileEntry, Fault> {
         let found = self.files.iter().find(|entry| entry.name == name);
         found.ok_or_else(|| Fault::damaged(dir.join(HEADER), 0, format!("no entry for the file `{name}`")))

@@ -310,6 +310,10 @@ impl SegmentView for SealedView {
         self.sealed.files.payloads.cost(filter)
     }
 
+    fn has_cached_matches(&self, filter: &CompiledFilter) -> bool {
+        self.sealed.filters.contains(filter)
+    }
+
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
         let row_of = |key: &Key| self.sealed.files.keys.find(&key.to_bytes());
         let evaluate = || self.sealed.files.payloads.matching(filter, &row_of);
@@ -385,7 +389,12 @@ impl SegmentView for SealedView {
             return Ok(found);
         }
         let mut top = TopK::new(request.limit);
-        column.scan(request.query, &self.visibility(request.rows.map(|rows| &**rows)), &mut top, stats);
+        let visibility = self.visibility(request.rows.map(|rows| &**rows));
+        if graph.is_none() && request.method == Method::Codes {
+            column.scan_codes(request, &visibility, &mut top, stats);
+        } else {
+            column.scan(request.query, &visibility, &mut top, stats);
+        }
         Ok(top.into_sorted())
     }
 
@@ -407,8 +416,17 @@ impl SegmentView for SealedView {
         // With several vectors per record, the graph's codes do not represent whole records.
         let shapes = &self.sealed.files.header.shapes;
         let ordinal = ordinal(shapes, vector).filter(|index| !vectors::is_list(&shapes[*index].spec));
-        let graph = ordinal.and_then(|ordinal| self.sealed.graphs[ordinal].as_ref());
-        graph.is_some_and(|(_, graph)| graph.has_codes())
+        ordinal.is_some_and(|ordinal| match &self.sealed.graphs[ordinal] {
+            Some((_, graph)) => graph.has_codes(),
+            None => self.sealed.column(ordinal).is_some_and(|column| column.has_codes()),
+        })
+    }
+
+    fn creates_codes(&self, vector: &str) -> bool {
+        ordinal(&self.sealed.files.header.shapes, vector).is_some_and(|ordinal| {
+            self.sealed.graphs[ordinal].is_none()
+                && self.sealed.column(ordinal).is_some_and(|column| column.creates_codes())
+        })
     }
 
     fn by_key<'a>(

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::record::Key;
-
 use serde::{Deserialize, Serialize};
 
 use super::{Fault, FrozenState, State, Store};
@@ -48,7 +47,6 @@ struct LiveRow {
     mark: u128,
 }
 
-/// Location of a row.
 enum RowLocation {
     Growing(u32),
     /// Position in the queue of frozen states, and row.
@@ -105,6 +103,14 @@ impl Store {
     pub fn expiry_of(&self, key: &[u8]) -> Result<Option<u64>, Fault> {
         let state = self.state.lock();
         Ok(state.find(key)?.and_then(|live| state.expires_at_ms(&live.location)))
+    }
+
+    /// Whether a record may have an expiry time.
+    pub fn has_expiring_records(&self) -> bool {
+        let state = self.state.lock();
+        let mut in_memory = state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]);
+        in_memory.any(|rows| rows.has_expiring_rows())
+            || state.sealed.iter().any(|sealed| sealed.has_expiring_rows())
     }
 
     /// Returns the sorted keys of records that expire at or before `until` and are writable here: at most `keys_max` keys and

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use flotilla_env::{fs, task};
 use flotilla_index::Progress;
@@ -16,14 +17,13 @@ use crate::Fault;
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
 use crate::plan::{self, PlanLimits, SegmentState, Step};
-use crate::sealed::{Draft, DraftOptions, SealedSegment, Source};
+use crate::sealed::{BaseSegment, Draft, DraftOptions, SealedSegment, Source};
 use crate::view::{ViewSegment, ViewState};
 
 /// A merge keeps 1/40 of the disk free, but at most 64 MiB.
 const RESERVE_DIVISOR: u64 = 40;
 const RESERVE_BYTES_MAX: u64 = 64 << 20;
 
-/// A change of the set of segments.
 struct SegmentChange {
     /// Numbers of the removed segments: sealed ones, or the frozen one.
     removed: Vec<u64>,
@@ -41,6 +41,10 @@ impl Store {
     pub fn seal(&self) -> Result<Option<LogIndex>, Fault> {
         let _seal_guard = self.sealing.lock();
         let Some((applied, machine, number, draft)) = self.oldest_frozen() else { return Ok(None) };
+        if !self.has_manifest.load(Ordering::Relaxed) {
+            Manifest::first().write(&self.dir)?;
+            self.has_manifest.store(true, Ordering::Relaxed);
+        }
         let added = match draft.rows() {
             0 => None,
             _ => {
@@ -74,13 +78,17 @@ impl Store {
     /// # Errors
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled.
     pub fn build_graph(&self, progress: &Progress) -> Result<bool, Fault> {
-        let Some((claim, step)) = self.claim(plan::index) else { return Ok(false) };
+        let Some((claim, step)) = self.claim(&self.options.limits(), plan::index) else { return Ok(false) };
         let (Step::Index(_), [segment]) = (step, claim.segments.as_slice()) else {
-            return self.merge(claim, progress);
+            return self.merge(claim, false, progress);
         };
         let _build_guard = self.graph_builds.begin(segment);
-        let graphs =
-            segment.build_graphs(self.options.graph_rows_min(), self.options.index_threads, progress)?;
+        let graphs = segment.build_graphs(
+            None,
+            self.options.graph_rows_min(),
+            self.options.index_threads,
+            progress,
+        )?;
         let indexed = Arc::new(segment.with_graphs(&graphs));
         let change = SegmentChange { removed: vec![segment.number()], added: Some((indexed, None)) };
         self.commit_change(change)?;
@@ -93,27 +101,34 @@ impl Store {
     /// # Errors
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled. The incomplete folder is then removed.
     pub fn compact(&self, progress: &Progress) -> Result<bool, Fault> {
-        match self.claim(plan::merge) {
-            Some((claim, _)) => self.merge(claim, progress),
+        match self.claim(&self.options.limits(), plan::merge) {
+            Some((claim, _)) => self.merge(claim, false, progress),
             None => Ok(false),
         }
     }
 
-    fn merge(&self, claim: SegmentClaim<'_>, progress: &Progress) -> Result<bool, Fault> {
+    /// Merges the claimed segments. A merge at rest runs at low priority.
+    pub(super) fn merge(
+        &self,
+        claim: SegmentClaim<'_>,
+        is_at_rest: bool,
+        progress: &Progress,
+    ) -> Result<bool, Fault> {
         self.has_space_for(&claim.segments)?;
         let (floor, number, is_crowded) = {
             let mut state = self.state.lock();
             (state.durable, state.take_number(), state.sealed.len() > self.options.segments_max)
         };
-        let sources = claim.segments.iter().cloned().map(Source::Sealed).collect();
+        let sources = extensible_first(&claim.segments, floor).into_iter().map(Source::Sealed).collect();
         let draft = Draft::new(sources, floor);
         let added = match draft.rows() {
             0 => None,
             _ => {
                 let write = || self.write_indexed(number, &draft, progress);
-                // Fewer graphs make searches much faster, so merges with graphs run at normal priority. Others run at low
-                // priority until there are too many segments.
-                let can_wait = !is_crowded && claim.segments.iter().all(|segment| !segment.can_have_graphs());
+                // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at normal priority. Others
+                // run at low priority until there are too many segments.
+                let can_wait = is_at_rest
+                    || !is_crowded && claim.segments.iter().all(|segment| !segment.can_have_graphs());
                 let merged = if can_wait { task::run_with_low_priority(write) } else { write() };
                 let merged = self.clean_up_if_failed(number, merged)?;
                 Some((Arc::new(merged), Some(draft)))
@@ -129,20 +144,22 @@ impl Store {
     /// Fails if the merged segment would leave too little disk space for the log: a full disk stops all writes, not only the
     /// merge.
     fn has_space_for(&self, segments: &[Arc<SealedSegment>]) -> Result<(), Fault> {
-        let io = |error: std::io::Error| Fault::io(&self.dir, &error);
-        let live_bytes = |segment: &Arc<SealedSegment>| {
-            let bytes =
-                segment.disk_bytes() as f64 * f64::from(segment.live()) / f64::from(segment.rows().max(1));
-            bytes as u64
-        };
-        let needed: u64 = segments.iter().map(live_bytes).sum();
-        let (free, total) = (fs::free_bytes(&self.dir).map_err(io)?, fs::total_bytes(&self.dir).map_err(io)?);
-        if needed.saturating_add(RESERVE_BYTES_MAX.min(total / RESERVE_DIVISOR)) <= free {
+        let needed: u64 = segments.iter().map(|segment| live_bytes(segment)).sum();
+        let free = self.free_bytes()?;
+        if needed <= free {
             return Ok(());
         }
-        let reason =
-            format!("merging needs {needed} bytes plus a reserve, {free} bytes are free; enlarge the disk");
+        let reason = format!(
+            "merging needs {needed} bytes, {free} bytes are free besides a reserve; enlarge the disk"
+        );
         Err(Fault::Io { file: self.dir.clone(), reason, is_full: true })
+    }
+
+    /// Returns the free disk space that a merge may use, in bytes.
+    pub(super) fn free_bytes(&self) -> Result<u64, Fault> {
+        let io = |error: std::io::Error| Fault::io(&self.dir, &error);
+        let (free, total) = (fs::free_bytes(&self.dir).map_err(io)?, fs::total_bytes(&self.dir).map_err(io)?);
+        Ok(free.saturating_sub(RESERVE_BYTES_MAX.min(total / RESERVE_DIVISOR)))
     }
 
     /// Returns `result`. If the work was cancelled or the disk was full, first removes the incomplete folder of this segment. After
@@ -179,7 +196,8 @@ impl Store {
         }
         let (rows_min, threads) = (self.options.graph_rows_min(), self.options.index_threads);
         let _build_guard = self.graph_builds.begin(&merged);
-        let graphs = merged.build_graphs(rows_min, threads, progress)?;
+        let base = draft.first_segment().filter(BaseSegment::has_extensible_graphs);
+        let graphs = merged.build_graphs(base, rows_min, threads, progress)?;
         Ok(merged.with_graphs(&graphs))
     }
 
@@ -195,12 +213,13 @@ impl Store {
     }
 
     /// Chooses the next step and claims its segments.
-    fn claim(
+    pub(super) fn claim(
         &self,
-        choose: fn(&[SegmentState], &PlanLimits) -> Option<Step>,
+        limits: &PlanLimits,
+        choose: impl FnOnce(&[SegmentState], &PlanLimits) -> Option<Step>,
     ) -> Option<(SegmentClaim<'_>, Step)> {
         let mut state = self.state.lock();
-        let step = choose(&state.segment_states(self.options.graph_rows_min()), &self.options.limits())?;
+        let step = choose(&state.segment_states(self.options.graph_rows_min()), limits)?;
         let numbers = match &step {
             Step::Merge(numbers) => numbers.clone(),
             Step::Index(number) => vec![*number],
@@ -263,8 +282,13 @@ impl Store {
         self.published.store(Arc::new(swapped));
     }
 
+    /// Whether folders of merged segments remain, because views used them at the last [`Store::remove_retired`].
+    pub fn has_retired(&self) -> bool {
+        !self.state.lock().retired.is_empty()
+    }
+
     /// Removes the folders of merged segments that no view uses any more. If that fails, the next start removes them.
-    pub(super) fn remove_retired(&self) {
+    pub fn remove_retired(&self) {
         let mut state = self.state.lock();
         let (unused, in_use) =
             std::mem::take(&mut state.retired).into_iter().partition(SealedSegment::is_last_holder);
@@ -291,6 +315,23 @@ pub(super) fn copy_deletions(segment: &SealedSegment, draft: Option<&Draft>) {
     }
 }
 
+/// Returns the segments in the order in which a merge at `floor` reads them: the largest one with extensible graphs is first.
+fn extensible_first(segments: &[Arc<SealedSegment>], floor: LogIndex) -> Vec<Arc<SealedSegment>> {
+    let mut ordered = segments.to_vec();
+    let is_extensible =
+        |index: &usize| segments[*index].has_extensible_graphs(segments[*index].kept_at(floor));
+    let largest = (0..segments.len()).filter(is_extensible).max_by_key(|index| segments[*index].rows());
+    if let Some(largest) = largest {
+        ordered[..=largest].rotate_right(1);
+    }
+    ordered
+}
+
+/// Returns the approximate size of the segment's live rows on disk, in bytes.
+pub(super) fn live_bytes(segment: &SealedSegment) -> u64 {
+    (segment.disk_bytes() as f64 * f64::from(segment.live()) / f64::from(segment.rows().max(1))) as u64
+}
+
 /// Number of members per row up to which a row has weight 1. Members are the vectors or pairs of a row that contains a list.
 const MEMBERS_PER_WEIGHT: usize = 1_024;
 
@@ -307,14 +348,16 @@ fn view_segment(segment: &Arc<SealedSegment>, at: LogIndex) -> ViewSegment {
 }
 
 impl State {
-    fn segment_states(&self, rows_min: u32) -> Vec<SegmentState> {
+    pub(super) fn segment_states(&self, rows_min: u32) -> Vec<SegmentState> {
         let idle = self.sealed.iter().filter(|segment| !self.busy.contains(&segment.number()));
         let segment_state = |segment: &Arc<SealedSegment>| {
-            let weight = weight(segment);
+            let (weight, kept) = (weight(segment), segment.kept_at(self.durable));
             SegmentState {
                 number: segment.number(),
                 rows: segment.rows().saturating_mul(weight),
-                kept: segment.kept_at(self.durable).saturating_mul(weight),
+                kept: kept.saturating_mul(weight),
+                bytes: live_bytes(segment),
+                is_extensible: segment.has_extensible_graphs(kept),
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
                 is_stale: *segment.fields() != self.spec.fields,
             }
@@ -324,7 +367,7 @@ impl State {
 }
 
 /// Segments that one background call works on exclusively.
-struct SegmentClaim<'a> {
+pub(super) struct SegmentClaim<'a> {
     store: &'a Store,
     segments: Vec<Arc<SealedSegment>>,
 }

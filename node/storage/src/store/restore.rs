@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use flotilla_env::fs;
@@ -29,7 +30,7 @@ impl Store {
         spec: Arc<CollectionSpec>,
         options: Options,
     ) -> Result<(Store, RestoredState), Fault> {
-        let manifest = find_manifest(dir)?;
+        let (manifest, has_manifest) = find_manifest(dir)?;
         let shapes = shapes(&spec);
         let sealed = manifest.segments.iter().map(|entry| open_segment(dir, entry, &shapes));
         let sealed: Vec<Arc<SealedSegment>> = sealed.collect::<Result<_, _>>()?;
@@ -59,6 +60,7 @@ impl Store {
             commit: Mutex::new(DurableMachine { applied, machine }),
             state: Mutex::new(state),
             graph_builds: Default::default(),
+            has_manifest: AtomicBool::new(has_manifest),
             #[cfg(any(test, feature = "fuzz"))]
             skips_delete: Default::default(),
         };
@@ -67,21 +69,24 @@ impl Store {
 }
 
 /// Reads the manifest, or creates the first one in a folder without a store. Segments without a manifest mean that the manifest
-/// was lost, because the first manifest is written before any segment.
-fn find_manifest(dir: &Path) -> Result<Manifest, Fault> {
+/// was lost, because the first manifest is written before any segment. Returns whether the manifest exists on disk: on a full disk,
+/// [`Store::seal`] creates it later.
+fn find_manifest(dir: &Path) -> Result<(Manifest, bool), Fault> {
     let io = |error: std::io::Error| Fault::io(dir, &error);
     fs::make_dir(dir).map_err(io)?;
     if fs::exists(&dir.join(MANIFEST)).map_err(io)? {
         // Completes a folder sync that may have failed before the restart.
         fs::sync_dir(dir).map_err(io)?;
-        return Manifest::read(dir);
+        return Ok((Manifest::read(dir)?, true));
     }
     if fs::read_dir(dir).map_err(io)?.iter().any(|name| segment_number(name).is_some()) {
         return Err(Fault::damaged(dir.join(MANIFEST), 0, "missing, but the folder contains segments"));
     }
-    let first = Manifest { next_number: 1, ..Manifest::default() };
-    first.write(dir)?;
-    Ok(first)
+    let first = Manifest::first();
+    match first.write(dir) {
+        Err(Fault::Io { is_full: true, .. }) => Ok((first, false)),
+        written => written.map(|()| (first, true)),
+    }
 }
 
 fn segment_number(name: &str) -> Option<u64> {

@@ -12,6 +12,7 @@ mod load;
 mod power_cuts;
 mod quantized;
 mod random_history;
+mod rest;
 mod vector_forms;
 mod write_stall;
 

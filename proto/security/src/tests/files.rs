@@ -87,9 +87,17 @@ fn damaged_key_files_are_rejected_without_revealing_content() {
         let error = Keys::parse(text.as_bytes()).unwrap_err();
         assert!(error.starts_with(expected) && !error.contains("canary"), "{text}: {error}");
     }
-    for text in ["", "reader", "read:", "read:a,,b", "READ", "read:a\nb"] {
+}
+
+#[test]
+fn grants_contain_only_possible_names() {
+    let invalid = ["", "reader", "read:", "read:a,,b", "READ", "read:a\nb"];
+    for text in invalid.into_iter().chain(["read:a*b", "read:**", "read:Ünder", "read:a b", "read:.a*"]) {
         assert!(GrantRow::parse(text).is_err(), "{text:?}");
     }
+    let names = |text: &str| GrantRow::parse(text).unwrap().collections.unwrap();
+    assert_eq!(names("write:orders, logs-*"), ["orders", "logs-*"]);
+    assert_eq!(names(" read : *,acme/*,acme/docs "), ["*", "acme/*", "acme/docs"]);
 }
 
 #[test]

@@ -14,10 +14,10 @@ use super::*;
 use crate::tls::{
     CertificateRole, ClientCertificates, Stream, TlsClient, TlsClientOptions, TlsServer, accept,
 };
-use crate::{ClusterTrust, Secret};
+use crate::{ClusterTrust, ConnectionProbe, Secret};
 
 /// Starts a server that answers each byte with the identity of the client.
-async fn echo(server: Option<TlsServer>) -> SocketAddr {
+pub(super) async fn echo(server: Option<TlsServer>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -141,6 +141,26 @@ async fn connections_to_nodes_require_the_node_role() {
     }
     let plain = echo(None).await;
     assert!(dial(&TlsClient::new(&node).unwrap(), plain).await.is_err());
+}
+
+#[tokio::test]
+async fn probe_rejects_other_programs_but_no_proxy_without_a_server() {
+    for (response, is_rejected) in [
+        ("SSH-2.0-OpenSSH_9.2\r\n", true),
+        ("HTTP/1.1 400 Bad Request\r\n\r\n", true),
+        ("HTTP/1.1 503 Service Unavailable\r\n\r\n", false),
+        ("HTTP/1.0 502 Bad Gateway\r\n\r\n", false),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await?;
+            socket.write_all(response.as_bytes()).await?;
+            socket.read_to_end(&mut Vec::new()).await
+        });
+        let rejection = ConnectionProbe::new(&url, None).rejection().await;
+        assert_eq!(rejection.is_some(), is_rejected, "{response}: {rejection:?}");
+    }
 }
 
 /// Calls a port for nodes with this key and identity. Returns the name of the caller or the error.

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 type Bytes = Zeroizing<Vec<u8>>;
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match all {
         Ok(all) if !all.is_empty() => Ok(all),
@@ -19,7 +19,7 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-fn authorities(pem: &[u8]) -> Result<RootCertStore, String> {
+pub(super) fn authorities(pem: &[u8]) -> Result<RootCertStore, String> {
     let mut store = RootCertStore::empty();
     for certificate in certificates(pem)? {
         store.add(certificate).map_err(|error| format!("invalid authority certificate: {error}"))?;
@@ -29,6 +29,13 @@ fn authorities(pem: &[u8]) -> Result<RootCertStore, String> {
 
 fn key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|_| "a key file is damaged or has no PEM key".to_owned())
+}
+
+fn pair_error(error: rustls::Error) -> String {
+    match error {
+        rustls::Error::InconsistentKeys(_) => "the private key does not belong to the certificate".to_owned(),
+        error => format!("invalid certificate or key: {error}"),
+    }
 }
 
 /// Builds the server configuration from a certificate, its key, and the authorities of client certificates, if any.
@@ -45,8 +52,7 @@ pub(super) fn server(files: &[Bytes], is_required: bool) -> Result<ServerConfig,
         }
         None => builder.with_no_client_auth(),
     };
-    let config = builder.with_single_cert(certificates(own)?, key(secret)?);
-    let mut config = config.map_err(|error| format!("invalid certificate or key: {error}"))?;
+    let mut config = builder.with_single_cert(certificates(own)?, key(secret)?).map_err(pair_error)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -59,8 +65,7 @@ pub(super) fn client(files: &[Bytes]) -> Result<ClientConfig, String> {
     let builder = builder.with_root_certificates(authorities(trusted)?);
     let mut config = match own {
         [own, secret] => {
-            let config = builder.with_client_auth_cert(certificates(own)?, key(secret)?);
-            config.map_err(|error| format!("invalid certificate or key: {error}"))?
+            builder.with_client_auth_cert(certificates(own)?, key(secret)?).map_err(pair_error)?
         }
         _ => builder.with_no_client_auth(),
     };

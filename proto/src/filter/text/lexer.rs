@@ -6,12 +6,10 @@
 use super::ParseError;
 use crate::schema::check_path;
 
-/// A token.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct FilterToken<'a> {
     /// Byte offset of the token.
     pub at: usize,
-    /// The text of the token.
     pub text: &'a str,
     pub kind: TokenKind<'a>,
 }
@@ -28,7 +26,6 @@ pub(super) enum TokenKind<'a> {
     End,
 }
 
-/// The keywords.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Keyword {
     And,
@@ -241,9 +238,9 @@ impl<'a> Lexer<'a> {
         let mut path = String::new();
         loop {
             if self.peek() == Some('`') {
-                self.backquoted(&mut path)?
+                path.push_str(&self.backquoted()?);
             } else {
-                path.push_str(self.take_while(is_in_name))
+                path.push_str(self.take_while(is_in_name));
             }
             if !self.take('.') {
                 break;
@@ -259,21 +256,35 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn backquoted(&mut self, path: &mut String) -> Result<(), ParseError> {
+    fn backquoted(&mut self) -> Result<String, ParseError> {
         let open = self.at;
         self.take('`');
-        let start = path.len();
-        loop {
-            path.push_str(self.take_while(|char| char != '`'));
-            if !self.take('`') {
-                return Err(ParseError::at(open, "the name that starts here has no closing backquote"));
+        let rest = self.rest();
+        match backquoted_name(rest) {
+            None => Err(ParseError::at(open, "the name that starts here has no closing backquote")),
+            Some((name, _)) if name.is_empty() => Err(ParseError::at(open, "the name is empty")),
+            Some((name, after)) => {
+                self.at += rest.len() - after.len();
+                Ok(name)
             }
-            if !self.take('`') {
-                break;
-            }
-            path.push('`');
         }
-        if path.len() == start { Err(ParseError::at(open, "the name is empty")) } else { Ok(()) }
+    }
+}
+
+/// Splits the text after an opening backquote into the name and the text after the closing backquote. Two backquotes within the
+/// name represent one. Returns `None` without a closing backquote.
+pub fn backquoted_name(text: &str) -> Option<(String, &str)> {
+    let (mut name, mut rest) = (String::new(), text);
+    loop {
+        let (part, after) = rest.split_once('`')?;
+        name.push_str(part);
+        match after.strip_prefix('`') {
+            Some(next) => {
+                name.push('`');
+                rest = next;
+            }
+            None => return Some((name, after)),
+        }
     }
 }
 

@@ -26,7 +26,6 @@ pub(super) fn number(start: usize, token: &str) -> Result<Value, ParseError> {
     }
 }
 
-/// Parses a number as a key.
 pub(super) fn number_key(start: usize, token: &str) -> Result<Key, ParseError> {
     match Key::from_cell(token) {
         Key::Text(text) if text.contains(['.', 'e', 'E']) => {

@@ -1,7 +1,8 @@
 //! A recursive descent parser for filters, with one function per grammar rule ([`super`]).
 //!
-//! It counts levels and conditions in the same way as the compiler, so the compiler never rejects a parsed filter for its size.
-//! The recursion depth equals the nesting of brackets and `not`s, which is limited, too.
+//! It counts levels and conditions in the same way as the compiler. So the compiler rejects a parsed filter for its size only if it
+//! compares a datetime field with many dates without a time, which are a condition each. The recursion depth equals the nesting
+//! of brackets and `not`s, which is limited, too.
 
 use std::mem;
 
@@ -558,7 +559,6 @@ fn bounds<const N: usize>(ends: [Bound; N]) -> Bounds {
     bounds
 }
 
-/// Returns the error for an unexpected token after a field.
 fn unexpected_after_field(field: &str, found: &FilterToken<'_>) -> ParseError {
     const OTHERS: [(&str, &str); 12] = [
         ("like", "use `~` for a pattern with * and ?"),

@@ -1,16 +1,17 @@
 //! Types of CSV columns, and the conversion of cells to values.
 
-use std::borrow::Cow;
+use flotilla_proto::record::{FLOAT_INTEGERS_END, Value};
+use flotilla_proto::schema::{datetime_period, datetime_text_micros};
 
-use flotilla_proto::record::Value;
-
-use super::notation::{DecimalMark, with_decimal_point};
+use super::notation::DecimalMark;
 use crate::csv::Cell;
 use crate::json;
 
 /// Missing values in columns of numbers, booleans and datetimes, as R, pandas, Excel, databases and people write them.
 const MISSING_WORDS: [&str; 12] =
     ["NA", "N/A", "#N/A", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N", "-", "\u{2013}"];
+
+const YEAR_MICROS: u64 = 365 * 86_400_000_000;
 
 /// Words for missing values in columns of numbers, booleans and datetimes: common ones, and those of the user.
 #[derive(Clone, Debug, Default)]
@@ -22,26 +23,38 @@ impl MissingWords {
         MissingWords(words)
     }
 
-    /// Returns whether the text of a cell, without spaces around it, is a missing value.
-    pub fn contains(&self, text: &str) -> bool {
-        MISSING_WORDS.contains(&text) || self.0.iter().any(|word| word.trim_matches(' ') == text)
+    /// Returns whether the text of a cell, without spaces around it, is a missing value. Numbers are compared by value: the word
+    /// `-999` also matches `-999.0`.
+    pub fn contains(&self, text: &str, decimal: DecimalMark) -> bool {
+        let matches = |word: &str| word == text || is_same_number(word, text, decimal);
+        MISSING_WORDS.contains(&text) || self.0.iter().any(|word| matches(word.trim_matches(' ')))
     }
 }
 
-/// Type of a column.
+/// Returns whether two texts are the same number. Texts with leading zeros are codes, not numbers.
+fn is_same_number(a: &str, b: &str, decimal: DecimalMark) -> bool {
+    let (Some(a), Some(b)) = (decimal.normalized(a), decimal.normalized(b)) else { return false };
+    if has_leading_zeros(&a) || has_leading_zeros(&b) {
+        return false;
+    }
+    // Floats would round large integers.
+    if let (Some(a), Some(b)) = (parse_integer(&a), parse_integer(&b)) {
+        return a == b;
+    }
+    let float = |text: &str| text.parse().ok().filter(|x: &f64| x.is_finite());
+    float(&a).is_some_and(|a| float(&b) == Some(a))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColumnType {
-    /// An integer.
     Integer,
     /// A float or an integer.
     Float,
     /// A boolean.
     Bool,
-    /// Text.
     Text,
-    /// Text or integer milliseconds; only if declared.
+    /// Text, a date such as `20260131`, a year or integer milliseconds; only if declared.
     Datetime,
-    /// Datetimes as text.
     DatetimeText,
     /// JSON geo point; only if declared.
     Point,
@@ -67,20 +80,20 @@ impl ColumnType {
             | ColumnType::Float
             | ColumnType::Bool
             | ColumnType::Datetime
-            | ColumnType::DatetimeText => text.is_empty() || missing.contains(text),
+            | ColumnType::DatetimeText => text.is_empty() || missing.contains(text, decimal),
         };
         if is_missing {
             return Ok(None);
         }
         if !matches!(self, ColumnType::Text | ColumnType::Point)
-            && let Some(items) = parse_list(text)
+            && let Some(items) = parse_list(text)?
         {
             return Ok(Some(Value::List(items)));
         }
         let value = match self {
             ColumnType::Integer | ColumnType::Float => self.number(text, decimal)?,
             ColumnType::Bool => parse_bool(text).map(Value::Bool).ok_or("is not true or false")?,
-            ColumnType::Datetime => parse_integer(text).unwrap_or_else(|| Value::Text(text.to_owned())),
+            ColumnType::Datetime => declared_datetime(text)?,
             ColumnType::Point => parse_points(text)
                 .ok_or("is not a geo point, {\"lat\": .., \"lon\": ..} or [lon, lat], or a list")?,
             ColumnType::TextLists | ColumnType::Lists => return Err("is not a JSON list"),
@@ -90,10 +103,7 @@ impl ColumnType {
     }
 
     fn number(self, text: &str, decimal: DecimalMark) -> Result<Value, &'static str> {
-        let number = match decimal {
-            DecimalMark::Point => Cow::Borrowed(text),
-            DecimalMark::Comma => with_decimal_point(text).unwrap_or_default(),
-        };
+        let number = decimal.normalized(text).unwrap_or_default();
         let float = || number.parse().ok().filter(|x: &f64| x.is_finite());
         if has_leading_zeros(&number) && float().is_some() {
             return Err(
@@ -103,12 +113,22 @@ impl ColumnType {
         if let Some(integer) = parse_integer(&number) {
             return Ok(integer);
         }
-        let has_comma =
-            || decimal == DecimalMark::Point && text.contains(',') && with_decimal_point(text).is_some();
+        let has_notation = |mark: DecimalMark| {
+            // A decimal mark does not help with `12,5 €`.
+            decimal == DecimalMark::Point
+                && text.contains(',')
+                && mark.normalized(text).is_some_and(|number| number.parse::<f64>().is_ok())
+        };
         match (self, float()) {
+            (_, None) if has_notation(DecimalMark::GroupedPoint) => Err(
+                "has a comma; set --decimal . if it separates thousands, or --decimal , if it is a decimal comma",
+            ),
             (ColumnType::Integer, float) => float.and_then(whole_number).ok_or("is not a 64-bit integer"),
+            (_, Some(_)) if json::is_rounded(&number) => Err(
+                "has more digits than a float keeps; round it to 15 digits, or use a field of type keyword",
+            ),
             (_, Some(float)) => Ok(Value::Float(float)),
-            (_, None) if has_comma() => {
+            (_, None) if has_notation(DecimalMark::Comma) => {
                 Err("is not a finite number; if the file has decimal commas, set --decimal ,")
             }
             (_, None) => Err("is not a finite number"),
@@ -124,7 +144,7 @@ pub fn parse_integer(text: &str) -> Option<Value> {
 /// Converts a float such as `3.0` to an integer, if no other integer has the same float. pandas writes integers in this form if
 /// their column has missing values.
 fn whole_number(float: f64) -> Option<Value> {
-    let is_exact = float.fract() == 0.0 && float.abs() < json::FLOAT_INTEGERS_END as f64;
+    let is_exact = float.fract() == 0.0 && float.abs() < FLOAT_INTEGERS_END as f64;
     is_exact.then_some(Value::Int(float as i64))
 }
 
@@ -140,13 +160,46 @@ fn parse_points(text: &str) -> Option<Value> {
     (json.is_object() || json.is_array()).then(|| json::value_from(json))
 }
 
-/// Parses a JSON list.
-fn parse_list(text: &str) -> Option<Vec<Value>> {
-    let json = text.starts_with('[').then(|| serde_json::from_str(text).ok())??;
-    match json::value_from(json) {
-        Value::List(items) => Some(items),
-        _ => None,
+/// Parses a JSON list. Returns `None` for other text, and an error if the list contains a number that would be rounded.
+fn parse_list(text: &str) -> Result<Option<Vec<Value>>, &'static str> {
+    let parse = || serde_json::from_str::<Vec<serde_json::Value>>(text).ok();
+    let Some(items) = text.starts_with('[').then(parse).flatten() else { return Ok(None) };
+    let items = serde_json::Value::Array(items);
+    json::check_numbers(&items, text.as_bytes())
+        .map_err(|_| "contains a number with more digits than a float keeps; write it as text")?;
+    match json::value_from(items) {
+        Value::List(items) => Ok(Some(items)),
+        _ => Ok(None),
     }
+}
+
+/// Converts a cell of a field that is declared as datetime: a text, a date such as `20260131`, a year or milliseconds since 1970.
+/// Rejects other integers. They are usually seconds since 1970, or days since 1900 from Excel, and would become times around 1970.
+fn declared_datetime(text: &str) -> Result<Value, &'static str> {
+    if let Some(date) = basic_date(text) {
+        return Ok(Value::Text(date));
+    }
+    let Some(integer) = parse_integer(text) else { return Ok(Value::Text(text.to_owned())) };
+    // A year covers more than one point in time.
+    let is_near_1970 = datetime_period(&integer)
+        .is_some_and(|period| period.start() == period.end() && period.start().unsigned_abs() < YEAR_MICROS);
+    match integer {
+        Value::Int(0) => {
+            Err("is 1970-01-01; write it as a date, or set --missing 0 if it is a missing value")
+        }
+        _ if is_near_1970 => Err(
+            "is a time around 1970 in milliseconds; write seconds as milliseconds, and day numbers from Excel as dates such as \
+             2026-01-31",
+        ),
+        integer => Ok(integer),
+    }
+}
+
+/// Converts a date such as `20260131` to `2026-01-31`.
+fn basic_date(text: &str) -> Option<String> {
+    let is_date = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_digit());
+    let date = is_date.then(|| format!("{}-{}-{}", &text[..4], &text[4..6], &text[6..]))?;
+    datetime_text_micros(&date).map(|_| date)
 }
 
 /// Parses `true` and `false` in any case.

@@ -65,7 +65,7 @@ impl ColumnTypes {
             };
             if has_comma || has_point && delimiter != b'\t' {
                 notes.push(match mark {
-                    DecimalMark::Point => format!(
+                    DecimalMark::Point | DecimalMark::GroupedPoint => format!(
                         "column `{name}`: `{number}` is read as {point}; set `--decimal ,` if it is {comma}"
                     ),
                     DecimalMark::Comma => format!(

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail, ensure};
 use flotilla_proto::schema::check_path;
 
-use super::notation::separator_line;
+use super::delimiter::separator_line;
 use crate::csv::{CsvReader, CsvRowError};
+use crate::import::records::parent_column;
 use crate::import::source::Input;
 
 /// Returns the field of a column name or an option: the name without dots at its end, as in `Nr.`.
@@ -14,8 +15,8 @@ pub fn field_name(name: &str) -> &str {
     name.trim_end_matches('.')
 }
 
-/// Reads the column names and rejects duplicate and conflicting paths. A column without a name has an empty one. Also returns a
-/// note for each name that differs from the file.
+/// Reads the column names and rejects duplicates. A column without a name has an empty one. Also returns a note for each name that
+/// differs from the file, and for each column with a parent that has values.
 pub fn header(reader: &mut CsvReader<Input>) -> anyhow::Result<(Vec<String>, Vec<String>)> {
     let mut row = reader.next_row()?;
     if separator_line(reader.raw()).is_some() {
@@ -47,16 +48,17 @@ pub fn header(reader: &mut CsvReader<Input>) -> anyhow::Result<(Vec<String>, Vec
             anyhow::anyhow!("line {line}, column {column} of the header: {}", error.description)
         })?;
         if let Some(other) = columns_by_name.insert(name, column) {
-            bail!("line {line}: header columns {other} and {column} are both named `{name}`");
+            bail!(
+                "line {line}: header columns {other} and {column} are both named `{name}`; rename one of them"
+            );
         }
     }
     for name in &names {
-        let parent = name
-            .match_indices('.')
-            .map(|(dot, _)| &name[..dot])
-            .find(|parent| columns_by_name.contains_key(parent));
-        if let Some(parent) = parent {
-            bail!("line {line}: column `{parent}` conflicts with its subfield `{name}`");
+        if let Some(parent) = parent_column(name, |parent| columns_by_name.contains_key(parent)) {
+            notes.push(format!(
+                "the columns `{parent}` and `{name}` become separate fields, because `{parent}` cannot have both a value and \
+                 subfields; to declare the types of both, rename one of them"
+            ));
         }
     }
     Ok((names, notes))

@@ -52,6 +52,36 @@ fn declared_types_override_inferred_types() {
 }
 
 #[test]
+fn integers_in_datetime_fields_are_dates_years_or_milliseconds() {
+    let declared = [("at", FieldType::Datetime)];
+    let got = rows(open("at\n20251231\n1970\n1767225600000\n-315619200000\n", &declared));
+    let expected = [r#""2025-12-31""#, "1970", "1767225600000", "-315619200000"];
+    assert_eq!(got, expected.map(|at| Ok(format!("{{\"at\":{at}}}"))));
+    // A day number from Excel, seconds since 1970, and a date that does not exist.
+    for cell in ["45999", "1767225600", "20251331"] {
+        let got = rows(open(&format!("at\n{cell}\n"), &declared));
+        let error = got[0].as_ref().unwrap_err();
+        assert!(error.starts_with(&format!("column `at`: \"{cell}\" is a time around 1970")), "{error}");
+    }
+    let got = rows(open("at\n0\n", &declared));
+    assert!(got[0].as_ref().unwrap_err().contains("set --missing 0"), "{got:?}");
+}
+
+#[test]
+fn declared_numbers_are_not_rounded() {
+    let declared = [("x", FieldType::Float), ("n", FieldType::Float)];
+    let text = "x;n;list\n99999999999999,99;1;\n0,30000000000000004;18446744073709551617;\n1;2;[99999999999999.99]\n";
+    let mut kinds = ColumnTypes::declared(&declared.map(|(path, kind)| (path.to_owned(), kind)).into());
+    kinds.infer(input(text), b';').unwrap();
+    let got = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
+    let reason = "has more digits than a float keeps; round it to 15 digits, or use a field of type keyword";
+    assert_eq!(got[0], Err(format!("column `x`: \"99999999999999,99\" {reason}")));
+    assert_eq!(got[1], Err(format!("column `n`: \"18446744073709551617\" {reason}")));
+    let error = got[2].as_ref().unwrap_err();
+    assert!(error.contains("[99999999999999.99]\" contains a number with more digits"), "{error}");
+}
+
+#[test]
 fn numbers_with_leading_zeros_are_invalid() {
     let declared = [("plz", FieldType::Integer), ("x", FieldType::Float)];
     let got = rows(open("plz,x\n01067,1\n1067,-00.5\n0,0.5\n", &declared));
@@ -131,8 +161,7 @@ fn invalid_headers_are_rejected() {
              pandas)",
         ),
         ("a,.b,c\n", "line 1, column 2 of the header: `.b` is not a dotted path: a step is empty"),
-        ("a,b,a\n", "line 1: header columns 1 and 3 are both named `a`"),
-        ("\nowner,x,owner.team\n", "line 2: column `owner` conflicts with its subfield `owner.team`"),
+        ("\na,b,a\n", "line 2: header columns 1 and 3 are both named `a`; rename one of them"),
         ("a,\"b\n", "line 1, header: cell 2 has an unclosed quote"),
         ("a,b\r1,2\r", "the lines end with CR instead of LF; convert them, for example with tr '\\r' '\\n'"),
     ] {
@@ -271,6 +300,60 @@ fn names_lose_final_dots_and_empty_rows_are_skipped() {
 }
 
 #[test]
+fn columns_with_a_parent_keep_their_whole_name() {
+    let (rows, notes) = inferred("Art.;Art.-Nr.;Maß.x;Art.-Nr.x.y\nA;7;1;2\n", b';', &[]).unwrap();
+    assert_eq!(rows, [r#"{"Art":"A","Art.-Nr":7,"Art.-Nr.x.y":2,"Maß":{"x":1}}"#]);
+    assert_eq!(
+        notes[2],
+        "the columns `Art` and `Art.-Nr` become separate fields, because `Art` cannot have both a value and subfields; to declare \
+         the types of both, rename one of them"
+    );
+    assert_eq!(notes.len(), 4, "{notes:?}");
+}
+
+#[test]
+fn commas_between_groups_of_digits_are_read() {
+    let (rows, notes) = inferred("n;m\n1,234.56;1,234\n856,096;12\n7;-0\n", b';', &[]).unwrap();
+    assert_eq!(rows[..2], [r#"{"m":"1,234","n":1234.56}"#, r#"{"m":"12","n":856096}"#]);
+    assert!(notes.len() == 1 && notes[0].contains("`m` is text"), "{notes:?}");
+    let text = "n;m\n856,096;12,50\n-0;3\n";
+    let rows = rows_with_decimal(text, Some(DecimalMark::GroupedPoint)).unwrap();
+    assert_eq!(rows[0], Ok(r#"{"m":"12,50","n":856096}"#.to_owned()));
+    assert_eq!(rows[1], Ok(r#"{"m":"3","n":0}"#.to_owned()));
+    let mut kinds = ColumnTypes::default().with_decimal(Some(DecimalMark::GroupedPoint));
+    kinds.infer(input(text), b';').unwrap();
+    assert!(kinds.notes()[0].contains("`12,50`; write numbers as 1234.5"), "{:?}", kinds.notes());
+    let declared = open("n\n\"856,096\"\n", &[("n", FieldType::Integer)]);
+    let error = "column `n`: \"856,096\" has a comma; set --decimal . if it separates thousands, or --decimal , if it is a \
+                 decimal comma";
+    assert_eq!(self::rows(declared), [Err(error.to_owned())]);
+    let declared = open("n\n\"12,5 €\"\n", &[("n", FieldType::Float)]);
+    assert_eq!(self::rows(declared), [Err("column `n`: \"12,5 €\" is not a finite number".to_owned())]);
+}
+
+#[test]
+fn signs_and_numbers_without_integer_part_are_read() {
+    let text = "a,b,c,d,e\n+3.00,.5,-0,+49,+1.4805058800\n-1.50,-.5,7,+1,+49.3012345678\n";
+    let (rows, _) = inferred(text, b',', &[]).unwrap();
+    assert_eq!(
+        rows,
+        [
+            r#"{"a":3.0,"b":0.5,"c":0,"d":"+49","e":"+1.4805058800"}"#,
+            r#"{"a":-1.5,"b":-0.5,"c":7,"d":"+1","e":"+49.3012345678"}"#
+        ]
+    );
+    let (rows, _) = inferred("a;b\n+3,00;,5\n", b';', &[]).unwrap();
+    assert_eq!(rows, [r#"{"a":3.0,"b":0.5}"#]);
+}
+
+#[test]
+fn dates_with_the_year_first_are_datetimes() {
+    let (rows, notes) = inferred("a,b\n2025/03/19,31-Jan-2025\n", b',', &[]).unwrap();
+    assert_eq!(rows, [r#"{"a":"2025/03/19","b":"31-Jan-2025"}"#]);
+    assert!(notes.len() == 1 && notes[0].contains("cannot read `31-Jan-2025`"), "{notes:?}");
+}
+
+#[test]
 fn quoted_decimal_commas_need_an_option() {
     let mut kinds = ColumnTypes::default().with_decimal(Some(DecimalMark::Point));
     kinds.infer(input("x\n\"12,50\"\n"), b',').unwrap();
@@ -322,19 +405,37 @@ fn ambiguous_commas_are_text() {
     assert_eq!(got[0], Ok(r#"{"m":1.5,"n":"1,234"}"#.to_owned()));
 }
 
+/// Returns the keys in the column `id` of a file with semicolons.
+fn keys(text: &str) -> Vec<Option<Key>> {
+    let mut kinds = ColumnTypes::default();
+    kinds.infer(input(text), b';').unwrap();
+    let mut csv = CsvRecordReader::open(input(text), b';', kinds, 0).unwrap();
+    csv.set_key_column("id");
+    let mut keys = Vec::new();
+    while let Some(row) = csv.next_row().unwrap() {
+        assert_eq!(row.unwrap().contains_key("id"), csv.key().is_some(), "{text}");
+        keys.push(csv.key().cloned());
+    }
+    keys
+}
+
+#[test]
+fn keys_equal_the_value_of_their_field() {
+    let (one, na) = (Some(Key::from(1)), Some(Key::from("NA")));
+    assert_eq!(keys("id ; v\n  1; 10\n 2 ;5\n"), [one.clone(), Some(2.into())]);
+    assert_eq!(
+        keys("id\n-0\n1.0\n1.50\n+3.00\n"),
+        [Key::from(0), 1.into(), "1.50".into(), 3.into()].map(Some)
+    );
+    // Missing values would replace each other.
+    assert_eq!(keys("id;v\n1;1\nNA;2\n-;3\n"), [one, None, None]);
+    assert_eq!(keys("id;v\nA-1;1\nNA;2\nNA;3\n-;4\n"), [Some(Key::from("A-1")), None, None, None]);
+    // Country codes.
+    assert_eq!(keys("id;v\nNA;2\nDE;3\n"), [na, Some("DE".into())]);
+}
+
 #[test]
 fn keys_use_the_decimal_mark_of_the_file() {
-    let keys = |text: &str| {
-        let mut kinds = ColumnTypes::default();
-        kinds.infer(input(text), b';').unwrap();
-        let mut csv = CsvRecordReader::open(input(text), b';', kinds, 0).unwrap();
-        csv.set_key_column("id");
-        let mut keys = Vec::new();
-        while csv.next_row().unwrap().is_some() {
-            keys.push(csv.key().cloned());
-        }
-        keys
-    };
     let [one, thousand, text] = [Key::from(1), 1_000.into(), "1.000".into()].map(Some);
     assert_eq!(keys("id;n\n1;2.5\n1.000;3\n;4\n"), [one.clone(), one.clone(), None]);
     assert_eq!(keys("id;n\n1;2,5\n1.000;3\n"), [one.clone(), thousand]);

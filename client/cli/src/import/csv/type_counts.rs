@@ -8,17 +8,27 @@ use serde::de::IgnoredAny;
 use super::SHOWN_CHARS_MAX;
 use super::column_type::{ColumnType, MissingWords, has_leading_zeros, parse_bool, parse_integer};
 use super::notation::{DecimalMark, has_certain_comma, has_unsupported_notation, with_decimal_point};
+use crate::json;
 use crate::table::truncate;
+
+/// Maximum number of digits after the point of a number with a plus sign. `+1.4805058800` is a phone number.
+const PLUS_FRACTION_MAX: usize = 6;
+/// Maximum number of digits of an integer with a plus sign. `+4930123456` is a phone number.
+const PLUS_DIGITS_MAX: usize = 6;
 
 /// Counts of the types that match the cells of a column, used to infer its type.
 #[derive(Clone, Debug, Default)]
 pub struct TypeCounts {
     /// All cells except missing values.
     cells: u64,
-    /// Words such as `NA`.
-    missing_words: u64,
+    /// The different words for missing values, such as `NA`.
+    missing_words: Vec<String>,
+    repeats_missing_word: bool,
     integers: u64,
     floats: u64,
+    /// Integers and floats with commas between groups of three digits, such as `1,234` and `1,234.56`.
+    grouped_integers: u64,
+    grouped_floats: u64,
     bools: u64,
     datetimes: u64,
     /// All lists; `texts` counts those that contain only text.
@@ -36,6 +46,8 @@ pub struct TypeCounts {
     /// Numbers and dates in an unsupported notation, and the first of them.
     unsupported: u64,
     unsupported_example: Option<String>,
+    /// The first decimal that a float would change.
+    long_decimal: Option<String>,
     /// Numbers with a decimal point or a decimal comma, and the first other cell.
     numbers: u64,
     not_number: Option<String>,
@@ -78,17 +90,31 @@ impl TypeCounts {
         if text.is_empty() {
             return;
         }
-        if missing.contains(text) {
-            self.missing_words += 1;
+        if missing.contains(text, DecimalMark::Point) {
+            if self.missing_words.iter().any(|word| word == text) {
+                self.repeats_missing_word = true;
+            } else {
+                self.missing_words.push(text.to_owned());
+            }
             return;
         }
         self.cells += 1;
-        let (is_integer, is_float) = (is_canonical_integer(text), has_decimal_form(text));
+        if self.long_decimal.is_none() && is_long_decimal(text) {
+            self.long_decimal = Some(truncate(text, SHOWN_CHARS_MAX));
+        }
+        let number = DecimalMark::GroupedPoint.normalized(text).unwrap_or_default();
+        let (is_integer, is_float) = (is_canonical_integer(&number), has_decimal_form(&number));
         let is_comma_number = self.add_comma_number(text, is_float);
+        if is_float && !is_comma_number {
+            self.point_example.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
+        }
         self.add_examples(text, is_integer || is_float, is_comma_number);
-        if is_integer {
+        let has_groups = text.contains(',');
+        self.grouped_integers += u64::from(is_integer && has_groups);
+        self.grouped_floats += u64::from(is_float && has_groups);
+        if is_integer && !has_groups {
             self.integers += 1;
-        } else if is_float {
+        } else if is_float && !has_groups {
             self.floats += 1;
         } else if parse_bool(text).is_some() {
             self.bools += 1;
@@ -129,14 +155,12 @@ impl TypeCounts {
         }
         if is_comma_number {
             self.comma_fractions.add(text, ',');
-        } else if is_point_number {
-            self.point_example.get_or_insert_with(example);
         }
         if is_point_number || is_comma_number {
             self.numbers += 1;
         } else {
             self.not_number.get_or_insert_with(example);
-            self.has_codes |= text.trim_start_matches('+').bytes().all(|byte| byte.is_ascii_digit());
+            self.has_codes |= is_code(text);
         }
         if self.not_datetime.is_none() && datetime_text_micros(text).is_none() {
             self.not_datetime = Some(example());
@@ -145,7 +169,7 @@ impl TypeCounts {
 
     /// Returns whether the column has any values, including words for missing ones.
     pub fn has_values(&self) -> bool {
-        self.cells + self.missing_words > 0
+        self.cells > 0 || !self.missing_words.is_empty()
     }
 
     /// Returns the first number that can only have a decimal point.
@@ -157,7 +181,7 @@ impl TypeCounts {
     /// number of digits nor the shortest forms of floats look like this, but chapters and versions do.
     pub fn padded_number(&self, decimal: DecimalMark) -> Option<&str> {
         let fractions = match decimal {
-            DecimalMark::Point => &self.point_fractions,
+            DecimalMark::Point | DecimalMark::GroupedPoint => &self.point_fractions,
             DecimalMark::Comma => &self.comma_fractions,
         };
         let (shortest, longest) = fractions.digits?;
@@ -175,6 +199,11 @@ impl TypeCounts {
         Some(Outlier { example, kind, fitting, cells: self.cells })
     }
 
+    /// Returns a decimal that a float would change, if all cells are numbers.
+    pub fn long_decimal(&self) -> Option<&str> {
+        self.long_decimal.as_deref().filter(|_| self.cells == self.numbers)
+    }
+
     /// Returns an example if all cells look like numbers or dates, some of them in an unsupported notation.
     pub fn unsupported_example(&self) -> Option<&str> {
         let is_all = self.cells == self.integers + self.floats + self.datetimes + self.unsupported;
@@ -190,7 +219,22 @@ impl TypeCounts {
     /// Returns whether the column contains only numbers, and some of them can only have a decimal point.
     pub fn has_decimal_point(&self) -> bool {
         let comma_numbers = self.comma_integers + self.comma_floats;
-        self.cells == self.integers + self.floats && self.cells > comma_numbers
+        self.cells == self.integers + self.floats && self.cells > comma_numbers || self.has_certain_groups()
+    }
+
+    /// Returns whether the column contains only numbers, and some of them have both commas and a point, such as `1,234.56`.
+    fn has_certain_groups(&self) -> bool {
+        self.grouped_floats > 0 && self.cells == self.point_numbers()
+    }
+
+    /// Returns the number of cells that are numbers with a decimal point or none, also with commas between groups of digits.
+    fn point_numbers(&self) -> u64 {
+        self.integers + self.floats + self.grouped_integers + self.grouped_floats
+    }
+
+    /// Returns whether a word for missing values occurs several times.
+    pub fn repeats_missing_word(&self) -> bool {
+        self.repeats_missing_word
     }
 
     /// Returns a number such as `1.500` if all cells are numbers, also with a decimal comma.
@@ -199,12 +243,27 @@ impl TypeCounts {
         self.ambiguous_number.as_deref().filter(|_| is_all)
     }
 
-    /// Returns the type of the column and its decimal mark. In a file with decimal commas, `1.10` is text, because it can be a
-    /// chapter or a time. If the collection declares a number, it has a decimal point.
+    /// Returns the type of the column and its decimal mark. Decimals are text if a float would change one of them. In a file with
+    /// decimal commas, `1.10` is text as well, because it can be a chapter or a time. If the collection declares a number, it has a
+    /// decimal point.
     pub fn kind(&self, decimal: DecimalMark) -> (ColumnType, DecimalMark) {
+        match self.kind_of_numbers(decimal) {
+            (ColumnType::Float, decimal) if self.long_decimal.is_some() => (ColumnType::Text, decimal),
+            kind => kind,
+        }
+    }
+
+    fn kind_of_numbers(&self, decimal: DecimalMark) -> (ColumnType, DecimalMark) {
         let point = (self.kind_with_point(), DecimalMark::Point);
         match (decimal, self.cells) {
-            (DecimalMark::Point, _) | (_, 0) => point,
+            (_, 0) => point,
+            _ if self.has_certain_groups() => (ColumnType::Float, DecimalMark::GroupedPoint),
+            (DecimalMark::Point, _) => point,
+            (DecimalMark::GroupedPoint, n) if n == self.integers + self.grouped_integers => {
+                (ColumnType::Integer, decimal)
+            }
+            (DecimalMark::GroupedPoint, n) if n == self.point_numbers() => (ColumnType::Float, decimal),
+            (DecimalMark::GroupedPoint, _) => (point.0, decimal),
             (DecimalMark::Comma, n) if n == self.comma_integers => (ColumnType::Integer, decimal),
             (DecimalMark::Comma, n) if n == self.comma_integers + self.comma_floats => {
                 (ColumnType::Float, decimal)
@@ -221,7 +280,7 @@ impl TypeCounts {
             n if n == self.integers + self.floats => ColumnType::Float,
             n if n == self.bools => ColumnType::Bool,
             n if n == self.datetimes => ColumnType::DatetimeText,
-            _ if self.missing_words > 0 => ColumnType::Text,
+            _ if !self.missing_words.is_empty() => ColumnType::Text,
             n if n == self.texts => ColumnType::TextLists,
             n if n == self.lists => ColumnType::Lists,
             _ => ColumnType::Text,
@@ -244,18 +303,39 @@ impl Fractions {
     }
 }
 
-/// Returns whether the text is the canonical form of such an integer.
-fn is_canonical_integer(text: &str) -> bool {
-    parse_integer(text).and_then(|value| value.integer()).is_some_and(|number| number.to_string() == text)
+/// Returns whether a text of digits is a code with leading zeros or a phone number. Integers above 2^64 - 1 and short ones with a
+/// plus sign are not codes.
+fn is_code(text: &str) -> bool {
+    let digits = text.trim_start_matches('+');
+    let is_phone_number = digits.len() < text.len() && digits.len() > PLUS_DIGITS_MAX;
+    digits.bytes().all(|byte| byte.is_ascii_digit()) && (has_leading_zeros(digits) || is_phone_number)
 }
 
-/// Returns whether the text is a finite number with a fraction or an exponent, in common notation. Codes such as `1E3` are text:
-/// programs write an exponent after a fraction or with a sign, as in `1.5e7` and `1e+20`.
+/// Returns whether the text is a decimal that a float would change, with a decimal point or a decimal comma.
+fn is_long_decimal(text: &str) -> bool {
+    [DecimalMark::GroupedPoint, DecimalMark::Comma].into_iter().any(|mark| {
+        mark.normalized(text).is_some_and(|number| json::is_rounded(&number) && has_decimal_form(&number))
+    })
+}
+
+/// Returns whether the text is the canonical form of an integer, or `-0`.
+fn is_canonical_integer(text: &str) -> bool {
+    text == "-0"
+        || parse_integer(text)
+            .and_then(|value| value.integer())
+            .is_some_and(|number| number.to_string() == text)
+}
+
+/// Returns whether the text is a finite number with a fraction or an exponent, in common notation, such as `1.5`, `.5` or `+3.00`.
+/// Codes such as `1E3` are text: programs write an exponent after a fraction or with a sign, as in `1.5e7` and `1e+20`.
 fn has_decimal_form(text: &str) -> bool {
-    let digits = text.strip_prefix('-').unwrap_or(text);
+    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let is_allowed = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-');
-    digits.starts_with(|c: char| c.is_ascii_digit())
+    let is_phone_number = text.starts_with('+')
+        && digits.split_once('.').is_some_and(|(code, rest)| code != "0" && rest.len() > PLUS_FRACTION_MAX);
+    digits.trim_start_matches('.').starts_with(|c: char| c.is_ascii_digit())
         && !has_leading_zeros(digits)
+        && !is_phone_number
         && (digits.contains('.') || digits.contains(['e', 'E']) && digits.contains(['+', '-']))
         && digits.chars().all(is_allowed)
         && text.parse::<f64>().is_ok_and(f64::is_finite)

@@ -11,7 +11,6 @@ use super::ValueConversion;
 /// several children are branches. This covers all ways to write a list.
 #[derive(Debug)]
 pub(super) enum ColumnTree {
-    /// One column.
     Column(ValueConversion),
     /// The children of a struct, or the key and the value of a map.
     Branch(Vec<ColumnTree>),

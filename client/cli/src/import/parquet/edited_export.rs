@@ -87,11 +87,7 @@ fn add_missing(fields: &mut Payload, rest: Payload) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn payload(text: &str) -> Payload {
-        let serde_json::Value::Object(fields) = serde_json::from_str(text).unwrap() else { panic!("{text}") };
-        json::payload_from(fields)
-    }
+    use crate::tests::payload;
 
     #[test]
     fn payload_column_adds_missing_fields() {

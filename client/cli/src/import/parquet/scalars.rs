@@ -13,7 +13,8 @@ const DAY_NANOS: u64 = 86_400 * SECOND_NANOS;
 /// Converts a decimal to an integer if its scale is 0, otherwise to a float.
 ///
 /// # Errors
-/// Returns an error if the number has more digits than the value can contain, instead of rounding it.
+/// Returns an error if the number has more digits than the value can contain, instead of rounding it. Unlike in text formats, this
+/// includes the last digits of long fractions, since the type of the column is exact.
 pub fn decimal(decimal: &Decimal) -> Result<Value, String> {
     let scale = usize::try_from(decimal.scale()).ok().filter(|scale| *scale <= DIGITS_MAX);
     let scale = scale.ok_or_else(|| format!("a decimal with scale {}", decimal.scale()))?;
@@ -23,7 +24,7 @@ pub fn decimal(decimal: &Decimal) -> Result<Value, String> {
         Value::Float(float) => format!("{float:.scale$}") == text || padded(*float, scale) == text,
         value => value.integer().is_some_and(|integer| integer.to_string() == text),
     };
-    if is_exact {
+    if is_exact && !json::is_rounded(&text) {
         Ok(value)
     } else {
         Err(format!("the decimal {text} would be rounded; convert the column to text"))
@@ -112,6 +113,7 @@ mod tests {
         }
         let error = decimal(&wide(12_345_678_901_234_567_891, 2)).unwrap_err();
         assert_eq!(error, "the decimal 123456789012345678.91 would be rounded; convert the column to text");
+        assert!(decimal(&wide(15_000_000_000_000_009, 2)).unwrap_err().contains("150000000000000.09"));
         assert!(
             decimal(&wide(i128::MAX, 0)).unwrap_err().contains("170141183460469231731687303715884105727")
         );

@@ -74,6 +74,32 @@ fn column_types_are_converted() {
 }
 
 #[test]
+fn names_lose_final_dots() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("f.parquet");
+    let open = |columns: &str| {
+        let schema = Arc::new(parse_message_type(&format!("message m {{ {columns} }}")).unwrap());
+        let file = std::fs::File::create(&path).unwrap();
+        let mut writer =
+            SerializedFileWriter::new(file, schema, Arc::new(WriterProperties::default())).unwrap();
+        let mut group = writer.next_row_group().unwrap();
+        column::<Int64Type>(&mut group, &[7], None);
+        column::<Int64Type>(&mut group, &[8], None);
+        group.close().unwrap();
+        writer.close().unwrap();
+        ParquetRecordReader::open(&path)
+    };
+    let mut file = open("required int64 Kd.Nr.; required group a { required int64 b.; }").unwrap();
+    let row = file.next_row().unwrap().unwrap().unwrap();
+    assert_eq!(crate::json::payload_to(&row).to_string(), r#"{"Kd":{"Nr":7},"a":{"b":8}}"#);
+    let mut file = open("required int64 Art.; required int64 Art.-Nr.;").unwrap();
+    let row = file.next_row().unwrap().unwrap().unwrap();
+    assert_eq!(crate::json::payload_to(&row).to_string(), r#"{"Art":7,"Art.-Nr":8}"#);
+    let error = open("required int64 Nr; required int64 Nr.;").err().unwrap().to_string();
+    assert!(error.starts_with("the columns `Nr` and `Nr.` would have the same name"), "{error}");
+}
+
+#[test]
 fn unsupported_column_type_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f.parquet");

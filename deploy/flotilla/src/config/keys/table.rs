@@ -76,6 +76,24 @@ pub const KEYS: &[Key] = &[
         "requests",
         "Maximum number of waiting requests per class. Further ones are rejected with RESOURCE_EXHAUSTED and a retry delay.",
     )),
+    number(
+        "qdrant.rest_port",
+        [0, 0, 65_535],
+        "",
+        "Further port with the same APIs as server.port, for clients that expect Qdrant on port 6333; 0 disables it.",
+    ),
+    number(
+        "qdrant.grpc_port",
+        [0, 0, 65_535],
+        "",
+        "Another port with the same APIs as server.port, for clients that expect the gRPC API of Qdrant on port 6334; 0 disables it.",
+    ),
+    number(
+        "qdrant.body_bytes_max",
+        [512 << 20, 1 << 20, 4 << 30],
+        "bytes",
+        "Maximum size of a request to the REST API of Qdrant. All requests together take at most twice this memory.",
+    ),
     Key {
         name: "storage.data_dir",
         kind: ValueKind::Path,
@@ -138,7 +156,7 @@ pub const KEYS: &[Key] = &[
         "log.segment_bytes",
         [64 << 20, 1 << 12, 1 << 30],
         "bytes",
-        "Size of one file of the write-ahead log, reserved on disk when the file is created.",
+        "Maximum size of one file of the write-ahead log, reserved on disk when the file is created. The first files are smaller.",
     ),
     Key {
         name: "log.format",
@@ -325,7 +343,7 @@ pub const KEYS: &[Key] = &[
         kind: ValueKind::Word { default: "consistent_hash", words: &["consistent_hash", "range"] },
         unit: "",
         is_live: false,
-        doc: "Default partitioning of new collections. With range, a collection can set its split points.",
+        doc: "Default partitioning of new collections. With range, a collection without split points starts with one partition.",
     },
     Key {
         name: "cluster.sharding.replication_factor",
@@ -334,7 +352,12 @@ pub const KEYS: &[Key] = &[
         is_live: false,
         doc: "Default number of replicas per partition; 0 uses one per node, up to 3, also when the cluster grows to 3 nodes.",
     },
-    number("cluster.partitions", [4, 1, 256], "", "Default number of partitions of new collections."),
+    number(
+        "cluster.partitions",
+        [0, 0, 256],
+        "",
+        "Default number of partitions of new collections; 0 uses one per shard node, so one on a single node.",
+    ),
     number(
         "cluster.grow_bytes",
         [10 << 30, 0, 1 << 60],

@@ -149,10 +149,10 @@ impl SimulatedCluster {
             }
         };
         let Ok(owned) = partition.owned(caller, &newest) else { return false };
-        if let Some(step) = pending_import_end(&partition.ledger().moves(), &owned) {
+        if let Some(step) = pending_import_end(&partition.published_state().moves(), &owned) {
             partition.propose(None, Operation::Move(step));
         }
-        let moves = partition.ledger().moves();
+        let moves = partition.published_state().moves();
         let Ok(body) = admit(&partition.spec, &moves, &owned, write) else { return false };
         match partition.propose(Some(pending.request), body) {
             Reply::Written { affected, .. } => {

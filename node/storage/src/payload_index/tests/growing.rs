@@ -10,7 +10,7 @@ use crate::growing::GrowingSegment;
 use crate::text::TextField;
 use crate::{SegmentView, StoredRow, WordMarks};
 
-fn rows(payloads: &[Payload]) -> Vec<StoredRow> {
+pub(super) fn rows(payloads: &[Payload]) -> Vec<StoredRow> {
     let row = |(row, payload): (u64, Result<Bytes, Fault>)| StoredRow {
         key: Key::Number(row).to_bytes(),
         vectors: vec![],

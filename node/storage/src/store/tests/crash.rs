@@ -108,8 +108,11 @@ fn crash_during_compaction_is_recovered() {
     assert_restores(&crashed, 16, &states, &mut rng);
     // Without the view, the next step removes them.
     compare(&view, &states[16], &mut rng);
+    store.remove_retired();
+    assert!(store.has_retired());
     drop(view);
     store.remove_retired();
+    assert!(!store.has_retired());
     assert!(segments(&store_dir).len() < old_segments.len());
 }
 

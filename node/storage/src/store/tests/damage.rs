@@ -147,6 +147,23 @@ fn failed_hard_links_are_removed() {
 }
 
 #[test]
+fn store_opens_on_full_disk_and_seals_later() {
+    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(7));
+    let path = dir.path().join("store");
+    let manifest = path.join("MANIFEST").display().to_string();
+    let fault = inject(manifest, FileOp::Create, Failure::Full, Some(2));
+    let (store, _) = open(&path);
+    apply(&store, 1, &upsert(&mut rng, 30));
+    assert!(store.freeze(1, Vec::new()));
+    assert!(matches!(store.seal().unwrap_err(), Fault::Io { is_full: true, .. }));
+    assert_eq!(fault.failed_calls(), 2);
+    store.seal().unwrap();
+    let live = store.view().live();
+    drop(store);
+    assert_eq!(open(&path).0.view().live(), live);
+}
+
+#[test]
 fn verify_next_rebuilds_damaged_graph() {
     let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(6));
     let (store, _) = open(dir.path());

@@ -57,6 +57,29 @@ fn deletions_alone_are_durable() {
 }
 
 #[test]
+fn deleted_rows_do_not_count_as_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open(dir.path());
+    let text = "x".repeat(1_000);
+    let records: Vec<Record> = (0..10).map(|n: u64| Record::new(n).field("text", text.as_str())).collect();
+    store.upsert(1, rows(&records)).unwrap();
+    let growing = store.status().stored_bytes;
+    assert!((10_000..20_000).contains(&growing), "{growing}");
+    // An overwritten record counts once.
+    store.upsert(2, rows(&records[..5])).unwrap();
+    assert_eq!(store.status().stored_bytes, growing);
+    store.delete(3, &(0..5).map(Key::from).collect::<Vec<Key>>()).unwrap();
+    assert_eq!(store.status().stored_bytes, growing / 2);
+    store.publish(3);
+    assert!(store.freeze(3, Vec::new()));
+    store.seal().unwrap();
+    assert!(store.status().stored_bytes > 0);
+    store.delete(4, &(5..10).map(Key::from).collect::<Vec<Key>>()).unwrap();
+    assert_eq!(store.status().stored_bytes, 0);
+    assert!(store.status().disk_bytes > 0, "the files remain until the next merge");
+}
+
+#[test]
 fn last_row_of_a_key_wins() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());

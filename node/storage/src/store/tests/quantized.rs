@@ -106,6 +106,48 @@ fn code_search_matches_scan() {
     }
 }
 
+/// After a few scans, rows without a graph are searched by codes, which reads few of the vectors.
+#[test]
+fn rows_without_graph_are_searched_by_codes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = Store::open(dir.path(), coded_spec(), options()).unwrap();
+    let record =
+        |n: u64| Record::new(n).vector("a", TestRandom::new(n + 1).floats(DIMS)).field("n", n as i64 % 100);
+    let rows = (0..ROWS).map(|n| StoredRow::from_domain(&record(n), &coded_spec()).unwrap()).collect();
+    store.upsert(1, rows).unwrap();
+    store.publish(1);
+    let query = crate::vectors::normalized(&TestRandom::new(9_999).floats(DIMS)).0;
+    for state in ["growing", "frozen", "sealed"] {
+        let view = store.view();
+        let segment = view.segment(0).unwrap();
+        assert!(!segment.is_indexed("a"), "{state}");
+        assert_eq!(segment.creates_codes("a"), state != "frozen", "{state}");
+        agreement(&view, None, 1);
+        for filter in [None, Some(&below(50))] {
+            let (common, total, _) = agreement(&view, filter, 1);
+            assert!(common * 100 >= total * 98, "{common} of {total}: {state}, {filter:?}");
+        }
+        let distances = |method, rerank_count| {
+            let mut stats = Stats::default();
+            let request =
+                NearestQuery { vector: "a", query: &query, limit: 10, method, rerank_count, rows: None };
+            segment.nearest(&request, &mut stats).unwrap();
+            stats.distances
+        };
+        assert!(!segment.creates_codes("a"), "{state}");
+        assert_eq!(distances(Method::Exact, None), ROWS);
+        let by_codes = distances(Method::Codes, None);
+        assert!(by_codes < ROWS * 2 / 3, "{state}: {by_codes}");
+        let reranked = distances(Method::Codes, Some(ROWS as usize));
+        assert!(reranked > ROWS, "{state}: {reranked} distances, although all rows are requested");
+        if state == "growing" {
+            assert!(store.freeze(1, Vec::new()));
+        } else {
+            store.seal().unwrap();
+        }
+    }
+}
+
 #[test]
 fn index_progress_ignores_small_segments() {
     let dir = tempfile::tempdir().unwrap();

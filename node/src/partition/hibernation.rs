@@ -1,0 +1,101 @@
+//! Hibernation of idle partitions: sends the announcements of all groups that this node leads, and answers those of other nodes.
+//!
+//! Each node receives one message per heartbeat interval, for all groups together, and none if no group is idle.
+//! `node/raft/src/hibernation.rs` describes the protocol of a group.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_env::clock;
+use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_proto::peer;
+use flotilla_raft::peers::Peers;
+use futures::future::join_all;
+
+use super::Replica;
+use super::registry::Registry;
+
+/// An idle group that this node leads.
+struct Announcement {
+    replica: Arc<Replica>,
+    group: peer::IdleGroup,
+    /// Whether all members have accepted it so far.
+    is_accepted: bool,
+}
+
+impl Registry {
+    /// Returns for each group whether its replica on this node accepts the hibernation. `from` is the leader of the groups.
+    pub fn accept_hibernation(&self, from: NodeId, groups: &[peer::IdleGroup]) -> Vec<bool> {
+        let replicas: BTreeMap<PartitionId, Arc<Replica>> =
+            self.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
+        let accepts = |group: &peer::IdleGroup| {
+            replicas.get(&PartitionId(group.partition)).is_some_and(|replica| {
+                replica.group().accept_hibernation(from, group, replica.take_was_used())
+            })
+        };
+        groups.iter().map(accepts).collect()
+    }
+}
+
+/// Announces the idle groups once per heartbeat interval, and updates the timers of all groups twice. Never returns.
+pub async fn run_hibernation(registry: Arc<Registry>, peers: Arc<Peers>, heartbeat: Duration) {
+    // Separate loops: a node that does not answer must not delay the election of its successors.
+    tokio::join!(update_timers(&registry, heartbeat / 2), repeat_announcements(&registry, &peers, heartbeat));
+}
+
+async fn update_timers(registry: &Registry, interval: Duration) {
+    loop {
+        registry.serving().iter().for_each(|replica| replica.group().update_timer());
+        clock::sleep(interval).await;
+    }
+}
+
+async fn repeat_announcements(registry: &Registry, peers: &Peers, interval: Duration) {
+    loop {
+        let next = (clock::now() + interval).to_tokio();
+        announce_idle_groups(registry.serving(), peers, interval * 2).await;
+        tokio::time::sleep_until(next).await;
+    }
+}
+
+async fn announce_idle_groups(replicas: Vec<Arc<Replica>>, peers: &Peers, timeout: Duration) {
+    let mut announcements: Vec<Announcement> = Vec::new();
+    // For each node, the indexes of its announcements.
+    let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    for replica in replicas {
+        let Some((group, receivers)) = replica.group().announce_idle(|| replica.take_was_used()) else {
+            continue;
+        };
+        for node in receivers {
+            by_node.entry(node).or_default().push(announcements.len());
+        }
+        announcements.push(Announcement { replica, group, is_accepted: true });
+    }
+    let mut requests = Vec::new();
+    for (node, indexes) in by_node {
+        let groups: Vec<peer::IdleGroup> = indexes.iter().map(|index| announcements[*index].group).collect();
+        requests.push(async move {
+            let answers = tokio::time::timeout(timeout, request_hibernation(peers, node, groups)).await;
+            // A node that does not answer accepts nothing.
+            (indexes, answers.ok().and_then(Result::ok).unwrap_or_default())
+        });
+    }
+    for (indexes, accepted) in join_all(requests).await {
+        for (position, index) in indexes.into_iter().enumerate() {
+            announcements[index].is_accepted &= accepted.get(position) == Some(&true);
+        }
+    }
+    for Announcement { replica, group, is_accepted } in &announcements {
+        replica.group().finish_announcement(group, *is_accepted);
+    }
+}
+
+async fn request_hibernation(
+    peers: &Peers,
+    node: NodeId,
+    groups: Vec<peer::IdleGroup>,
+) -> Result<Vec<bool>, tonic::Status> {
+    let request = peer::HibernateRequest { to: Some(peers.recipient(node, META_GROUP)), groups };
+    Ok(peers.peer(node)?.hibernate(request).await?.into_inner().accepted)
+}

@@ -1,0 +1,51 @@
+//! Status of the shard nodes: their present, recommended and minimum number.
+
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::ids::NodeId;
+use flotilla_proto::placement::{Node, NodeKind, NodeState, PlacementMap};
+use flotilla_proto::v1;
+
+use crate::meta::MetaGroup;
+use crate::meta::autoscale::ScaleInBlocker;
+use crate::meta::catalogue::scaling;
+
+/// Returns the current status. Only the leader of the meta group can do this.
+pub async fn status(meta: &MetaGroup) -> Result<v1::StatusResponse, ApiError> {
+    meta.read_fence().await?;
+    let (map, alive) = (meta.map(), meta.reachable_nodes());
+    let target = meta.read_catalogue(|catalogue| catalogue.scaling.target);
+    let reachable =
+        map.nodes.iter().filter(|node| node.accepts_replicas() && alive.contains(&node.id)).count();
+    let mut status = v1::StatusResponse {
+        epoch: map.epoch.0,
+        shard_nodes: scaling::active_shard_nodes(&map),
+        shard_nodes_responding: u32::try_from(reachable).unwrap_or(u32::MAX),
+        shard_nodes_min: scaling::floor(&map),
+        scale_in_safe: scaling::is_scale_in_safe(&map),
+        target,
+        leaving: leaving(&map),
+        ..Default::default()
+    };
+    if let Some(decision) = meta.recommendation() {
+        status.desired_shard_nodes = decision.nodes;
+        status.desired_reason = decision.reason.word().to_owned();
+        status.desired_note = decision.note;
+        status.scale_in_blocked_by = decision.scale_in_blocker.map_or("", ScaleInBlocker::word).to_owned();
+    }
+    Ok(status)
+}
+
+fn leaving(map: &PlacementMap) -> Vec<v1::LeavingNode> {
+    let is_leaving = |node: &&Node| node.role == NodeKind::Shard && node.state == NodeState::Draining;
+    let to_wire = |node: &Node| v1::LeavingNode {
+        node: node.id.0,
+        ordinal: node.ordinal,
+        replicas: voting(map, node.id),
+        released: scaling::is_released(map, node),
+    };
+    map.nodes.iter().filter(is_leaving).map(to_wire).collect()
+}
+
+fn voting(map: &PlacementMap, node: NodeId) -> u64 {
+    scaling::voting_replicas(map, node) as u64
+}

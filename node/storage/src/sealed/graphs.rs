@@ -1,0 +1,130 @@
+//! Builds the graphs of sealed segments. A merge extends the graphs of its first source segment.
+
+use flotilla_env::fs;
+use flotilla_index::{AnyIndex, BaseIndex, Progress, VectorIndex as _};
+
+use super::file::{FileEntry, FileWriter};
+use super::header::{HEADER, graph_name};
+use super::{GraphEntry, SealedSegment};
+use crate::shape::VectorShape;
+use crate::{Fault, vectors};
+
+/// A segment with the rows that are also the first rows of a new segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BaseSegment<'a> {
+    /// The old segment.
+    pub segment: &'a SealedSegment,
+    /// Its kept rows, ascending.
+    pub kept: &'a [u32],
+}
+
+impl BaseSegment<'_> {
+    /// Whether the new segment can extend the graphs: see [`SealedSegment::has_extensible_graphs`]. Verifies their files, because
+    /// copied links get a new, valid checksum.
+    pub fn has_extensible_graphs(&self) -> bool {
+        let kept = u32::try_from(self.kept.len()).unwrap_or(u32::MAX);
+        self.segment.has_extensible_graphs(kept) && self.segment.verify_graphs().is_ok()
+    }
+
+    /// Returns the kept vertices of a graph, ascending.
+    pub fn kept_vertices(&self, ordinal: usize) -> Option<Vec<u32>> {
+        let column = self.segment.column(ordinal)?;
+        let is_complete = self.kept.len() == self.segment.rows() as usize;
+        let is_kept = |vertex: &u32| is_complete || self.kept.binary_search(&column.row_of(*vertex)).is_ok();
+        Some((0..column.rows.len() as u32).filter(is_kept).collect())
+    }
+}
+
+impl SealedSegment {
+    /// Builds the missing graphs and makes their files durable. The caller must add them to the manifest before they are used.
+    /// Extends the graphs of `base`, if it is set, instead of inserting its rows again.
+    pub fn build_graphs(
+        &self,
+        base: Option<BaseSegment<'_>>,
+        rows_min: u32,
+        threads: usize,
+        progress: &Progress,
+    ) -> Result<Vec<GraphEntry>, Fault> {
+        let build = |ordinal: usize| {
+            let old = base.and_then(|base| {
+                let (_, graph) = base.segment.graphs.get(ordinal)?.as_ref()?;
+                Some((graph, base.kept_vertices(ordinal)?))
+            });
+            let base = old.as_ref().map(|(graph, kept)| BaseIndex { index: *graph, kept });
+            self.build_graph(ordinal, base, threads, progress)
+        };
+        self.missing_graphs(rows_min).map(build).collect()
+    }
+
+    fn build_graph(
+        &self,
+        ordinal: usize,
+        base: Option<BaseIndex<'_, AnyIndex>>,
+        threads: usize,
+        progress: &Progress,
+    ) -> Result<GraphEntry, Fault> {
+        let dir = &self.files.dir;
+        let shape = &self.files.header.shapes[ordinal];
+        let (Some(column), Some(params)) = (self.column(ordinal), shape.graph()) else {
+            return Err(Fault::damaged(dir.join(HEADER), 0, format!("vector {ordinal} cannot have a graph")));
+        };
+        let mut graph = AnyIndex::extend(base, column.rows, column.distance, &params, threads, progress)
+            .map_err(|_| Fault::Cancelled)?;
+        // Calibration measures searches for single vectors, which does not predict the recall for records with several vectors.
+        if column.ends.is_none() {
+            graph.calibrate(column.rows, column.distance, progress).map_err(|_| Fault::Cancelled)?;
+        }
+        let bytes = graph.to_bytes();
+        drop(graph);
+        let (name, staged) = (graph_name(ordinal), format!("{}.new", graph_name(ordinal)));
+        let result = FileWriter::create(dir, &staged).and_then(|mut file| {
+            file.write(&bytes)?;
+            file.finish()
+        });
+        if matches!(result, Err(Fault::Io { is_full: true, .. })) {
+            // Frees the disk space now; otherwise the next start removes the file.
+            let _ = fs::remove_file(&dir.join(&staged));
+        }
+        let entry = result?;
+        fs::rename(&dir.join(&staged), &dir.join(&name)).map_err(|error| Fault::io(dir, &error))?;
+        fs::sync_dir(dir).map_err(|error| Fault::io(dir, &error))?;
+        let ordinal = u16::try_from(ordinal).unwrap_or(u16::MAX);
+        Ok(GraphEntry { ordinal, file: FileEntry { name, ..entry } })
+    }
+
+    /// Returns the ordinals of vectors that need a graph (those with at least `rows_min` rows) but have none.
+    pub(super) fn missing_graphs(&self, rows_min: u32) -> impl Iterator<Item = usize> + '_ {
+        let header = &self.files.header;
+        (0..header.shapes.len()).filter(move |ordinal| {
+            header.shapes[*ordinal].graph().is_some()
+                && header.columns[*ordinal].count >= rows_min
+                && self.graphs[*ordinal].is_none()
+        })
+    }
+
+    /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the manifest before they are
+    /// used.
+    pub fn link_graphs(&self, source: &SealedSegment) -> Result<Vec<GraphEntry>, Fault> {
+        let (from, to) = (&source.files.dir, &self.files.dir);
+        let graphs = source.graphs();
+        for GraphEntry { file, .. } in &graphs {
+            fs::hard_link(&from.join(&file.name), &to.join(&file.name))
+                .map_err(|error| Fault::io(to, &error))?;
+        }
+        fs::sync_dir(to).map_err(|error| Fault::io(to, &error))?;
+        Ok(graphs)
+    }
+
+    fn has_graphs(&self) -> bool {
+        self.graphs.iter().any(Option::is_some)
+    }
+
+    /// Whether a merge that keeps `kept` of the rows can extend the graphs. If more than a quarter of the rows are removed, a new graph
+    /// is better. A graph over several vectors per row can only be extended if all rows are kept.
+    pub fn has_extensible_graphs(&self, kept: u32) -> bool {
+        let is_multi = |shape: &VectorShape| vectors::is_list(&shape.spec) && shape.graph().is_some();
+        let keeps_enough = u64::from(kept) * 4 >= u64::from(self.rows()) * 3;
+        self.has_graphs()
+            && (kept == self.rows() || keeps_enough && !self.files.header.shapes.iter().any(is_multi))
+    }
+}

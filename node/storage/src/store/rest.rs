@@ -1,0 +1,85 @@
+//! Merges at rest: after the writes have paused, all segments are merged into one, so that searches visit one graph.
+
+use std::time::Duration;
+
+use flotilla_env::fs;
+use flotilla_index::Progress;
+
+use super::{Options, State, Store};
+use crate::Fault;
+use crate::plan::{self, PlanLimits, SegmentState};
+use crate::shape::VectorShape;
+
+/// A merge at rest leaves 1/16 of the disk free. With less than 1/20, the node may reject writes.
+const FREE_DISK_DIVISOR: u64 = 16;
+
+/// Result of [`Store::merge_at_rest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestOutcome {
+    /// Segments were merged.
+    Merged,
+    /// A merge is due after this time without writes.
+    Waiting(Duration),
+    /// The merge needs more memory or disk space than available.
+    LacksResources,
+    /// There is nothing to merge, or other work on the segments must be completed first.
+    NotNeeded,
+}
+
+impl Store {
+    /// Merges all segments into one graph, or into few, if no write has arrived for `pause` and this is long enough. `memory_max`
+    /// limits the memory of the merge, in bytes. Runs at low priority. Later writes need not cancel it, because the merged segment
+    /// receives their deletions.
+    ///
+    /// # Errors
+    /// Same as [`Store::compact`].
+    pub fn merge_at_rest(
+        &self,
+        pause: Duration,
+        memory_max: u64,
+        progress: &Progress,
+    ) -> Result<RestOutcome, Fault> {
+        if !self.state.lock().can_merge_at_rest(&self.options) {
+            return Ok(RestOutcome::NotNeeded);
+        }
+        let Ok(limits) = self.rest_limits(memory_max) else { return Ok(RestOutcome::LacksResources) };
+        let mut outcome = RestOutcome::NotNeeded;
+        let choose = |segments: &[SegmentState], limits: &PlanLimits| {
+            match plan::merge_at_rest(segments, limits) {
+                Some(merge) if merge.pause <= pause => return Some(merge.step),
+                Some(merge) => outcome = RestOutcome::Waiting(merge.pause),
+                None if plan::merge_at_rest(segments, &self.options.limits()).is_some() => {
+                    outcome = RestOutcome::LacksResources;
+                }
+                None => {}
+            }
+            None
+        };
+        match self.claim(&limits, choose) {
+            Some((claim, _)) => self.merge(claim, true, progress).map(|_| RestOutcome::Merged),
+            None => Ok(outcome),
+        }
+    }
+
+    /// Returns the limits of a merge at rest, which is optional: it must fit into the free disk space and into `memory_max` bytes.
+    fn rest_limits(&self, memory_max: u64) -> Result<PlanLimits, Fault> {
+        let bytes_per_row: u64 = self.state.lock().shapes.iter().map(VectorShape::build_bytes).sum();
+        let rows_max = u32::try_from(memory_max / bytes_per_row.max(1)).unwrap_or(u32::MAX);
+        let limits = self.options.limits();
+        let disk_bytes = fs::total_bytes(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
+        let free_bytes = self.free_bytes()?.saturating_sub(disk_bytes / FREE_DISK_DIVISOR);
+        Ok(PlanLimits {
+            rows_max: limits.rows_max.min(rows_max),
+            bytes_max: limits.bytes_max.min(free_bytes),
+            ..limits
+        })
+    }
+}
+
+impl State {
+    /// Whether several segments with graphs exist, the background is not working on them, and it will not seal more rows.
+    fn can_merge_at_rest(&self, options: &Options) -> bool {
+        let is_idle = self.busy.is_empty() && self.frozen.is_empty() && !self.is_worth_sealing(options);
+        is_idle && self.has_graphs() && self.sealed.len() > 1
+    }
+}

@@ -1,0 +1,76 @@
+//! Tests that few graphs remain: new rows extend a graph of similar size, and all segments are merged when writes pause.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::*;
+
+/// Writes and seals records with these keys.
+fn write(store: &Store, index: LogIndex, keys: Range<u64>) {
+    let record = |key: u64| Record::new(key).vector("a", TestRandom::new(key + 1).floats(DIMS));
+    store.upsert(index, rows(&keys.map(record).collect::<Vec<_>>())).unwrap();
+    store.publish(index);
+    assert!(store.freeze(index, Vec::new()));
+    store.seal().unwrap();
+}
+
+/// Builds the next graph, and returns the number of rows that were inserted into it.
+fn build(store: &Store) -> u64 {
+    let progress = Progress::new();
+    assert!(store.build_graph(&progress).unwrap());
+    progress.done()
+}
+
+#[test]
+fn new_rows_extend_graph_of_similar_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open(dir.path());
+    write(&store, 1, 0..300);
+    assert_eq!(build(&store), 300);
+    write(&store, 2, 300..350);
+    assert_eq!((build(&store), store.status().segments), (50, 1));
+    write(&store, 3, 350..380);
+    assert_eq!((build(&store), store.status().segments), (30, 2), "the old graph is too large to copy it");
+    store.delete(4, &[7.into()]).unwrap();
+    store.publish(4);
+    write(&store, 5, 380..500);
+    assert_eq!(
+        (build(&store), store.status().segments),
+        (150, 1),
+        "extends the graph despite the deleted row"
+    );
+    assert_eq!(store.status().records, 499);
+    store.verify().unwrap();
+}
+
+#[test]
+fn one_graph_remains_at_rest() {
+    const PAUSE: Duration = Duration::from_secs(2);
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open(dir.path());
+    let merge = |pause, memory_max| {
+        let progress = Progress::new();
+        (store.merge_at_rest(pause, memory_max, &progress).unwrap(), progress.done())
+    };
+    let nothing = (RestOutcome::NotNeeded, 0);
+    assert_eq!(merge(PAUSE, u64::MAX), nothing, "the store is empty");
+    write(&store, 1, 0..300);
+    assert_eq!(merge(PAUSE, u64::MAX), nothing, "the graph is missing");
+    build(&store);
+    assert_eq!(merge(PAUSE, u64::MAX), nothing, "there is one segment");
+    write(&store, 2, 300..330);
+    build(&store);
+    write(&store, 3, 330..340);
+    assert_eq!(merge(PAUSE / 2, u64::MAX), (RestOutcome::Waiting(PAUSE), 0));
+    assert_eq!(merge(PAUSE, 0), (RestOutcome::LacksResources, 0));
+    let merged = merge(PAUSE, u64::MAX);
+    assert_eq!(merged, (RestOutcome::Merged, 40), "only the rows of the smaller segments are inserted");
+    let (status, view) = (store.status(), store.view());
+    assert_eq!((status.segments, status.records, status.unindexed_vectors), (1, 340, 0));
+    assert!(view.segments().all(|segment| segment.is_indexed("a")));
+    assert_eq!(merge(PAUSE, u64::MAX), nothing);
+    store.verify().unwrap();
+    drop((view, store));
+    let (store, _) = open(dir.path());
+    assert_eq!((store.status().segments, store.status().records), (1, 340));
+}

@@ -1,0 +1,151 @@
+//! Calls of Flotilla's own services within the process. Each call has the identity and the deadline of the request that causes it, so access
+//! rights, tenants, limits and slow-query logs apply as to a gRPC call.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Rights, check_port};
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::passed::records_server::Records;
+use flotilla_proto::passed::search_server::Search;
+use flotilla_proto::v1::cluster_server::Cluster;
+use flotilla_proto::v1::collections_server::Collections;
+use flotilla_proto::{call_timeout, passed, v1};
+use flotilla_router::PublicApi;
+use flotilla_router::placement::CollectionView;
+use tokio::time::Instant;
+use tonic::{Request, Status};
+
+use crate::failure::Failure;
+
+/// The authenticated caller of a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    pub(crate) authenticator: Arc<dyn Authenticator>,
+    pub(crate) caller: Arc<Caller>,
+}
+
+/// Flotilla's services, as the caller of one request may use them.
+#[derive(Clone, Debug)]
+pub(crate) struct Backend {
+    api: PublicApi,
+    identity: Option<Identity>,
+    /// The deadline for the whole request. `None`: each call has the default timeout of the router.
+    deadline: Option<Instant>,
+    coverage: Arc<LastCoverage>,
+}
+
+/// The number of partitions that the last response needed, and the number of those that answered.
+#[derive(Debug, Default)]
+pub(crate) struct LastCoverage(AtomicU64);
+
+impl LastCoverage {
+    fn set(&self, coverage: Option<&v1::Coverage>) {
+        if let Some(coverage) = coverage {
+            let numbers =
+                (u64::from(coverage.partitions_answered) << 32) | u64::from(coverage.partitions_total);
+            self.0.store(numbers, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the value of the header, or `None` if no call needed a partition.
+    pub(crate) fn header(&self) -> Option<String> {
+        let numbers = self.0.load(Ordering::Relaxed);
+        let (answered, total) = (numbers >> 32, numbers & u64::from(u32::MAX));
+        (total > 0).then(|| format!("{answered}/{total}"))
+    }
+}
+
+/// Implements the calls. Each line contains the name of the function, the service and its method, and the messages. `coverage` records the
+/// coverage of the response.
+macro_rules! impl_calls {
+    ($($name:ident = $service:ident :: $method:ident, $path:literal, $request:ty => $response:ty $(, $coverage:ident)?;)*) => {
+        impl Backend {
+            $(pub(crate) async fn $name(&self, message: $request) -> Result<$response, Failure> {
+                let response = $service::$method(&self.api, self.request($path, message)?).await?.into_inner();
+                $(self.coverage.set(response.$coverage.as_ref());)?
+                Ok(response)
+            })*
+        }
+    };
+}
+
+impl_calls! {
+    create_collection = Collections::create, "flotilla.v1.Collections/Create",
+        v1::CreateCollectionRequest => v1::CreateCollectionResponse;
+    collection_status = Collections::get, "flotilla.v1.Collections/Get",
+        v1::GetCollectionRequest => v1::GetCollectionResponse;
+    list_collections = Collections::list, "flotilla.v1.Collections/List",
+        v1::ListCollectionsRequest => v1::ListCollectionsResponse;
+    update_collection = Collections::update, "flotilla.v1.Collections/Update",
+        v1::UpdateCollectionRequest => v1::UpdateCollectionResponse;
+    delete_collection = Collections::delete, "flotilla.v1.Collections/Delete",
+        v1::DeleteCollectionRequest => v1::DeleteCollectionResponse;
+    describe_cluster = Cluster::describe, "flotilla.v1.Cluster/Describe", v1::DescribeRequest => v1::DescribeResponse;
+    upsert = Records::upsert, "flotilla.v1.Records/Upsert", passed::UpsertRequest => v1::UpsertResponse, coverage;
+    get = Records::get, "flotilla.v1.Records/Get", v1::GetRequest => passed::GetResponse, coverage;
+    delete = Records::delete, "flotilla.v1.Records/Delete", v1::DeleteRequest => v1::DeleteResponse, coverage;
+    patch = Records::patch, "flotilla.v1.Records/Patch", v1::PatchRequest => v1::PatchResponse, coverage;
+    scan = Records::scan, "flotilla.v1.Records/Scan", v1::ScanRequest => passed::ScanResponse, coverage;
+    count = Records::count, "flotilla.v1.Records/Count", v1::CountRequest => v1::CountResponse, coverage;
+    aggregate = Records::aggregate, "flotilla.v1.Records/Aggregate",
+        v1::AggregateRequest => v1::AggregateResponse, coverage;
+    search = Search::search, "flotilla.v1.Search/Search", v1::SearchRequest => passed::SearchResponse, coverage;
+    search_batch = Search::search_batch, "flotilla.v1.Search/SearchBatch",
+        v1::SearchBatchRequest => passed::SearchBatchResponse;
+}
+
+impl Backend {
+    pub(crate) fn new(
+        api: PublicApi,
+        identity: Option<Identity>,
+        deadline: Option<Instant>,
+        coverage: Arc<LastCoverage>,
+    ) -> Backend {
+        Backend { api, identity, deadline, coverage }
+    }
+
+    /// Returns the schema of a collection with this stored name. Calls no node.
+    pub(crate) async fn collection(&self, stored_name: &str) -> Result<CollectionView, Failure> {
+        let message = v1::GetCollectionRequest { name: stored_name.to_owned() };
+        Ok(self.api.collection(self.request("flotilla.v1.Collections/Get", message)?).await?)
+    }
+
+    fn request<M>(&self, method: &str, message: M) -> Result<Request<M>, Status> {
+        let mut request = match self.deadline {
+            None => Request::new(message),
+            Some(deadline) => {
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                if remaining.is_zero() {
+                    let reason = "deadline exceeded before the whole request was processed";
+                    return Err(ApiError::DeadlineExceeded(reason.to_owned()).into());
+                }
+                call_timeout::request(message, remaining)
+            }
+        };
+        if let Some(Identity { authenticator, caller }) = &self.identity {
+            let (method, right) = check_port(method, Rights::DATA)?;
+            let call = AuthorizedCall::new(authenticator, caller.clone(), method, right)?;
+            request.extensions_mut().insert(call);
+        }
+        Ok(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coverage_header_contains_both_numbers() {
+        let coverage = LastCoverage::default();
+        assert_eq!(coverage.header(), None);
+        coverage.set(Some(&v1::Coverage {
+            partitions_total: 4,
+            partitions_answered: 3,
+            ..Default::default()
+        }));
+        coverage.set(None);
+        assert_eq!(coverage.header().as_deref(), Some("3/4"));
+    }
+}

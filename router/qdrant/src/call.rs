@@ -1,0 +1,164 @@
+//! A call of the REST API: its path, its parameters and its body. The gRPC API makes the same calls.
+
+use std::sync::{Mutex, PoisonError};
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode};
+use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::backend::Backend;
+use crate::body::{BodyReader, parse_blocking, parse_in_place};
+use crate::body_value::BodyValue;
+use crate::failure::Failure;
+use crate::target::TargetCollection;
+
+/// A call of an identified caller that may use the endpoint.
+pub(crate) struct RestCall {
+    pub(crate) backend: Backend,
+    /// The variable parts of the path, for example the name of the collection.
+    pub(crate) path: Vec<String>,
+    pub(crate) parameters: Parameters,
+    pub(crate) headers: HeaderMap,
+    /// In a mutex, because other threads must not share a body. Nothing waits for it.
+    pub(crate) body: Mutex<CallBody>,
+    pub(crate) reader: BodyReader,
+}
+
+/// The body of a call.
+pub(crate) enum CallBody {
+    /// In JSON.
+    Json(Body),
+    /// From a gRPC message of this size in bytes.
+    Message(BodyValue, usize),
+}
+
+impl RestCall {
+    /// Returns a variable part of the path.
+    pub(crate) fn path_part(&self, index: usize) -> &str {
+        self.path.get(index).map_or("", String::as_str)
+    }
+
+    /// Opens the collection that the path names.
+    pub(crate) async fn collection(&self) -> Result<TargetCollection, Failure> {
+        TargetCollection::open(&self.backend, self.path_part(0)).await
+    }
+
+    /// Reads and parses the body of a call that writes no vectors.
+    pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
+        match self.take_body() {
+            CallBody::Json(body) => self.reader.read(&self.headers, body, MESSAGE_BYTES_MAX).await?.parse(),
+            CallBody::Message(value, bytes) => parse_in_place(bytes, || Ok(T::deserialize(value)?)),
+        }
+    }
+
+    /// Reads and parses a body that can be large.
+    pub(crate) async fn json_with<S, T>(&mut self, seed: S) -> Result<T, Failure>
+    where
+        S: for<'de> DeserializeSeed<'de, Value = T> + Send + 'static,
+        T: Send + 'static,
+    {
+        match self.take_body() {
+            CallBody::Json(body) => {
+                self.reader.read(&self.headers, body, usize::MAX).await?.parse_with(seed).await
+            }
+            CallBody::Message(value, bytes) => {
+                parse_blocking(bytes, move || Ok(seed.deserialize(value)?)).await
+            }
+        }
+    }
+
+    fn take_body(&mut self) -> CallBody {
+        let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(body, CallBody::Message(BodyValue::Null, 0))
+    }
+
+    /// The result of a write.
+    pub(crate) fn written(&self) -> UpdateResult {
+        UpdateResult::new(self.parameters.waits)
+    }
+}
+
+/// A shard key in a request. It must be absent or null, because Flotilla has no shard keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NoShardKey;
+
+impl<'de> Deserialize<'de> for NoShardKey {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<NoShardKey, D::Error> {
+        match Option::<IgnoredAny>::deserialize(deserializer)? {
+            None => Ok(NoShardKey),
+            Some(_) => Err(D::Error::custom("Flotilla does not support `shard_key`")),
+        }
+    }
+}
+
+/// The result of a write. Flotilla always commits a write before it responds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct UpdateResult {
+    operation_id: u64,
+    status: &'static str,
+}
+
+impl UpdateResult {
+    /// `is_completed`: whether the client asked for a completed write. Clients check this status.
+    pub(crate) fn new(is_completed: bool) -> UpdateResult {
+        UpdateResult { operation_id: 0, status: if is_completed { "completed" } else { "acknowledged" } }
+    }
+}
+
+/// The parameters after the path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Parameters {
+    /// Whether the client waits until a write is completed.
+    pub(crate) waits: bool,
+    /// In seconds.
+    pub(crate) timeout: Option<u64>,
+}
+
+impl Parameters {
+    /// Parses the parameters. Ignores `ordering` and `consistency`, because Flotilla always provides the strongest of them.
+    pub(crate) fn parse(query: &str) -> Result<Parameters, Failure> {
+        let mut parameters = Parameters::default();
+        for (name, value) in query.split('&').filter_map(|parameter| parameter.split_once('=')) {
+            let invalid = |expected: &str| {
+                let text = format!(
+                    "Deserialize error in query parameters: {name}: expected {expected}, got {value:?}"
+                );
+                Failure::new(StatusCode::BAD_REQUEST, text)
+            };
+            match name {
+                "wait" => parameters.waits = value.parse().map_err(|_| invalid("true or false"))?,
+                "timeout" => match value.parse::<u64>().map_err(|_| invalid("a number of seconds"))? {
+                    0 => {
+                        let text = "Validation error in query parameters: [timeout: value 0 invalid, must be 1 or larger]";
+                        return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, text));
+                    }
+                    seconds => parameters.timeout = Some(seconds),
+                },
+                _ => {}
+            }
+        }
+        Ok(parameters)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_parsed() {
+        let parsed = |query| Parameters::parse(query).map_err(|failure| failure.code.as_u16());
+        assert_eq!(parsed(""), Ok(Parameters::default()));
+        assert_eq!(
+            parsed("wait=true&ordering=weak&timeout=5"),
+            Ok(Parameters { waits: true, timeout: Some(5) })
+        );
+        assert_eq!(parsed("wait=false&consistency=majority&x"), Ok(Parameters::default()));
+        assert_eq!(
+            (parsed("wait=yes"), parsed("timeout=-1"), parsed("timeout=0")),
+            (Err(400), Err(400), Err(422))
+        );
+    }
+}

@@ -1,0 +1,442 @@
+//! Collections: list, create, describe, update and delete.
+//!
+//! Flotilla chooses the storage, the optimization and the number of replicas itself. Settings for them are accepted without an effect.
+
+use std::collections::BTreeMap;
+
+use flotilla_proto::limits::{EF_MAX, M_RANGE};
+use flotilla_proto::schema::{Datatype, Distance, FieldType, VectorForm, VectorSpec};
+use flotilla_proto::v1;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::answer::Answer;
+use crate::call::RestCall;
+use crate::failure::Failure;
+use crate::names::{shown_collection, shown_vector, stored_vector};
+use crate::target::collection_name;
+
+/// The description of a new collection.
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct NewCollection {
+    vectors: Option<VectorConfigs>,
+    sparse_vectors: Option<BTreeMap<String, SparseVectorConfig>>,
+    shard_number: Option<u32>,
+    sharding_method: Option<String>,
+    replication_factor: Option<u32>,
+    hnsw_config: Option<HnswConfig>,
+    quantization_config: Option<Value>,
+    metadata: Option<Value>,
+}
+
+/// One vector without a name, or vectors by name.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+enum VectorConfigs {
+    Unnamed(VectorConfig),
+    Named(BTreeMap<String, VectorConfig>),
+}
+
+#[derive(Debug, Deserialize)]
+struct VectorConfig {
+    size: u32,
+    distance: DistanceName,
+    hnsw_config: Option<HnswConfig>,
+    quantization_config: Option<Value>,
+    datatype: Option<DatatypeName>,
+    multivector_config: Option<Value>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum DistanceName {
+    Cosine,
+    Euclid,
+    Dot,
+    Manhattan,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum DatatypeName {
+    Float32,
+    Uint8,
+    Float16,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct SparseVectorConfig {
+    modifier: Option<Modifier>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Modifier {
+    None,
+    Idf,
+}
+
+/// The settings of a graph that Flotilla also has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+struct HnswConfig {
+    m: Option<u32>,
+    ef_construct: Option<u32>,
+}
+
+pub(crate) async fn list(call: RestCall) -> Result<Answer, Failure> {
+    let collections = call.backend.list_collections(v1::ListCollectionsRequest {}).await?.collections;
+    let names = collections.iter().filter_map(|collection| Some(&collection.spec.as_ref()?.name));
+    let names: Vec<Value> = names.map(|name| json!({"name": shown_collection(name)})).collect();
+    Answer::json(&json!({"collections": names}))
+}
+
+pub(crate) async fn exists(call: RestCall) -> Result<Answer, Failure> {
+    let exists = match call.collection().await {
+        Ok(_) => true,
+        Err(failure) if failure.is_not_found() => false,
+        Err(failure) => return Err(failure),
+    };
+    Answer::json(&json!({"exists": exists}))
+}
+
+/// There are no aliases yet.
+pub(crate) async fn aliases(call: RestCall) -> Result<Answer, Failure> {
+    if !call.path.is_empty() {
+        call.collection().await?;
+    }
+    Answer::json(&json!({"aliases": []}))
+}
+
+pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
+    let name = collection_name(call.path_part(0))?;
+    let mut spec = call.json::<NewCollection>().await?.into_spec(name)?;
+    let request = |spec: &v1::CollectionSpec| v1::CreateCollectionRequest { spec: Some(spec.clone()) };
+    let created = call.backend.create_collection(request(&spec)).await;
+    match created {
+        // Qdrant accepts more replicas than the cluster has nodes.
+        Err(failure) if spec.replication_factor > 1 && failure.text.contains("replication_factor") => {
+            spec.replication_factor = 0;
+            call.backend.create_collection(request(&spec)).await?;
+        }
+        created => drop(created?),
+    }
+    Answer::json(&true)
+}
+
+/// All settings that this request can change are hints.
+pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
+    #[derive(Deserialize)]
+    struct CollectionChange {
+        metadata: Option<Value>,
+    }
+    call.collection().await?;
+    let CollectionChange { metadata } = call.json().await?;
+    check_metadata(metadata.as_ref())?;
+    Answer::json(&true)
+}
+
+pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
+    let name = collection_name(call.path_part(0))?;
+    match call.backend.delete_collection(v1::DeleteCollectionRequest { name }).await {
+        Ok(_) => Answer::json(&true),
+        Err(failure) if failure.is_not_found() => Answer::json(&false),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn check_metadata(metadata: Option<&Value>) -> Result<(), Failure> {
+    match metadata {
+        None | Some(Value::Null) => Ok(()),
+        Some(Value::Object(members)) if members.is_empty() => Ok(()),
+        Some(_) => Err(Failure::unsupported("The metadata of collections are")),
+    }
+}
+
+impl NewCollection {
+    fn into_spec(self, name: String) -> Result<v1::CollectionSpec, Failure> {
+        check_metadata(self.metadata.as_ref())?;
+        if self.sharding_method.is_some_and(|method| method != "auto") {
+            return Err(Failure::unsupported("Shard keys (`sharding_method`) are"));
+        }
+        let (default_hnsw, default_quantization) = (self.hnsw_config, self.quantization_config);
+        let dense = match self.vectors {
+            None => BTreeMap::new(),
+            Some(VectorConfigs::Unnamed(config)) => BTreeMap::from([(String::new(), config)]),
+            Some(VectorConfigs::Named(configs)) => configs,
+        };
+        let mut vectors = BTreeMap::new();
+        for (name, config) in dense {
+            let params = config.into_params(&name, default_hnsw, default_quantization.as_ref())?;
+            vectors.insert(stored_vector(&name, false).into_owned(), params);
+        }
+        for (name, SparseVectorConfig { modifier }) in self.sparse_vectors.unwrap_or_default() {
+            let stored = stored_vector(&name, modifier == Some(Modifier::Idf)).into_owned();
+            if vectors.insert(stored, sparse_params()).is_some() {
+                return Err(Failure::bad_input(format!("two vectors have the name `{name}`")));
+            }
+        }
+        Ok(v1::CollectionSpec {
+            name,
+            vectors,
+            partitions: self.shard_number.unwrap_or(0),
+            replication_factor: self
+                .replication_factor
+                .filter(|factor| matches!(factor, 1..=3 | 5))
+                .unwrap_or(0),
+            ..Default::default()
+        })
+    }
+}
+
+fn sparse_params() -> v1::VectorParams {
+    let (kind, distance) = (v1::VectorKind::Sparse.into(), v1::Distance::Dot.into());
+    v1::VectorParams { kind, distance, ..Default::default() }
+}
+
+impl VectorConfig {
+    fn into_params(
+        self,
+        name: &str,
+        default_hnsw: Option<HnswConfig>,
+        default_quantization: Option<&Value>,
+    ) -> Result<v1::VectorParams, Failure> {
+        let member = if name.is_empty() { "vectors.size".to_owned() } else { format!("vectors.{name}.size") };
+        if self.size == 0 || self.size > flotilla_proto::limits::DIMS_MAX {
+            let reason = format!(
+                "value {} invalid, must be from 1 to {}",
+                self.size,
+                flotilla_proto::limits::DIMS_MAX
+            );
+            return Err(Failure::invalid(&member, reason));
+        }
+        let distance = match self.distance {
+            DistanceName::Cosine => v1::Distance::Cosine,
+            DistanceName::Euclid => v1::Distance::Euclidean,
+            DistanceName::Dot => v1::Distance::Dot,
+            DistanceName::Manhattan => v1::Distance::Manhattan,
+        };
+        let datatype = match self.datatype {
+            None | Some(DatatypeName::Float32) => v1::Datatype::F32,
+            // 16 bits represent the integers up to 255 exactly.
+            Some(DatatypeName::Uint8 | DatatypeName::Float16) => v1::Datatype::F16,
+        };
+        let kind =
+            if self.multivector_config.is_some() { v1::VectorKind::Multi } else { v1::VectorKind::Dense };
+        let hnsw = HnswConfig::merge(self.hnsw_config, default_hnsw)?;
+        let quantization = quantization(self.quantization_config.as_ref().or(default_quantization))?;
+        let is_graph = hnsw.is_some() || quantization != v1::Quantization::Unspecified;
+        let index = if is_graph { v1::IndexKind::Hnsw } else { v1::IndexKind::Unspecified };
+        Ok(v1::VectorParams {
+            dims: self.size,
+            distance: distance.into(),
+            index: index.into(),
+            hnsw,
+            quantization: quantization.into(),
+            datatype: datatype.into(),
+            kind: kind.into(),
+            ..Default::default()
+        })
+    }
+}
+
+impl HnswConfig {
+    /// Returns the parameters of the graph. `m` is 0 in collections with a graph for each tenant, or during a bulk load. Flotilla then uses
+    /// its default, because its filtered search needs no such graphs.
+    fn merge(
+        own: Option<HnswConfig>,
+        default: Option<HnswConfig>,
+    ) -> Result<Option<v1::HnswParams>, Failure> {
+        let (own, default) = (own.unwrap_or_default(), default.unwrap_or_default());
+        let (m, ef_construct) = (own.m.or(default.m).unwrap_or(0), own.ef_construct.or(default.ef_construct));
+        if ef_construct.is_some_and(|ef| ef < 4) {
+            let reason = format!("value {} invalid, must be 4 or larger", ef_construct.unwrap_or(0));
+            return Err(Failure::invalid("hnsw_config.ef_construct", reason));
+        }
+        let params = v1::HnswParams {
+            m: if m == 0 { 0 } else { m.clamp(M_RANGE.0, M_RANGE.1) },
+            ef_construction: ef_construct.unwrap_or(0).min(EF_MAX),
+            ..Default::default()
+        };
+        Ok(Some(params).filter(|params| params.m > 0 || params.ef_construction > 0))
+    }
+}
+
+fn quantization(config: Option<&Value>) -> Result<v1::Quantization, Failure> {
+    let has = |kind: &str| config.is_some_and(|config| config.get(kind).is_some());
+    match config {
+        None | Some(Value::Null) => Ok(v1::Quantization::Unspecified),
+        Some(_) if has("scalar") => Ok(v1::Quantization::Scalar),
+        Some(_) if has("product") => Ok(v1::Quantization::Product),
+        Some(_) if has("binary") => Ok(v1::Quantization::Binary),
+        Some(config) => Err(Failure::unsupported(format!("The quantization {config} is"))),
+    }
+}
+
+/// Describes a collection. Clients require all members.
+pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let request = v1::GetCollectionRequest { name: collection.name.clone() };
+    let v1::GetCollectionResponse { collection: described, status } =
+        call.backend.collection_status(request).await?;
+    let status = status.unwrap_or_default();
+    let replicas = described.map_or(1, |collection| collection.replicas);
+    let payload_schema: BTreeMap<&String, Value> = collection
+        .fields
+        .iter()
+        // The index of a field covers all records.
+        .map(|(path, kind)| (path, json!({"data_type": index_type(*kind), "points": status.records})))
+        .collect();
+    let state = match status.coverage.as_ref() {
+        Some(coverage) if coverage.partitions_answered < coverage.partitions_total => "red",
+        _ if status.index_progress < 1.0 => "yellow",
+        _ => "green",
+    };
+    let (dense, sparse): (Vec<_>, Vec<_>) =
+        collection.vectors.iter().partition(|(_, vector)| vector.form != VectorForm::Sparse);
+    let hnsw = dense.iter().find_map(|(_, vector)| vector.index.hnsw().copied()).unwrap_or_default();
+    let vector_count = status.records * dense.len() as u64;
+    Answer::json(&json!({
+        "status": state,
+        "optimizer_status": "ok",
+        "indexed_vectors_count": vector_count.saturating_sub(status.unindexed_vectors),
+        "points_count": status.records,
+        "segments_count": status.segments.max(1),
+        "config": {
+            "params": {
+                "vectors": dense_configs(&dense),
+                "sparse_vectors": sparse_configs(&sparse),
+                "shard_number": collection.placement().partitions.len(),
+                "replication_factor": replicas.max(1),
+                "write_consistency_factor": replicas / 2 + 1,
+                "on_disk_payload": true,
+            },
+            "hnsw_config": {
+                "m": hnsw.m,
+                "ef_construct": hnsw.ef_construction,
+                "full_scan_threshold": 10_000,
+                "max_indexing_threads": 0,
+            },
+            "optimizer_config": {
+                "deleted_threshold": 0.2,
+                "vacuum_min_vector_number": 1_000,
+                "default_segment_number": 0,
+                "flush_interval_sec": 5,
+            },
+            "wal_config": {"wal_capacity_mb": 32, "wal_segments_ahead": 0},
+        },
+        "payload_schema": payload_schema,
+    }))
+}
+
+/// Returns the single configuration of a vector without a name, or the configurations by name. Clients distinguish both forms.
+fn dense_configs(dense: &[(&String, &VectorSpec)]) -> Value {
+    let config = |spec: &VectorSpec| {
+        let distance = match spec.distance {
+            Distance::Cosine => DistanceName::Cosine,
+            Distance::Euclidean => DistanceName::Euclid,
+            Distance::Dot => DistanceName::Dot,
+            // Qdrant has no vectors of bits. Both distances are sums of differences.
+            Distance::Manhattan | Distance::Hamming => DistanceName::Manhattan,
+        };
+        let mut config = json!({"size": spec.dims, "distance": distance});
+        if spec.form.datatype() != Datatype::F32 {
+            config["datatype"] = json!(DatatypeName::Float16);
+        }
+        if matches!(spec.form, VectorForm::Multi(_)) {
+            config["multivector_config"] = json!({"comparator": "max_sim"});
+        }
+        config
+    };
+    match dense {
+        [(stored, spec)] if shown_vector(stored).0.is_empty() => config(spec),
+        dense => {
+            dense.iter().map(|(stored, spec)| (shown_vector(stored).0.into_owned(), config(spec))).collect()
+        }
+    }
+}
+
+fn sparse_configs(sparse: &[(&String, &VectorSpec)]) -> Value {
+    let config = |(stored, _): &(&String, &VectorSpec)| {
+        let (name, has_idf) = shown_vector(stored);
+        (name.into_owned(), if has_idf { json!({"modifier": "idf"}) } else { json!({}) })
+    };
+    sparse.iter().map(config).collect()
+}
+
+/// Returns the type of a payload index in Qdrant.
+fn index_type(kind: FieldType) -> &'static str {
+    if kind.is_text() { "text" } else { kind.name() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(json: Value) -> Result<v1::CollectionSpec, Failure> {
+        serde_json::from_value::<NewCollection>(json)?.into_spec("docs".to_owned())
+    }
+
+    #[test]
+    fn clients_create_collections() {
+        let created = spec(json!({
+            "vectors": {"size": 4, "distance": "Cosine", "on_disk": false},
+            "sparse_vectors": {"bm25": {"modifier": "idf"}, "plain": {}},
+            "replication_factor": 2,
+        }));
+        let created = created.unwrap();
+        let names: Vec<&String> = created.vectors.keys().collect();
+        assert_eq!(names, ["default", "plain", "q--bm25.idf"]);
+        assert_eq!((created.vectors["default"].dims, created.replication_factor), (4, 2));
+        assert_eq!(created.vectors["plain"], sparse_params());
+
+        let multitenant = spec(json!({
+            "vectors": {"image": {"size": 8, "distance": "Euclid", "datatype": "uint8", "multivector_config": {"comparator": "max_sim"}}},
+            "hnsw_config": {"m": 0, "payload_m": 16, "ef_construct": 100},
+            "quantization_config": {"binary": {"always_ram": true}},
+        }));
+        let image = multitenant.unwrap().vectors.remove("image").unwrap();
+        let hnsw = Some(v1::HnswParams { ef_construction: 100, ..Default::default() });
+        assert_eq!((image.hnsw, image.quantization), (hnsw, v1::Quantization::Binary.into()));
+        assert_eq!((image.kind, image.datatype), (v1::VectorKind::Multi.into(), v1::Datatype::F16.into()));
+        assert!(spec(json!({})).unwrap().vectors.is_empty());
+    }
+
+    #[test]
+    fn invalid_and_unsupported_settings_are_rejected() {
+        let vectors = json!({"size": 4, "distance": "Dot"});
+        for (json, code, text) in [
+            (json!({"vectors": {"size": 0, "distance": "Dot"}}), 422, "vectors.size: value 0 invalid"),
+            (json!({"vectors": {"size": 4, "distance": "Hamming"}}), 400, "Format error"),
+            (
+                json!({"vectors": vectors, "hnsw_config": {"ef_construct": 0}}),
+                422,
+                "hnsw_config.ef_construct",
+            ),
+            (json!({"vectors": vectors, "sharding_method": "custom"}), 501, "Shard keys"),
+            (json!({"vectors": vectors, "metadata": {"a": 1}}), 501, "metadata"),
+            (json!({"vectors": vectors, "quantization_config": {"turbo": {}}}), 501, "quantization"),
+            (json!({"vectors": {"a": vectors}, "sparse_vectors": {"a": {}}}), 400, "two vectors"),
+        ] {
+            let failure = spec(json.clone()).unwrap_err();
+            assert_eq!(failure.code.as_u16(), code, "{json}: {failure:?}");
+            assert!(failure.text.contains(text), "{json}: {failure:?}");
+        }
+    }
+
+    #[test]
+    fn vectors_are_described_as_clients_expect() {
+        let plain = VectorSpec::new(4, Distance::Cosine, Default::default());
+        let (unnamed, named) = ("default".to_owned(), "image".to_owned());
+        let config = json!({"size": 4, "distance": "Cosine"});
+        assert_eq!(dense_configs(&[(&unnamed, &plain)]), config);
+        assert_eq!(dense_configs(&[(&named, &plain)]), json!({"image": config}));
+        assert_eq!(
+            dense_configs(&[(&unnamed, &plain), (&named, &plain)]),
+            json!({"": config, "image": config})
+        );
+        assert_eq!(dense_configs(&[]), json!({}));
+        assert_eq!(
+            sparse_configs(&[(&"q--bm25.idf".to_owned(), &plain)]),
+            json!({"bm25": {"modifier": "idf"}})
+        );
+    }
+}

@@ -1,0 +1,325 @@
+//! The endpoints of the API, each with the right that it requires.
+//!
+//! The server identifies the caller and checks its right before it reads the body. The services of Flotilla then check the caller's right
+//! on the collection.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::{HeaderValue, Method, StatusCode};
+use axum::response::Response;
+use axum::routing::any;
+use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Right};
+use flotilla_proto::api_error::ApiError;
+use flotilla_router::PublicApi;
+use futures::future::BoxFuture;
+use percent_encoding::percent_decode_str;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::answer::{Answer, COVERAGE};
+use crate::backend::{Backend, Identity, LastCoverage};
+use crate::body::BodyReader;
+use crate::call::{CallBody, Parameters, RestCall};
+use crate::failure::Failure;
+use crate::{cluster, collections, facet, payload_index, points_read, points_write, query, scroll};
+
+use Right::{Admin, Open, Read, Write};
+
+/// Longest timeout that a client can set. The router has a lower limit for each call.
+const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+
+type Handler = fn(RestCall) -> BoxFuture<'static, Result<Answer, Failure>>;
+
+/// An endpoint. A part of the path in braces is variable.
+pub(crate) struct Endpoint {
+    /// The method and the path.
+    name: &'static str,
+    pub(crate) right: Right,
+    pub(crate) answer: Handler,
+}
+
+const fn endpoint(name: &'static str, right: Right, answer: Handler) -> Endpoint {
+    Endpoint { name, right, answer }
+}
+
+/// All endpoints, the most frequent ones first. Of two endpoints that match a path, the first one is used.
+const ENDPOINTS: &[Endpoint] = &[
+    endpoint("POST /collections/{name}/points/query", Read, |call| Box::pin(query::query(call))),
+    endpoint("POST /collections/{name}/points/query/batch", Read, |call| Box::pin(query::query_batch(call))),
+    endpoint("POST /collections/{name}/points/search", Read, |call| Box::pin(query::search(call))),
+    endpoint("POST /collections/{name}/points/search/batch", Read, |call| {
+        Box::pin(query::search_batch(call))
+    }),
+    endpoint("POST /collections/{name}/points/query/groups", Read, |call| {
+        Box::pin(query::query_groups(call))
+    }),
+    endpoint("POST /collections/{name}/points/search/groups", Read, |call| {
+        Box::pin(query::search_groups(call))
+    }),
+    endpoint("POST /collections/{name}/points/recommend", Read, |call| Box::pin(query::recommend(call))),
+    endpoint("POST /collections/{name}/points/recommend/batch", Read, |call| {
+        Box::pin(query::recommend_batch(call))
+    }),
+    endpoint("POST /collections/{name}/points/recommend/groups", Read, |call| {
+        Box::pin(query::recommend_groups(call))
+    }),
+    endpoint("POST /collections/{name}/points/discover", Read, |call| Box::pin(query::discover(call))),
+    endpoint("POST /collections/{name}/points/discover/batch", Read, |call| {
+        Box::pin(query::discover_batch(call))
+    }),
+    endpoint("POST /collections/{name}/points/search/matrix/pairs", Read, |call| {
+        Box::pin(query::matrix_pairs(call))
+    }),
+    endpoint("POST /collections/{name}/points/search/matrix/offsets", Read, |call| {
+        Box::pin(query::matrix_offsets(call))
+    }),
+    endpoint("PUT /collections/{name}/points", Write, |call| Box::pin(points_write::upsert(call))),
+    endpoint("POST /collections/{name}/points", Read, |call| Box::pin(points_read::retrieve(call))),
+    endpoint("POST /collections/{name}/points/scroll", Read, |call| Box::pin(scroll::scroll(call))),
+    endpoint("POST /collections/{name}/points/count", Read, |call| Box::pin(points_read::count(call))),
+    endpoint("POST /collections/{name}/facet", Read, |call| Box::pin(facet::facet(call))),
+    endpoint("POST /collections/{name}/points/delete", Write, |call| Box::pin(points_write::delete(call))),
+    endpoint("POST /collections/{name}/points/batch", Write, |call| Box::pin(points_write::batch(call))),
+    endpoint("PUT /collections/{name}/points/vectors", Write, |call| {
+        Box::pin(points_write::update_vectors(call))
+    }),
+    endpoint("POST /collections/{name}/points/vectors/delete", Write, |call| {
+        Box::pin(points_write::delete_vectors(call))
+    }),
+    endpoint("POST /collections/{name}/points/payload", Write, |call| {
+        Box::pin(points_write::set_payload(call))
+    }),
+    endpoint("PUT /collections/{name}/points/payload", Write, |call| {
+        Box::pin(points_write::overwrite_payload(call))
+    }),
+    endpoint("POST /collections/{name}/points/payload/delete", Write, |call| {
+        Box::pin(points_write::delete_payload(call))
+    }),
+    endpoint("POST /collections/{name}/points/payload/clear", Write, |call| {
+        Box::pin(points_write::clear_payload(call))
+    }),
+    endpoint("GET /collections/{name}/points/{id}", Read, |call| Box::pin(points_read::get(call))),
+    endpoint("GET /collections", Read, |call| Box::pin(collections::list(call))),
+    endpoint("GET /collections/{name}", Read, |call| Box::pin(collections::get(call))),
+    endpoint("GET /collections/{name}/exists", Read, |call| Box::pin(collections::exists(call))),
+    endpoint("PUT /collections/{name}", Admin, |call| Box::pin(collections::create(call))),
+    endpoint("PATCH /collections/{name}", Admin, |call| Box::pin(collections::update(call))),
+    endpoint("DELETE /collections/{name}", Admin, |call| Box::pin(collections::delete(call))),
+    endpoint("PUT /collections/{name}/index", Admin, |call| Box::pin(payload_index::create(call))),
+    endpoint("DELETE /collections/{name}/index/{field}", Admin, |call| Box::pin(payload_index::delete(call))),
+    endpoint("GET /collections/{name}/cluster", Read, |call| Box::pin(cluster::collection(call))),
+    endpoint("GET /collections/{name}/aliases", Read, |call| Box::pin(collections::aliases(call))),
+    endpoint("GET /aliases", Read, |call| Box::pin(collections::aliases(call))),
+    endpoint("GET /cluster", Read, |call| Box::pin(cluster::cluster(call))),
+    endpoint("GET /healthz", Open, |_| Box::pin(async { Ok(Answer::Text("healthz check passed")) })),
+];
+
+/// Endpoints of Qdrant that Flotilla does not have, each with the reason. Variable parts as in [`ENDPOINTS`]; `*` matches the rest.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("POST /collections/aliases", "Aliases are"),
+    ("* /collections/{name}/vectors/*", "New vectors of an existing collection are"),
+    ("* /collections/{name}/shards*", "Shard keys are"),
+    ("* /collections/{name}/cluster", "Moves of shards through this API are"),
+    ("* /collections/{name}/snapshots*", "Snapshots are"),
+    ("* /snapshots*", "Snapshots are"),
+    ("* /cluster*", "Changes of the cluster through this API are"),
+    ("* /telemetry", "Telemetry in Qdrant's format is"),
+    ("* /issues", "Reports of issues are"),
+    ("* /quotas*", "Quotas are"),
+];
+
+/// The paths that the port passes to the API.
+const ROUTES: &[&str] = &[
+    "/collections",
+    "/collections/{*rest}",
+    "/aliases",
+    "/cluster",
+    "/cluster/{*rest}",
+    "/snapshots",
+    "/snapshots/{*rest}",
+    "/telemetry",
+    "/issues",
+    "/quotas",
+    "/quotas/{*rest}",
+    "/healthz",
+];
+
+/// Answers the calls of the API.
+pub(crate) struct RestServer {
+    pub(crate) api: PublicApi,
+    pub(crate) authenticator: Option<Arc<dyn Authenticator>>,
+    pub(crate) reader: BodyReader,
+}
+
+/// Returns the routes of the API.
+pub(crate) fn routes(server: Arc<RestServer>) -> axum::Router {
+    let handler = move |request: Request| {
+        let server = server.clone();
+        async move { server.answer(request).await }
+    };
+    ROUTES.iter().fold(axum::Router::new(), |router, path| router.route(path, any(handler.clone())))
+}
+
+impl RestServer {
+    async fn answer(&self, request: Request) -> Response {
+        let (started, coverage) = (Instant::now(), Arc::new(LastCoverage::default()));
+        let mut response = match self.run(request, coverage.clone()).await {
+            Ok(answer) => answer.into_response(started),
+            Err(failure) => failure.into_response(started),
+        };
+        if let Some(value) = coverage.header().and_then(|value| HeaderValue::try_from(value).ok()) {
+            response.headers_mut().insert(COVERAGE, value);
+        }
+        response
+    }
+
+    async fn run(&self, request: Request, coverage: Arc<LastCoverage>) -> Result<Answer, Failure> {
+        let (endpoint, path) = find(request.method(), request.uri().path())?;
+        let identity = self.identify(endpoint.name, endpoint.right, &request)?;
+        let (head, body) = request.into_parts();
+        let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
+        let call = RestCall {
+            backend: self.backend(identity, parameters.timeout.map(Duration::from_secs), coverage),
+            path,
+            parameters,
+            headers: head.headers,
+            body: Mutex::new(CallBody::Json(body)),
+            reader: self.reader.clone(),
+        };
+        (endpoint.answer)(call).await
+    }
+
+    /// Identifies the caller of `method`, and checks that it has the right on any collection.
+    pub(crate) fn identify(
+        &self,
+        method: &'static str,
+        right: Right,
+        request: &Request,
+    ) -> Result<Option<Identity>, Status> {
+        let Some(authenticator) = self.authenticator.as_ref().filter(|_| right != Open) else {
+            return Ok(None);
+        };
+        let reject = |error: ApiError| {
+            let status = Status::from(error);
+            let outcome = status.code();
+            authenticator.record(&AuditRecord { caller: None, method, collection: None, outcome });
+            status
+        };
+        let caller = authenticator.caller(request.headers(), request.extensions()).map_err(reject)?;
+        let call = AuthorizedCall::new(authenticator, caller, method, right)?;
+        Ok(Some(Identity { authenticator: authenticator.clone(), caller: call.caller }))
+    }
+
+    /// Returns Flotilla's services for a caller. All calls together must end within the timeout.
+    pub(crate) fn backend(
+        &self,
+        identity: Option<Identity>,
+        timeout: Option<Duration>,
+        coverage: Arc<LastCoverage>,
+    ) -> Backend {
+        let deadline = timeout.map(|timeout| Instant::now() + timeout.min(TIMEOUT_MAX));
+        Backend::new(self.api.clone(), identity, deadline, coverage)
+    }
+}
+
+/// Returns the endpoint with this name.
+pub(crate) fn endpoint_named(name: &str) -> Option<&'static Endpoint> {
+    ENDPOINTS.iter().find(|endpoint| endpoint.name == name)
+}
+
+/// Returns the endpoint for a request, and the variable parts of the path.
+fn find(method: &Method, path: &str) -> Result<(&'static Endpoint, Vec<String>), Failure> {
+    let path = path.strip_suffix('/').unwrap_or(path);
+    let is_requested = |name: &str| match name.split_once(' ') {
+        Some((expected, pattern)) => {
+            (expected == method.as_str() || expected == "*") && matches_pattern(pattern, path)
+        }
+        None => false,
+    };
+    if let Some(endpoint) = ENDPOINTS.iter().find(|endpoint| is_requested(endpoint.name)) {
+        return Ok((endpoint, variable_parts(endpoint.name, path)));
+    }
+    if let Some((_, feature)) = UNSUPPORTED.iter().find(|(name, _)| is_requested(name)) {
+        return Err(Failure::unsupported(feature));
+    }
+    let has_path = |endpoint: &Endpoint| {
+        endpoint.name.split_once(' ').is_some_and(|(_, pattern)| matches_pattern(pattern, path))
+    };
+    if ENDPOINTS.iter().any(has_path) {
+        let text = format!("{path} does not support the method {method}");
+        return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, text));
+    }
+    Err(Failure::not_found(format!("the API has no path {path}")))
+}
+
+fn matches_pattern(pattern: &str, path: &str) -> bool {
+    let mut parts = path.split('/');
+    for expected in pattern.split('/') {
+        let Some(part) = parts.next() else { return false };
+        if let Some(start) = expected.strip_suffix('*') {
+            return part.starts_with(start);
+        }
+        if part != expected && !expected.starts_with('{') {
+            return false;
+        }
+    }
+    parts.next().is_none()
+}
+
+/// Returns the decoded parts of a path that are variable in the pattern.
+fn variable_parts(pattern: &str, path: &str) -> Vec<String> {
+    let pairs = pattern.split('/').zip(path.split('/'));
+    let variable = pairs.filter(|(expected, _)| expected.starts_with('{'));
+    variable.map(|(_, part)| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(method: Method, path: &str) -> Result<(&'static str, Vec<String>), u16> {
+        find(&method, path)
+            .map(|(endpoint, parts)| (endpoint.name, parts))
+            .map_err(|failure| failure.code.as_u16())
+    }
+
+    #[test]
+    fn requests_reach_their_endpoint() {
+        let with = |name: &'static str, parts: &[&str]| {
+            Ok((name, parts.iter().map(|part| (*part).to_owned()).collect::<Vec<_>>()))
+        };
+        assert_eq!(found(Method::GET, "/collections"), with("GET /collections", &[]));
+        assert_eq!(found(Method::GET, "/collections/a%20b/"), with("GET /collections/{name}", &["a b"]));
+        assert_eq!(
+            found(Method::GET, "/collections/c/exists"),
+            with("GET /collections/{name}/exists", &["c"])
+        );
+        let point = "GET /collections/{name}/points/{id}";
+        assert_eq!(found(Method::GET, "/collections/c/points/a%2Fb"), with(point, &["c", "a/b"]));
+        for (method, path, code) in [
+            (Method::GET, "/collections/c/nothing", 404),
+            (Method::POST, "/collections/c", 405),
+            (Method::POST, "/collections/aliases", 501),
+            (Method::GET, "/collections/c/points/recommend/batch", 405),
+            (Method::GET, "/collections/c/snapshots", 501),
+            (Method::DELETE, "/cluster/peer/1", 501),
+        ] {
+            assert_eq!(found(method, path), Err(code), "{path}");
+        }
+    }
+
+    #[test]
+    fn all_endpoints_except_probes_require_a_right() {
+        for Endpoint { name, right, .. } in ENDPOINTS {
+            assert_eq!(*right == Open, *name == "GET /healthz", "{name}");
+            let path = name.split_once(' ').unwrap().1;
+            let is_routed = ROUTES.iter().any(|route| match route.split_once("{*rest}") {
+                Some((start, _)) => path.starts_with(start),
+                None => path == *route,
+            });
+            assert!(is_routed, "{name}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Facets: the values of a field with the number of points that have them.
+
+use std::collections::BTreeMap;
+
+use flotilla_proto::limits::TERMS_MAX;
+use flotilla_proto::v1;
+use flotilla_proto::v1::{aggregation, aggregation_result, value};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::answer::Answer;
+use crate::call::{NoShardKey, RestCall};
+use crate::failure::Failure;
+use crate::filter::FilterJson;
+use crate::json_path::JsonPath;
+
+/// The name of the aggregation.
+const VALUES: &str = "values";
+
+#[derive(Debug, Deserialize)]
+struct FacetRequest {
+    key: JsonPath,
+    limit: Option<u32>,
+    filter: Option<FilterJson>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+/// Returns the most frequent values, then by value. Works with and without a payload index.
+pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let request: FacetRequest = call.json().await?;
+    let field = request.key.dotted();
+    let field = field
+        .ok_or_else(|| Failure::bad_input(format!("a facet does not support the path `{}`", request.key)))?;
+    let size = request.limit.unwrap_or(10);
+    if size == 0 || size > TERMS_MAX {
+        return Err(Failure::invalid(
+            "limit",
+            format!("value {size} invalid, must be from 1 to {TERMS_MAX}"),
+        ));
+    }
+    let terms = aggregation::Terms { size, order: aggregation::terms::Order::Count.into(), prefix_chars: 0 };
+    let values = v1::Aggregation { field, kind: Some(aggregation::Kind::Terms(terms)), ..Default::default() };
+    let aggregate = v1::AggregateRequest {
+        collection: collection.name.clone(),
+        filter: request.filter.unwrap_or_default().convert(&collection)?,
+        aggregations: BTreeMap::from([(VALUES.to_owned(), values)]),
+        read: None,
+    };
+    let mut results = call.backend.aggregate(aggregate).await?.results;
+    let buckets = match results.remove(VALUES).and_then(|result| result.kind) {
+        Some(aggregation_result::Kind::Buckets(buckets)) => buckets.buckets,
+        _ => Vec::new(),
+    };
+    let hits = buckets.into_iter().map(|bucket| {
+        let value = shown_value(bucket.value.and_then(|value| value.kind));
+        let value = value
+            .ok_or_else(|| Failure::bad_input("a facet needs texts, integers or booleans, not floats"))?;
+        Ok(json!({"value": value, "count": bucket.count}))
+    });
+    let hits: Vec<Value> = hits.collect::<Result<_, Failure>>()?;
+    Answer::json(&json!({"hits": hits}))
+}
+
+fn shown_value(value: Option<value::Kind>) -> Option<Value> {
+    match value? {
+        value::Kind::Text(text) => Some(text.into()),
+        value::Kind::Integer(integer) => Some(integer.into()),
+        value::Kind::Unsigned(integer) => Some(integer.into()),
+        value::Kind::Boolean(boolean) => Some(boolean.into()),
+        _ => None,
+    }
+}

@@ -1,0 +1,312 @@
+//! Filters: JSON as in Qdrant, converted to filters of Flotilla. [`field_condition`] contains the tests of a field.
+//!
+//! Differences between the two:
+//! - An empty list of conditions is always true in Qdrant, also in `should`. Such lists are left out.
+//! - A test that does not fit the declared type of a field is false in Qdrant, and an error in Flotilla. It becomes false here.
+//! - Flotilla's paths enter lists, with or without `[]`.
+//!
+//! Flotilla lacks some of Qdrant's conditions. If a combination of others means the same, the conversion uses it. All others are rejected
+//! with a sentence that names them.
+
+mod field_condition;
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use flotilla_proto::convert::key_to_wire;
+use flotilla_proto::limits::{FILTER_NODES_MAX, FILTER_VALUES_MAX};
+use flotilla_proto::schema::CollectionSpec;
+use flotilla_proto::v1;
+use flotilla_proto::v1::filter::Kind;
+use prost::Message;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+use self::field_condition::{FieldTests, Flag, GeoBox, GeoRadius, Match, Range, ValuesCount};
+use crate::failure::Failure;
+use crate::ids::GivenId;
+use crate::json_path::JsonPath;
+use crate::list_memory::{ListMemory, read_elements, take_memory};
+
+/// A filter in JSON. All members hold.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FilterJson {
+    must: Option<OneOrMany<Condition>>,
+    should: Option<OneOrMany<Condition>>,
+    must_not: Option<OneOrMany<Condition>>,
+    min_should: Option<MinShould>,
+}
+
+/// At least `min_count` of the conditions hold.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MinShould {
+    conditions: OneOrMany<Condition>,
+    min_count: usize,
+}
+
+/// A condition in JSON. Its kind depends on the members that are present. An unknown member is an error: without it, a misspelled condition
+/// would be always true.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Condition {
+    key: Option<JsonPath>,
+    r#match: Option<Match>,
+    range: Option<Range>,
+    geo_bounding_box: Option<GeoBox>,
+    geo_radius: Option<GeoRadius>,
+    geo_polygon: Option<IgnoredAny>,
+    values_count: Option<ValuesCount>,
+    is_empty: Option<Flag>,
+    is_null: Option<Flag>,
+    has_id: Option<OneOrMany<GivenId>>,
+    has_vector: Option<IgnoredAny>,
+    nested: Option<Box<Nested>>,
+    slice: Option<IgnoredAny>,
+    must: Option<OneOrMany<Condition>>,
+    should: Option<OneOrMany<Condition>>,
+    must_not: Option<OneOrMany<Condition>>,
+    min_should: Option<MinShould>,
+}
+
+/// One element of the list `key` satisfies the whole filter.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Nested {
+    key: JsonPath,
+    filter: FilterJson,
+}
+
+impl FilterJson {
+    /// Converts the filter. Returns `None` if it is always true.
+    pub(crate) fn convert(self, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
+        let _memory = ListMemory::limit();
+        let parts = self.parts(spec)?;
+        Ok(if parts.is_empty() { None } else { Some(all(parts)) })
+    }
+
+    fn parts(self, spec: &CollectionSpec) -> Result<Vec<v1::Filter>, Failure> {
+        let convert_all = |conditions: Option<OneOrMany<Condition>>| {
+            let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
+            conditions
+                .into_iter()
+                .map(|condition| condition.convert(spec))
+                .collect::<Result<Vec<_>, Failure>>()
+        };
+        let mut parts = convert_all(self.must)?;
+        let should = convert_all(self.should)?;
+        if !should.is_empty() {
+            parts.push(any(should));
+        }
+        parts.extend(convert_all(self.must_not)?.into_iter().map(not));
+        if let Some(MinShould { conditions, min_count }) = self.min_should {
+            parts.extend(at_least(min_count, convert_all(Some(conditions))?)?);
+        }
+        Ok(parts)
+    }
+}
+
+impl Condition {
+    /// Whether the object contains several kinds of conditions. All but one of them would be ignored.
+    fn has_several_kinds(&self) -> bool {
+        let flags = [&self.is_empty, &self.is_null];
+        let is_on_field = self.key.is_some()
+            || self.r#match.is_some()
+            || self.range.is_some()
+            || self.geo_bounding_box.is_some()
+            || self.geo_radius.is_some()
+            || self.geo_polygon.is_some()
+            || self.values_count.is_some()
+            || flags.iter().any(|flag| matches!(flag, Some(Flag::Is(_))));
+        let is_filter = self.must.is_some()
+            || self.should.is_some()
+            || self.must_not.is_some()
+            || self.min_should.is_some();
+        let [is_empty, is_null] = flags.map(|flag| matches!(flag, Some(Flag::Of(_))));
+        has_several(&[
+            is_on_field,
+            is_filter,
+            is_empty,
+            is_null,
+            self.has_id.is_some(),
+            self.has_vector.is_some(),
+            self.nested.is_some(),
+            self.slice.is_some(),
+        ])
+    }
+
+    fn convert(self, spec: &CollectionSpec) -> Result<v1::Filter, Failure> {
+        if self.has_several_kinds() {
+            let reason = "an object in a filter has one kind of condition: use one object for each of them";
+            return Err(Failure::bad_input(reason));
+        }
+        if let Some(ids) = self.has_id {
+            let stored: Vec<v1::Key> = ids.0.iter().flat_map(GivenId::keys).map(key_to_wire).collect();
+            return Ok(any(stored.chunks(FILTER_VALUES_MAX).map(|chunk| keys(chunk.to_vec())).collect()));
+        }
+        if let Some(nested) = self.nested {
+            return nested.convert(spec);
+        }
+        if self.has_vector.is_some() {
+            return Err(lacking("`has_vector`"));
+        }
+        if self.slice.is_some() {
+            return Err(lacking("`slice`"));
+        }
+        if self.geo_polygon.is_some() {
+            return Err(lacking("`geo_polygon`"));
+        }
+        let tests = FieldTests {
+            r#match: self.r#match,
+            range: self.range,
+            geo_bounding_box: self.geo_bounding_box,
+            geo_radius: self.geo_radius,
+            values_count: self.values_count,
+            is_empty: self.is_empty,
+            is_null: self.is_null,
+        };
+        if self.key.is_some() || !tests.is_empty() {
+            return tests.convert(self.key, spec);
+        }
+        let filter = FilterJson {
+            must: self.must,
+            should: self.should,
+            must_not: self.must_not,
+            min_should: self.min_should,
+        };
+        Ok(filter.convert(spec)?.unwrap_or_else(|| all(Vec::new())))
+    }
+}
+
+impl Nested {
+    /// A filter with a single test of a value means the same as a condition on the path, which enters the list.
+    fn convert(self, spec: &CollectionSpec) -> Result<v1::Filter, Failure> {
+        let FilterJson { must, should, must_not, min_should } = self.filter;
+        let mut conditions: Vec<Condition> =
+            [must, should].into_iter().flatten().flat_map(|conditions| conditions.0).collect();
+        let has_others = must_not.is_some_and(|conditions| !conditions.0.is_empty()) || min_should.is_some();
+        match (conditions.pop(), conditions.is_empty() && !has_others) {
+            (Some(condition @ Condition { key: Some(_), is_empty: None, values_count: None, .. }), true) => {
+                let key = condition.key.as_ref().map(|key| self.key.join(key));
+                Condition { key, ..condition }.convert(spec)
+            }
+            _ => Err(lacking("`nested` with more than one condition")),
+        }
+    }
+}
+
+/// Whether more than one of the members is present.
+fn has_several(is_present: &[bool]) -> bool {
+    is_present.iter().filter(|is_present| **is_present).count() > 1
+}
+
+/// Returns the failure for a condition that filters cannot express.
+fn lacking(condition: &str) -> Failure {
+    Failure::bad_input(format!("Flotilla does not support the condition {condition} yet"))
+}
+
+fn filter(kind: Kind) -> v1::Filter {
+    v1::Filter { kind: Some(kind) }
+}
+
+/// All conditions hold.
+pub(crate) fn all(mut filters: Vec<v1::Filter>) -> v1::Filter {
+    match filters.len() {
+        1 => filters.remove(0),
+        _ => filter(Kind::All(v1::filter::List { filters })),
+    }
+}
+
+/// Adds a condition to a filter.
+pub(crate) fn restricted(filter: Option<v1::Filter>, condition: v1::Filter) -> Option<v1::Filter> {
+    Some(all(filter.into_iter().chain([condition]).collect()))
+}
+
+/// The key is one of these, at most [`FILTER_VALUES_MAX`].
+pub(crate) fn keys(keys: Vec<v1::Key>) -> v1::Filter {
+    filter(Kind::Keys(v1::filter::Keys { keys }))
+}
+
+/// One of the conditions holds. False for an empty list.
+pub(crate) fn any(mut filters: Vec<v1::Filter>) -> v1::Filter {
+    match filters.len() {
+        1 => filters.remove(0),
+        _ => filter(Kind::Any(v1::filter::List { filters })),
+    }
+}
+
+/// Returns the number of conditions that the filter combines, at all levels.
+pub(crate) fn condition_count(filter: &v1::Filter) -> usize {
+    let count = |part: &v1::Filter| 1 + condition_count(part);
+    match &filter.kind {
+        Some(Kind::All(list) | Kind::Any(list)) => list.filters.iter().map(count).sum(),
+        Some(Kind::Not(part)) => count(part),
+        _ => 0,
+    }
+}
+
+/// The condition does not hold.
+pub(crate) fn not(condition: v1::Filter) -> v1::Filter {
+    filter(Kind::Not(Box::new(condition)))
+}
+
+/// Returns the condition that `count` of the filters hold, as a list of all combinations. Returns `None` if it is always true.
+fn at_least(count: usize, filters: Vec<v1::Filter>) -> Result<Option<v1::Filter>, Failure> {
+    match count {
+        0 => return Ok(None),
+        _ if count > filters.len() => return Ok(Some(any(Vec::new()))),
+        _ => {}
+    }
+    let combinations = (1..=count)
+        .fold(1_usize, |total, n| total.saturating_mul((filters.len() + n).saturating_sub(count)) / n);
+    if combinations.saturating_mul(count) > FILTER_NODES_MAX {
+        return Err(lacking("`min_should` with so many conditions"));
+    }
+    // Each condition is in the same number of combinations.
+    let further_copies = (combinations * count / filters.len()).saturating_sub(1);
+    let bytes: usize = filters.iter().map(Message::encoded_len).sum();
+    if !take_memory(further_copies.saturating_mul(bytes)) {
+        return Err(lacking("`min_should` with so many values"));
+    }
+    let mut found: Vec<Vec<usize>> = vec![Vec::new()];
+    for _ in 0..count {
+        let next = |chosen: &Vec<usize>| {
+            let first = chosen.last().map_or(0, |last| last + 1);
+            (first..filters.len()).map(|index| [chosen.as_slice(), &[index]].concat()).collect::<Vec<_>>()
+        };
+        found = found.iter().flat_map(next).collect();
+    }
+    let chosen = |indexes: Vec<usize>| all(indexes.into_iter().map(|index| filters[index].clone()).collect());
+    Ok(Some(any(found.into_iter().map(chosen).collect())))
+}
+
+/// A value, or a list of values.
+#[derive(Debug)]
+pub(crate) struct OneOrMany<T>(pub(crate) Vec<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<OneOrMany<T>, D::Error> {
+        struct ListVisitor<T>(PhantomData<T>);
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
+            type Value = OneOrMany<T>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a list or an object")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<OneOrMany<T>, A::Error> {
+                read_elements(list).map(OneOrMany)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OneOrMany<T>, A::Error> {
+                Ok(OneOrMany(vec![T::deserialize(MapAccessDeserializer::new(map))?]))
+            }
+        }
+        deserializer.deserialize_any(ListVisitor(PhantomData))
+    }
+}
+
+#[cfg(test)]
+mod tests;

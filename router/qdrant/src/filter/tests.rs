@@ -1,0 +1,232 @@
+//! Compares converted filters with the results of Qdrant's engine.
+
+use flotilla_proto::convert::filter_from_wire;
+use flotilla_proto::filter::CompiledFilter;
+use flotilla_proto::record::{Key, Payload};
+use flotilla_proto::schema::FieldType;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::payload::PayloadJson;
+
+fn points() -> Vec<(Key, Payload)> {
+    let payloads = json!([
+        {"c": "red", "n": 5, "tags": ["a", "b"], "o": {"x": 1}, "geo": {"lon": 13.4, "lat": 52.5}},
+        {"c": "blue", "n": 5.0, "tags": [], "o": {"x": null}},
+        {"c": null, "n": [1, 9], "tags": ["b"]},
+        {},
+        {"c": ["red", "green"], "n": "5", "offers": [{"s": "A", "p": 1}, {"s": "B", "p": 9}],
+         "d": "2024-01-02T03:04:05Z", "t": "The quick Brown fox"},
+        {"offers": [{"s": "A", "p": 9}], "b": true, "c": "", "d": "2024-01-02", "t": "brown quick"},
+        {"u": "550e8400-e29b-41d4-a716-446655440000", "t": ["x", "quick"], "n": 7.5}
+    ]);
+    let payloads: Vec<PayloadJson> = serde_json::from_value(payloads).unwrap();
+    (1..).zip(payloads).map(|(id, PayloadJson(payload))| (Key::Number(id), payload)).collect()
+}
+
+fn spec(fields: &[(&str, FieldType)]) -> CollectionSpec {
+    let fields = fields.iter().map(|(path, kind)| ((*path).to_owned(), *kind)).collect();
+    CollectionSpec { fields, ..CollectionSpec::default() }
+}
+
+fn convert(json: &Value, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
+    let filter: FilterJson = serde_json::from_str(&json.to_string())?;
+    filter.convert(spec)
+}
+
+/// Returns the ids of the points that match.
+fn matches(json: &Value, spec: &CollectionSpec) -> Vec<u64> {
+    let converted = convert(json, spec).unwrap_or_else(|failure| panic!("{json}: {failure:?}"));
+    let filter = converted.unwrap_or_else(|| all(Vec::new()));
+    let compiled = CompiledFilter::new(&filter_from_wire(filter).unwrap(), spec);
+    let compiled = compiled.unwrap_or_else(|violation| panic!("{json}: {violation}"));
+    let matching = points().into_iter().filter(|(key, payload)| compiled.matches(key, payload));
+    matching.map(|(key, _)| if let Key::Number(id) = key { id } else { 0 }).collect()
+}
+
+#[test]
+fn conditions_match_the_same_points_as_in_qdrant() {
+    let is = |key: &str, value: Value| json!({"key": key, "match": {"value": value}});
+    let (red, five, b) = (is("c", "red".into()), is("n", 5.into()), is("tags", "b".into()));
+    let three = json!([red, five, b]);
+    for (filter, expected) in [
+        (json!({}), &[1, 2, 3, 4, 5, 6, 7][..]),
+        (json!({"must": [], "should": [], "must_not": null}), &[1, 2, 3, 4, 5, 6, 7]),
+        (json!({"must": red}), &[1, 5]),
+        (json!({"must_not": [red]}), &[2, 3, 4, 6, 7]),
+        (json!({"must": [five], "should": [b]}), &[1]),
+        (json!({"min_should": {"conditions": three, "min_count": 2}}), &[1]),
+        (json!({"min_should": {"conditions": three, "min_count": 0}}), &[1, 2, 3, 4, 5, 6, 7]),
+        (json!({"min_should": {"conditions": [], "min_count": 1}}), &[]),
+        (json!({"must": [{"should": [red, b]}]}), &[1, 3, 5]),
+        (json!({"must": [{"key": "c", "match": {"any": ["red", "blue"]}}]}), &[1, 2, 5]),
+        (json!({"must": [{"key": "c", "match": {"any": []}}]}), &[]),
+        (json!({"must": [{"key": "c", "match": {"except": ["red"]}}]}), &[2, 5, 6]),
+        (json!({"must": [{"key": "c", "match": {"except": ["red", "green", ""]}}]}), &[2]),
+        (json!({"must": [{"key": "n", "match": {"except": [1, 9]}}]}), &[1, 2, 5, 7]),
+        (json!({"must": [{"key": "n", "match": {"except": []}}]}), &[1, 2, 3, 5, 7]),
+        (json!({"must": [{"key": "n", "range": {"gte": 5, "lte": 5}}]}), &[1, 2]),
+        (json!({"must": [{"key": "n", "range": {"gt": 2, "lt": 8}}]}), &[1, 2, 7]),
+        (json!({"must": [{"key": "n", "range": {}}]}), &[1, 2, 3, 7]),
+        (json!({"must": [{"is_empty": {"key": "tags"}}]}), &[2, 4, 5, 6, 7]),
+        (json!({"must": [{"key": "tags", "is_empty": false}]}), &[1, 3]),
+        (json!({"must": [{"key": "tags", "values_count": {"gte": 1}}]}), &[1, 3]),
+        (json!({"must": [{"key": "tags", "values_count": {"lt": 1}}]}), &[2, 4, 5, 6, 7]),
+        (json!({"must": [{"key": "tags", "values_count": {"gte": 0}}]}), &[1, 2, 3, 4, 5, 6, 7]),
+        (json!({"must": [{"key": "offers[].s", "match": {"value": "A"}}]}), &[5, 6]),
+        (
+            json!({"must": [{"nested": {"key": "offers", "filter": {"must": [{"key": "p", "range": {"gt": 5}}]}}}]}),
+            &[5, 6],
+        ),
+        (json!({"must": [{"key": "t", "match": {"text": "brown QUICK"}}]}), &[5, 6]),
+        (json!({"must": [{"key": "t", "match": {"text": ""}}]}), &[]),
+        (json!({"must": [{"key": "t", "match": {"text_any": "fox x"}}]}), &[5, 7]),
+        (json!({"must": [{"key": "t", "match": {"phrase": "quick Brown"}}]}), &[5]),
+        (json!({"must": [{"key": "t", "match": {"substring": "uic"}}]}), &[5, 6, 7]),
+        (json!({"must": [{"key": "t", "match": {"substring": "*"}}]}), &[]),
+        (json!({"must": [{"key": "t", "match": {"prefix": "The"}}]}), &[5]),
+        (
+            json!({"must": [{"key": "geo", "geo_radius": {"center": {"lon": 13.4, "lat": 52.5}, "radius": 1000}}]}),
+            &[1],
+        ),
+        (
+            json!({"must": [{"key": "geo", "geo_bounding_box":
+            {"top_left": {"lon": 13, "lat": 53}, "bottom_right": {"lon": 14, "lat": 52}}}]}),
+            &[1],
+        ),
+        (json!({"must": [{"has_id": [1, 99, "x"]}]}), &[1]),
+        (json!({"must": [{"has_id": []}]}), &[]),
+        // One of several tests of a field is sufficient.
+        (json!({"must": [{"key": "n", "match": {"value": 1}, "range": {"gt": 7}}]}), &[3, 7]),
+    ] {
+        assert_eq!(matches(&filter, &spec(&[])), expected, "{filter}");
+    }
+}
+
+#[test]
+fn tests_that_do_not_fit_the_declared_type_are_false() {
+    let test = |key: &str, test: Value| {
+        let mut condition = json!({"key": key});
+        condition.as_object_mut().unwrap().extend(test.as_object().unwrap().clone());
+        json!({"must": [condition]})
+    };
+    let spec = spec(&[
+        ("c", FieldType::Keyword),
+        ("d", FieldType::Datetime),
+        ("u", FieldType::Uuid),
+        ("b", FieldType::Bool),
+        ("geo", FieldType::Geo),
+    ]);
+    for (filter, expected) in [
+        (test("c", json!({"match": {"value": 5}})), &[][..]),
+        (test("c", json!({"match": {"any": [5, 6]}})), &[]),
+        (test("c", json!({"match": {"except": [5]}})), &[1, 2, 5, 6]),
+        (test("c", json!({"match": {"except": ["red"]}})), &[2, 5, 6]),
+        (test("c", json!({"range": {"gt": 5}})), &[]),
+        (test("c", json!({"geo_radius": {"center": {"lon": 1, "lat": 1}, "radius": 10}})), &[]),
+        (test("b", json!({"match": {"text": "true"}})), &[]),
+        (test("b", json!({"match": {"value": true}})), &[6]),
+        (test("u", json!({"match": {"value": "no UUID"}})), &[]),
+        (test("u", json!({"match": {"value": "550E8400E29B41D4A716446655440000"}})), &[7]),
+        (test("u", json!({"match": {"except": ["550e8400e29b41d4a716446655440000"]}})), &[]),
+        (test("geo", json!({"match": {"value": "x"}})), &[]),
+        (test("d", json!({"range": {"gte": "2024-01-02T00:00:00Z", "lt": "2024-01-02T00:00:01Z"}})), &[6]),
+        (test("d", json!({"range": {"gt": "2024-01-02"}})), &[5]),
+    ] {
+        assert_eq!(matches(&filter, &spec), expected, "{filter}");
+    }
+}
+
+#[test]
+fn invalid_and_missing_conditions_are_named() {
+    for (filter, code, text) in [
+        (json!({"mustt": []}), 400, "unknown field `mustt`"),
+        (json!({"must": [{"kye": "a", "match": {"value": 1}}]}), 400, "unknown field `kye`"),
+        (json!({"must": [{"key": "a", "range": {"less_than": 3}}]}), 400, "unknown field `less_than`"),
+        (json!({"must": [{"key": "a", "values_count": {"min": 3}}]}), 400, "unknown field `min`"),
+        (json!({"min_should": {"conditions": [], "min_count": 0, "max": 1}}), 400, "unknown field `max`"),
+        (json!({"must": [{"is_empty": {"key": "a", "path": "b"}}]}), 400, "unknown field `path`"),
+        (
+            json!({"must": [{"key": "a", "geo_radius": {"center": {"lon": 1, "lat": 1}, "radius": 1, "unit": "km"}}]}),
+            400,
+            "unknown field `unit`",
+        ),
+        // Otherwise, only one of the conditions would apply.
+        (json!({"must": [{"has_id": [1], "key": "a", "match": {"value": 1}}]}), 400, "one kind of condition"),
+        (
+            json!({"must": [{"key": "a", "match": {"value": 1}, "must_not": [{"has_id": [1]}]}]}),
+            400,
+            "one kind of condition",
+        ),
+        (json!({"must": [{"key": "a", "is_empty": {"key": "b"}}]}), 400, "one kind of condition"),
+        (json!({"must": [{"has_id": [1], "must": []}]}), 400, "one kind of condition"),
+        (json!({"must": [{"has_id": [1], "is_empty": true}]}), 400, "one kind of condition"),
+        (json!({"must": [{"key": "a", "match": {"value": 1, "text": "x"}}]}), 400, "`match` has one member"),
+        (json!({"must": [{"match": {"value": 1}}]}), 422, "`key`"),
+        (json!({"must": [{"key": "a"}]}), 422, "At least one field condition"),
+        (json!({"must": [{"key": "a", "match": {}}]}), 422, "`match` has no value"),
+        (json!({"must": [{"key": "a", "match": {"value": 1.5}}]}), 400, "not a float"),
+        (json!({"must": [{"key": "a..b", "match": {"value": 1}}]}), 400, "invalid JSON path"),
+        (json!({"must": [{"key": "a", "range": {"gt": "soon"}}]}), 400, "not a datetime"),
+        (
+            json!({"must": [{"key": "a", "range": {"gt": "2024-01-02"}}]}),
+            400,
+            "index with the type `datetime`",
+        ),
+        (json!({"must": [{"key": "a[0]", "match": {"value": 1}}]}), 400, "one element of a list"),
+        (json!({"must": [{"is_null": {"key": "a"}}]}), 400, "`is_null`"),
+        (json!({"must": [{"key": "a", "values_count": {"gt": 3}}]}), 400, "`values_count`"),
+        (json!({"must": [{"has_vector": "a"}]}), 400, "`has_vector`"),
+        (json!({"must": [{"slice": {"total": 2, "index": 0}}]}), 400, "`slice`"),
+        (json!({"must": [{"key": "a", "geo_polygon": {"exterior": {"points": []}}}]}), 400, "`geo_polygon`"),
+        (
+            json!({"must": [{"nested": {"key": "a", "filter": {"must_not": [{"key": "b", "match": {"value": 1}}]}}}]}),
+            400,
+            "`nested`",
+        ),
+        (
+            json!({"min_should": {"conditions": vec![json!({"has_id": [1]}); 40], "min_count": 20}}),
+            400,
+            "`min_should`",
+        ),
+    ] {
+        let failure = convert(&filter, &spec(&[])).unwrap_err();
+        assert_eq!(failure.code.as_u16(), code, "{filter}: {failure:?}");
+        assert!(failure.text.contains(text), "{filter}: {failure:?}");
+    }
+}
+
+#[test]
+fn filters_with_very_many_conditions_are_rejected_while_they_are_read() {
+    let many = format!("[{}{{}}]", "{},".repeat(200_000));
+    let values = format!("[{}1]", "1,".repeat(2_000_000));
+    for filter in [
+        format!(r#"{{"must": {many}}}"#),
+        format!(r#"{{"must": {{"should": [{{"must_not": {many}}}]}}}}"#),
+        format!(r#"{{"min_should": {{"conditions": {many}, "min_count": 0}}}}"#),
+        format!(r#"{{"must": {{"has_id": {values}}}}}"#),
+        format!(r#"{{"must": {{"key": "a", "match": {{"any": {values}}}}}}}"#),
+        format!(r#"{{"must": {{"key": "a", "match": {{"except": {values}}}}}}}"#),
+    ] {
+        let error = serde_json::from_str::<FilterJson>(&filter).unwrap_err().to_string();
+        assert!(error.contains("too many conditions"), "{error}");
+    }
+}
+
+#[test]
+fn copies_of_conditions_are_limited() {
+    let mut conditions = vec![json!({"has_id": [1]}); 9];
+    conditions[0] = json!({"has_id": (1_000_000..1_200_000).collect::<Vec<u64>>()});
+    for (min_count, is_valid) in [(1, true), (5, false), (9, true)] {
+        let filter = json!({"min_should": {"conditions": conditions, "min_count": min_count}});
+        let failure = convert(&filter, &spec(&[])).err();
+        assert_eq!(failure.is_none(), is_valid, "{min_count}: {failure:?}");
+    }
+}
+
+#[test]
+fn deep_filters_are_rejected() {
+    let deep = "{\"must\":[".repeat(1_000);
+    let error = serde_json::from_str::<FilterJson>(&deep).unwrap_err().to_string();
+    assert!(error.contains("recursion limit"), "{error}");
+}

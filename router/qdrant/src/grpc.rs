@@ -1,0 +1,248 @@
+//! The gRPC API. Each method has the same function as an endpoint of the REST API. Its message becomes a call of this endpoint, and the
+//! result of the endpoint becomes the response. So both APIs have the same rules, rights and errors.
+//!
+//! There are no generated services: all methods share the code of this module.
+
+mod codec;
+mod collections;
+mod filter;
+mod health;
+mod older_queries;
+mod queries;
+mod reads;
+mod request;
+mod response;
+mod results;
+mod selection;
+mod values;
+mod writes;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::Response;
+use axum::routing::post;
+use bytes::Bytes;
+use flotilla_proto::access::is_grpc_call;
+use flotilla_proto::call_timeout;
+use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::server::Grpc;
+use tower::service_fn;
+
+use self::codec::EncodedCodec;
+use self::request::{EndpointRequest, RequestMessage};
+use self::response::ResponseMessage;
+use crate::answer::COVERAGE;
+use crate::backend::{Identity, LastCoverage};
+use crate::body::parse_blocking;
+use crate::call::{CallBody, RestCall};
+use crate::endpoints::{Endpoint, RestServer, endpoint_named};
+use crate::failure::Failure;
+use crate::messages;
+
+/// The services of Qdrant. Flotilla has no method of the last one, but clients get an error that explains this.
+const SERVICES: [&str; 4] = ["qdrant.Collections", "qdrant.Points", "qdrant.Qdrant", "qdrant.Snapshots"];
+
+/// A method with the endpoint that has the same function.
+struct GrpcMethod {
+    /// `package.Service/Method`.
+    name: &'static str,
+    endpoint: &'static str,
+    /// Converts an encoded message.
+    read: fn(Bytes) -> Result<EndpointRequest, Failure>,
+    /// Converts the JSON text of a result. The second parameter is the processing time in seconds.
+    write: fn(&[u8], f64) -> Result<Vec<u8>, Failure>,
+}
+
+const fn method<Q: RequestMessage, A: ResponseMessage>(
+    name: &'static str,
+    endpoint: &'static str,
+) -> GrpcMethod {
+    GrpcMethod { name, endpoint, read: read::<Q>, write: write::<A> }
+}
+
+fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
+    Q::decode(message).map(Q::into_request).map_err(Failure::bad_input)
+}
+
+fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failure> {
+    let result = serde_json::from_slice(result).map_err(Failure::internal)?;
+    Ok(A::from_result(result, time).encode_to_vec())
+}
+
+/// Defines the methods. Each line contains the name, the endpoint, the request and the response.
+macro_rules! methods {
+    ($($name:literal = $endpoint:literal, $request:ident => $response:ident;)*) => {
+        const METHODS: &[GrpcMethod] =
+            &[$(method::<messages::$request, messages::$response>($name, $endpoint),)*];
+    };
+}
+
+// The most frequent ones first.
+methods! {
+    "qdrant.Points/Query" = "POST /collections/{name}/points/query", QueryPoints => QueryResponse;
+    "qdrant.Points/QueryBatch" = "POST /collections/{name}/points/query/batch", QueryBatchPoints => QueryBatchResponse;
+    "qdrant.Points/QueryGroups" = "POST /collections/{name}/points/query/groups", QueryPointGroups => QueryGroupsResponse;
+    "qdrant.Points/Search" = "POST /collections/{name}/points/search", SearchPoints => SearchResponse;
+    "qdrant.Points/SearchBatch" = "POST /collections/{name}/points/search/batch", SearchBatchPoints => SearchBatchResponse;
+    "qdrant.Points/SearchGroups" = "POST /collections/{name}/points/search/groups", SearchPointGroups => SearchGroupsResponse;
+    "qdrant.Points/Recommend" = "POST /collections/{name}/points/recommend", RecommendPoints => RecommendResponse;
+    "qdrant.Points/RecommendBatch" = "POST /collections/{name}/points/recommend/batch",
+        RecommendBatchPoints => RecommendBatchResponse;
+    "qdrant.Points/RecommendGroups" = "POST /collections/{name}/points/recommend/groups",
+        RecommendPointGroups => RecommendGroupsResponse;
+    "qdrant.Points/Discover" = "POST /collections/{name}/points/discover", DiscoverPoints => DiscoverResponse;
+    "qdrant.Points/DiscoverBatch" = "POST /collections/{name}/points/discover/batch",
+        DiscoverBatchPoints => DiscoverBatchResponse;
+    "qdrant.Points/Upsert" = "PUT /collections/{name}/points", UpsertPoints => PointsOperationResponse;
+    "qdrant.Points/Get" = "POST /collections/{name}/points", GetPoints => GetResponse;
+    "qdrant.Points/Scroll" = "POST /collections/{name}/points/scroll", ScrollPoints => ScrollResponse;
+    "qdrant.Points/Count" = "POST /collections/{name}/points/count", CountPoints => CountResponse;
+    "qdrant.Points/SearchMatrixPairs" = "POST /collections/{name}/points/search/matrix/pairs",
+        SearchMatrixPoints => SearchMatrixPairsResponse;
+    "qdrant.Points/SearchMatrixOffsets" = "POST /collections/{name}/points/search/matrix/offsets",
+        SearchMatrixPoints => SearchMatrixOffsetsResponse;
+    "qdrant.Points/Facet" = "POST /collections/{name}/facet", FacetCounts => FacetResponse;
+    "qdrant.Points/Delete" = "POST /collections/{name}/points/delete", DeletePoints => PointsOperationResponse;
+    "qdrant.Points/UpdateBatch" = "POST /collections/{name}/points/batch", UpdateBatchPoints => UpdateBatchResponse;
+    "qdrant.Points/UpdateVectors" = "PUT /collections/{name}/points/vectors", UpdatePointVectors => PointsOperationResponse;
+    "qdrant.Points/DeleteVectors" = "POST /collections/{name}/points/vectors/delete",
+        DeletePointVectors => PointsOperationResponse;
+    "qdrant.Points/SetPayload" = "POST /collections/{name}/points/payload", SetPayloadPoints => PointsOperationResponse;
+    "qdrant.Points/OverwritePayload" = "PUT /collections/{name}/points/payload", SetPayloadPoints => PointsOperationResponse;
+    "qdrant.Points/DeletePayload" = "POST /collections/{name}/points/payload/delete",
+        DeletePayloadPoints => PointsOperationResponse;
+    "qdrant.Points/ClearPayload" = "POST /collections/{name}/points/payload/clear",
+        ClearPayloadPoints => PointsOperationResponse;
+    "qdrant.Points/CreateFieldIndex" = "PUT /collections/{name}/index",
+        CreateFieldIndexCollection => PointsOperationResponse;
+    "qdrant.Points/DeleteFieldIndex" = "DELETE /collections/{name}/index/{field}",
+        DeleteFieldIndexCollection => PointsOperationResponse;
+    "qdrant.Collections/List" = "GET /collections", ListCollectionsRequest => ListCollectionsResponse;
+    "qdrant.Collections/Get" = "GET /collections/{name}", GetCollectionInfoRequest => GetCollectionInfoResponse;
+    "qdrant.Collections/CollectionExists" = "GET /collections/{name}/exists",
+        CollectionExistsRequest => CollectionExistsResponse;
+    "qdrant.Collections/Create" = "PUT /collections/{name}", CreateCollection => CollectionOperationResponse;
+    "qdrant.Collections/Update" = "PATCH /collections/{name}", UpdateCollection => CollectionOperationResponse;
+    "qdrant.Collections/Delete" = "DELETE /collections/{name}", DeleteCollection => CollectionOperationResponse;
+    "qdrant.Collections/ListCollectionAliases" = "GET /collections/{name}/aliases",
+        ListCollectionAliasesRequest => ListAliasesResponse;
+    "qdrant.Collections/ListAliases" = "GET /aliases", ListAliasesRequest => ListAliasesResponse;
+    "qdrant.Qdrant/HealthCheck" = "GET /healthz", HealthCheckRequest => HealthCheckReply;
+}
+
+/// Returns the routes of the API.
+pub(crate) fn routes(server: Arc<RestServer>) -> axum::Router {
+    let handler = move |request: Request| answer(server.clone(), request);
+    SERVICES.iter().fold(axum::Router::new(), |router, service| {
+        router.route(&format!("/{service}/{{method}}"), post(handler.clone()))
+    })
+}
+
+async fn answer(server: Arc<RestServer>, request: Request) -> Response {
+    if !is_grpc_call(request.headers()) {
+        // The port adds an explanation.
+        return Status::unimplemented("").into_http();
+    }
+    let coverage = Arc::new(LastCoverage::default());
+    let call = match MethodCall::new(server, &request, coverage.clone()) {
+        Ok(call) => call,
+        Err(status) => return status.into_http(),
+    };
+    let service = service_fn(move |message| call.clone().run(message));
+    let mut grpc = Grpc::new(EncodedCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut response = grpc.unary(service, request).await.map(Body::new);
+    if let Some(value) = coverage.header().and_then(|value| HeaderValue::try_from(value).ok()) {
+        response.headers_mut().insert(COVERAGE, value);
+    }
+    response
+}
+
+/// A call of an identified caller that may use the method.
+#[derive(Clone)]
+struct MethodCall {
+    server: Arc<RestServer>,
+    method: &'static GrpcMethod,
+    endpoint: &'static Endpoint,
+    identity: Option<Identity>,
+    coverage: Arc<LastCoverage>,
+}
+
+impl MethodCall {
+    fn new(
+        server: Arc<RestServer>,
+        request: &Request,
+        coverage: Arc<LastCoverage>,
+    ) -> Result<MethodCall, Status> {
+        let name = request.uri().path().trim_start_matches('/');
+        let method = METHODS.iter().find(|method| method.name == name);
+        let found = method.and_then(|method| Some((method, endpoint_named(method.endpoint)?)));
+        let (method, endpoint) =
+            found.ok_or_else(|| Failure::unsupported(format!("The method `{name}` is")))?;
+        let identity = server.identify(method.name, endpoint.right, request)?;
+        Ok(MethodCall { server, method, endpoint, identity, coverage })
+    }
+
+    async fn run(self, message: tonic::Request<Bytes>) -> Result<tonic::Response<Vec<u8>>, Status> {
+        let MethodCall { server, method, endpoint, identity, coverage } = self;
+        let started = Instant::now();
+        let client_timeout = call_timeout::of(message.metadata());
+        let message = message.into_inner();
+        let bytes = message.len();
+        let EndpointRequest { path, parameters, body } = (method.read)(message)?;
+        let timeout = client_timeout.into_iter().chain(parameters.timeout.map(Duration::from_secs)).min();
+        let call = RestCall {
+            backend: server.backend(identity, timeout, coverage),
+            path,
+            parameters,
+            headers: HeaderMap::new(),
+            body: Mutex::new(CallBody::Message(body, bytes)),
+            reader: server.reader.clone(),
+        };
+        let result = (endpoint.answer)(call).await?.into_result().await?;
+        let bytes = result.len();
+        let write = move || (method.write)(&result, started.elapsed().as_secs_f64());
+        Ok(tonic::Response::new(parse_blocking(bytes, write).await?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The files that define the services.
+    const FILES: [&str; 3] = [
+        include_str!("../../../proto/qdrant/collections.proto"),
+        include_str!("../../../proto/qdrant/points.proto"),
+        include_str!("../../../proto/qdrant/health.proto"),
+    ];
+
+    #[test]
+    fn methods_match_the_proto_files() {
+        let mut defined = Vec::new();
+        for file in FILES {
+            let service = file.split("\nservice ").nth(1).unwrap();
+            let name = service.split(' ').next().unwrap();
+            let (methods, _) = service.split_once("\n}").unwrap();
+            let methods = methods.split("rpc ").skip(1).filter_map(|method| method.split('(').next());
+            defined.extend(methods.map(|method| format!("qdrant.{name}/{method}")));
+        }
+        let mut served: Vec<&str> = METHODS.iter().map(|method| method.name).collect();
+        served.sort_unstable();
+        defined.sort_unstable();
+        assert_eq!(served, defined);
+    }
+
+    #[test]
+    fn all_methods_have_an_endpoint() {
+        for GrpcMethod { name, endpoint, .. } in METHODS {
+            assert!(endpoint_named(endpoint).is_some(), "{name}: {endpoint}");
+            assert!(SERVICES.iter().any(|service| name.starts_with(&format!("{service}/"))), "{name}");
+        }
+    }
+}

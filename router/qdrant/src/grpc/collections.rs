@@ -1,0 +1,437 @@
+//! Collections and payload indexes.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::request::{EndpointRequest, RequestMessage, enum_name};
+use super::response::{ResponseMessage, enum_number};
+use super::values::payload;
+use crate::body_value::BodyValue;
+use crate::messages::payload_index_params::IndexParams;
+use crate::messages::quantization_config::Quantization;
+use crate::messages::stemming_algorithm::StemmingParams;
+use crate::messages::vectors_config::Config;
+use crate::messages::{
+    AliasDescription, CollectionConfig, CollectionDescription, CollectionExists, CollectionExistsRequest,
+    CollectionExistsResponse, CollectionInfo, CollectionOperationResponse, CollectionParams,
+    CreateCollection, CreateFieldIndexCollection, DeleteCollection, DeleteFieldIndexCollection,
+    GetCollectionInfoRequest, GetCollectionInfoResponse, HnswConfigDiff, ListAliasesRequest,
+    ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest, ListCollectionsResponse,
+    MultiVectorConfig, OptimizerStatus, OptimizersConfigDiff, PayloadIndexParams, PayloadSchemaInfo,
+    QuantizationConfig, SparseVectorConfig, SparseVectorParams, UpdateCollection, VectorParams,
+    VectorParamsMap, VectorsConfig, WalConfigDiff,
+};
+
+/// The names of the enums' values, by number.
+const DISTANCES: &[&str] = &["UnknownDistance", "Cosine", "Euclid", "Dot", "Manhattan"];
+const DATATYPES: &[&str] = &["float32", "float32", "uint8", "float16", "turbo4", "turbo8", "turbo16"];
+const MODIFIERS: &[&str] = &["none", "idf"];
+const INDEX_TYPES: &[&str] = &["keyword", "integer", "float", "geo", "text", "bool", "datetime", "uuid"];
+const STATUSES: &[&str] = &["unknown", "green", "yellow", "red", "grey"];
+
+impl RequestMessage for CreateCollection {
+    fn into_request(self) -> EndpointRequest {
+        let vectors = self.vectors_config.and_then(|config| config.config).map(|config| match config {
+            Config::Params(params) => vector_params(params),
+            Config::ParamsMap(params) => BodyValue::map(params.map, vector_params),
+        });
+        let sparse_vectors = self.sparse_vectors_config.map(|config| {
+            BodyValue::map(config.map, |params| {
+                let modifier = params.modifier.map(|modifier| enum_name(modifier, MODIFIERS));
+                BodyValue::object([("modifier", modifier)])
+            })
+        });
+        let sharding_method = self.sharding_method.map(|method| enum_name(method, &["auto", "custom"]));
+        let body = BodyValue::object([
+            ("vectors", vectors),
+            ("sparse_vectors", sparse_vectors),
+            ("shard_number", self.shard_number.map(BodyValue::from)),
+            ("sharding_method", sharding_method),
+            ("replication_factor", self.replication_factor.map(BodyValue::from)),
+            ("hnsw_config", self.hnsw_config.map(hnsw_config)),
+            ("quantization_config", self.quantization_config.map(quantization_config)),
+            ("metadata", Some(payload(self.metadata))),
+        ]);
+        EndpointRequest::new(self.collection_name, self.timeout, body)
+    }
+}
+
+fn vector_params(params: VectorParams) -> BodyValue {
+    BodyValue::object([
+        ("size", Some(params.size.into())),
+        ("distance", Some(enum_name(params.distance, DISTANCES))),
+        ("hnsw_config", params.hnsw_config.map(hnsw_config)),
+        ("quantization_config", params.quantization_config.map(quantization_config)),
+        ("datatype", params.datatype.map(|datatype| enum_name(datatype, DATATYPES))),
+        ("multivector_config", params.multivector_config.map(|_| BodyValue::object([]))),
+    ])
+}
+
+fn hnsw_config(config: HnswConfigDiff) -> BodyValue {
+    let (m, ef_construct) = (config.m.map(BodyValue::from), config.ef_construct.map(BodyValue::from));
+    BodyValue::object([("m", m), ("ef_construct", ef_construct)])
+}
+
+fn quantization_config(config: QuantizationConfig) -> BodyValue {
+    let kind = match config.quantization {
+        Some(Quantization::Scalar(_)) => "scalar",
+        Some(Quantization::Product(_)) => "product",
+        Some(Quantization::Binary(_)) => "binary",
+        Some(Quantization::Turboquant(_)) => "turboquant",
+        None => return BodyValue::Null,
+    };
+    BodyValue::member(kind, BodyValue::object([]))
+}
+
+impl RequestMessage for UpdateCollection {
+    fn into_request(self) -> EndpointRequest {
+        let body = BodyValue::member("metadata", payload(self.metadata));
+        EndpointRequest::new(self.collection_name, self.timeout, body)
+    }
+}
+
+impl RequestMessage for DeleteCollection {
+    fn into_request(self) -> EndpointRequest {
+        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null)
+    }
+}
+
+/// Implements requests that only contain the name of a collection.
+macro_rules! impl_requests {
+    ($($message:ty,)*) => {
+        $(impl RequestMessage for $message {
+            fn into_request(self) -> EndpointRequest {
+                EndpointRequest::new(self.collection_name, None, BodyValue::Null)
+            }
+        })*
+    };
+}
+
+impl_requests! { GetCollectionInfoRequest, CollectionExistsRequest, ListCollectionAliasesRequest, }
+
+impl RequestMessage for ListCollectionsRequest {
+    fn into_request(self) -> EndpointRequest {
+        EndpointRequest::without_collection()
+    }
+}
+
+impl RequestMessage for ListAliasesRequest {
+    fn into_request(self) -> EndpointRequest {
+        EndpointRequest::without_collection()
+    }
+}
+
+impl RequestMessage for CreateFieldIndexCollection {
+    fn into_request(self) -> EndpointRequest {
+        let schema = self
+            .field_index_params
+            .and_then(index_schema)
+            .or(self.field_type.map(|kind| enum_name(kind, INDEX_TYPES)));
+        let body =
+            BodyValue::object([("field_name", Some(self.field_name.into())), ("field_schema", schema)]);
+        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
+    }
+}
+
+fn index_schema(params: PayloadIndexParams) -> Option<BodyValue> {
+    let kind = match params.index_params? {
+        IndexParams::KeywordIndexParams(_) => "keyword",
+        IndexParams::IntegerIndexParams(_) => "integer",
+        IndexParams::FloatIndexParams(_) => "float",
+        IndexParams::GeoIndexParams(_) => "geo",
+        IndexParams::BoolIndexParams(_) => "bool",
+        IndexParams::DatetimeIndexParams(_) => "datetime",
+        IndexParams::UuidIndexParams(_) => "uuid",
+        IndexParams::TextIndexParams(text) => {
+            let stemmer = text.stemmer.and_then(|stemmer| stemmer.stemming_params);
+            let stemmer = stemmer
+                .map(|StemmingParams::Snowball(stemmer)| BodyValue::member("language", stemmer.language));
+            return Some(BodyValue::object([("type", Some("text".into())), ("stemmer", stemmer)]));
+        }
+    };
+    Some(kind.into())
+}
+
+impl RequestMessage for DeleteFieldIndexCollection {
+    fn into_request(self) -> EndpointRequest {
+        let mut request =
+            EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null).waiting(self.wait);
+        request.path.push(self.field_name);
+        request
+    }
+}
+
+impl ResponseMessage for CollectionOperationResponse {
+    type Result = bool;
+
+    fn from_result(result: bool, time: f64) -> CollectionOperationResponse {
+        CollectionOperationResponse { result, time }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct ExistsResult {
+    exists: bool,
+}
+
+impl ResponseMessage for CollectionExistsResponse {
+    type Result = ExistsResult;
+
+    fn from_result(ExistsResult { exists }: ExistsResult, time: f64) -> CollectionExistsResponse {
+        CollectionExistsResponse { result: Some(CollectionExists { exists }), time }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct ListResult {
+    collections: Vec<NamedResult>,
+}
+
+#[derive(Deserialize)]
+struct NamedResult {
+    name: String,
+}
+
+impl ResponseMessage for ListCollectionsResponse {
+    type Result = ListResult;
+
+    fn from_result(result: ListResult, time: f64) -> ListCollectionsResponse {
+        let collections = result.collections.into_iter();
+        let collections = collections.map(|NamedResult { name }| CollectionDescription { name }).collect();
+        ListCollectionsResponse { collections, time }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct AliasesResult {
+    aliases: Vec<AliasResult>,
+}
+
+#[derive(Deserialize)]
+struct AliasResult {
+    alias_name: String,
+    collection_name: String,
+}
+
+impl ResponseMessage for ListAliasesResponse {
+    type Result = AliasesResult;
+
+    fn from_result(result: AliasesResult, time: f64) -> ListAliasesResponse {
+        let aliases = result.aliases.into_iter().map(|AliasResult { alias_name, collection_name }| {
+            AliasDescription { alias_name, collection_name }
+        });
+        ListAliasesResponse { aliases: aliases.collect(), time }
+    }
+}
+
+impl ResponseMessage for GetCollectionInfoResponse {
+    type Result = Value;
+
+    fn from_result(result: Value, time: f64) -> GetCollectionInfoResponse {
+        GetCollectionInfoResponse { result: Some(collection_info(&result)), time }
+    }
+}
+
+fn collection_info(result: &Value) -> CollectionInfo {
+    let number = |path: &str| result.pointer(path).and_then(Value::as_u64);
+    let small = |path: &str| number(path).and_then(|number| u32::try_from(number).ok());
+    let params = CollectionParams {
+        shard_number: small("/config/params/shard_number").unwrap_or_default(),
+        on_disk_payload: true,
+        vectors_config: result.pointer("/config/params/vectors").map(vectors_config),
+        replication_factor: small("/config/params/replication_factor"),
+        write_consistency_factor: small("/config/params/write_consistency_factor"),
+        sparse_vectors_config: result.pointer("/config/params/sparse_vectors").map(sparse_vectors_config),
+    };
+    let hnsw_config = HnswConfigDiff {
+        m: number("/config/hnsw_config/m"),
+        ef_construct: number("/config/hnsw_config/ef_construct"),
+        full_scan_threshold: number("/config/hnsw_config/full_scan_threshold"),
+    };
+    let optimizer_config = OptimizersConfigDiff {
+        deleted_threshold: result
+            .pointer("/config/optimizer_config/deleted_threshold")
+            .and_then(Value::as_f64),
+        vacuum_min_vector_number: number("/config/optimizer_config/vacuum_min_vector_number"),
+        default_segment_number: number("/config/optimizer_config/default_segment_number"),
+        flush_interval_sec: number("/config/optimizer_config/flush_interval_sec"),
+    };
+    let wal_config = WalConfigDiff {
+        wal_capacity_mb: number("/config/wal_config/wal_capacity_mb"),
+        wal_segments_ahead: number("/config/wal_config/wal_segments_ahead"),
+    };
+    let schema = |index: &Value| PayloadSchemaInfo {
+        // The first number means an unknown type.
+        data_type: enum_number(&index["data_type"], INDEX_TYPES).map_or(0, |kind| kind + 1),
+        points: index["points"].as_u64(),
+    };
+    CollectionInfo {
+        status: enum_number(&result["status"], STATUSES).unwrap_or_default(),
+        optimizer_status: Some(OptimizerStatus { ok: result["optimizer_status"] == "ok" }),
+        segments_count: number("/segments_count").unwrap_or_default(),
+        config: Some(CollectionConfig {
+            params: Some(params),
+            hnsw_config: Some(hnsw_config),
+            optimizer_config: Some(optimizer_config),
+            wal_config: Some(wal_config),
+        }),
+        payload_schema: members(&result["payload_schema"], schema),
+        points_count: number("/points_count"),
+        indexed_vectors_count: number("/indexed_vectors_count"),
+    }
+}
+
+/// Converts the members of an object.
+fn members<T>(object: &Value, convert: impl Fn(&Value) -> T) -> BTreeMap<String, T> {
+    let members = object.as_object().into_iter().flat_map(Map::iter);
+    members.map(|(name, value)| (name.clone(), convert(value))).collect()
+}
+
+/// Converts the vector without a name, or the vectors by name.
+fn vectors_config(vectors: &Value) -> VectorsConfig {
+    let params = |config: &Value| VectorParams {
+        size: config["size"].as_u64().unwrap_or_default(),
+        distance: enum_number(&config["distance"], DISTANCES).unwrap_or_default(),
+        datatype: enum_number(&config["datatype"], DATATYPES),
+        multivector_config: config.get("multivector_config").map(|_| MultiVectorConfig {}),
+        ..Default::default()
+    };
+    let config = match vectors["size"].is_number() {
+        true => Config::Params(params(vectors)),
+        false => Config::ParamsMap(VectorParamsMap { map: members(vectors, params) }),
+    };
+    VectorsConfig { config: Some(config) }
+}
+
+fn sparse_vectors_config(vectors: &Value) -> SparseVectorConfig {
+    let params =
+        |config: &Value| SparseVectorParams { modifier: enum_number(&config["modifier"], MODIFIERS) };
+    SparseVectorConfig { map: members(vectors, params) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::messages::{
+        Datatype, Distance, FieldType, Modifier, PayloadSchemaType, SnowballParams, StemmingAlgorithm,
+        TextIndexParams,
+    };
+
+    fn body(message: impl RequestMessage) -> Value {
+        Value::deserialize(message.into_request().body).unwrap()
+    }
+
+    #[test]
+    fn names_have_the_numbers_of_the_enums() {
+        assert_eq!(DISTANCES[Distance::Manhattan as usize], "Manhattan");
+        assert_eq!(DATATYPES[Datatype::Float16 as usize], "float16");
+        assert_eq!(MODIFIERS[Modifier::Idf as usize], "idf");
+        for (name, (field, schema)) in INDEX_TYPES.iter().zip([
+            (FieldType::Keyword, PayloadSchemaType::Keyword),
+            (FieldType::Integer, PayloadSchemaType::Integer),
+            (FieldType::Float, PayloadSchemaType::Float),
+            (FieldType::Geo, PayloadSchemaType::Geo),
+            (FieldType::Text, PayloadSchemaType::Text),
+            (FieldType::Bool, PayloadSchemaType::Bool),
+            (FieldType::Datetime, PayloadSchemaType::Datetime),
+            (FieldType::Uuid, PayloadSchemaType::Uuid),
+        ]) {
+            assert_eq!(schema.as_str_name().to_lowercase(), *name);
+            assert_eq!(schema as i32, field as i32 + 1);
+        }
+    }
+
+    #[test]
+    fn collections_are_created_as_in_the_rest_api() {
+        let params = |size| VectorParams { size, distance: Distance::Cosine.into(), ..Default::default() };
+        let vectors_config = |config| Some(VectorsConfig { config: Some(config) });
+        let unnamed = CreateCollection {
+            vectors_config: vectors_config(Config::Params(VectorParams {
+                hnsw_config: Some(HnswConfigDiff { m: Some(0), ..Default::default() }),
+                datatype: Some(Datatype::Uint8.into()),
+                multivector_config: Some(MultiVectorConfig {}),
+                ..params(4)
+            })),
+            shard_number: Some(2),
+            sharding_method: Some(1),
+            ..Default::default()
+        };
+        let vector = json!({
+            "size": 4, "distance": "Cosine", "hnsw_config": {"m": 0}, "datatype": "uint8", "multivector_config": {},
+        });
+        assert_eq!(
+            body(unnamed),
+            json!({"vectors": vector, "shard_number": 2, "sharding_method": "custom", "metadata": {}})
+        );
+        let map = BTreeMap::from([("image".to_owned(), params(8))]);
+        let words = SparseVectorParams { modifier: Some(Modifier::Idf.into()) };
+        let named = CreateCollection {
+            vectors_config: vectors_config(Config::ParamsMap(VectorParamsMap { map })),
+            sparse_vectors_config: Some(SparseVectorConfig {
+                map: BTreeMap::from([("w".to_owned(), words)]),
+            }),
+            ..Default::default()
+        };
+        let vectors = json!({"image": {"size": 8, "distance": "Cosine"}});
+        assert_eq!(
+            body(named),
+            json!({"vectors": vectors, "sparse_vectors": {"w": {"modifier": "idf"}}, "metadata": {}})
+        );
+    }
+
+    #[test]
+    fn payload_indexes_have_the_members_of_the_rest_api() {
+        let field_name = "a".to_owned();
+        let field_type = Some(FieldType::Uuid.into());
+        let plain = CreateFieldIndexCollection { field_name, field_type, ..Default::default() };
+        assert_eq!(body(plain.clone()), json!({"field_name": "a", "field_schema": "uuid"}));
+        let snowball = StemmingParams::Snowball(SnowballParams { language: "english".to_owned() });
+        let text = TextIndexParams { stemmer: Some(StemmingAlgorithm { stemming_params: Some(snowball) }) };
+        let params = PayloadIndexParams { index_params: Some(IndexParams::TextIndexParams(text)) };
+        let schema = json!({"type": "text", "stemmer": {"language": "english"}});
+        assert_eq!(
+            body(CreateFieldIndexCollection { field_index_params: Some(params), ..plain }),
+            json!({"field_name": "a", "field_schema": schema})
+        );
+    }
+
+    #[test]
+    fn collections_are_described_as_in_the_rest_api() {
+        let described = collection_info(&json!({
+            "status": "yellow",
+            "optimizer_status": "ok",
+            "indexed_vectors_count": 5,
+            "points_count": 7,
+            "segments_count": 2,
+            "config": {
+                "params": {
+                    "vectors": {"size": 4, "distance": "Dot"},
+                    "sparse_vectors": {"w": {"modifier": "idf"}, "plain": {}},
+                    "shard_number": 3,
+                },
+                "hnsw_config": {"m": 16, "ef_construct": 100},
+                "optimizer_config": {"deleted_threshold": 0.2, "flush_interval_sec": 5},
+            },
+            "payload_schema": {"a": {"data_type": "integer", "points": 7}},
+        }));
+        assert_eq!(described.status(), crate::messages::CollectionStatus::Yellow);
+        assert_eq!((described.points_count, described.indexed_vectors_count), (Some(7), Some(5)));
+        let schema = PayloadSchemaInfo { data_type: PayloadSchemaType::Integer.into(), points: Some(7) };
+        assert_eq!(described.payload_schema["a"], schema);
+        let config = described.config.unwrap();
+        assert_eq!(config.hnsw_config.unwrap().m, Some(16));
+        let params = config.params.unwrap();
+        let unnamed = VectorParams { size: 4, distance: Distance::Dot.into(), ..Default::default() };
+        assert_eq!(
+            (params.shard_number, params.vectors_config.unwrap().config),
+            (3, Some(Config::Params(unnamed)))
+        );
+        let modifiers: Vec<Option<i32>> =
+            params.sparse_vectors_config.unwrap().map.into_values().map(|vector| vector.modifier).collect();
+        assert_eq!(modifiers, [None, Some(Modifier::Idf as i32)]);
+    }
+}

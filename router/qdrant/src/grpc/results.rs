@@ -1,0 +1,420 @@
+//! Results of reads and writes of points.
+
+use std::collections::BTreeMap;
+
+use flotilla_proto::record::{Key, Vector};
+use serde::Deserialize;
+use serde_json::{Map, Number, Value};
+
+use super::response::ResponseMessage;
+use crate::ids::{GivenId, PointId};
+use crate::messages::facet_value::Variant as FacetKind;
+use crate::messages::group_id::Kind as GroupKind;
+use crate::messages::order_value::Variant as OrderKind;
+use crate::messages::point_id::PointIdOptions;
+use crate::messages::value::Kind;
+use crate::messages::vectors_output::VectorsOptions;
+use crate::messages::{
+    self, BatchResult, CountResponse, CountResult, DenseVector, DiscoverBatchResponse, DiscoverResponse,
+    FacetHit, FacetResponse, FacetValue, GetResponse, GroupId, GroupsResult, ListValue, MultiDenseVector,
+    NamedVectorsOutput, OrderValue, PointGroup, PointsOperationResponse, QueryBatchResponse,
+    QueryGroupsResponse, QueryResponse, RecommendBatchResponse, RecommendGroupsResponse, RecommendResponse,
+    RetrievedPoint, ScoredPoint, ScrollResponse, SearchBatchResponse, SearchGroupsResponse,
+    SearchMatrixOffsets, SearchMatrixOffsetsResponse, SearchMatrixPair, SearchMatrixPairs,
+    SearchMatrixPairsResponse, SearchResponse, SparseVector, Struct, UpdateBatchResponse, UpdateStatus,
+    VectorOutput, VectorsOutput, vector_output,
+};
+use crate::vectors::NamedVectors;
+
+/// A point in a result.
+#[derive(Deserialize)]
+pub(super) struct PointResult {
+    id: GivenId,
+    version: Option<u64>,
+    score: Option<f32>,
+    payload: Option<Map<String, Value>>,
+    vector: Option<NamedVectors>,
+    order_value: Option<Number>,
+}
+
+/// A list of points, for example the answer to a query.
+#[derive(Deserialize)]
+pub(super) struct PointsResult {
+    points: Vec<PointResult>,
+    next_page_offset: Option<GivenId>,
+}
+
+impl From<PointResult> for ScoredPoint {
+    fn from(point: PointResult) -> ScoredPoint {
+        ScoredPoint {
+            id: Some(id_message(point.id)),
+            payload: payload_message(point.payload.unwrap_or_default()),
+            score: point.score.unwrap_or_default(),
+            version: point.version.unwrap_or_default(),
+            vectors: point.vector.map(vectors_message),
+            order_value: point.order_value.map(order_message),
+        }
+    }
+}
+
+impl From<PointResult> for RetrievedPoint {
+    fn from(point: PointResult) -> RetrievedPoint {
+        RetrievedPoint {
+            id: Some(id_message(point.id)),
+            payload: payload_message(point.payload.unwrap_or_default()),
+            vectors: point.vector.map(vectors_message),
+            order_value: point.order_value.map(order_message),
+        }
+    }
+}
+
+/// Converts an id. Keeps its notation, so that clients can read and delete the point with it.
+fn id_message(GivenId { id: PointId(key), literal }: GivenId) -> messages::PointId {
+    let id = match literal.unwrap_or(key) {
+        Key::Number(number) => PointIdOptions::Num(number),
+        Key::Text(text) => PointIdOptions::Uuid(text),
+    };
+    messages::PointId { point_id_options: Some(id) }
+}
+
+fn payload_message(payload: Map<String, Value>) -> BTreeMap<String, messages::Value> {
+    payload.into_iter().map(|(name, value)| (name, value_message(value))).collect()
+}
+
+fn value_message(value: Value) -> messages::Value {
+    let kind = match value {
+        Value::Null => Kind::NullValue(0),
+        Value::Bool(boolean) => Kind::BoolValue(boolean),
+        Value::Number(number) => match number.as_i64() {
+            Some(integer) => Kind::IntegerValue(integer),
+            // Integers above the range of the message also become floats.
+            None => Kind::DoubleValue(number.as_f64().unwrap_or_default()),
+        },
+        Value::String(text) => Kind::StringValue(text),
+        Value::Array(items) => {
+            Kind::ListValue(ListValue { values: items.into_iter().map(value_message).collect() })
+        }
+        Value::Object(fields) => Kind::StructValue(Struct { fields: payload_message(fields) }),
+    };
+    messages::Value { kind: Some(kind) }
+}
+
+/// Converts the vectors of a point. One without a name is alone, or has an empty name beside the others.
+fn vectors_message(NamedVectors(mut vectors): NamedVectors) -> VectorsOutput {
+    let unnamed = if vectors.len() == 1 { vectors.remove("") } else { None };
+    let options = match unnamed {
+        Some(vector) => VectorsOptions::Vector(vector_message(vector)),
+        None => {
+            let vectors = vectors.into_iter().map(|(name, vector)| (name, vector_message(vector)));
+            VectorsOptions::Vectors(NamedVectorsOutput { vectors: vectors.collect() })
+        }
+    };
+    VectorsOutput { vectors_options: Some(options) }
+}
+
+fn vector_message(vector: Vector) -> VectorOutput {
+    let vector = match vector {
+        Vector::Dense(data) => vector_output::Vector::Dense(DenseVector { data }),
+        Vector::Multi(members) => {
+            let vectors = members.into_iter().map(|data| DenseVector { data }).collect();
+            vector_output::Vector::MultiDense(MultiDenseVector { vectors })
+        }
+        Vector::Sparse(pairs) => {
+            let (indices, values) = pairs.into_iter().unzip();
+            vector_output::Vector::Sparse(SparseVector { values, indices })
+        }
+    };
+    VectorOutput { vector: Some(vector) }
+}
+
+fn order_message(value: Number) -> OrderValue {
+    let kind = match value.as_i64() {
+        Some(integer) => OrderKind::Int(integer),
+        None => OrderKind::Float(value.as_f64().unwrap_or_default()),
+    };
+    OrderValue { variant: Some(kind) }
+}
+
+/// The result of a query with groups.
+#[derive(Deserialize)]
+pub(super) struct GroupedResult {
+    groups: Vec<GroupResult>,
+}
+
+#[derive(Deserialize)]
+struct GroupResult {
+    id: Value,
+    hits: Vec<PointResult>,
+    lookup: Option<PointResult>,
+}
+
+impl From<GroupedResult> for GroupsResult {
+    fn from(result: GroupedResult) -> GroupsResult {
+        let group = |GroupResult { id, hits, lookup }| {
+            let kind = match id {
+                Value::String(text) => GroupKind::StringValue(text),
+                id => match (id.as_u64(), id.as_i64()) {
+                    (Some(number), _) => GroupKind::UnsignedValue(number),
+                    (None, Some(number)) => GroupKind::IntegerValue(number),
+                    (None, None) => GroupKind::StringValue(id.to_string()),
+                },
+            };
+            let id = Some(GroupId { kind: Some(kind) });
+            PointGroup { id, hits: converted(hits), lookup: lookup.map(RetrievedPoint::from) }
+        };
+        GroupsResult { groups: result.groups.into_iter().map(group).collect() }
+    }
+}
+
+/// The nearest points of a sample, as pairs.
+#[derive(Deserialize)]
+pub(super) struct PairsResult {
+    pairs: Vec<PairResult>,
+}
+
+#[derive(Deserialize)]
+struct PairResult {
+    a: GivenId,
+    b: GivenId,
+    score: f32,
+}
+
+impl From<PairsResult> for SearchMatrixPairs {
+    fn from(PairsResult { pairs }: PairsResult) -> SearchMatrixPairs {
+        let pair = |PairResult { a, b, score }| {
+            let (a, b) = (Some(id_message(a)), Some(id_message(b)));
+            SearchMatrixPair { a, b, score }
+        };
+        SearchMatrixPairs { pairs: pairs.into_iter().map(pair).collect() }
+    }
+}
+
+/// The nearest points of a sample, as a matrix.
+#[derive(Deserialize)]
+pub(super) struct MatrixResult {
+    offsets_row: Vec<u64>,
+    offsets_col: Vec<u64>,
+    scores: Vec<f32>,
+    ids: Vec<GivenId>,
+}
+
+impl From<MatrixResult> for SearchMatrixOffsets {
+    fn from(MatrixResult { offsets_row, offsets_col, scores, ids }: MatrixResult) -> SearchMatrixOffsets {
+        let ids = ids.into_iter().map(id_message).collect();
+        SearchMatrixOffsets { offsets_row, offsets_col, scores, ids }
+    }
+}
+
+fn converted<T: From<PointResult>>(points: Vec<PointResult>) -> Vec<T> {
+    points.into_iter().map(T::from).collect()
+}
+
+fn converted_lists(results: Vec<Vec<PointResult>>) -> Vec<BatchResult> {
+    results.into_iter().map(|points| BatchResult { result: converted(points) }).collect()
+}
+
+/// Implements responses with the members `result` and `time`. Each line contains the message, the type of the result in JSON, and the
+/// conversion.
+macro_rules! impl_results {
+    ($($message:ident = $result:ty, $json:ident => $converted:expr;)*) => {
+        $(impl ResponseMessage for $message {
+            type Result = $result;
+
+            fn from_result($json: $result, time: f64) -> $message {
+                $message { result: $converted, time }
+            }
+        })*
+    };
+}
+
+impl_results! {
+    GetResponse = Vec<PointResult>, points => converted(points);
+    SearchResponse = Vec<PointResult>, points => converted(points);
+    QueryResponse = PointsResult, result => converted(result.points);
+    QueryBatchResponse = Vec<PointsResult>, results =>
+        converted_lists(results.into_iter().map(|result| result.points).collect());
+    QueryGroupsResponse = GroupedResult, result => Some(result.into());
+    SearchBatchResponse = Vec<Vec<PointResult>>, results => converted_lists(results);
+    SearchGroupsResponse = GroupedResult, result => Some(result.into());
+    RecommendResponse = Vec<PointResult>, points => converted(points);
+    RecommendBatchResponse = Vec<Vec<PointResult>>, results => converted_lists(results);
+    RecommendGroupsResponse = GroupedResult, result => Some(result.into());
+    DiscoverResponse = Vec<PointResult>, points => converted(points);
+    DiscoverBatchResponse = Vec<Vec<PointResult>>, results => converted_lists(results);
+    PointsOperationResponse = WriteResult, result => Some(result.into());
+    CountResponse = CountedResult, result => Some(CountResult { count: result.count });
+    SearchMatrixPairsResponse = PairsResult, result => Some(result.into());
+    SearchMatrixOffsetsResponse = MatrixResult, result => Some(result.into());
+    UpdateBatchResponse = Vec<WriteResult>, results => results.into_iter().map(messages::UpdateResult::from).collect();
+}
+
+impl ResponseMessage for ScrollResponse {
+    type Result = PointsResult;
+
+    fn from_result(result: PointsResult, time: f64) -> ScrollResponse {
+        let next_page_offset = result.next_page_offset.map(id_message);
+        ScrollResponse { next_page_offset, result: converted(result.points), time }
+    }
+}
+
+/// The result of a write.
+#[derive(Deserialize)]
+pub(super) struct WriteResult {
+    operation_id: u64,
+    status: String,
+}
+
+impl From<WriteResult> for messages::UpdateResult {
+    fn from(WriteResult { operation_id, status }: WriteResult) -> messages::UpdateResult {
+        let status = match status.as_str() {
+            "completed" => UpdateStatus::Completed,
+            _ => UpdateStatus::Acknowledged,
+        };
+        messages::UpdateResult { operation_id: Some(operation_id), status: status.into() }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct CountedResult {
+    count: u64,
+}
+
+#[derive(Deserialize)]
+pub(super) struct FacetResult {
+    hits: Vec<HitResult>,
+}
+
+#[derive(Deserialize)]
+struct HitResult {
+    value: Value,
+    count: u64,
+}
+
+impl ResponseMessage for FacetResponse {
+    type Result = FacetResult;
+
+    fn from_result(result: FacetResult, time: f64) -> FacetResponse {
+        let hit = |HitResult { value, count }| {
+            let variant = match value {
+                Value::Bool(boolean) => FacetKind::BoolValue(boolean),
+                Value::String(text) => FacetKind::StringValue(text),
+                value => match value.as_i64() {
+                    Some(integer) => FacetKind::IntegerValue(integer),
+                    None => FacetKind::StringValue(value.to_string()),
+                },
+            };
+            FacetHit { value: Some(FacetValue { variant: Some(variant) }), count }
+        };
+        FacetResponse { hits: result.hits.into_iter().map(hit).collect(), time }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn message<M: ResponseMessage>(result: Value) -> M {
+        M::from_result(serde_json::from_value(result).unwrap(), 0.5)
+    }
+
+    fn kind(kind: Kind) -> messages::Value {
+        messages::Value { kind: Some(kind) }
+    }
+
+    #[test]
+    fn points_contain_all_parts() {
+        let id = "3cfb3c22-acc7-468c-a6bc-ef9bcbaaa19b";
+        let payload = json!({"n": 5, "x": [2.5, null, u64::MAX], "o": {"b": true, "t": "a"}});
+        let sparse = json!({"indices": [3, 7], "values": [1.0, 0.5]});
+        let named = json!({"id": id, "version": 2, "score": 0.25, "payload": payload, "vector": {"": [1.0], "w": sparse}});
+        let response: QueryResponse =
+            message(json!({"points": [named, {"id": 7, "version": 3, "score": 1.0}]}));
+        assert_eq!(response.time, 0.5);
+        let [first, second] = response.result.as_slice() else { panic!("{response:?}") };
+        let uuid = messages::PointId { point_id_options: Some(PointIdOptions::Uuid(id.to_owned())) };
+        assert_eq!((first.id.as_ref(), first.version, first.score), (Some(&uuid), 2, 0.25));
+        let inner = BTreeMap::from([
+            ("b".to_owned(), kind(Kind::BoolValue(true))),
+            ("t".to_owned(), kind(Kind::StringValue("a".to_owned()))),
+        ]);
+        let values =
+            [Kind::DoubleValue(2.5), Kind::NullValue(0), Kind::DoubleValue(u64::MAX as f64)].map(kind);
+        let expected = BTreeMap::from([
+            ("n".to_owned(), kind(Kind::IntegerValue(5))),
+            ("o".to_owned(), kind(Kind::StructValue(Struct { fields: inner }))),
+            ("x".to_owned(), kind(Kind::ListValue(ListValue { values: values.to_vec() }))),
+        ]);
+        assert_eq!(first.payload, expected);
+        let dense =
+            VectorOutput { vector: Some(vector_output::Vector::Dense(DenseVector { data: vec![1.0] })) };
+        let sparse = SparseVector { values: vec![1.0, 0.5], indices: vec![3, 7] };
+        let sparse = VectorOutput { vector: Some(vector_output::Vector::Sparse(sparse)) };
+        let vectors = BTreeMap::from([(String::new(), dense.clone()), ("w".to_owned(), sparse)]);
+        let vectors = VectorsOptions::Vectors(NamedVectorsOutput { vectors });
+        assert_eq!(first.vectors, Some(VectorsOutput { vectors_options: Some(vectors) }));
+        assert_eq!((second.payload.len(), &second.vectors), (0, &None));
+
+        let page = json!({"points": [{"id": 1, "vector": [1.0], "order_value": 1.5}], "next_page_offset": 2});
+        let page: ScrollResponse = message(page);
+        let next = messages::PointId { point_id_options: Some(PointIdOptions::Num(2)) };
+        assert_eq!(page.next_page_offset, Some(next));
+        let unnamed = VectorsOutput { vectors_options: Some(VectorsOptions::Vector(dense)) };
+        assert_eq!(page.result[0].vectors, Some(unnamed));
+        assert_eq!(page.result[0].order_value, Some(OrderValue { variant: Some(OrderKind::Float(1.5)) }));
+        let last: ScrollResponse = message(json!({"points": [], "next_page_offset": null}));
+        assert_eq!(last.next_page_offset, None);
+    }
+
+    #[test]
+    fn ids_keep_their_notation() {
+        let id = "3CFB3C22ACC7468CA6BCEF9BCBAAA19B";
+        let page: ScrollResponse = message(json!({"points": [{"id": id}], "next_page_offset": id}));
+        let expected =
+            Some(messages::PointId { point_id_options: Some(PointIdOptions::Uuid(id.to_owned())) });
+        assert_eq!((&page.result[0].id, &page.next_page_offset), (&expected, &expected));
+    }
+
+    #[test]
+    fn groups_contain_their_points() {
+        let hit = json!({"id": 1, "version": 2, "score": 0.5});
+        let groups = json!({"groups": [
+            {"id": 7, "hits": [hit], "lookup": {"id": 7, "payload": {}}},
+            {"id": -7, "hits": []},
+            {"id": "a", "hits": []},
+        ]});
+        let groups = message::<QueryGroupsResponse>(groups).result.unwrap().groups;
+        let ids = groups.iter().map(|group| group.id.clone().and_then(|id| id.kind));
+        let expected = [
+            GroupKind::UnsignedValue(7),
+            GroupKind::IntegerValue(-7),
+            GroupKind::StringValue("a".to_owned()),
+        ];
+        assert!(ids.eq(expected.map(Some)));
+        assert_eq!((groups[0].hits.len(), groups[0].hits[0].score), (1, 0.5));
+        assert_eq!((groups[0].lookup.is_some(), groups[1].lookup.is_some()), (true, false));
+    }
+
+    #[test]
+    fn matrices_contain_ids_and_scores() {
+        let pairs: SearchMatrixPairsResponse = message(json!({"pairs": [{"a": 1, "b": 2, "score": 0.5}]}));
+        let id = |number| messages::PointId { point_id_options: Some(PointIdOptions::Num(number)) };
+        let pair = SearchMatrixPair { a: Some(id(1)), b: Some(id(2)), score: 0.5 };
+        assert_eq!(pairs.result.unwrap().pairs, [pair]);
+        let matrix = json!({"offsets_row": [0], "offsets_col": [1], "scores": [0.5], "ids": [1, 2]});
+        let matrix = message::<SearchMatrixOffsetsResponse>(matrix).result.unwrap();
+        assert_eq!(
+            (matrix.offsets_row, matrix.offsets_col, matrix.ids),
+            (vec![0], vec![1], vec![id(1), id(2)])
+        );
+    }
+
+    #[test]
+    fn writes_have_a_status() {
+        let write = |status: &str| json!({"operation_id": 0, "status": status});
+        let response: UpdateBatchResponse = message(json!([write("completed"), write("acknowledged")]));
+        let statuses: Vec<UpdateStatus> = response.result.iter().map(|result| result.status()).collect();
+        assert_eq!(statuses, [UpdateStatus::Completed, UpdateStatus::Acknowledged]);
+    }
+}

@@ -1,0 +1,294 @@
+//! Paths into payloads, such as `metadata.author`, `offers[].price` or `"a.b"[0]`. `[]` selects all elements of a list.
+//!
+//! A path without `[]` does not enter lists in Qdrant. Conditions of Flotilla always do, so both forms are the same there.
+
+use std::fmt;
+
+use flotilla_proto::record::{Payload, Value};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+
+/// A step of a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum PathStep {
+    /// The field with this name.
+    Field(String),
+    /// The element of a list with this index.
+    Index(usize),
+    /// All elements of a list.
+    Elements,
+}
+
+/// A path into a payload. Starts with the name of a field.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct JsonPath {
+    text: String,
+    steps: Vec<PathStep>,
+}
+
+impl JsonPath {
+    /// Parses a path.
+    ///
+    /// # Errors
+    /// A description for the client.
+    pub(crate) fn parse(text: &str) -> Result<JsonPath, String> {
+        let invalid = || format!("invalid JSON path {text:?}");
+        let (mut steps, mut rest) = (Vec::new(), text);
+        loop {
+            let (name, after_name) = match rest.strip_prefix('"') {
+                Some(quoted) => quoted.split_once('"').ok_or_else(invalid)?,
+                None => rest.split_at(rest.find(['.', '[', '"']).unwrap_or(rest.len())),
+            };
+            if name.is_empty() {
+                return Err(invalid());
+            }
+            steps.push(PathStep::Field(name.to_owned()));
+            rest = after_name;
+            while let Some(bracket) = rest.strip_prefix('[') {
+                let (index, after_index) = bracket.split_once(']').ok_or_else(invalid)?;
+                steps.push(match index {
+                    "" => PathStep::Elements,
+                    index => PathStep::Index(index.parse().map_err(|_| invalid())?),
+                });
+                rest = after_index;
+            }
+            match rest.strip_prefix('.') {
+                Some(next) => rest = next,
+                None if rest.is_empty() => return Ok(JsonPath { text: text.to_owned(), steps }),
+                None => return Err(invalid()),
+            }
+        }
+    }
+
+    /// Returns the path that starts with this one and continues with `rest`.
+    pub(crate) fn join(&self, rest: &JsonPath) -> JsonPath {
+        let steps = [self.steps.as_slice(), &rest.steps].concat();
+        JsonPath { text: format!("{self}.{rest}"), steps }
+    }
+
+    /// Returns the dotted path of Flotilla. Returns `None` if the path contains the index of an element.
+    pub(crate) fn dotted(&self) -> Option<String> {
+        let mut names = Vec::with_capacity(self.steps.len());
+        for step in &self.steps {
+            match step {
+                PathStep::Field(name) => names.push(name.as_str()),
+                PathStep::Elements => {}
+                PathStep::Index(_) => return None,
+            }
+        }
+        Some(names.join("."))
+    }
+
+    /// Returns the name of the field if the path has no further steps. Returns `None` if the name contains a dot.
+    pub(crate) fn field(&self) -> Option<&str> {
+        match self.steps.as_slice() {
+            [PathStep::Field(name)] if !name.contains('.') => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns a payload that only contains these entries, in the map at this path. Each list on the path has one element.
+    pub(crate) fn payload_with(&self, entries: Payload) -> Payload {
+        let value = self.steps.iter().rfold(Value::Map(entries), |value, step| match step {
+            PathStep::Field(name) => Value::Map(Payload::from([(name.clone(), value)])),
+            PathStep::Index(_) | PathStep::Elements => Value::List(vec![value]),
+        });
+        // A path starts with a name.
+        if let Value::Map(payload) = value { payload } else { Payload::new() }
+    }
+
+    /// Merges `entries` into the map at this path. Creates missing maps, and replaces other values by maps and lists.
+    pub(crate) fn merge_into(&self, payload: &mut Payload, entries: &Payload) {
+        merge_below(payload, &self.steps, entries);
+    }
+
+    /// Removes the value at this path, if there is one.
+    pub(crate) fn remove_from(&self, payload: &mut Payload) {
+        remove_below(payload, &self.steps);
+    }
+}
+
+/// Sets the entries of a payload, and removes those that are null.
+pub(crate) fn merge(payload: &mut Payload, entries: &Payload) {
+    for (name, value) in entries {
+        match value {
+            Value::Null => drop(payload.remove(name)),
+            value => drop(payload.insert(name.clone(), value.clone())),
+        }
+    }
+}
+
+fn merge_below(payload: &mut Payload, steps: &[PathStep], entries: &Payload) {
+    match steps.split_first() {
+        None => merge(payload, entries),
+        Some((PathStep::Field(name), rest)) => {
+            merge_at(payload.entry(name.clone()).or_insert(Value::Null), rest, entries);
+        }
+        // A path starts with a name, and `merge_at` handles all elements.
+        Some((PathStep::Index(_) | PathStep::Elements, _)) => {}
+    }
+}
+
+fn merge_at(value: &mut Value, steps: &[PathStep], entries: &Payload) {
+    match steps.split_first() {
+        None | Some((PathStep::Field(_), _)) => {
+            if !matches!(value, Value::Map(_)) {
+                *value = Value::Map(Payload::new());
+            }
+            if let Value::Map(fields) = value {
+                merge_below(fields, steps, entries);
+            }
+        }
+        Some((element, rest)) => {
+            if !matches!(value, Value::List(_)) {
+                *value = Value::List(Vec::new());
+            }
+            selected_elements(value, element).for_each(|item| merge_at(item, rest, entries));
+        }
+    }
+}
+
+/// Returns the elements of a list that the step selects.
+fn selected_elements<'a>(
+    value: &'a mut Value,
+    step: &PathStep,
+) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+    let items = match value {
+        Value::List(items) => items.as_mut_slice(),
+        _ => &mut [],
+    };
+    let range = match step {
+        PathStep::Index(index) if *index < items.len() => *index..index + 1,
+        PathStep::Elements => 0..items.len(),
+        _ => 0..0,
+    };
+    items[range].iter_mut()
+}
+
+fn remove_below(payload: &mut Payload, steps: &[PathStep]) {
+    match steps {
+        [PathStep::Field(name)] => drop(payload.remove(name)),
+        [PathStep::Field(name), rest @ ..] => {
+            if let Some(value) = payload.get_mut(name) {
+                remove_at(value, rest);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn remove_at(value: &mut Value, steps: &[PathStep]) {
+    match (value, steps) {
+        (Value::Map(fields), steps) => remove_below(fields, steps),
+        (Value::List(items), [PathStep::Elements]) => items.clear(),
+        // A single element is not removed, as in Qdrant: the others would change their indexes.
+        (Value::List(_), [_]) => {}
+        (list, [element, rest @ ..]) => {
+            selected_elements(list, element).for_each(|item| remove_at(item, rest));
+        }
+        (_, []) => {}
+    }
+}
+
+impl fmt::Display for JsonPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl<'de> Deserialize<'de> for JsonPath {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<JsonPath, D::Error> {
+        JsonPath::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::payload::{PayloadJson, ShownPayload};
+
+    fn path(text: &str) -> JsonPath {
+        JsonPath::parse(text).unwrap()
+    }
+
+    fn payload(json: serde_json::Value) -> Payload {
+        serde_json::from_value::<PayloadJson>(json).unwrap().0
+    }
+
+    #[test]
+    fn paths_are_parsed() {
+        for (text, dotted, field) in [
+            ("a", Some("a"), Some("a")),
+            ("a.b-c.ö", Some("a.b-c.ö"), None),
+            ("a[]", Some("a"), None),
+            ("\"a.b\"", Some("a.b"), None),
+            ("\"a.b\".c", Some("a.b.c"), None),
+            ("\"a\"", Some("a"), Some("a")),
+            ("a[0].b[][]", None, None),
+        ] {
+            assert_eq!((path(text).dotted().as_deref(), path(text).field()), (dotted, field), "{text}");
+        }
+        for text in
+            ["", ".", "a.", "a..b", "[]", "a[", "a[x]", "a[-1]", "a]b[", "\"a", "a\"b\"", "a[]b", "\"\""]
+        {
+            assert!(JsonPath::parse(text).is_err(), "{text}");
+        }
+    }
+
+    /// The expected results are those of Qdrant's engine.
+    #[test]
+    fn entries_are_merged_at_a_path() {
+        let before = json!({"o": {"x": 1}, "l": [{"x": 1, "y": 2}, {"x": 3}], "d": 1});
+        for (at, entries, changed, expected) in [
+            ("o", json!({"z": 3}), "o", json!({"x": 1, "z": 3})),
+            ("o", json!({"x": null}), "o", json!({})),
+            ("new.deep", json!({"z": 3}), "new", json!({"deep": {"z": 3}})),
+            ("d.e", json!({"z": 1}), "d", json!({"e": {"z": 1}})),
+            ("l[]", json!({"k": 1}), "l", json!([{"x": 1, "y": 2, "k": 1}, {"x": 3, "k": 1}])),
+            ("l[0]", json!({"k": 1}), "l", json!([{"x": 1, "y": 2, "k": 1}, {"x": 3}])),
+            ("l[5]", json!({"k": 1}), "l", json!([{"x": 1, "y": 2}, {"x": 3}])),
+            ("m[]", json!({"k": 1}), "m", json!([])),
+            ("o[]", json!({"k": 1}), "o", json!([])),
+        ] {
+            let mut after = payload(before.clone());
+            path(at).merge_into(&mut after, &payload(entries));
+            let mut expected_payload = before.clone();
+            expected_payload[changed] = expected;
+            assert_eq!(serde_json::to_value(ShownPayload(&after)).unwrap(), expected_payload, "{at}");
+        }
+    }
+
+    #[test]
+    fn payload_contains_entries_at_a_path() {
+        for (at, expected) in [
+            ("a", json!({"a": {"x": 1}})),
+            ("a.b", json!({"a": {"b": {"x": 1}}})),
+            ("a[].\"b.c\"[0][]", json!({"a": [{"b.c": [[{"x": 1}]]}]})),
+        ] {
+            let created = path(at).payload_with(payload(json!({"x": 1})));
+            assert_eq!(serde_json::to_value(ShownPayload(&created)).unwrap(), expected, "{at}");
+        }
+    }
+
+    #[test]
+    fn values_are_removed_at_a_path() {
+        let before = json!({"o": {"x": 1}, "l": [{"x": 1, "y": 2}, {"x": 3}], "a.b": 1, "n": 9});
+        for (at, expected) in [
+            ("o.x", json!({"o": {}, "l": [{"x": 1, "y": 2}, {"x": 3}], "a.b": 1, "n": 9})),
+            ("l[].x", json!({"o": {"x": 1}, "l": [{"y": 2}, {}], "a.b": 1, "n": 9})),
+            ("l[]", json!({"o": {"x": 1}, "l": [], "a.b": 1, "n": 9})),
+            ("\"a.b\"", json!({"o": {"x": 1}, "l": [{"x": 1, "y": 2}, {"x": 3}], "n": 9})),
+            ("l[0]", before.clone()),
+            ("l.x", before.clone()),
+            ("n.x", before.clone()),
+            ("a.b", before.clone()),
+            ("none", before.clone()),
+        ] {
+            let mut after = payload(before.clone());
+            path(at).remove_from(&mut after);
+            assert_eq!(serde_json::to_value(ShownPayload(&after)).unwrap(), expected, "{at}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The REST API and the gRPC API of Qdrant in front of a router. Qdrant's clients, and the libraries that use them, work with Flotilla
+//! unchanged.
+//!
+//! Each gRPC call becomes a call of the endpoint of the REST API with the same function. Each call of an endpoint becomes calls of
+//! Flotilla's own services in the same process ([`backend`]). So authentication, access rights, tenants, limits, deadlines and the
+//! slow-query log apply as to Flotilla's own API. The page `Coming from Qdrant` of the documentation lists the differences to Qdrant.
+//!
+//! **Layers**, top to bottom. A module uses only modules of lower lines.
+//!
+//! ```text
+//! grpc                                    the gRPC API: messages become calls of endpoints
+//! endpoints                               all paths, each with its right and its function
+//! query, scroll, points_read, facet       reads
+//! points_write                            writes: reads and checks them
+//! collections, payload_index, cluster     collections and the cluster
+//! write                                   carries out checked writes
+//! conditional_write                       writes of points that match a filter
+//! rewrite, pages                          changes that need the whole record; pages of records
+//! call                                    path, parameters and body of a request
+//! notation                                keys of UUIDs in any notation
+//! selection, target                       requested parts of points, the collection of a request
+//! filter                                  filters
+//! body, answer, backend                   reading and writing JSON, calls of Flotilla's services
+//! body_value, messages                    bodies of gRPC calls, the generated messages
+//! vectors, payload, ids, json_path        values in JSON
+//! failure, names, list_memory             errors, names of collections and vectors, limited lists
+//! ```
+//!
+//! Invariants:
+//! - A write is read and checked completely before its first part is written.
+//! - The server never confirms a request that it has not carried out. If Flotilla lacks a feature, the response names it. The only
+//!   exceptions are settings that affect storage and speed, but no results.
+
+mod answer;
+mod backend;
+mod body;
+mod body_value;
+mod call;
+mod cluster;
+mod collections;
+mod conditional_write;
+mod endpoints;
+mod facet;
+mod failure;
+mod filter;
+mod grpc;
+mod ids;
+mod json_path;
+mod list_memory;
+mod names;
+mod notation;
+mod pages;
+mod payload;
+mod payload_index;
+mod points_read;
+mod points_write;
+mod query;
+mod rewrite;
+mod scroll;
+mod selection;
+mod target;
+mod vectors;
+mod write;
+
+use std::sync::Arc;
+
+use flotilla_proto::access::Authenticator;
+use flotilla_router::PublicApi;
+use flotilla_router::server::HttpApi;
+
+use crate::body::BodyReader;
+use crate::endpoints::RestServer;
+
+/// The messages of the gRPC API, generated from `proto/qdrant/*.proto`.
+#[allow(missing_docs, clippy::all)]
+pub mod messages {
+    include!("generated/qdrant.rs");
+}
+
+/// The version of Qdrant's API that the server implements. Clients warn if it differs too much from their own.
+pub const VERSION: &str = "1.20.0";
+
+/// Settings of the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// Maximum size of a body in JSON, in bytes. All bodies that are read at the same time may take twice this size. Default 512 MiB.
+    pub body_bytes_max: usize,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options { body_bytes_max: 512 << 20 }
+    }
+}
+
+/// The REST API and the gRPC API of Qdrant. Pass it to a server with [`Options::http_api`](flotilla_router::server::Options::http_api).
+#[derive(Clone, Debug)]
+pub struct QdrantApi {
+    reader: BodyReader,
+}
+
+impl QdrantApi {
+    /// Creates the API. All ports that share it also share its memory limit.
+    pub fn new(options: Options) -> QdrantApi {
+        QdrantApi { reader: BodyReader::new(options.body_bytes_max) }
+    }
+}
+
+impl HttpApi for QdrantApi {
+    fn version(&self) -> &'static str {
+        VERSION
+    }
+
+    fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router {
+        let server = Arc::new(RestServer { api, authenticator, reader: self.reader.clone() });
+        endpoints::routes(server.clone()).merge(grpc::routes(server))
+    }
+}

@@ -1,0 +1,126 @@
+//! Points that are read page by page and written to the response in the same steps, so that a response of any size takes little memory.
+
+use bytes::Bytes;
+use flotilla_proto::convert::decode_key;
+use flotilla_proto::v1;
+
+use crate::answer::{Answer, ResultWriter};
+use crate::backend::Backend;
+use crate::failure::Failure;
+use crate::ids::ShownId;
+use crate::selection::Selection;
+
+/// Maximum number of records in a page.
+const PAGE_RECORDS: usize = 1_000;
+
+/// The pages of a scan.
+pub(crate) struct RecordPages {
+    backend: Backend,
+    request: v1::ScanRequest,
+    /// Whether the last page was read.
+    pub(crate) is_finished: bool,
+}
+
+impl RecordPages {
+    /// Starts at the position in `request`.
+    pub(crate) fn new(backend: Backend, request: v1::ScanRequest) -> RecordPages {
+        RecordPages { backend, request, is_finished: false }
+    }
+
+    /// Returns the next records, `wanted` at most. A page can have fewer records although others follow.
+    pub(crate) async fn next(&mut self, wanted: usize) -> Result<Vec<Bytes>, Failure> {
+        self.request.limit = u32::try_from(wanted.clamp(1, PAGE_RECORDS)).unwrap_or(1);
+        let page = self.backend.scan(self.request.clone()).await?;
+        self.is_finished = page.next.is_empty();
+        self.request.next = page.next;
+        Ok(page.records)
+    }
+}
+
+/// A list of points in a response.
+pub(crate) struct PointList {
+    pages: RecordPages,
+    selection: Selection,
+    options: ListOptions,
+    /// The JSON text so far contains a point.
+    has_points: bool,
+    is_started: bool,
+    is_complete: bool,
+}
+
+/// The range and the form of a list of points.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ListOptions {
+    /// Number of points to skip.
+    pub(crate) offset: usize,
+    /// Maximum number of points.
+    pub(crate) limit: usize,
+    /// The score of all points, in the result of a query.
+    pub(crate) score: Option<f32>,
+    /// Whether the result contains the id of the next point.
+    pub(crate) has_next_offset: bool,
+    /// Whether the result is only the list, not an object that contains it.
+    pub(crate) is_bare: bool,
+}
+
+impl PointList {
+    pub(crate) fn new(pages: RecordPages, selection: Selection, options: ListOptions) -> PointList {
+        PointList { pages, selection, options, has_points: false, is_started: false, is_complete: false }
+    }
+
+    /// Returns the response.
+    pub(crate) async fn answer(self) -> Result<Answer, Failure> {
+        Answer::written(move |mut writer| async move { self.write(&mut writer).await }).await
+    }
+
+    /// Writes the JSON text.
+    pub(crate) async fn write(mut self, writer: &mut ResultWriter) -> Result<(), Failure> {
+        while let Some(part) = self.next_part().await? {
+            writer.write(part).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the next part of the JSON text.
+    async fn next_part(&mut self) -> Result<Option<Bytes>, Failure> {
+        if self.is_complete {
+            return Ok(None);
+        }
+        let ListOptions { offset, limit, score, has_next_offset, is_bare } = self.options;
+        let wanted = offset.saturating_add(limit).saturating_add(usize::from(has_next_offset));
+        let records = if wanted == 0 { Vec::new() } else { self.pages.next(wanted).await? };
+        let mut json = Vec::new();
+        if !self.is_started {
+            self.is_started = true;
+            let start: &[u8] = if is_bare { b"[" } else { b"{\"points\":[" };
+            json.extend_from_slice(start);
+        }
+        let skipped = offset.min(records.len());
+        let (shown, further) = records[skipped..].split_at(limit.min(records.len() - skipped));
+        for record in shown {
+            if std::mem::replace(&mut self.has_points, true) {
+                json.push(b',');
+            }
+            let mut point = self.selection.point(record)?;
+            point.score = score;
+            serde_json::to_writer(&mut json, &point).map_err(Failure::internal)?;
+        }
+        self.options.offset -= skipped;
+        self.options.limit -= shown.len();
+        let is_full = self.options.limit == 0 && !has_next_offset;
+        if !further.is_empty() || is_full || self.pages.is_finished {
+            self.is_complete = true;
+            json.push(b']');
+            if has_next_offset {
+                json.extend_from_slice(b",\"next_page_offset\":");
+                let next = further.first().map(|record| decode_key("record", record)).transpose();
+                let next = next.map_err(Failure::internal)?;
+                serde_json::to_writer(&mut json, &next.as_ref().map(ShownId)).map_err(Failure::internal)?;
+            }
+            if !is_bare {
+                json.push(b'}');
+            }
+        }
+        Ok(Some(json.into()))
+    }
+}

@@ -1,0 +1,95 @@
+//! Reads of single points, and counts.
+
+use std::collections::BTreeSet;
+
+use flotilla_proto::convert::key_to_wire;
+use flotilla_proto::limits::BATCH_MAX;
+use flotilla_proto::v1;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::answer::Answer;
+use crate::call::{NoShardKey, RestCall};
+use crate::failure::Failure;
+use crate::filter::{FilterJson, OneOrMany};
+use crate::ids::{GivenId, PointId};
+use crate::notation::stored_ids;
+use crate::selection::{Selection, WithPayload, WithVectors};
+
+#[derive(Debug, Deserialize)]
+struct RetrieveRequest {
+    ids: OneOrMany<GivenId>,
+    with_payload: Option<WithPayload>,
+    with_vector: Option<WithVectors>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+/// Returns the points that exist. An id that occurs twice returns one point.
+pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let request: RetrieveRequest = call.json().await?;
+    let selection = Selection::new(request.with_payload, request.with_vector, true);
+    let (with_payload, fields) = selection.payload_request()?;
+    let mut seen = BTreeSet::new();
+    let mut ids = stored_ids(&call.backend, &collection, request.ids.0).await?;
+    ids.retain(|id| seen.insert(id.clone()));
+    let backend = call.backend;
+    Answer::written(move |mut writer| async move {
+        let mut separator = b'[';
+        for ids in ids.chunks(BATCH_MAX) {
+            let get = v1::GetRequest {
+                collection: collection.name.clone(),
+                keys: ids.iter().map(PointId::to_wire).collect(),
+                with_payload,
+                with_vectors: selection.needs_vectors(),
+                fields: fields.clone(),
+                ..Default::default()
+            };
+            let mut json = Vec::new();
+            for record in backend.get(get).await?.records {
+                json.push(std::mem::replace(&mut separator, b','));
+                serde_json::to_writer(&mut json, &selection.point(&record)?).map_err(Failure::internal)?;
+            }
+            writer.write(json.into()).await?;
+        }
+        let end = if separator == b'[' { "[]" } else { "]" };
+        writer.write(end.into()).await
+    })
+    .await
+}
+
+/// Returns one point with its payload and its vectors.
+pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let given = GivenId::from_text(call.path_part(1));
+    let selection = Selection::new(None, Some(WithVectors::All(true)), true);
+    let get = v1::GetRequest {
+        collection: collection.name.clone(),
+        keys: given.keys().map(key_to_wire).collect(),
+        with_payload: true,
+        with_vectors: true,
+        ..Default::default()
+    };
+    match call.backend.get(get).await?.records.first() {
+        Some(record) => Answer::json(&selection.point(record)?),
+        None => Err(Failure::not_found(format!("Point with id {} does not exists!", given.id.0))),
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct CountRequest {
+    filter: Option<FilterJson>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+/// Counts are always exact.
+pub(crate) async fn count(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let request: CountRequest = call.json().await?;
+    let filter = request.filter.unwrap_or_default().convert(&collection)?;
+    let request = v1::CountRequest { collection: collection.name.clone(), filter, read: None };
+    let count = call.backend.count(request).await?.count;
+    Answer::json(&json!({"count": count}))
+}

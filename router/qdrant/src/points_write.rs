@@ -1,0 +1,86 @@
+//! Writes of points. A request, or a list of operations, is read and checked completely before its first part is written. The parts are then
+//! written one after another; each part is atomic for each partition.
+
+mod encoder;
+mod operation;
+
+use std::marker::PhantomData;
+
+use serde::de::DeserializeOwned;
+
+use self::encoder::UpsertSeed;
+use self::operation::{
+    DeletePayloadJson, DeleteVectorsJson, OperationsSeed, PointSelector, SetPayloadJson, UpdateVectorsJson,
+};
+use crate::answer::Answer;
+use crate::call::RestCall;
+use crate::failure::Failure;
+use crate::target::TargetCollection;
+use crate::write::PointWrite;
+
+pub(crate) async fn upsert(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let points = call.json_with(UpsertSeed(collection.clone())).await??;
+    apply(&call, &collection, points.into()).await
+}
+
+pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let operations = call.json_with(OperationsSeed(collection.clone())).await??;
+    let mut results = Vec::with_capacity(operations.len());
+    for operation in operations {
+        operation.apply(&call.backend, &collection).await?;
+        results.push(call.written());
+    }
+    Answer::json(&results)
+}
+
+pub(crate) async fn update_vectors(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let change = call.json_with(PhantomData::<UpdateVectorsJson>).await?;
+    let write = change.prepare(&collection)?;
+    apply(&call, &collection, write).await
+}
+
+pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
+    change(call, |selector: PointSelector, collection| Ok(PointWrite::Delete(selector.target(collection)?)))
+        .await
+}
+
+pub(crate) async fn set_payload(call: RestCall) -> Result<Answer, Failure> {
+    change(call, SetPayloadJson::set).await
+}
+
+pub(crate) async fn overwrite_payload(call: RestCall) -> Result<Answer, Failure> {
+    change(call, SetPayloadJson::overwrite).await
+}
+
+pub(crate) async fn delete_payload(call: RestCall) -> Result<Answer, Failure> {
+    change(call, DeletePayloadJson::prepare).await
+}
+
+pub(crate) async fn clear_payload(call: RestCall) -> Result<Answer, Failure> {
+    change(call, |selector: PointSelector, collection| {
+        Ok(PointWrite::ClearPayload(selector.target(collection)?))
+    })
+    .await
+}
+
+pub(crate) async fn delete_vectors(call: RestCall) -> Result<Answer, Failure> {
+    change(call, DeleteVectorsJson::prepare).await
+}
+
+/// Reads the body, checks it with `prepare`, and writes it.
+async fn change<T: DeserializeOwned>(
+    mut call: RestCall,
+    prepare: fn(T, &TargetCollection) -> Result<PointWrite, Failure>,
+) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let write = prepare(call.json().await?, &collection)?;
+    apply(&call, &collection, write).await
+}
+
+async fn apply(call: &RestCall, collection: &TargetCollection, write: PointWrite) -> Result<Answer, Failure> {
+    write.apply(&call.backend, collection).await?;
+    Answer::json(&call.written())
+}

@@ -1,0 +1,259 @@
+//! Reads the points of an upsert. Each point is checked and encoded when it is read, because the encoded points take much less memory than
+//! their parsed JSON values.
+
+use std::fmt;
+
+use flotilla_proto::convert::record_to_encoded;
+use flotilla_proto::limits::BATCH_MAX;
+use flotilla_proto::record::Record;
+use flotilla_proto::v1;
+use flotilla_proto::v1::WriteMode;
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+use crate::call::NoShardKey;
+use crate::failure::{Failure, INVALID_BODY};
+use crate::filter::FilterJson;
+use crate::ids::GivenId;
+use crate::payload::PayloadJson;
+use crate::target::TargetCollection;
+use crate::vectors::{NamedVectors, VectorJson};
+use crate::write::{PointWrite, RecordBatch};
+
+/// Size above which no further record is added to a batch, in bytes.
+const BATCH_BYTES: usize = 8 << 20;
+
+#[derive(Debug, Deserialize)]
+struct PointJson {
+    id: GivenId,
+    vector: NamedVectors,
+    payload: Option<PayloadJson>,
+}
+
+/// Points in columns.
+#[derive(Debug, Deserialize)]
+struct ColumnsJson {
+    ids: Vec<GivenId>,
+    vectors: VectorColumns,
+    payloads: Option<Vec<Option<PayloadJson>>>,
+}
+
+/// The vectors of all points, or those of each name.
+#[derive(Debug)]
+enum VectorColumns {
+    Unnamed(Vec<VectorJson>),
+    Named(Vec<(String, Vec<VectorJson>)>),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum UpdateMode {
+    #[default]
+    Upsert,
+    InsertOnly,
+    UpdateOnly,
+}
+
+/// The checked and encoded points of an upsert.
+pub(super) struct EncodedPoints {
+    mode: WriteMode,
+    batches: Vec<RecordBatch>,
+    /// Existing points are only replaced if they match.
+    update_filter: Option<v1::Filter>,
+}
+
+impl From<EncodedPoints> for PointWrite {
+    fn from(points: EncodedPoints) -> PointWrite {
+        let EncodedPoints { mode, batches, update_filter } = points;
+        match update_filter {
+            Some(filter) if mode != WriteMode::InsertOnly => {
+                let is_update_only = mode == WriteMode::UpdateOnly;
+                PointWrite::UpsertMatching { filter, is_update_only, batches }
+            }
+            _ => PointWrite::Upsert { mode, batches },
+        }
+    }
+}
+
+/// Reads an upsert. The inner error is that of the first invalid point.
+pub(super) struct UpsertSeed(pub(super) TargetCollection);
+
+impl<'de> DeserializeSeed<'de> for UpsertSeed {
+    type Value = Result<EncodedPoints, Failure>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for UpsertSeed {
+    type Value = Result<EncodedPoints, Failure>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with the member `points` or `batch`")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut encoder = PointEncoder { collection: self.0, batches: Vec::new(), count: 0, failure: None };
+        let (mut mode, mut has_points, mut update_filter) = (UpdateMode::default(), false, None);
+        while let Some(name) = map.next_key::<String>()? {
+            match name.as_str() {
+                "points" => map.next_value_seed(&mut encoder)?,
+                "batch" => encoder.add_columns(map.next_value()?).map_err(A::Error::custom)?,
+                "update_mode" => mode = map.next_value::<Option<UpdateMode>>()?.unwrap_or_default(),
+                "update_filter" => {
+                    let filter = map.next_value::<Option<FilterJson>>()?.unwrap_or_default();
+                    match filter.convert(&encoder.collection) {
+                        Ok(filter) => update_filter = filter,
+                        Err(failure) => encoder.failure = encoder.failure.take().or(Some(failure)),
+                    }
+                }
+                "shard_key" => {
+                    map.next_value::<NoShardKey>()?;
+                }
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                }
+            }
+            has_points |= matches!(name.as_str(), "points" | "batch");
+        }
+        if !has_points {
+            return Err(A::Error::missing_field("points"));
+        }
+        let mode = match mode {
+            UpdateMode::Upsert => WriteMode::Upsert,
+            UpdateMode::InsertOnly => WriteMode::InsertOnly,
+            UpdateMode::UpdateOnly => WriteMode::UpdateOnly,
+        };
+        Ok(encoder.failure.map_or(Ok(EncodedPoints { mode, batches: encoder.batches, update_filter }), Err))
+    }
+}
+
+struct PointEncoder {
+    collection: TargetCollection,
+    batches: Vec<RecordBatch>,
+    /// Number of encoded points.
+    count: usize,
+    /// The first error. No further points are encoded after it.
+    failure: Option<Failure>,
+}
+
+impl<'de> DeserializeSeed<'de> for &mut PointEncoder {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &mut PointEncoder {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of points")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
+        while self.failure.is_none() {
+            let Some(point) = list.next_element::<PointJson>()? else { return Ok(()) };
+            self.add(point);
+        }
+        while list.next_element::<IgnoredAny>()?.is_some() {}
+        Ok(())
+    }
+}
+
+impl PointEncoder {
+    fn add(&mut self, mut point: PointJson) {
+        let literal = point.id.literal.take();
+        match self.encode(point) {
+            Ok(record) => {
+                let is_full = |batch: &RecordBatch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES;
+                if self.batches.last().is_none_or(is_full) {
+                    self.batches.push(RecordBatch::default());
+                }
+                if let Some(batch) = self.batches.last_mut() {
+                    batch.push(&record, literal);
+                }
+                self.count += 1;
+            }
+            Err(failure) => self.failure = self.failure.take().or(Some(failure)),
+        }
+    }
+
+    fn encode(&self, PointJson { id, vector, payload }: PointJson) -> Result<Vec<u8>, Failure> {
+        let mut record = Record::new(id.id.0);
+        for (name, vector) in vector.0 {
+            let field = self.collection.vector(&name)?;
+            field.check_dimensions(&vector)?;
+            if !field.is_left_out(&vector) {
+                record.vectors.insert(field.stored.to_owned(), vector);
+            }
+        }
+        record.payload = payload.unwrap_or_default().0;
+        let checked = self.collection.check_record_at(self.count, &record);
+        checked.map_err(|violation| self.collection.violation(&violation))?;
+        Ok(record_to_encoded(&record))
+    }
+
+    /// Adds points in columns.
+    ///
+    /// # Errors
+    /// The text of the validation error, if the columns have different lengths.
+    fn add_columns(&mut self, columns: ColumnsJson) -> Result<(), String> {
+        let ColumnsJson { ids, vectors, payloads } = columns;
+        let count = ids.len();
+        let check_length = |column: &str, len: usize| match len == count {
+            true => Ok(()),
+            false => Err(format!(
+                "{INVALID_BODY}[batch.{column}: expected {count} elements, as in `ids`, got {len}]"
+            )),
+        };
+        let mut columns = match vectors {
+            VectorColumns::Unnamed(vectors) => vec![(String::new(), vectors.into_iter())],
+            VectorColumns::Named(columns) => {
+                columns.into_iter().map(|(name, vectors)| (name, vectors.into_iter())).collect()
+            }
+        };
+        columns.iter().try_for_each(|(_, vectors)| check_length("vectors", vectors.len()))?;
+        payloads.as_ref().map_or(Ok(()), |payloads| check_length("payloads", payloads.len()))?;
+        let mut payloads = payloads.unwrap_or_default().into_iter();
+        for id in ids {
+            let vectors =
+                columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?.0)));
+            let vector = NamedVectors(vectors.collect());
+            self.add(PointJson { id, vector, payload: payloads.next().flatten() });
+        }
+        Ok(())
+    }
+}
+
+impl<'de> Deserialize<'de> for VectorColumns {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<VectorColumns, D::Error> {
+        struct ColumnsVisitor;
+        impl<'de> Visitor<'de> for ColumnsVisitor {
+            type Value = VectorColumns;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a list of vectors, or an object with such lists by name")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<VectorColumns, A::Error> {
+                let mut vectors = Vec::new();
+                while let Some(vector) = list.next_element()? {
+                    vectors.push(vector);
+                }
+                Ok(VectorColumns::Unnamed(vectors))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<VectorColumns, A::Error> {
+                let mut columns = Vec::new();
+                while let Some(column) = map.next_entry()? {
+                    columns.push(column);
+                }
+                Ok(VectorColumns::Named(columns))
+            }
+        }
+        deserializer.deserialize_any(ColumnsVisitor)
+    }
+}

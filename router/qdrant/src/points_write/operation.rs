@@ -1,0 +1,285 @@
+//! Changes of points in JSON, alone or in a list of operations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use flotilla_proto::convert::vector_to_wire;
+use flotilla_proto::record::{Payload, Value};
+use flotilla_proto::schema::FieldType;
+use flotilla_proto::v1;
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+use super::encoder::UpsertSeed;
+use crate::call::NoShardKey;
+use crate::failure::Failure;
+use crate::filter::{FilterJson, all};
+use crate::ids::GivenId;
+use crate::json_path::JsonPath;
+use crate::list_memory::ListMemory;
+use crate::payload::PayloadJson;
+use crate::rewrite::Target;
+use crate::target::TargetCollection;
+use crate::vectors::NamedVectors;
+use crate::write::{PointWrite, VectorUpdate};
+
+/// The points to change: a list of ids, or a filter.
+#[derive(Debug, Deserialize)]
+pub(super) struct PointSelector {
+    points: Option<Vec<GivenId>>,
+    filter: Option<FilterJson>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct SetPayloadJson {
+    payload: PayloadJson,
+    /// The map to change; absent: the payload itself.
+    key: Option<JsonPath>,
+    points: Option<Vec<GivenId>>,
+    filter: Option<FilterJson>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct DeletePayloadJson {
+    keys: Vec<JsonPath>,
+    points: Option<Vec<GivenId>>,
+    filter: Option<FilterJson>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct DeleteVectorsJson {
+    /// Names of vectors.
+    vector: Vec<String>,
+    points: Option<Vec<GivenId>>,
+    filter: Option<FilterJson>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct UpdateVectorsJson {
+    points: Vec<PointVectors>,
+    update_filter: Option<FilterJson>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+#[derive(Debug, Deserialize)]
+struct PointVectors {
+    id: GivenId,
+    vector: NamedVectors,
+}
+
+/// Returns the points to change. Without a condition, a filter selects all points.
+fn target(
+    points: Option<Vec<GivenId>>,
+    filter: Option<FilterJson>,
+    collection: &TargetCollection,
+) -> Result<Target, Failure> {
+    match (points, filter) {
+        (Some(ids), _) => Ok(Target::Ids(ids)),
+        (None, Some(filter)) => {
+            Ok(Target::Filter(filter.convert(collection)?.unwrap_or_else(|| all(Vec::new()))))
+        }
+        (None, None) => Err(Failure::bad_input("the request needs `points` or `filter`")),
+    }
+}
+
+/// Returns a payload that only contains these entries at this path, to check their types.
+fn nested_payload(collection: &TargetCollection, path: &JsonPath, entries: &Payload) -> Payload {
+    let mut entries = entries.clone();
+    let kind = path.dotted().and_then(|path| collection.fields.get(&path));
+    if kind == Some(&FieldType::Geo) {
+        // The request can change a single coordinate.
+        for name in ["lat", "lon"] {
+            entries.entry(name.to_owned()).or_insert(Value::Int(0));
+        }
+    }
+    path.payload_with(entries)
+}
+
+impl PointSelector {
+    pub(super) fn target(self, collection: &TargetCollection) -> Result<Target, Failure> {
+        target(self.points, self.filter, collection)
+    }
+}
+
+impl SetPayloadJson {
+    pub(super) fn set(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        let target = target(self.points, self.filter, collection)?;
+        let checked = match &self.key {
+            None => collection.check_payload("request", &self.payload.0),
+            Some(path) => {
+                collection.check_payload("request", &nested_payload(collection, path, &self.payload.0))
+            }
+        };
+        checked.map_err(|violation| collection.violation(&violation))?;
+        Ok(PointWrite::SetPayload { target, at: self.key, entries: self.payload.0 })
+    }
+
+    pub(super) fn overwrite(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        let target = target(self.points, self.filter, collection)?;
+        let checked = collection.check_payload("request", &self.payload.0);
+        checked.map_err(|violation| collection.violation(&violation))?;
+        Ok(PointWrite::OverwritePayload { target, payload: self.payload.0 })
+    }
+}
+
+impl DeletePayloadJson {
+    pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        let target = target(self.points, self.filter, collection)?;
+        Ok(PointWrite::DeletePayload { target, paths: self.keys })
+    }
+}
+
+impl DeleteVectorsJson {
+    pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        let target = target(self.points, self.filter, collection)?;
+        let stored = |name: &String| collection.vector(name).map(|field| field.stored.to_owned());
+        let names = self.vector.iter().map(stored).collect::<Result<_, Failure>>()?;
+        Ok(PointWrite::DeleteVectors { target, names })
+    }
+}
+
+impl UpdateVectorsJson {
+    pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        let filter = self.update_filter.unwrap_or_default().convert(collection)?;
+        let (mut ids, mut patches) = (Vec::new(), Vec::with_capacity(self.points.len()));
+        let mut removed: BTreeMap<String, BTreeSet<GivenId>> = BTreeMap::new();
+        for PointVectors { id, vector } in self.points {
+            let mut vectors = BTreeMap::new();
+            for (name, vector) in vector.0 {
+                let field = collection.vector(&name)?;
+                field.check_dimensions(&vector)?;
+                if field.is_left_out(&vector) {
+                    removed.entry(field.stored.to_owned()).or_default().insert(id.clone());
+                    continue;
+                }
+                field.check("vector", &vector)?;
+                vectors.insert(field.stored.to_owned(), vector_to_wire(vector));
+                // If a point occurs several times, its last vector counts.
+                if let Some(ids) = removed.get_mut(field.stored) {
+                    ids.remove(&id);
+                }
+            }
+            if !vectors.is_empty() {
+                ids.push(id);
+                patches.push(v1::Patch { vectors, ..Default::default() });
+            }
+        }
+        Ok(PointWrite::UpdateVectors(VectorUpdate { filter, ids, patches, removed }))
+    }
+}
+
+/// Reads a list of operations. The inner error is that of the first invalid operation.
+pub(super) struct OperationsSeed(pub(super) TargetCollection);
+
+/// The checked operations, or the first error.
+type Operations = Result<Vec<PointWrite>, Failure>;
+
+impl<'de> DeserializeSeed<'de> for OperationsSeed {
+    type Value = Operations;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Operations, D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for OperationsSeed {
+    type Value = Operations;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with the member `operations`")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Operations, A::Error> {
+        let mut operations = None;
+        while let Some(name) = map.next_key::<String>()? {
+            match name.as_str() {
+                "operations" => operations = Some(map.next_value_seed(OperationList(&self.0))?),
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                }
+            }
+        }
+        operations.ok_or_else(|| A::Error::missing_field("operations"))
+    }
+}
+
+struct OperationList<'a>(&'a TargetCollection);
+
+impl<'de> DeserializeSeed<'de> for OperationList<'_> {
+    type Value = Operations;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Operations, D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for OperationList<'_> {
+    type Value = Operations;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of operations")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Operations, A::Error> {
+        // All filters remain in memory until their operations are written.
+        let _memory = ListMemory::limit();
+        let mut operations: Operations = Ok(Vec::new());
+        while let Some(operation) = list.next_element_seed(OperationSeed(self.0))? {
+            operations = operations.and_then(|mut operations| {
+                operations.push(operation?);
+                Ok(operations)
+            });
+        }
+        Ok(operations)
+    }
+}
+
+/// Reads one operation: an object with a single member, which has the name of its kind.
+struct OperationSeed<'a>(&'a TargetCollection);
+
+impl<'de> DeserializeSeed<'de> for OperationSeed<'_> {
+    type Value = Result<PointWrite, Failure>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for OperationSeed<'_> {
+    type Value = Result<PointWrite, Failure>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an operation")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let collection = self.0;
+        let kind = map.next_key::<String>()?.unwrap_or_default();
+        let operation = match kind.as_str() {
+            "upsert" => map.next_value_seed(UpsertSeed(collection.clone()))?.map(PointWrite::from),
+            "delete" => map.next_value::<PointSelector>()?.target(collection).map(PointWrite::Delete),
+            "set_payload" => map.next_value::<SetPayloadJson>()?.set(collection),
+            "overwrite_payload" => map.next_value::<SetPayloadJson>()?.overwrite(collection),
+            "delete_payload" => map.next_value::<DeletePayloadJson>()?.prepare(collection),
+            "clear_payload" => {
+                map.next_value::<PointSelector>()?.target(collection).map(PointWrite::ClearPayload)
+            }
+            "update_vectors" => map.next_value::<UpdateVectorsJson>()?.prepare(collection),
+            "delete_vectors" => map.next_value::<DeleteVectorsJson>()?.prepare(collection),
+            kind => return Err(A::Error::custom(format!("unknown operation `{kind}`"))),
+        };
+        match map.next_key::<String>()? {
+            None => Ok(operation),
+            Some(other) => Err(A::Error::custom(format!("an operation has one member, not also `{other}`"))),
+        }
+    }
+}

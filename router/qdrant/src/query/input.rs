@@ -1,0 +1,306 @@
+//! The member `query` of a query, and the vector of an older search.
+
+use std::fmt;
+
+use flotilla_proto::convert::vector_to_wire;
+use flotilla_proto::record::{Key, Vector};
+use flotilla_proto::v1;
+use flotilla_proto::v1::example::Kind;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use super::diversity::Diversity;
+use super::examples::{ExampleQuery, Objective};
+use super::fusion::{Fusion, RANK_CONSTANT_DEFAULT};
+use crate::filter::OneOrMany;
+use crate::ids::GivenId;
+use crate::payload::PayloadJson;
+use crate::scroll::OrderBy;
+use crate::vectors::{VectorJson, read_list, sparse_vector};
+
+/// A query.
+#[derive(Debug)]
+pub(super) enum QueryInput {
+    Vector(Vector),
+    /// The vector of this point, without the point itself.
+    Point(GivenId),
+    /// The points that are nearest to the example, but not similar to each other.
+    Diverse(Example, Diversity),
+    /// The mean of examples.
+    Mean {
+        positive: Vec<Example>,
+        negative: Vec<Example>,
+    },
+    Examples(ExampleQuery),
+    OrderBy(OrderBy),
+    /// Random points.
+    Sample,
+    Fusion(Fusion),
+    Formula {
+        formula: Value,
+        defaults: Option<PayloadJson>,
+    },
+    /// A kind of query that Flotilla does not have. Contains the start of a sentence.
+    Unsupported(&'static str),
+}
+
+/// A vector, or the vector of a point.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Example {
+    Vector(Vector),
+    Point(GivenId),
+}
+
+impl Example {
+    /// Returns the keys that the record of the point can have.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        let given = match self {
+            Example::Vector(_) => None,
+            Example::Point(given) => Some(given),
+        };
+        given.into_iter().flat_map(GivenId::keys)
+    }
+
+    /// Whether the record of the point can have one of several keys.
+    pub(super) fn has_several_keys(&self) -> bool {
+        self.keys().count() > 1
+    }
+
+    /// Converts the example. A point has the canonical notation of its id.
+    pub(super) fn into_wire(self) -> v1::Example {
+        let kind = match self {
+            Example::Vector(vector) => Kind::Vector(vector_to_wire(vector)),
+            Example::Point(given) => Kind::Key(given.id.to_wire()),
+        };
+        v1::Example { kind: Some(kind) }
+    }
+}
+
+impl<'de> Deserialize<'de> for Example {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Example, D::Error> {
+        match QueryInput::deserialize(deserializer)? {
+            QueryInput::Vector(vector) => Ok(Example::Vector(vector)),
+            QueryInput::Point(id) => Ok(Example::Point(id)),
+            _ => Err(D::Error::custom("expected a vector or a point ID")),
+        }
+    }
+}
+
+/// The members of all kinds of queries. One of them determines the kind.
+#[derive(Debug, Default, Deserialize)]
+struct QueryObject {
+    indices: Option<Vec<u32>>,
+    values: Option<Vec<f32>>,
+    nearest: Option<Example>,
+    mmr: Option<Diversity>,
+    order_by: Option<OrderBy>,
+    fusion: Option<FusionName>,
+    rrf: Option<RankParameters>,
+    recommend: Option<RecommendInput>,
+    discover: Option<DiscoverInput>,
+    context: Option<OneOrMany<ContextPair>>,
+    formula: Option<Value>,
+    defaults: Option<PayloadJson>,
+    sample: Option<SampleName>,
+    relevance_feedback: Option<IgnoredAny>,
+    text: Option<IgnoredAny>,
+    image: Option<IgnoredAny>,
+    object: Option<IgnoredAny>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum FusionName {
+    Rrf,
+    Dbsf,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum SampleName {
+    Random,
+}
+
+/// The parameters of reciprocal rank fusion.
+#[derive(Debug, Default, Deserialize)]
+struct RankParameters {
+    k: Option<u32>,
+    weights: Option<Vec<f32>>,
+}
+
+impl From<RankParameters> for Fusion {
+    fn from(RankParameters { k, weights }: RankParameters) -> Fusion {
+        Fusion::ReciprocalRank { k: k.unwrap_or(RANK_CONSTANT_DEFAULT), weights: weights.unwrap_or_default() }
+    }
+}
+
+/// Examples of wanted and unwanted points.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct RecommendInput {
+    positive: Option<OneOrMany<Example>>,
+    negative: Option<OneOrMany<Example>>,
+    strategy: Option<Strategy>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Strategy {
+    #[default]
+    AverageVector,
+    BestScore,
+    SumScores,
+}
+
+/// Pairs of examples and, for a discovery, a target.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct DiscoverInput {
+    target: Option<Example>,
+    context: Option<OneOrMany<ContextPair>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ContextPair {
+    positive: Example,
+    negative: Example,
+}
+
+impl From<RecommendInput> for QueryInput {
+    fn from(RecommendInput { positive, negative, strategy }: RecommendInput) -> QueryInput {
+        let [positive, negative] =
+            [positive, negative].map(|examples| examples.map_or_else(Vec::new, |examples| examples.0));
+        let objective = match strategy.unwrap_or_default() {
+            Strategy::AverageVector => return QueryInput::Mean { positive, negative },
+            Strategy::BestScore => Objective::BestScore { positive: positive.len() },
+            Strategy::SumScores => Objective::SumScores { positive: positive.len() },
+        };
+        QueryInput::Examples(ExampleQuery { objective, examples: [positive, negative].concat() })
+    }
+}
+
+impl From<DiscoverInput> for QueryInput {
+    fn from(DiscoverInput { target, context }: DiscoverInput) -> QueryInput {
+        let objective = if target.is_some() { Objective::Discovery } else { Objective::Context };
+        let pairs = context.map_or_else(Vec::new, |context| context.0);
+        let pairs = pairs.into_iter().flat_map(|pair| [pair.positive, pair.negative]);
+        QueryInput::Examples(ExampleQuery { objective, examples: target.into_iter().chain(pairs).collect() })
+    }
+}
+
+impl QueryObject {
+    /// Returns the kind of query that Flotilla does not have, if it is one.
+    fn unsupported(&self) -> Option<&'static str> {
+        let kinds = [
+            (&self.relevance_feedback, "The query `relevance_feedback` is"),
+            (&self.text, "The query by `text` is"),
+            (&self.image, "The query by `image` is"),
+            (&self.object, "The query by `object` is"),
+        ];
+        kinds.into_iter().find(|(member, _)| member.is_some()).map(|(_, feature)| feature)
+    }
+
+    /// Returns the query.
+    ///
+    /// # Errors
+    /// A description for the client.
+    fn query(self) -> Result<QueryInput, String> {
+        if let Some(feature) = self.unsupported() {
+            return Ok(QueryInput::Unsupported(feature));
+        }
+        match self {
+            QueryObject { nearest: Some(example), mmr: Some(diversity), .. } => {
+                Ok(QueryInput::Diverse(example, diversity))
+            }
+            QueryObject { nearest: Some(Example::Vector(vector)), .. } => Ok(QueryInput::Vector(vector)),
+            QueryObject { nearest: Some(Example::Point(id)), .. } => Ok(QueryInput::Point(id)),
+            QueryObject { recommend: Some(input), .. } => Ok(input.into()),
+            QueryObject { discover: Some(input), .. } => Ok(input.into()),
+            QueryObject { context, .. } if context.is_some() => {
+                Ok(DiscoverInput { target: None, context }.into())
+            }
+            QueryObject { order_by: Some(order_by), .. } => Ok(QueryInput::OrderBy(order_by)),
+            QueryObject { sample: Some(SampleName::Random), .. } => Ok(QueryInput::Sample),
+            QueryObject { rrf: Some(parameters), .. } => Ok(QueryInput::Fusion(parameters.into())),
+            QueryObject { fusion: Some(FusionName::Rrf), .. } => {
+                Ok(QueryInput::Fusion(RankParameters::default().into()))
+            }
+            QueryObject { fusion: Some(FusionName::Dbsf), .. } => {
+                Ok(QueryInput::Fusion(Fusion::DistributionBased))
+            }
+            QueryObject { formula: Some(formula), defaults, .. } => {
+                Ok(QueryInput::Formula { formula, defaults })
+            }
+            QueryObject { indices: Some(indices), values: Some(values), .. } => {
+                sparse_vector(indices, values).map(QueryInput::Vector)
+            }
+            _ => Err("data did not match any kind of query".to_owned()),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for QueryInput {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<QueryInput, D::Error> {
+        struct QueryVisitor;
+        impl<'de> Visitor<'de> for QueryVisitor {
+            type Value = QueryInput;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a vector, a point ID, or an object with a kind of query")
+            }
+
+            fn visit_u64<E: Error>(self, number: u64) -> Result<QueryInput, E> {
+                Ok(QueryInput::Point(number.into()))
+            }
+
+            fn visit_str<E: Error>(self, text: &str) -> Result<QueryInput, E> {
+                Ok(QueryInput::Point(GivenId::from_text(text)))
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<QueryInput, A::Error> {
+                read_list(list).map(QueryInput::Vector)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<QueryInput, A::Error> {
+                let object = QueryObject::deserialize(MapAccessDeserializer::new(map))?;
+                object.query().map_err(A::Error::custom)
+            }
+        }
+        deserializer.deserialize_any(QueryVisitor)
+    }
+}
+
+/// The vector of an older search, alone or with the name of the searched vector.
+#[derive(Debug)]
+pub(super) struct SearchedVector {
+    pub(super) name: String,
+    pub(super) vector: Vector,
+}
+
+impl<'de> Deserialize<'de> for SearchedVector {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SearchedVector, D::Error> {
+        #[derive(Deserialize)]
+        struct NamedVector {
+            name: String,
+            vector: VectorJson,
+        }
+        struct SearchVisitor;
+        impl<'de> Visitor<'de> for SearchVisitor {
+            type Value = SearchedVector;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a vector, or an object with the members `name` and `vector`")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<SearchedVector, A::Error> {
+                Ok(SearchedVector { name: String::new(), vector: read_list(list)? })
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<SearchedVector, A::Error> {
+                let NamedVector { name, vector } = NamedVector::deserialize(MapAccessDeserializer::new(map))?;
+                Ok(SearchedVector { name, vector: vector.0 })
+            }
+        }
+        deserializer.deserialize_any(SearchVisitor)
+    }
+}

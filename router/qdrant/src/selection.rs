@@ -1,0 +1,369 @@
+//! The parts of points that a response contains: `with_payload` and `with_vector`.
+
+use std::fmt;
+
+use flotilla_proto::convert::record_from_encoded;
+use flotilla_proto::limits::PROJECTION_MAX;
+use flotilla_proto::projection::Projection;
+use flotilla_proto::record::{Record, Value, visit_values};
+use flotilla_proto::schema::datetime_text_micros;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
+use serde::ser::SerializeMap as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::failure::Failure;
+use crate::filter::OneOrMany;
+use crate::ids::ShownId;
+use crate::json_path::JsonPath;
+use crate::list_memory::read_elements;
+use crate::payload::ShownPayload;
+use crate::vectors::ShownVectors;
+
+/// The requested part of the payload.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum WithPayload {
+    All(bool),
+    Include(Vec<JsonPath>),
+    Exclude(Vec<JsonPath>),
+}
+
+impl<'de> Deserialize<'de> for WithPayload {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WithPayload, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct PathSelector {
+            include: Option<OneOrMany<JsonPath>>,
+            exclude: Option<OneOrMany<JsonPath>>,
+        }
+        struct PayloadSelectionVisitor;
+        impl<'de> Visitor<'de> for PayloadSelectionVisitor {
+            type Value = WithPayload;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a boolean, a list of paths, or an object with `include` or `exclude`")
+            }
+
+            fn visit_bool<E: Error>(self, all: bool) -> Result<WithPayload, E> {
+                Ok(WithPayload::All(all))
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<WithPayload, A::Error> {
+                read_elements(list).map(WithPayload::Include)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<WithPayload, A::Error> {
+                match PathSelector::deserialize(MapAccessDeserializer::new(map))? {
+                    PathSelector { include: Some(OneOrMany(include)), exclude: None } => {
+                        Ok(WithPayload::Include(include))
+                    }
+                    PathSelector { include: None, exclude: Some(OneOrMany(exclude)) } => {
+                        Ok(WithPayload::Exclude(exclude))
+                    }
+                    _ => Err(A::Error::custom("`with_payload` needs either `include` or `exclude`")),
+                }
+            }
+        }
+        deserializer.deserialize_any(PayloadSelectionVisitor)
+    }
+}
+
+/// The requested vectors.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum WithVectors {
+    All(bool),
+    Named(Vec<String>),
+}
+
+impl<'de> Deserialize<'de> for WithVectors {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WithVectors, D::Error> {
+        struct VectorSelectionVisitor;
+        impl<'de> Visitor<'de> for VectorSelectionVisitor {
+            type Value = WithVectors;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a boolean or a list of vector names")
+            }
+
+            fn visit_bool<E: Error>(self, all: bool) -> Result<WithVectors, E> {
+                Ok(WithVectors::All(all))
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<WithVectors, A::Error> {
+                read_elements(list).map(WithVectors::Named)
+            }
+        }
+        deserializer.deserialize_any(VectorSelectionVisitor)
+    }
+}
+
+/// The requested parts of points.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Selection {
+    payload: WithPayload,
+    vectors: WithVectors,
+    order: Option<OrderField>,
+}
+
+/// The field that determines the order of the points.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct OrderField {
+    /// Dotted path.
+    pub(crate) path: String,
+    pub(crate) is_descending: bool,
+}
+
+impl Selection {
+    /// `is_payload_default`: whether a request without `with_payload` returns the payload.
+    pub(crate) fn new(
+        payload: Option<WithPayload>,
+        vectors: Option<WithVectors>,
+        is_payload_default: bool,
+    ) -> Selection {
+        Selection {
+            payload: payload.unwrap_or(WithPayload::All(is_payload_default)),
+            vectors: vectors.unwrap_or(WithVectors::All(false)),
+            order: None,
+        }
+    }
+
+    /// Adds the value of this field to each point.
+    pub(crate) fn ordered_by(self, field: OrderField) -> Selection {
+        Selection { order: Some(field), ..self }
+    }
+
+    /// Whether the request to Flotilla needs the vectors.
+    pub(crate) fn needs_vectors(&self) -> bool {
+        match &self.vectors {
+            WithVectors::All(all) => *all,
+            WithVectors::Named(names) => !names.is_empty(),
+        }
+    }
+
+    /// Returns the members `with_payload` and `fields` of the request to Flotilla.
+    ///
+    /// # Errors
+    /// The selection has too many paths or names, or a path that is not supported.
+    pub(crate) fn payload_request(&self) -> Result<(bool, Vec<String>), Failure> {
+        if let WithPayload::Include(paths) | WithPayload::Exclude(paths) = &self.payload {
+            check_count("with_payload", paths.len())?;
+        }
+        if let WithVectors::Named(names) = &self.vectors {
+            check_count("with_vector", names.len())?;
+        }
+        match &self.payload {
+            _ if self.order.is_some() => Ok((true, Vec::new())),
+            WithPayload::All(all) => Ok((*all, Vec::new())),
+            WithPayload::Exclude(_) => Ok((true, Vec::new())),
+            WithPayload::Include(paths) => Ok((false, dotted_paths(paths)?)),
+        }
+    }
+
+    /// Returns the point for the response, with the requested parts.
+    pub(crate) fn point(&self, encoded: &[u8]) -> Result<ShownPoint<'_>, Failure> {
+        let mut record = record_from_encoded(|| "record".to_owned(), encoded).map_err(Failure::internal)?;
+        let order_value = self.order.as_ref().and_then(|field| field.value_of(&record));
+        match &self.payload {
+            WithPayload::Exclude(paths) => {
+                paths.iter().for_each(|path| path.remove_from(&mut record.payload))
+            }
+            // Without an order, the record contains only these fields.
+            WithPayload::Include(paths) if self.order.is_some() => {
+                let projection = Projection::new(&dotted_paths(paths)?).map_err(Failure::bad_input)?;
+                let payload = std::mem::take(&mut record.payload);
+                record.payload = projection.map(|projection| projection.apply(payload)).unwrap_or_default();
+            }
+            WithPayload::Include(_) | WithPayload::All(_) => {}
+        }
+        Ok(ShownPoint { record, selection: self, score: None, order_value })
+    }
+}
+
+/// Checks the number of paths or names in a member of the request. Each point of the response is compared with all of them.
+fn check_count(member: &str, count: usize) -> Result<(), Failure> {
+    match count {
+        0..=PROJECTION_MAX => Ok(()),
+        _ => Err(Failure::bad_input(format!("{member}: at most {PROJECTION_MAX} elements are supported"))),
+    }
+}
+
+fn dotted_paths(paths: &[JsonPath]) -> Result<Vec<String>, Failure> {
+    let dotted = |path: &JsonPath| {
+        let text = || format!("with_payload: `{path}` selects one element of a list, which is not supported");
+        path.dotted().ok_or_else(|| Failure::bad_input(text()))
+    };
+    paths.iter().map(dotted).collect()
+}
+
+impl OrderField {
+    /// Returns the least value of the record, or the greatest one in a descending order.
+    fn value_of(&self, record: &Record) -> Option<OrderValue> {
+        let path: Vec<String> = self.path.split('.').map(str::to_owned).collect();
+        let mut found: Option<OrderValue> = None;
+        visit_values(&record.payload, &path, &mut |value| {
+            let value = OrderValue::of(value);
+            let is_first = |other: &OrderValue| match self.is_descending {
+                true => value.is_some_and(|value| value.float() > other.float()),
+                false => value.is_some_and(|value| value.float() < other.float()),
+            };
+            if found.as_ref().is_none_or(is_first) {
+                found = value;
+            }
+            false
+        });
+        found
+    }
+}
+
+/// A point in a response.
+pub(crate) struct ShownPoint<'a> {
+    record: Record,
+    selection: &'a Selection,
+    /// Only in results of a query.
+    pub(crate) score: Option<f32>,
+    order_value: Option<OrderValue>,
+}
+
+/// A number by which points are sorted, or a datetime in microseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(untagged)]
+enum OrderValue {
+    Integer(i64),
+    Float(f64),
+}
+
+impl OrderValue {
+    fn of(value: &Value) -> Option<OrderValue> {
+        match value {
+            Value::Int(integer) => Some(OrderValue::Integer(*integer)),
+            Value::Unsigned(integer) => Some(OrderValue::Float(*integer as f64)),
+            Value::Float(float) => Some(OrderValue::Float(*float)),
+            Value::Text(text) => datetime_text_micros(text).map(OrderValue::Integer),
+            _ => None,
+        }
+    }
+
+    fn float(self) -> f64 {
+        match self {
+            OrderValue::Integer(integer) => integer as f64,
+            OrderValue::Float(float) => float,
+        }
+    }
+}
+
+impl Serialize for ShownPoint<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Record { key, vectors, payload, version, .. } = &self.record;
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("id", &ShownId(key))?;
+        if let Some(score) = self.score {
+            map.serialize_entry("version", version)?;
+            map.serialize_entry("score", &score)?;
+        }
+        if self.selection.payload != WithPayload::All(false) {
+            map.serialize_entry("payload", &ShownPayload(payload))?;
+        }
+        let names = match &self.selection.vectors {
+            WithVectors::All(_) => None,
+            WithVectors::Named(names) => Some(names.as_slice()),
+        };
+        if self.selection.needs_vectors() {
+            map.serialize_entry("vector", &ShownVectors { vectors, names })?;
+        }
+        if let Some(value) = &self.order_value {
+            map.serialize_entry("order_value", value)?;
+        }
+        map.end()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_proto::convert::record_to_encoded;
+    use flotilla_proto::record::Payload;
+    use serde_json::json;
+
+    use super::*;
+
+    fn selection(json: serde_json::Value) -> Result<Selection, String> {
+        let part = |name: &str| json.get(name).cloned();
+        let payload = part("with_payload").map(serde_json::from_value).transpose();
+        let vectors = part("with_vector").map(serde_json::from_value).transpose();
+        Ok(Selection::new(
+            payload.map_err(|error| error.to_string())?,
+            vectors.map_err(|error| error.to_string())?,
+            true,
+        ))
+    }
+
+    #[test]
+    fn points_contain_the_requested_parts() {
+        let nested = Value::Map(Payload::from([("x".to_owned(), 1.into()), ("y".to_owned(), 2.into())]));
+        let record = Record::new(7).vector("default", vec![0.5]).vector("s", vec![(3, 1.0)]);
+        let mut record = record.field("a", "b").field("o", Value::Null);
+        record.payload.insert("o".to_owned(), nested);
+        record.version = 9;
+        let encoded = record_to_encoded(&record);
+        let payload = json!({"a": "b", "o": {"x": 1, "y": 2}});
+        let sparse = json!({"indices": [3], "values": [1.0]});
+        for (request, expected) in [
+            (json!({}), json!({"id": 7, "payload": payload})),
+            (json!({"with_payload": false}), json!({"id": 7})),
+            (
+                json!({"with_payload": {"exclude": ["o.x", "a"]}}),
+                json!({"id": 7, "payload": {"o": {"y": 2}}}),
+            ),
+            (json!({"with_payload": false, "with_vector": ["s"]}), json!({"id": 7, "vector": {"s": sparse}})),
+            (
+                json!({"with_payload": false, "with_vector": true}),
+                json!({"id": 7, "vector": {"": [0.5], "s": sparse}}),
+            ),
+        ] {
+            let selection = selection(request.clone()).unwrap();
+            let mut point = selection.point(&encoded).unwrap();
+            assert_eq!(serde_json::to_value(&point).unwrap(), expected, "{request}");
+            point.score = Some(0.25);
+            let scored = serde_json::to_value(&point).unwrap();
+            assert_eq!((&scored["version"], &scored["score"]), (&json!(9), &json!(0.25)));
+        }
+    }
+
+    #[test]
+    fn ordered_points_contain_the_value_of_the_order() {
+        let values = Value::List(vec![3.into(), 1.5.into()]);
+        let encoded = record_to_encoded(&Record::new(7).field("n", values).field("a", "b"));
+        for (is_descending, value) in [(false, json!(1.5)), (true, json!(3))] {
+            let order = OrderField { path: "n".to_owned(), is_descending };
+            let selection = selection(json!({"with_payload": ["a"]})).unwrap().ordered_by(order);
+            assert_eq!(selection.payload_request(), Ok((true, vec![])));
+            let shown = serde_json::to_value(selection.point(&encoded).unwrap()).unwrap();
+            assert_eq!(shown, json!({"id": 7, "payload": {"a": "b"}, "order_value": value}));
+        }
+    }
+
+    #[test]
+    fn included_paths_become_fields_of_the_request() {
+        let request = |json| selection(json).unwrap().payload_request();
+        assert_eq!(
+            request(json!({"with_payload": ["a", "l[].x"]})),
+            Ok((false, vec!["a".into(), "l.x".into()]))
+        );
+        assert_eq!(request(json!({"with_payload": {"include": []}})), Ok((false, vec![])));
+        assert_eq!(request(json!({"with_payload": {"exclude": ["a"]}})), Ok((true, vec![])));
+        assert!(request(json!({"with_payload": ["l[0]"]})).is_err());
+        for (count, is_valid) in [(PROJECTION_MAX, true), (PROJECTION_MAX + 1, false)] {
+            let names = vec!["a"; count];
+            for json in [
+                json!({"with_payload": names}),
+                json!({"with_payload": {"exclude": names}}),
+                json!({"with_vector": names}),
+            ] {
+                assert_eq!(request(json.clone()).is_ok(), is_valid, "{json}");
+            }
+        }
+        for invalid in [json!({}), json!({"include": [], "exclude": []}), json!({"includes": []}), json!("a")]
+        {
+            assert!(selection(json!({"with_payload": invalid})).is_err());
+        }
+    }
+}

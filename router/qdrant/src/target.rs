@@ -1,0 +1,204 @@
+//! The collection of a request, and its vectors.
+
+use std::ops::Deref;
+
+use flotilla_proto::api_error::Violation;
+use flotilla_proto::placement::CollectionPlacement;
+use flotilla_proto::record::Vector;
+use flotilla_proto::schema::{CollectionSpec, Distance, VectorForm, VectorSpec};
+use flotilla_router::placement::CollectionView;
+
+use crate::backend::Backend;
+use crate::failure::Failure;
+use crate::names::{UNNAMED, stored_collection, stored_vector};
+
+/// An existing collection.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetCollection {
+    /// The stored name, without the tenant. For requests.
+    pub(crate) name: String,
+    view: CollectionView,
+}
+
+/// Returns the stored name of a collection.
+pub(crate) fn collection_name(shown: &str) -> Result<String, Failure> {
+    let invalid = |reason: String| {
+        let text = format!("Validation error in path parameters: [name: {reason}]");
+        Failure::new(axum::http::StatusCode::UNPROCESSABLE_ENTITY, text)
+    };
+    stored_collection(shown).map(|name| name.into_owned()).map_err(invalid)
+}
+
+impl TargetCollection {
+    /// Opens the collection with this name in Qdrant.
+    pub(crate) async fn open(backend: &Backend, shown: &str) -> Result<TargetCollection, Failure> {
+        let name = collection_name(shown)?;
+        let view = backend.collection(&name).await?;
+        Ok(TargetCollection { name, view })
+    }
+
+    pub(crate) fn placement(&self) -> &CollectionPlacement {
+        &self.view
+    }
+
+    /// Returns the vector with this name in Qdrant. Without a name, returns the vector without one, or else the only vector.
+    pub(crate) fn vector(&self, using: &str) -> Result<VectorField<'_>, Failure> {
+        vector_field(self, using)
+    }
+
+    /// Returns the failure for a point that violates the schema, without the name of the tenant.
+    pub(crate) fn violation(&self, violation: &Violation) -> Failure {
+        let text = violation.to_string().replace(&self.view.spec.name, &self.name);
+        Failure::bad_input(text.replacen("records[", "points[", 1))
+    }
+}
+
+impl Deref for TargetCollection {
+    type Target = CollectionSpec;
+
+    fn deref(&self) -> &CollectionSpec {
+        &self.view.spec
+    }
+}
+
+fn vector_field<'a>(spec: &'a CollectionSpec, using: &str) -> Result<VectorField<'a>, Failure> {
+    let field = |stored: &str, has_idf| {
+        let (stored, spec) = spec.vectors.get_key_value(stored)?;
+        Some(VectorField { stored, spec, has_idf })
+    };
+    let only = || {
+        let mut vectors = spec.vectors.keys();
+        let only =
+            vectors.next().filter(|name| using.is_empty() && vectors.next().is_none() && *name != UNNAMED)?;
+        field(only, crate::names::shown_vector(only).1)
+    };
+    let found =
+        field(&stored_vector(using, false), false).or_else(|| field(&stored_vector(using, true), true));
+    found.or_else(only).ok_or_else(|| Failure::bad_input(format!("Not existing vector name error: {using}")))
+}
+
+/// A vector of a collection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VectorField<'a> {
+    /// The stored name.
+    pub(crate) stored: &'a str,
+    pub(crate) spec: &'a VectorSpec,
+    /// Whether it is a sparse vector with the modifier `idf`.
+    pub(crate) has_idf: bool,
+}
+
+impl VectorField<'_> {
+    /// Whether Qdrant returns distances instead of scores: the least one is the best.
+    pub(crate) fn has_distances(&self) -> bool {
+        matches!(self.spec.distance, Distance::Euclidean | Distance::Manhattan | Distance::Hamming)
+    }
+
+    /// Converts a score of Flotilla to that of Qdrant, or back.
+    pub(crate) fn convert_score(&self, score: f32) -> f32 {
+        // A subtraction, because `-score` would be -0.0 for equal vectors.
+        if self.has_distances() { 0.0 - score } else { score }
+    }
+
+    /// Whether it is a zero vector with the distance cosine. Qdrant stores such vectors, Flotilla does not.
+    pub(crate) fn is_without_direction(&self, vector: &Vector) -> bool {
+        self.spec.distance == Distance::Cosine
+            && vector
+                .dense()
+                .is_some_and(|values| !values.is_empty() && values.iter().all(|value| *value == 0.0))
+    }
+
+    /// Whether Flotilla stores a point without this vector, because it is not similar to any other.
+    pub(crate) fn is_left_out(&self, vector: &Vector) -> bool {
+        match vector {
+            Vector::Sparse(pairs) => pairs.is_empty() && self.spec.form == VectorForm::Sparse,
+            vector => self.is_without_direction(vector),
+        }
+    }
+
+    /// Checks a vector of a query. `location` is its position in the request.
+    pub(crate) fn check(&self, location: &str, vector: &Vector) -> Result<(), Failure> {
+        self.check_dimensions(vector)?;
+        self.spec.check_vector(location, vector).map_err(Failure::bad_input)
+    }
+
+    /// Checks the number of dimensions.
+    pub(crate) fn check_dimensions(&self, vector: &Vector) -> Result<(), Failure> {
+        let expected = self.spec.dims as usize;
+        let is_wrong = |len: &usize| *len != expected;
+        let wrong = match (self.spec.form, vector) {
+            (VectorForm::Dense(_), Vector::Dense(values)) => Some(values.len()).filter(is_wrong),
+            (VectorForm::Multi(_), Vector::Multi(members)) => members.iter().map(Vec::len).find(is_wrong),
+            _ => None,
+        };
+        match wrong {
+            None => Ok(()),
+            Some(got) => Err(Failure::bad_input(format!(
+                "Vector dimension error: expected dim: {expected}, got {got}"
+            ))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flotilla_proto::schema::IndexKind;
+
+    use super::*;
+
+    fn spec(names: &[&str]) -> CollectionSpec {
+        let vector = VectorSpec::new(2, Distance::Euclidean, IndexKind::Flat);
+        let vectors: BTreeMap<String, VectorSpec> =
+            names.iter().map(|name| ((*name).to_owned(), vector)).collect();
+        CollectionSpec { vectors, ..CollectionSpec::default() }
+    }
+
+    #[test]
+    fn vectors_are_found_by_their_name_in_qdrant() {
+        let found = |names: &[&str], using: &str| {
+            vector_field(&spec(names), using).map(|field| (field.stored.to_owned(), field.has_idf))
+        };
+        let named = |stored: &str, has_idf| Ok((stored.to_owned(), has_idf));
+        assert_eq!(found(&["default", "image"], ""), named("default", false));
+        assert_eq!(found(&["default", "image"], "image"), named("image", false));
+        assert_eq!(found(&["image"], ""), named("image", false));
+        assert_eq!(found(&["default", "q--bm25.idf"], "bm25"), named("q--bm25.idf", true));
+        assert_eq!(found(&["default", "q--default"], "default"), named("q--default", false));
+        for (names, using) in [(&["image", "text"][..], ""), (&["default"][..], "image"), (&[][..], "")] {
+            let failure = found(names, using).unwrap_err();
+            assert_eq!(failure.text, format!("Wrong input: Not existing vector name error: {using}"));
+        }
+    }
+
+    #[test]
+    fn vectors_that_resemble_no_other_are_left_out() {
+        let cosine = VectorSpec::new(2, Distance::Cosine, IndexKind::Flat);
+        let sparse =
+            VectorSpec { form: VectorForm::Sparse, ..VectorSpec::new(0, Distance::Dot, IndexKind::Flat) };
+        for (spec, vector, expected) in [
+            (&cosine, Vector::from(vec![0.0, 0.0]), true),
+            (&cosine, vec![0.0, 1.0].into(), false),
+            (&cosine, Vector::Sparse(vec![]), false),
+            (&sparse, Vector::Sparse(vec![]), true),
+            (&sparse, vec![(7, 0.0)].into(), false),
+        ] {
+            let field = VectorField { stored: "default", spec, has_idf: false };
+            assert_eq!(field.is_left_out(&vector), expected, "{vector:?}");
+        }
+    }
+
+    #[test]
+    fn wrong_dimensions_have_the_text_of_qdrant() {
+        let spec = spec(&["default"]);
+        let field = vector_field(&spec, "").unwrap();
+        let error = |vector: Vector| field.check("vector", &vector).unwrap_err().text;
+        assert_eq!(error(vec![1.0].into()), "Wrong input: Vector dimension error: expected dim: 2, got 1");
+        assert_eq!(
+            error(vec![(1, 1.0)].into()),
+            "Wrong input: vector: expected a dense vector, got a sparse one"
+        );
+        assert!(field.check("vector", &vec![1.0, 2.0].into()).is_ok());
+        assert_eq!((field.convert_score(-2.5), field.convert_score(2.5)), (2.5, -2.5));
+    }
+}

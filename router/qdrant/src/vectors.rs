@@ -1,0 +1,300 @@
+//! Vectors in JSON: a list of numbers, a list of such lists, or an object with `indices` and `values`. A point has one vector, or an
+//! object with vectors by name.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use flotilla_proto::limits::MULTI_VALUES_MAX;
+use flotilla_proto::record::Vector;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::ser::SerializeMap as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::failure::INVALID_BODY;
+use crate::names::shown_vector;
+
+/// A vector in a request.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct VectorJson(pub(crate) Vector);
+
+impl<'de> Deserialize<'de> for VectorJson {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<VectorJson, D::Error> {
+        struct VectorVisitor;
+        impl<'de> Visitor<'de> for VectorVisitor {
+            type Value = VectorJson;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(
+                    "a vector: a list of numbers, a list of such lists, or an object with indices and values",
+                )
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<VectorJson, A::Error> {
+                read_list(list).map(VectorJson)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<VectorJson, A::Error> {
+                read_object(map).map(VectorJson)
+            }
+        }
+        deserializer.deserialize_any(VectorVisitor)
+    }
+}
+
+/// Reads a dense vector or a multivector.
+pub(crate) fn read_list<'de, A: SeqAccess<'de>>(mut list: A) -> Result<Vector, A::Error> {
+    let check_count = |count: usize| match count {
+        0..=MULTI_VALUES_MAX => Ok(()),
+        _ => Err(A::Error::custom(format!("a vector has more than {MULTI_VALUES_MAX} numbers"))),
+    };
+    match list.next_element::<FirstElement>()? {
+        None => Ok(Vector::Dense(Vec::new())),
+        Some(FirstElement::Number(first)) => {
+            let mut values = vec![first];
+            while let Some(value) = list.next_element()? {
+                values.push(value);
+                check_count(values.len())?;
+            }
+            Ok(Vector::Dense(values))
+        }
+        Some(FirstElement::List(first)) => {
+            let (mut count, mut members) = (first.len(), vec![first]);
+            while let Some(member) = list.next_element::<Vec<f32>>()? {
+                // Empty members also take memory.
+                count += member.len().max(1);
+                check_count(count)?;
+                members.push(member);
+            }
+            Ok(Vector::Multi(members))
+        }
+    }
+}
+
+/// The first element of a list, which shows whether the list is a multivector.
+enum FirstElement {
+    Number(f32),
+    List(Vec<f32>),
+}
+
+impl<'de> Deserialize<'de> for FirstElement {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<FirstElement, D::Error> {
+        struct ElementVisitor;
+        impl<'de> Visitor<'de> for ElementVisitor {
+            type Value = FirstElement;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a number or a list of numbers")
+            }
+
+            fn visit_f64<E: Error>(self, number: f64) -> Result<FirstElement, E> {
+                Ok(FirstElement::Number(number as f32))
+            }
+
+            fn visit_i64<E: Error>(self, number: i64) -> Result<FirstElement, E> {
+                Ok(FirstElement::Number(number as f32))
+            }
+
+            fn visit_u64<E: Error>(self, number: u64) -> Result<FirstElement, E> {
+                Ok(FirstElement::Number(number as f32))
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<FirstElement, A::Error> {
+                let mut values = Vec::new();
+                while let Some(value) = list.next_element()? {
+                    values.push(value);
+                }
+                Ok(FirstElement::List(values))
+            }
+        }
+        deserializer.deserialize_any(ElementVisitor)
+    }
+}
+
+/// A sparse vector, or data from which the server would have to compute a vector.
+#[derive(Deserialize)]
+struct SparseJson {
+    indices: Option<Vec<u32>>,
+    values: Option<Vec<f32>>,
+    text: Option<IgnoredAny>,
+    image: Option<IgnoredAny>,
+    object: Option<IgnoredAny>,
+}
+
+/// Reads a sparse vector. Its indices can have any order.
+pub(crate) fn read_object<'de, A: MapAccess<'de>>(map: A) -> Result<Vector, A::Error> {
+    let SparseJson { indices, values, text, image, object } =
+        SparseJson::deserialize(MapAccessDeserializer::new(map))?;
+    let (Some(indices), Some(values)) = (indices, values) else {
+        let needs_model = text.is_some() || image.is_some() || object.is_some();
+        return Err(A::Error::custom(match needs_model {
+            true => "the server does not compute embeddings: send vectors instead of texts and images",
+            false => "a sparse vector has the members `indices` and `values`",
+        }));
+    };
+    sparse_vector(indices, values).map_err(A::Error::custom)
+}
+
+/// Creates a sparse vector.
+///
+/// # Errors
+/// The text of the validation error, if the lists have different lengths or an index occurs twice.
+pub(crate) fn sparse_vector(indices: Vec<u32>, values: Vec<f32>) -> Result<Vector, String> {
+    if indices.len() != values.len() {
+        return Err(format!("{INVALID_BODY}[values: must be the same length as indices]"));
+    }
+    let mut pairs: Vec<(u32, f32)> = indices.into_iter().zip(values).collect();
+    pairs.sort_unstable_by_key(|(index, _)| *index);
+    if pairs.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+        return Err(format!("{INVALID_BODY}[indices: must be unique]"));
+    }
+    Ok(Vector::Sparse(pairs))
+}
+
+/// The vectors of a point in a request, by name. The vector without a name has an empty one.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct NamedVectors(pub(crate) BTreeMap<String, Vector>);
+
+impl<'de> Deserialize<'de> for NamedVectors {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<NamedVectors, D::Error> {
+        struct VectorsVisitor;
+        impl<'de> Visitor<'de> for VectorsVisitor {
+            type Value = NamedVectors;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a vector, or an object with vectors by name")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<NamedVectors, A::Error> {
+                Ok(NamedVectors(BTreeMap::from([(String::new(), read_list(list)?)])))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<NamedVectors, A::Error> {
+                let mut vectors = BTreeMap::new();
+                while let Some((name, VectorJson(vector))) = map.next_entry::<String, VectorJson>()? {
+                    vectors.insert(name, vector);
+                }
+                Ok(NamedVectors(vectors))
+            }
+        }
+        deserializer.deserialize_any(VectorsVisitor)
+    }
+}
+
+/// A vector in a response.
+struct ShownVector<'a>(&'a Vector);
+
+impl Serialize for ShownVector<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Vector::Dense(values) => values.serialize(serializer),
+            Vector::Multi(members) => members.serialize(serializer),
+            Vector::Sparse(pairs) => {
+                let (indices, values): (Vec<u32>, Vec<f32>) = pairs.iter().copied().unzip();
+                let mut map = serializer.serialize_map(Some(2))?;
+                map.serialize_entry("indices", &indices)?;
+                map.serialize_entry("values", &values)?;
+                map.end()
+            }
+        }
+    }
+}
+
+/// The vectors of a point in a response: a single vector if it is the one without a name, or else an object with all vectors. A sparse
+/// vector is itself an object, which clients would take for vectors by name, so it is never alone.
+pub(crate) struct ShownVectors<'a> {
+    /// The vectors by their stored names.
+    pub(crate) vectors: &'a BTreeMap<String, Vector>,
+    /// The names to return; `None`: all.
+    pub(crate) names: Option<&'a [String]>,
+}
+
+impl Serialize for ShownVectors<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let named = self.vectors.iter().map(|(stored, vector)| (shown_vector(stored).0, ShownVector(vector)));
+        let is_selected =
+            |name: &str| self.names.is_none_or(|names| names.iter().any(|selected| selected == name));
+        let selected: Vec<_> = named.filter(|(name, _)| is_selected(name)).collect();
+        match selected.as_slice() {
+            [(name, vector)] if name.is_empty() && !matches!(vector.0, Vector::Sparse(_)) => {
+                vector.serialize(serializer)
+            }
+            selected => serializer.collect_map(selected.iter().map(|(name, vector)| (name, vector))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn vectors(json: &str) -> Result<BTreeMap<String, Vector>, String> {
+        serde_json::from_str::<NamedVectors>(json).map(|vectors| vectors.0).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn all_kinds_of_vectors_are_read() {
+        let one = |name: &str, vector: Vector| Ok(BTreeMap::from([(name.to_owned(), vector)]));
+        for (json, expected) in [
+            ("[1, -2.5, 3]", one("", vec![1.0, -2.5, 3.0].into())),
+            ("[]", one("", Vector::Dense(vec![]))),
+            ("[[1, 2], [3.0, 4]]", one("", vec![vec![1.0, 2.0], vec![3.0, 4.0]].into())),
+            ("{}", Ok(BTreeMap::new())),
+            ("{\"\": [1.0]}", one("", vec![1.0].into())),
+            (
+                "{\"s\": {\"indices\": [66, 12], \"values\": [0.5, 1]}}",
+                one("s", vec![(12, 1.0), (66, 0.5)].into()),
+            ),
+            ("{\"s\": {\"values\": [], \"indices\": []}}", one("s", Vector::Sparse(vec![]))),
+        ] {
+            assert_eq!(vectors(json), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn invalid_vectors_are_rejected() {
+        let long = format!("[{}0]", "0,".repeat(MULTI_VALUES_MAX));
+        for (json, expected) in [
+            ("[1, null]", "expected f32"),
+            ("[1, [2]]", "expected f32"),
+            ("[[1], 2]", "expected a sequence"),
+            ("\"a\"", "expected a vector"),
+            ("{\"a\": {\"indices\": [1, 1], \"values\": [1, 2]}}", "Validation error in JSON body: [indices"),
+            ("{\"a\": {\"indices\": [1, 2], \"values\": [1]}}", "Validation error in JSON body: [values"),
+            ("{\"a\": {\"indices\": [-1], \"values\": [1]}}", "expected u32"),
+            ("{\"a\": {\"indices\": [1]}}", "`values`"),
+            ("{\"a\": {\"text\": \"fox\", \"model\": \"m\"}}", "does not compute embeddings"),
+            (long.as_str(), "more than 262144 numbers"),
+        ] {
+            let error = vectors(json).unwrap_err();
+            assert!(error.contains(expected), "{json:.60}: {error}");
+        }
+    }
+
+    #[test]
+    fn largest_multivector_is_read() {
+        let members = vec![vec![0.0; MULTI_VALUES_MAX / 4]; 4];
+        let json = serde_json::to_string(&members).unwrap();
+        assert!(vectors(&json).unwrap()[""] == Vector::from(members));
+    }
+
+    #[test]
+    fn only_an_unnamed_vector_is_shown_without_a_name() {
+        let stored = BTreeMap::from([
+            ("default".to_owned(), Vector::from(vec![1.0, 0.5])),
+            ("q--bm25.idf".to_owned(), Vector::from(vec![(3, 1.0)])),
+        ]);
+        let shown = |vectors: &BTreeMap<String, Vector>, names: Option<&[String]>| {
+            serde_json::to_value(ShownVectors { vectors, names }).unwrap()
+        };
+        let sparse = json!({"indices": [3], "values": [1.0]});
+        assert_eq!(shown(&stored, None), json!({"": [1.0, 0.5], "bm25": sparse}));
+        assert_eq!(shown(&stored, Some(&[String::new()])), json!([1.0, 0.5]));
+        assert_eq!(shown(&stored, Some(&["bm25".to_owned()])), json!({"bm25": sparse}));
+        assert_eq!(shown(&BTreeMap::new(), None), json!({}));
+        let unnamed = BTreeMap::from([("default".to_owned(), Vector::from(vec![(3, 1.0)]))]);
+        assert_eq!(shown(&unnamed, None), json!({"": sparse}));
+    }
+}

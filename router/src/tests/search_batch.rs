@@ -1,0 +1,46 @@
+//! Several searches in one call.
+
+use tonic::{Code, Status};
+
+use super::*;
+
+impl TestRouter {
+    async fn search_batch(
+        &mut self,
+        searches: Vec<v1::SearchRequest>,
+    ) -> Result<Vec<v1::SearchResponse>, Status> {
+        let response = self.search.search_batch(v1::SearchBatchRequest { searches }).await?;
+        Ok(response.into_inner().responses)
+    }
+}
+
+#[tokio::test]
+async fn batch_returns_responses_in_order_of_searches() {
+    let mut harness = TestRouter::with_records(60).await;
+    let searches: Vec<v1::SearchRequest> = (0..40).map(|n| nearest(n as f32 + 0.1, 1 + n % 3)).collect();
+    let responses = harness.search_batch(searches.clone()).await.unwrap();
+    assert_eq!(responses.len(), searches.len());
+    for (search, response) in searches.into_iter().zip(responses) {
+        assert_eq!(harness.search.search(search).await.unwrap().into_inner(), response);
+    }
+}
+
+#[tokio::test]
+async fn batch_fails_with_position_of_failed_search() {
+    let mut harness = TestRouter::with_records(10).await;
+    let missing = v1::SearchRequest { collection: "none".into(), ..nearest(1.0, 1) };
+    let error = harness.search_batch(vec![nearest(1.0, 1), missing]).await.unwrap_err();
+    assert_eq!(
+        (error.code(), error.message()),
+        (Code::NotFound, "searches[1]: collection `none` does not exist")
+    );
+    for (searches, reason) in [
+        (vec![], "must be 1 to 1000 searches, got 0"),
+        (vec![nearest(1.0, 1); 1_001], "must be 1 to 1000 searches, got 1001"),
+        (vec![nearest(1.0, 5_001); 2], "can return 10002 hits together, but at most 10000 are allowed"),
+    ] {
+        let error = harness.search_batch(searches).await.unwrap_err();
+        assert_eq!(error.code(), Code::InvalidArgument);
+        assert!(error.message().contains(reason), "{error:?}");
+    }
+}

@@ -1,0 +1,185 @@
+//! Points that the REST API of Qdrant and Flotilla's own API write together.
+
+use flotilla_tests::api;
+use flotilla_tests::server::Server;
+use serde_json::{Value, json};
+
+use crate::qdrant::Rest;
+
+/// In Qdrant, all notations of a UUID are the same id. Flotilla's own API stores each notation unchanged.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn points_are_found_by_any_notation_of_a_uuid() {
+    const UPPER: &str = "3CFB3C22-ACC7-468C-A6BC-EF9BCBAAA19B";
+    const SHORT: &str = "a36fe38a02ff488d8d1780e46b2d3fc5";
+    const CANONICAL: &str = "b1422b0f-c91b-4c06-83f9-aaeb34bd4749";
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let rest = Rest(server.address());
+    rest.result("PUT /collections/c", json!({"vectors": {"size": 1, "distance": "Dot"}}));
+    let record = |key: &str| api::record(api::key(key), vec![1.0], vec![]);
+    let records = ["0 first", UPPER, SHORT, CANONICAL].map(record).to_vec();
+    server.client().await.unwrap().upsert_records("c", records).await.unwrap();
+
+    let (mut listed, mut offset) = (Vec::new(), Value::Null);
+    loop {
+        let mut page =
+            rest.result("POST /collections/c/points/scroll", json!({"limit": 1, "offset": offset}));
+        listed.push(page["points"][0]["id"].take());
+        offset = page["next_page_offset"].take();
+        if offset.is_null() || listed.len() > 4 {
+            break;
+        }
+    }
+    assert_eq!(listed, ["0 first", UPPER, SHORT, CANONICAL]);
+
+    let ids = json!([UPPER, SHORT, CANONICAL.to_uppercase()]);
+    let all = json!({"filter": {"must": [{"has_id": ids}]}});
+    assert_eq!(rest.result("POST /collections/c/points/count", all), json!({"count": 3}));
+    // The first change is a patch, the second one rewrites the records.
+    for (change, entries) in [(json!({}), json!({"o": {}})), (json!({"key": "o"}), json!({"x": 1}))] {
+        let mut change = change;
+        (change["points"], change["payload"]) = (ids.clone(), entries);
+        rest.write("POST /collections/c/points/payload", change);
+    }
+    let vectors: Vec<Value> =
+        ids.as_array().unwrap().iter().map(|id| json!({"id": id, "vector": [2]})).collect();
+    rest.write("PUT /collections/c/points/vectors", json!({"points": vectors}));
+    let expected =
+        [UPPER, SHORT, CANONICAL].map(|id| json!({"id": id, "vector": [2.0], "payload": {"o": {"x": 1}}}));
+    let found = rest.result("POST /collections/c/points", json!({"ids": ids, "with_vector": true}));
+    assert_eq!(found, json!(expected));
+    assert_eq!(rest.get(&format!("/collections/c/points/{SHORT}"))["id"], SHORT);
+    // A query by ID returns all points except this one.
+    for id in ids.as_array().unwrap() {
+        let nearest = rest.result("POST /collections/c/points/query", json!({"query": id}));
+        assert_eq!(nearest["points"].as_array().map(Vec::len), Some(3), "{id}");
+    }
+
+    // An upsert replaces the existing record. A new point has the canonical notation.
+    let points = [SHORT, "C1422B0FC91B4C0683F9AAEB34BD4749"].map(|id| json!({"id": id, "vector": [3]}));
+    rest.write("PUT /collections/c/points", json!({"points": points}));
+    assert_eq!(rest.count("c"), 5);
+    rest.write("POST /collections/c/points/delete", json!({"points": ids}));
+    let rest_of_points = rest.result("POST /collections/c/points/scroll", json!({"with_payload": false}));
+    let expected = json!([{"id": "0 first"}, {"id": "c1422b0f-c91b-4c06-83f9-aaeb34bd4749"}]);
+    assert_eq!(rest_of_points["points"], expected);
+    server.terminate().unwrap();
+}
+
+/// In a patch of Flotilla's own API, the path `a.b` also leads to a field with the name `a.b`.
+#[test]
+fn payload_paths_do_not_change_fields_with_a_dot_in_their_name() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let rest = Rest(server.address());
+    rest.result("PUT /collections/c", json!({"vectors": {}}));
+    let payload = json!({"a.b": 1, "a": {"b": 2, "c": 3}, "d.e": 4});
+    rest.write("PUT /collections/c/points", json!({"points": [{"id": 1, "vector": {}, "payload": payload}]}));
+    for (path, change, expected) in [
+        (
+            "payload",
+            json!({"key": "a", "payload": {"b": 5}}),
+            json!({"a.b": 1, "a": {"b": 5, "c": 3}, "d.e": 4}),
+        ),
+        ("payload/delete", json!({"keys": ["a.b", "d.e"]}), json!({"a.b": 1, "a": {"c": 3}, "d.e": 4})),
+        ("payload/delete", json!({"keys": ["\"a.b\""]}), json!({"a": {"c": 3}, "d.e": 4})),
+    ] {
+        let mut change = change;
+        change["points"] = json!([1]);
+        rest.write(&format!("POST /collections/c/points/{path}"), change);
+        assert_eq!(rest.get("/collections/c/points/1")["payload"], expected);
+    }
+    server.terminate().unwrap();
+}
+
+#[test]
+fn updates_with_an_empty_vector_remove_it() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let rest = Rest(server.address());
+    let spec = json!({"vectors": {"size": 1, "distance": "Cosine"}, "sparse_vectors": {"s": {}}});
+    rest.result("PUT /collections/c", spec);
+    let sparse = json!({"indices": [1], "values": [1.0]});
+    let empty = json!({"indices": [], "values": []});
+    let point = |id: u32| json!({"id": id, "vector": {"": [1.0], "s": sparse}});
+    rest.write("PUT /collections/c/points", json!({"points": [point(1), point(2), point(3)]}));
+    let updates = json!({"points": [
+        {"id": 1, "vector": {"s": empty}},
+        {"id": 2, "vector": {"": [0.0], "s": empty}},
+        {"id": 2, "vector": {"s": sparse}},
+    ]});
+    rest.write("PUT /collections/c/points/vectors", updates);
+    let vectors = |id: u32| rest.get(&format!("/collections/c/points/{id}"))["vector"].take();
+    assert_eq!(vectors(1), json!([1.0]));
+    assert_eq!(vectors(2), json!({"s": sparse}));
+    assert_eq!(vectors(3), json!({"": [1.0], "s": sparse}));
+    // This vector is not sparse.
+    let wrong = json!({"points": [{"id": 1, "vector": {"": empty}}]}).to_string();
+    for path in ["points", "points/vectors"] {
+        assert_eq!(rest.send(&format!("PUT /collections/c/{path}"), &wrong).0, 400);
+    }
+    server.terminate().unwrap();
+}
+
+#[test]
+fn a_list_of_operations_with_an_invalid_nested_value_writes_nothing() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let rest = Rest(server.address());
+    rest.result("PUT /collections/c", json!({"vectors": {}}));
+    for (field, kind) in [("o.n", "integer"), ("at", "geo")] {
+        rest.write("PUT /collections/c/index", json!({"field_name": field, "field_schema": kind}));
+    }
+    let payload = json!({"o": {"n": 1}, "at": {"lon": 7, "lat": 51}});
+    rest.write("PUT /collections/c/points", json!({"points": [{"id": 1, "vector": {}, "payload": payload}]}));
+    for (key, entries) in [("o", json!({"n": "text"})), ("at", json!({"lat": 100}))] {
+        let operations = json!({"operations": [
+            {"delete": {"points": [1]}},
+            {"set_payload": {"key": key, "payload": entries, "points": [1]}},
+        ]});
+        let (code, response) = rest.send("POST /collections/c/points/batch", &operations.to_string());
+        assert_eq!(code, 400, "{response}");
+        assert_eq!(rest.count("c"), 1, "{key}");
+    }
+    let change = json!({"key": "at", "payload": {"lat": 52}, "points": [1]});
+    rest.write("POST /collections/c/points/payload", change);
+    assert_eq!(rest.get("/collections/c/points/1")["payload"]["at"], json!({"lon": 7, "lat": 52}));
+    server.terminate().unwrap();
+}
+
+#[test]
+fn batches_and_zero_vectors_have_the_form_of_qdrant() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let rest = Rest(server.address());
+    rest.result("PUT /collections/c", json!({"vectors": {"size": 2, "distance": "Cosine"}}));
+    let points: Vec<Value> = (1..=3).map(|id| json!({"id": id, "vector": [id, 1]})).collect();
+    rest.write("PUT /collections/c/points", json!({"points": points}));
+    let ids = |points: &Value| -> Vec<u64> {
+        points.as_array().unwrap().iter().map(|point| point["id"].as_u64().unwrap()).collect()
+    };
+    let queries = json!([
+        {"limit": 2},
+        {"query": [1, 0], "limit": 1},
+        {"query": [0, 1], "limit": 1},
+        {"query": [0, 0], "limit": 2},
+        {"query": [0, 0], "score_threshold": 0.5},
+        {"query": [1, 0], "limit": 1},
+    ]);
+    let results = rest.result("POST /collections/c/points/query/batch", json!({"searches": queries}));
+    let found: Vec<Vec<u64>> =
+        results.as_array().unwrap().iter().map(|result| ids(&result["points"])).collect();
+    assert_eq!(found, [&[1, 2][..], &[3], &[1], &[1, 2], &[], &[3]]);
+    assert_eq!(rest.result("POST /collections/c/points/query/batch", json!({"searches": []})), json!([]));
+
+    // The result of an older search is a list.
+    let search = json!({"vector": [0, 0], "limit": 2});
+    assert_eq!(ids(&rest.result("POST /collections/c/points/search", search.clone())), [1, 2]);
+    let results = rest.result("POST /collections/c/points/search/batch", json!({"searches": [search]}));
+    assert_eq!(ids(&results[0]), [1, 2]);
+    let missing = json!({"searches": [{"limit": 1}, {"query": 99}]}).to_string();
+    assert_eq!(rest.send("POST /collections/c/points/query/batch", &missing).0, 404);
+    let wrong = json!({"query": [0, 0, 0]}).to_string();
+    assert_eq!(rest.send("POST /collections/c/points/query", &wrong).0, 400);
+    server.terminate().unwrap();
+}

@@ -1,0 +1,63 @@
+//! Collections without data or requests need next to no disk space, memory and CPU time.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use flotilla_proto::v1;
+use flotilla_tests::api;
+use flotilla_tests::seed::unit_vector;
+use flotilla_tests::server::Server;
+
+/// Returns the disk space of all files in a folder, in bytes.
+fn disk_bytes(folder: &Path) -> u64 {
+    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
+    let bytes = |entry: std::fs::DirEntry| {
+        let metadata = entry.metadata().unwrap();
+        let below = if metadata.is_dir() { disk_bytes(&entry.path()) } else { 0 };
+        below + metadata.blocks() * 512
+    };
+    entries.map(bytes).sum()
+}
+
+#[test]
+fn new_data_folder_needs_less_than_16_mb() {
+    let dir = crate::folder();
+    let data = dir.path().join("data");
+    let server = Server::start(crate::binary(), &data, &[]).unwrap();
+    server.terminate().unwrap();
+    let bytes = disk_bytes(&data);
+    assert!(bytes < 16_000_000, "{bytes} bytes");
+}
+
+/// Returns the number of partitions with files.
+fn partition_folders(data: &Path) -> usize {
+    std::fs::read_dir(data.join("partitions")).map_or(0, Iterator::count)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn collections_without_requests_have_no_files() {
+    let dir = crate::folder();
+    let data = dir.path().join("data");
+    let start = || Server::start(crate::binary(), &data, &["--config", &crate::small_settings(dir.path())]);
+    let record = || vec![api::record(api::number_key(1), unit_vector(1, 4), vec![])];
+    let server = start().unwrap();
+    let client = server.client().await.unwrap();
+    for n in 0..30 {
+        let spec = Some(api::collection(&format!("c{n}"), 4, vec![]));
+        client.create(v1::CreateCollectionRequest { spec }).await.unwrap();
+    }
+    assert_eq!(partition_folders(&data), 0);
+    client.upsert_records("c7", record()).await.unwrap();
+    let used = partition_folders(&data);
+    assert!(used > 0);
+    server.kill9();
+
+    let server = start().unwrap();
+    let client = server.client().await.unwrap();
+    assert_eq!(partition_folders(&data), used);
+    assert_eq!(client.count_matching("c7", None).await.unwrap(), 1);
+    assert_eq!(client.count_matching("c8", None).await.unwrap(), 0);
+    client.upsert_records("c8", record()).await.unwrap();
+    assert_eq!(client.count_matching("c8", None).await.unwrap(), 1);
+    server.terminate().unwrap();
+}
