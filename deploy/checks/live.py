@@ -3,6 +3,7 @@ expressions of the rules, the dashboard and the autoscalers."""
 
 import contextlib
 import json
+import os
 import re
 import shutil
 import signal
@@ -17,12 +18,14 @@ import yaml
 import rules
 from cluster import NAMESPACE, RELEASE, SHARDS, Cluster, ends_with_us, free_port, get, kubelet, within
 from report import raise_findings
-from tools import CHART, binary, helms, prometheus, quiet
+from tools import CHART, ROOT, binary, helms, prometheus, quiet
 
 
 class Prometheus:
     def __init__(self, bin, folder, targets, kubelet_port):
         self.port = free_port()
+        targets = list(targets)
+        self.added_labels = {"__name__", "job", "instance"}.union(*(labels for _, labels in targets))
         folder = Path(folder)
         (folder / "rules.yaml").write_text(yaml.safe_dump(rules.rendered()))
         scrapes = [{"job_name": "flotilla", "static_configs": [{"targets": [at], "labels": labels} for at, labels in targets]},
@@ -41,6 +44,9 @@ class Prometheus:
         answer = json.loads(get(f"http://127.0.0.1:{self.port}/api/v1/query?" + urllib.parse.urlencode({"query": expression})))
         assert answer["status"] == "success", answer
         return answer["data"]["result"]
+
+    def metadata(self):
+        return json.loads(get(f"http://127.0.0.1:{self.port}/api/v1/metadata"))["data"]
 
     def rules(self):
         groups = json.loads(get(f"http://127.0.0.1:{self.port}/api/v1/rules"))["data"]["groups"]
@@ -129,16 +135,31 @@ def count(cluster):
     return json.loads(cluster.ctl("count", "--collection", "docs").stdout)["count"]
 
 
-def check_exported_metrics(cluster, server):
-    """Checks that the processes export exactly the metrics in the reference."""
-    known = rules.metrics()
-    there = {one["metric"]["__name__"] for one in server.ask('count by (__name__) ({__name__=~"flotilla.*"})')}
-    missing = [name for name in known if not {name, f"{name}_bucket"} & there]
-    stray = [name for name in there if name not in known and re.sub("_(bucket|count|sum)$", "", name) not in known
-             and name not in {rule["record"] for rule in rules.recorded()}]
-    raise_findings([f"{name} is in docs/src/metrics.md, but no process exports it" for name in missing]
-                   + [f"{name} is exported, but not in docs/src/metrics.md" for name in stray])
-    return f"{len(known)} metrics, the same in the reference and in the processes"
+def metrics_table(server):
+    """Returns the rows of the reference, from the types, help texts and labels that the processes export."""
+    rows = []
+    for name, (metadata, *_) in sorted(server.metadata().items()):
+        if name.startswith("flotilla_"):
+            # OpenMetrics omits the suffix of counters in their metadata.
+            name += "_total" if metadata["type"] == "counter" else ""
+            series = server.ask(f"{name}_count" if metadata["type"] == "histogram" else name)
+            labels = ",".join(sorted({label for one in series for label in one["metric"]} - server.added_labels))
+            rows.append(f"| `{name}{'{' + labels + '}' if labels else ''}` | {metadata['type']} | {metadata['help']}. |")
+    return rows
+
+
+def check_exported_metrics(server):
+    """Checks that the reference is the table of the exported metrics. Writes the table if UPDATE_GENERATED is set."""
+    header, end = "<!-- generated -->\n| metric | type | meaning |\n|---|---|---|\n", "<!-- /generated -->"
+    before, rest = rules.METRICS.split(header)
+    table, after = rest.split(end)
+    documented, exported = table.splitlines(), metrics_table(server)
+    if os.environ.get("UPDATE_GENERATED"):
+        (ROOT / "docs/src/metrics.md").write_text(before + header + "".join(f"{row}\n" for row in exported) + end + after)
+    else:
+        raise_findings([f"only in docs/src/metrics.md: {row}" for row in documented if row not in exported]
+                       + [f"missing in docs/src/metrics.md: {row}" for row in exported if row not in documented])
+    return f"{len(exported)} metrics, the same in the reference and in the processes"
 
 
 def check_expressions(server):
@@ -265,7 +286,7 @@ def run(report):
                     return "4000 records, searches, two nodes paused temporarily"
 
                 report.check("live: the cluster is used and disturbed", used)
-                report.check("live: the metrics of the reference", check_exported_metrics, cluster, server)
+                report.check("live: the metrics of the reference", check_exported_metrics, server)
                 report.check("live: every expression has a result", check_expressions, server)
                 report.check("live: Prometheus evaluates the rules", check_rules, server)
                 report.check("live: no alert fires for the small tiers", check_small_tier_alerts, cluster, server)
