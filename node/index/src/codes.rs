@@ -39,6 +39,7 @@ mod aligned_bytes;
 pub mod codebooks;
 pub mod link_sketches;
 pub mod packed;
+mod parallel;
 pub mod product_query;
 pub mod row_query;
 mod scalar_query;
@@ -48,12 +49,12 @@ mod sketch_query;
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use self::aligned_bytes::AlignedBytes;
 use self::codebooks::Codebooks;
 use self::link_sketches::LinkSketches;
+use self::parallel::{RowParts, in_parallel};
 pub use self::product_query::ProductQuery;
 use self::row_query::CodedRowQuery;
 pub use self::scalar_query::ScalarQuery;
@@ -303,7 +304,8 @@ impl Codes {
                 None => write_bytes(&centred.values, add, code),
             }
         };
-        in_parallel(len, threads, (bytes, layout.row), (sketches, layout.sketch), progress, encode_row)?;
+        let (codes, sketches) = (RowParts::new(bytes, layout.row), RowParts::new(sketches, layout.sketch));
+        in_parallel(len, threads, codes, sketches, progress, encode_row)?;
         Ok(Codes { storage: CodeStorage::Built(Arc::new(buffer)), header, layout, centre, rotation })
     }
 
@@ -329,7 +331,14 @@ impl Codes {
         let write_row = |vertex: u32, to: &mut [u8], _: &mut [u8]| {
             link_sketches::write_blocks(graph.links(vertex), dims, sketch, to)
         };
-        in_parallel(self.header.len, threads, (fans, stride), (&mut [], 0), progress, write_row)?;
+        in_parallel(
+            self.header.len,
+            threads,
+            RowParts::new(fans, stride),
+            RowParts::default(),
+            progress,
+            write_row,
+        )?;
         self.storage = CodeStorage::Built(buffer);
         Ok(self)
     }
@@ -510,48 +519,6 @@ impl CentredVector {
 fn part(section: &[u8], row: u32, len: usize) -> &[u8] {
     let start = row as usize * len;
     section.get(start..start + len).unwrap_or_default()
-}
-
-/// Calls `work` for each of `len` rows with its parts of two sections. Uses up to `threads` threads, each for a contiguous
-/// range of rows.
-fn in_parallel(
-    len: usize,
-    threads: usize,
-    (mut first, first_len): (&mut [u8], usize),
-    (mut second, second_len): (&mut [u8], usize),
-    progress: &Progress,
-    work: impl Fn(u32, &mut [u8], &mut [u8]) + Sync,
-) -> Result<(), Cancelled> {
-    let chunk_len = len.div_ceil(threads.max(1)).max(1);
-    let process_chunk = |rows: Range<usize>, first: &mut [u8], second: &mut [u8]| -> Result<(), Cancelled> {
-        for (i, row) in rows.enumerate() {
-            let first_part = first.get_mut(i * first_len..(i + 1) * first_len).unwrap_or_default();
-            let second_part = second.get_mut(i * second_len..(i + 1) * second_len).unwrap_or_default();
-            work(row as u32, first_part, second_part);
-            progress.advance(0)?;
-        }
-        Ok(())
-    };
-    std::thread::scope(|scope| {
-        let mut handles = Vec::new();
-        let mut start = 0;
-        while start < len {
-            let rows = start..(start + chunk_len).min(len);
-            let (first_part, rest) = first.split_at_mut((rows.len() * first_len).min(first.len()));
-            let (second_part, second_rest) = second.split_at_mut((rows.len() * second_len).min(second.len()));
-            (first, second, start) = (rest, second_rest, rows.end);
-            if start < len {
-                let process_chunk = &process_chunk;
-                handles.push(scope.spawn(move || process_chunk(rows, first_part, second_part)));
-            } else {
-                process_chunk(rows, first_part, second_part)?;
-            }
-        }
-        let results = handles
-            .into_iter()
-            .map(|handle| handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        results.fold(Ok(()), Result::and)
-    })
 }
 
 impl std::fmt::Debug for Codes {

@@ -28,6 +28,7 @@ mod build;
 mod coded;
 mod format;
 mod layer;
+mod near_copies;
 mod old_graph;
 mod repair;
 mod search;

@@ -18,7 +18,8 @@ use super::super::distance::product_kernels::{
     CENTROIDS_MAX, CentroidBlock, LANES, PRODUCT_KERNELS, SUBVECTOR_DIMS,
 };
 use super::super::{Cancelled, Duplicates, Progress};
-use super::{CentredVector, FACTORS, in_parallel};
+use super::parallel::{RowParts, in_parallel};
+use super::{CentredVector, FACTORS};
 
 /// Lower limit of the similarity between a row and its code. Without it, a very small similarity would amplify the error of the
 /// code.
@@ -84,12 +85,15 @@ impl Codebooks {
             let to: &mut [[f32; SUBVECTOR_DIMS]] = bytemuck::cast_slice_mut(to);
             to.iter_mut().zip(split(&centred.direction())).for_each(|(to, group)| *to = group);
         };
-        let parts = (bytemuck::cast_slice_mut(&mut sample), groups * size_of::<[f32; SUBVECTOR_DIMS]>());
-        in_parallel(sampled_rows.len(), threads, parts, (&mut [], 0), progress, write_directions)?;
+        let parts =
+            RowParts::new(bytemuck::cast_slice_mut(&mut sample), groups * size_of::<[f32; SUBVECTOR_DIMS]>());
+        in_parallel(sampled_rows.len(), threads, parts, RowParts::default(), progress, write_directions)?;
         let mut centroids = vec![[[0.0; LANES]; SUBVECTOR_DIMS]; groups * blocks];
         let mut halves = vec![[f32::INFINITY; LANES]; groups * blocks];
-        let parts = (bytemuck::cast_slice_mut(&mut centroids), blocks * size_of::<CentroidBlock>());
-        let half_parts = (bytemuck::cast_slice_mut(&mut halves), blocks * size_of::<[f32; LANES]>());
+        let parts =
+            RowParts::new(bytemuck::cast_slice_mut(&mut centroids), blocks * size_of::<CentroidBlock>());
+        let half_parts =
+            RowParts::new(bytemuck::cast_slice_mut(&mut halves), blocks * size_of::<[f32; LANES]>());
         in_parallel(groups, threads, parts, half_parts, progress, |group, codebook, halves| {
             let points = sample.iter().skip(group as usize).step_by(groups).copied().collect::<Vec<_>>();
             let (codebook, halves) = (bytemuck::cast_slice_mut(codebook), bytemuck::cast_slice_mut(halves));

@@ -21,7 +21,7 @@ use super::coded::CodeMetric;
 use super::format::{Graph, LayerParts};
 use super::layer::{Layer, QueryDistance as _, RowMetric, VectorMetric, descend};
 use super::old_graph::OldGraph;
-use super::{HnswBuildParams, LAYERS_MAX, NONE, repair};
+use super::{HnswBuildParams, LAYERS_MAX, NONE, near_copies, repair};
 
 /// Maximum relative difference between the squared norms of normalised vectors, which is the rounding of 32-bit floats.
 ///
@@ -340,7 +340,8 @@ impl<M: RowMetric> Builder<'_, M> {
         }
     }
 
-    /// Inserts all rows except the entry and the vertices of `old`.
+    /// Inserts all rows except the entry and the vertices of `old`. Near copies of other rows are inserted last, because many of them
+    /// would fill the beam of later insertions.
     fn insert_rows(
         &self,
         old: Option<&OldGraph<'_>>,
@@ -348,11 +349,23 @@ impl<M: RowMetric> Builder<'_, M> {
         progress: &Progress,
     ) -> Result<(), Cancelled> {
         let (entry, kept_rows) = (self.entry_row(), old.map_or(0, OldGraph::rows));
+        let postponed = Mutex::new(Vec::new());
         for_each_row(self.metric.len() as u32, threads, |row, buffers| {
             let is_linked = Some(row) == entry || old.is_some_and(|old| old.has_vertex(row));
             if !is_linked && self.duplicates.is_first(row) {
-                self.insert(row, self.layers.len(), buffers);
+                let top = self.choose_links(row, self.layers.len(), buffers);
+                if near_copies::is_near_copy(&buffers.candidates) {
+                    postponed.lock().push(row);
+                    return progress.advance(0);
+                }
+                self.link(row, top, buffers);
             }
+            progress.advance(u64::from(row >= kept_rows))
+        })?;
+        let postponed = postponed.into_inner();
+        for_each_row(postponed.len() as u32, threads, |index, buffers| {
+            let row = postponed[index as usize];
+            self.insert(row, self.layers.len(), buffers);
             progress.advance(u64::from(row >= kept_rows))
         })
     }
@@ -360,6 +373,11 @@ impl<M: RowMetric> Builder<'_, M> {
     /// Links a row on its layers among the `count` lowest ones. The search starts at the first vertex of the highest of these.
     fn insert(&self, row: u32, count: usize, buffers: &mut BuildBuffers) {
         let top = self.choose_links(row, count, buffers);
+        self.link(row, top, buffers);
+    }
+
+    /// Stores the links in `buffers.chosen` for the layers up to `top`, and adds the links back to the row.
+    fn link(&self, row: u32, top: usize, buffers: &mut BuildBuffers) {
         let vertices =
             || self.layers[..=top].iter().zip(0..).filter_map(|(l, i)| Some((l, i, l.vertex(row)?)));
         for (layer, number, vertex) in vertices() {

@@ -7,14 +7,15 @@ use std::mem::take;
 use parking_lot::Mutex;
 
 use super::super::codes::CodeKind;
-use super::super::codes::scan::rerank_count;
+use super::super::codes::scan::{CodeScan, ERROR_FACTOR, rerank_count};
 use super::super::neighbor::from_ordered;
 use super::super::row_filter::is_live;
-use super::super::{Codes, Effort, Neighbor, RowFilter, Stats, VectorQuery};
+use super::super::{Codes, Duplicates, Effort, Neighbor, RowFilter, Stats, VectorQuery};
 use super::beam::Scratch;
 use super::coded::{ProductProbe, ScalarProbe, SketchProbe};
 use super::format::{FrozenLayer, Graph, GraphView};
 use super::layer::{Layer, Probe, QueryDistance, descend};
+use super::near_copies;
 
 /// Buffers of finished searches, for reuse. It contains at most [`ScratchPool::KEPT_MAX`], and no more than the highest number of parallel
 /// searches. Each has one bit per row, plus the heaps.
@@ -54,6 +55,9 @@ impl Graph {
         let mut probe = Probe::new(rows, distance, vector);
         let found = self.search_candidates(&mut probe, rows.len(), width(k, ef), filter, stats);
         stats.distances += probe.distances;
+        if near_copies::fill_beam(query, &found) {
+            return query.rescore(k, self.accepted_vertices(rows.len(), filter), stats);
+        }
         let neighbor = |(row, distance)| Neighbor { row, distance: from_ordered(distance) };
         found.into_iter().take(k).map(neighbor).collect()
     }
@@ -90,8 +94,20 @@ impl Graph {
             }
         };
         stats.distances += distances;
+        if near_copies::fill_beam(query, &found) {
+            let (duplicates, rerank_count) = (Duplicates::default(), effort.rerank_count);
+            let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
+            return scan.scan_rows(self.accepted_vertices(len, filter), stats);
+        }
         let best = found.iter().take(rerank_count(codes.kind(), k, effort.rerank_count)).map(|(row, _)| *row);
         query.rescore(k, best, stats)
+    }
+
+    /// Returns the first row of each group of equal rows that has an accepted one, among the first `rows` rows.
+    fn accepted_vertices<'a>(&'a self, rows: usize, filter: RowFilter<'a>) -> impl Iterator<Item = u32> + 'a {
+        let (duplicates, len) = (self.duplicates(), rows.min(self.view().layer(0).len()));
+        (0..len as u32)
+            .filter(move |row| duplicates.is_first(*row) && duplicates.any(*row, |row| filter.contains(row)))
     }
 
     /// Returns the rows and distances of the `width` nearest candidates, nearest first.
