@@ -99,12 +99,17 @@ impl Analyzer {
 }
 
 fn fold_case(chars: impl Iterator<Item = char>, is_turkish: bool, term: &mut String) {
+    const DOTTED_I: &str = "i\u{307}";
     let lower_i = |char| match char {
         'I' if is_turkish => 'ı',
         'İ' if is_turkish => 'i',
         char => char,
     };
     term.extend(chars.filter(|char| !is_ignorable(*char)).map(lower_i).default_case_fold());
+    // Unicode folds `İ` to an `i` with a second dot, which nobody types.
+    if term.contains(DOTTED_I) {
+        *term = term.replace(DOTTED_I, "i");
+    }
 }
 
 /// Whether the character is invisible within a word: soft hyphens, joiners, direction marks and variation selectors.
@@ -170,6 +175,7 @@ mod tests {
             assert_eq!(term(plain, expected), expected, "{expected}");
         }
         assert_ne!(term(plain, "résumé"), term(plain, "resume"));
+        assert_eq!(term(plain, "İstanbul"), "istanbul");
         let turkish = Analyzer::from(Language::Turkish);
         assert_eq!(term(turkish, "IŞIK"), term(turkish, "ışık"));
         assert_eq!(term(turkish, "İZMİR"), term(turkish, "izmir"));

@@ -23,7 +23,7 @@ use crate::tenant::check_collection;
 pub use crate::checks::{
     check_key, check_key_prefix, check_max, check_name, check_path, check_ttl, check_values,
 };
-pub use datetime::{datetime_micros, datetime_period, datetime_text_micros};
+pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
 pub use field::{FieldType, uuid_of, uuid_text};
 pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
 
@@ -440,9 +440,16 @@ impl CollectionSpec {
                 path.strip_prefix(name.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
             };
             if !self.fields.keys().any(is_declared) {
+                let similar =
+                    crate::similar_names::most_similar(name, self.fields.keys().map(String::as_str));
+                let advice =
+                    similar.map(|similar| format!("; did you mean `{similar}`?")).unwrap_or_default();
                 return Err(Violation::new(
                     format!("{location}.payload.{name}"),
-                    format!("collection `{}` is strict and declares no field of this name", self.name),
+                    format!(
+                        "collection `{}` is strict and declares no field of this name{advice}",
+                        self.name
+                    ),
                 ));
             }
         }

@@ -80,6 +80,31 @@ impl ClusterIdentity {
         Ok(())
     }
 
+    /// Returns a failure if more than `members` nodes at these addresses belong to another cluster. They did not answer when the
+    /// router started, and the followed cluster is probably a second, empty one.
+    pub(crate) async fn find_larger_cluster(
+        &self,
+        addresses: &[String],
+        members: usize,
+    ) -> Option<ConnectionFailure> {
+        let followed = self.followed.lock().clone()?;
+        let answers =
+            futures::future::join_all(addresses.iter().map(|address| self.request_state(address))).await;
+        let cluster_of = |(address, answer): (&String, Result<shard::NodeResponse, Status>)| {
+            Some((address.clone(), answer.ok()?.cluster)).filter(|(_, cluster)| !cluster.is_empty())
+        };
+        let clusters: Vec<(String, String)> = addresses.iter().zip(answers).filter_map(cluster_of).collect();
+        let foreign = clusters.iter().filter(|(_, cluster)| *cluster != followed).count();
+        (foreign > members).then(|| ConnectionFailure {
+            reason: format!(
+                "this router has followed the cluster {followed}, but most of its nodes belong to another one: {}. Stop the node \
+                 that has created a second cluster, and restart the router",
+                list_clusters(&clusters)
+            ),
+            is_conflict: true,
+        })
+    }
+
     /// Checks that the node at this address belongs to the followed cluster.
     ///
     /// # Errors
@@ -127,14 +152,18 @@ pub(crate) fn no_answer(errors: &[String]) -> ConnectionFailure {
 }
 
 fn conflict(clusters: &[(String, String)]) -> ConnectionFailure {
-    let nodes: Vec<String> =
-        clusters.iter().map(|(address, cluster)| format!("{address} to {cluster}")).collect();
     let reason = format!(
         "the nodes of this router belong to different clusters: {}. Stop the node that has created a second cluster, or remove its \
          address from the nodes of the router",
-        join(&nodes)
+        list_clusters(clusters)
     );
     ConnectionFailure { reason, is_conflict: true }
+}
+
+fn list_clusters(clusters: &[(String, String)]) -> String {
+    let nodes: Vec<String> =
+        clusters.iter().map(|(address, cluster)| format!("{address} to {cluster}")).collect();
+    join(&nodes)
 }
 
 fn join(items: &[String]) -> String {

@@ -17,7 +17,7 @@
 //! router                                   the parts of a router, and the steps that every request passes
 //! slow_queries                             log lines of slow requests
 //! scope, tenant                            access rights and limits of callers
-//! unknown_fields                           warnings about fields that no record has
+//! unknown_fields, datetime_warning         warnings about unknown fields and implausible datetimes
 //! fanout                                   calls to partitions and to the meta group
 //! node_monitor                             lost quorums and the state of the nodes
 //! placement, read_options, request_ids     placement map, read consistency, ids of writes
@@ -65,6 +65,7 @@ mod backoff;
 mod cluster;
 mod cluster_identity;
 mod collections;
+mod datetime_warning;
 mod health;
 mod hedge;
 mod node_monitor;

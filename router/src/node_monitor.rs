@@ -158,7 +158,7 @@ impl NodeMonitor {
     }
 
     /// Returns the error for a call to a partition of `collection` that no replica answers, if the cause is a lost quorum.
-    /// `reads_any` is true if one answering replica is sufficient.
+    /// `reads_any` is true if one replica is sufficient and can still answer.
     pub(crate) fn partition_error(
         &self,
         collection: &str,

@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -42,6 +43,8 @@ const STABLE_WATCH: Duration = Duration::from_secs(1);
 const WATCH_LAG: Duration = Duration::from_millis(50);
 /// How long a request waits for the first map.
 const FIRST_MAP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a router with more addresses than its cluster has nodes looks for another cluster at these addresses.
+const CLUSTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of different reasons that the router logs until it has a connection.
 const LOGGED_REASONS_MAX: usize = 16;
 
@@ -60,6 +63,8 @@ pub struct Placement {
     /// The logged reasons since the last success.
     logged_reasons: parking_lot::Mutex<BTreeSet<String>>,
     refresh_lock: Mutex<()>,
+    /// Whether the router has followed the wrong cluster. It then has no map until it restarts.
+    is_abandoned: AtomicBool,
 }
 
 /// One collection at one epoch.
@@ -139,12 +144,13 @@ impl Placement {
             failure: watch::Sender::default(),
             logged_reasons: parking_lot::Mutex::default(),
             refresh_lock: Mutex::new(()),
+            is_abandoned: AtomicBool::new(false),
         }
     }
 
     /// The map, if one has arrived.
     pub fn map(&self) -> Option<Arc<PlacementMap>> {
-        self.map.load_full()
+        self.map.load_full().filter(|_| !self.is_abandoned.load(Ordering::Relaxed))
     }
 
     /// Notifies about each newly installed map.
@@ -349,8 +355,36 @@ impl Placement {
         Ok(map_from_wire(map)?)
     }
 
-    /// Follows the placement map of the nodes forever. The router aborts this task when it is dropped.
+    /// Follows the placement map of the nodes, unless they turn out to be the wrong cluster. The router aborts this task when it is
+    /// dropped.
     pub(crate) async fn follow(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            () = self.follow_nodes() => {}
+            failure = self.wait_for_larger_cluster() => {
+                self.is_abandoned.store(true, Ordering::Relaxed);
+                self.set_failure(failure);
+                self.is_reachable.send_replace(false);
+            }
+        }
+    }
+
+    /// Waits until the configured addresses contain more nodes of another cluster than the followed one has.
+    async fn wait_for_larger_cluster(&self) -> ConnectionFailure {
+        // The followed cluster has at least one node, so a larger one needs two further addresses.
+        while self.seeds.len() >= 3 && !is_simulated() {
+            tokio::time::sleep(CLUSTER_CHECK_INTERVAL).await;
+            let members = self.map().map_or(usize::MAX, |map| map.nodes.len());
+            if members < self.seeds.len()
+                && let Some(failure) = self.cluster.find_larger_cluster(&self.seeds, members).await
+            {
+                return failure;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn follow_nodes(&self) {
         let mut backoff = Backoff::new(FOLLOW_PAUSE.0, FOLLOW_PAUSE.1);
         loop {
             let selected = match self.map() {

@@ -209,7 +209,15 @@ pub async fn collection_status(
         if results.iter().any(|result| matches!(result, Err(CallError::StaleView))) {
             continue;
         }
-        let status = sum_status(view.partitions.iter().map(|p| p.id).zip(results))?;
+        let mut status = sum_status(view.partitions.iter().map(|p| p.id).zip(results))?;
+        let lost_quorum = |partition| router.monitor.partition_error(name, partition, false);
+        if let (Some(coverage), Some(error)) =
+            (&mut status.coverage, view.partitions.iter().find_map(lost_quorum))
+        {
+            coverage
+                .warnings
+                .push(format!("the numbers can lack recent writes, because {}", error.message()));
+        }
         return Ok(v1::GetCollectionResponse {
             collection: Some(collection_to_wire(&view)),
             status: Some(status),

@@ -34,6 +34,7 @@ use flotilla_proto::shard::replace_request::Turn;
 use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{passed, shard, v1};
+use futures::FutureExt as _;
 use futures::{Stream, StreamExt as _};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -44,6 +45,7 @@ use crate::coverage::{CoverageBuilder, PartitionResponse};
 use crate::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
 use crate::node_client::NodeClient;
 use crate::placement::CollectionView;
+use crate::write::filter_warnings;
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
 const PART_BYTES: usize = 1 << 20;
@@ -102,6 +104,8 @@ where
     let view = router.run_part(|deadline| router.placement.view(&first.collection, deadline)).await?;
     let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing"))?;
     let condition = CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
+    let find_warnings = |deadline| filter_warnings(router, &view, deadline, &filter).map(Ok);
+    let warnings = router.run_part(find_warnings).await?;
     let (request, attempt) = (router.ids.acquire(first.request)?, router.ids.acquire(None)?);
     let registration =
         Registration { router: router.clone(), collection: view.id, id: attempt.id, request: request.id };
@@ -115,7 +119,14 @@ where
         }
         Some(committed_hash) => replacement.check_retry(committed_hash, first.records, messages).await?,
     }
-    replacement.settle(committed_hash.is_some()).await
+    let mut response = replacement.settle(committed_hash.is_some()).await?;
+    // Otherwise, the replacement has only added the first records with these fields.
+    if let Some(coverage) =
+        response.coverage.as_mut().filter(|_| response.written == 0 || response.removed > 0)
+    {
+        coverage.warnings = warnings;
+    }
+    Ok(response)
 }
 
 /// Returns the next message of the client, or an error after [`MESSAGE_TIMEOUT`].

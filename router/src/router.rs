@@ -257,7 +257,7 @@ impl Router {
         self.metrics.finish_coverage(operation, coverage)
     }
 
-    /// Returns a warning for each of `fields` that neither the schema nor any record has.
+    /// Returns a warning for each of `fields` that neither the schema nor any record has, and for an implausible datetime.
     pub(crate) async fn field_warnings(
         &self,
         view: &CollectionView,
@@ -271,6 +271,7 @@ impl Router {
             let search = Box::pin(self.fields.search(&self.fanout, view, options, deadline, to_search));
             warnings.extend(search.await);
         }
+        warnings.extend(fields.datetime_warning(&view.spec));
         warnings
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flotilla_proto::ids::CollectionId;
 use flotilla_proto::limits::UNKNOWN_FIELDS_MAX;
-use flotilla_proto::schema::{FieldType, check_path};
+use flotilla_proto::schema::{CollectionSpec, FieldType, check_path};
 use flotilla_proto::similar_names::most_similar;
 use flotilla_proto::v1::filter::Kind;
 use flotilla_proto::{shard, v1};
@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::admission::Deadline;
 use crate::coverage::PartitionResponse;
+use crate::datetime_warning;
 use crate::fanout::{CallError, Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
 use crate::placement::CollectionView;
 use crate::read_options::ReadOptions;
@@ -35,14 +36,19 @@ const PAUSE_FACTOR: u32 = 20;
 /// Searches start without a pause until the required pauses add up to more than this time.
 const PAUSES_MAX: Duration = Duration::from_secs(20);
 
-/// The fields that a request names, and whether a negated condition uses them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RequestFields<'a>(BTreeMap<&'a str, bool>);
+/// The fields that a request names.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestFields<'a> {
+    /// The paths, and whether a negated condition uses them.
+    paths: BTreeMap<&'a str, bool>,
+    filter: Option<&'a v1::Filter>,
+    aggregations: Option<&'a BTreeMap<String, v1::Aggregation>>,
+}
 
 impl<'a> RequestFields<'a> {
     /// Returns the fields of a checked filter.
     pub(crate) fn of_filter(filter: Option<&'a v1::Filter>) -> RequestFields<'a> {
-        let mut fields = RequestFields::default();
+        let mut fields = RequestFields { filter, ..RequestFields::default() };
         if let Some(filter) = filter {
             fields.add_filter(filter, false);
         }
@@ -64,12 +70,18 @@ impl<'a> RequestFields<'a> {
             self.add(&aggregation.field, false);
             self = self.and_aggregations(&aggregation.aggregations);
         }
-        self
+        RequestFields { aggregations: Some(aggregations), ..self }
+    }
+
+    /// Returns a warning if a condition contains an implausible datetime.
+    pub(crate) fn datetime_warning(&self, spec: &CollectionSpec) -> Option<String> {
+        let in_filter = self.filter.and_then(|filter| datetime_warning::find(spec, filter));
+        in_filter.or_else(|| datetime_warning::find_in_having(spec, self.aggregations?))
     }
 
     fn add(&mut self, path: &'a str, is_negated: bool) {
         if !path.is_empty() {
-            *self.0.entry(path).or_default() |= is_negated;
+            *self.paths.entry(path).or_default() |= is_negated;
         }
     }
 
@@ -136,7 +148,7 @@ impl FieldChecker {
     /// Returns the fields that are neither declared nor known, at most [`UNKNOWN_FIELDS_MAX`].
     pub(crate) fn unchecked(&self, view: &CollectionView, fields: &RequestFields<'_>) -> UncheckedFields {
         let is_undeclared = |(name, _): &(&&str, &bool)| !is_declared(&view.spec.fields, name);
-        let mut undeclared = fields.0.iter().filter(is_undeclared).peekable();
+        let mut undeclared = fields.paths.iter().filter(is_undeclared).peekable();
         let UncheckedFields { mut to_search, mut warnings } = UncheckedFields::default();
         if undeclared.peek().is_some() {
             let (now, mut searched) = (Instant::now(), self.searched.lock());
@@ -306,7 +318,7 @@ mod tests {
             ("g", false),
             ("h", false),
         ];
-        assert_eq!(fields.0, expected.into());
+        assert_eq!(fields.paths, expected.into());
     }
 
     #[test]

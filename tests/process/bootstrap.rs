@@ -264,6 +264,62 @@ async fn router_follows_no_cluster_if_its_nodes_belong_to_different_ones() {
     assert_eq!(created.code, Some(0), "{created:?}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_cluster_is_not_ready_once_the_other_nodes_return() {
+    let release = Release { has_ordinals: false, ..Release::new() };
+    let mut shards = [0, 1, 2].map(|index| release.start_shard(index));
+    shards.iter_mut().for_each(|shard| drop(shard.ready_line().unwrap()));
+    for shard in shards {
+        shard.kill9();
+    }
+    // The first node loses its folder, and starts once without seeds.
+    let data = release.dir.path().join("0");
+    std::fs::remove_dir_all(&data).unwrap();
+    let (port, peer_port) = release.ports[0];
+    let ports = [format!("--port={port}"), format!("--peer-port={peer_port}")];
+    let mut alone = start(&[&["node".to_owned(), format!("--data={}", data.display())], &ports[..]].concat());
+    alone.ready_line().unwrap();
+    alone.kill9();
+
+    let mut first = release.start_shard(0);
+    first.ready_line().unwrap();
+    let mut router = release.start_router();
+    let router_address: SocketAddr =
+        url_of(&router.ready_line().unwrap()).replace("http://", "").parse().unwrap();
+    let _others = [1, 2].map(|index| release.start_shard(index));
+    for (address, reason) in [
+        (SocketAddr::from((Ipv4Addr::LOCALHOST, port)), "the data folder belongs to cluster"),
+        (router_address, "most of its nodes belong to another one"),
+    ] {
+        let reported = eventually(reason, TIMEOUT, async || {
+            http::get(address, "/readyz").ok().filter(|page| page.status == 503 && page.body.contains(reason))
+        });
+        reported.await.unwrap();
+    }
+    let listed = call(&format!("http://{router_address}"), &["collections", "list"]);
+    assert!(listed.code == Some(1) && listed.stderr.contains("restart the router"), "{listed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn router_does_not_use_the_map_of_a_restarted_node_without_a_quorum() {
+    let release = Release::new();
+    let mut shards = [0, 1, 2].map(|index| release.start_shard(index));
+    shards.iter_mut().for_each(|shard| drop(shard.ready_line().unwrap()));
+    let mut router = release.start_router();
+    let url = url_of(&router.ready_line().unwrap());
+    fill(&Api::connect(&url).await.unwrap()).await;
+    for shard in shards {
+        shard.kill9();
+    }
+
+    let _first = release.start_shard(0);
+    let second_router = release.start_router();
+    wait_for_log(&second_router, "this node has restarted and waits for a quorum").await;
+    // The first router has a newer map than the node.
+    let counted = call(&url, &["count", "--collection", "c", "--consistency", "any"]);
+    assert!(counted.stderr.contains("has lost its quorum"), "{counted:?}");
+}
+
 /// The map of a single process contains no cluster member, like that of a cluster whose first node has not registered yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_creates_no_cluster_if_the_router_returns_no_member() {

@@ -190,6 +190,14 @@ async fn api_warns_about_unknown_fields_and_changes_only_matching_records() {
     let warnings = patched.coverage.unwrap().warnings;
     assert_eq!((patched.patched, warnings.len()), (3, 1), "{warnings:?}");
     assert!(warnings[0].contains("its negated condition matches every record"), "{warnings:?}");
+
+    for (filter, removed) in [(unknown(), 0), (api::not(unknown()), 3)] {
+        let request =
+            v1::ReplaceRequest { collection: "c".to_owned(), filter: Some(filter), ..Default::default() };
+        let replaced = client.replace(futures::stream::iter([request])).await.unwrap();
+        let warnings = replaced.coverage.unwrap().warnings;
+        assert_eq!((replaced.removed, warnings.len()), (removed, 1), "{warnings:?}");
+    }
     drop(client);
     server.terminate().unwrap();
 }

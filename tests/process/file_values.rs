@@ -69,3 +69,50 @@ fn datetimes_and_large_integers_of_files_are_exact() {
     }
     server.terminate().unwrap();
 }
+
+#[test]
+fn integers_that_are_not_milliseconds_are_reported() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let url = server.url();
+    run_ok(&["collections", "create", "c", "--field", "at:datetime", "--to", &url]);
+    let call = |args: &[&str]| {
+        run(command(crate::binary(), &[args, &["--to", &url, "--collection", "c"]].concat())).unwrap()
+    };
+    for (name, text, problem) in [
+        ("compact.csv", "at\n202501310800\n", "202501310800 looks like a date and a time"),
+        ("excel.csv", "at\n45688\n", "45688 is a time around 1970"),
+        ("seconds.csv", "at\n1767225600\n", "1767225600 is a time around 1970"),
+        ("no-date.csv", "at\n20251331\n", "20251331 is a time around 1970"),
+        ("seconds.jsonl", "{\"at\": 1738310400}\n", "1738310400 is a time around 1970"),
+        ("micros.jsonl", "{\"at\": [[1738310400000000]]}\n", "is a time after the year 9999"),
+    ] {
+        let import = call(&["import", "--records", &write(dir.path(), name, text)]);
+        assert!(import.code == Some(1) && import.stderr.contains(problem), "{import:?}");
+    }
+    let import =
+        call(&["import", "--records", &write(dir.path(), "millis.jsonl", "{\"at\": 1738310400000}\n")]);
+    assert_eq!(import.code, Some(0), "{import:?}");
+    for (filter, has_warning) in [
+        ("at >= 20250201", true),
+        ("not at in (1738310400)", true),
+        ("at >= 2025", false),
+        ("at = 1738310400000", false),
+    ] {
+        let query = call(&["query", filter, "--count"]);
+        assert_eq!(
+            (query.stdout.as_str(), query.stderr.contains("around 1970")),
+            ("1\n", has_warning),
+            "{query:?}"
+        );
+    }
+    for (having, has_warning) in [("min:at > 20260131", true), ("count:at < 20000", false)] {
+        let groups = call(&["aggregate", "--by", "at:year", "--having", having]);
+        assert_eq!(
+            (groups.code, groups.stderr.contains("around 1970")),
+            (Some(0), has_warning),
+            "{groups:?}"
+        );
+    }
+    server.terminate().unwrap();
+}

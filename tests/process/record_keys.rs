@@ -129,3 +129,25 @@ async fn type_of_a_key_depends_only_on_how_it_is_written() {
     drop(client);
     test.server.terminate().unwrap();
 }
+
+#[test]
+fn first_file_does_not_restrict_the_keys_of_later_files() {
+    let test = KeyTest::start();
+    assert_eq!(test.import("a.csv", "id,n\n1,1\n2,1\n3,1\n", &["--key", "id", "--create"]), (3, 0));
+    assert_eq!(test.import("b.csv", "id,n\n1,2\n2,2\nX9,2\n0042,2\n", &["--key", "id"]), (2, 2));
+    assert_eq!(
+        test.import("c.jsonl", "{\"id\": \"3\", \"n\": 3}\n{\"id\": \"X9\", \"n\": 3}\n", &["--key", "id"]),
+        (0, 2)
+    );
+    let filters = ["true", "id >= 1", "id = 3 and n = 3", "key = 'X9' and n = 3", "key = '0042'"];
+    assert_eq!(filters.map(|filter| test.count(filter)), [5, 3, 1, 1, 1]);
+    assert_eq!(test.import("d.csv", "id,n\n+1,4\n2E0,4\n", &["--key", "id"]), (2, 0));
+    test.server.terminate().unwrap();
+
+    let test = KeyTest::start();
+    assert_eq!(test.import("b.csv", "id\n1\nX9\n", &["--key", "id", "--create"]), (2, 0));
+    assert_eq!(test.import("c.jsonl", "{\"id\": 1}\n{\"id\": 2.0}\n", &["--key", "id"]), (1, 1));
+    assert_eq!(test.import("d.csv", "id\n1.0\n", &["--key", "id"]), (0, 1));
+    assert_eq!(test.count("id in ('1', '2', 'X9')"), 3);
+    test.server.terminate().unwrap();
+}

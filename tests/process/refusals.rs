@@ -170,6 +170,18 @@ async fn failures_of_nodes_are_explained() {
         "down"
     );
 
+    // After a restart, the last node serves no reads, and its numbers can be outdated.
+    cluster.kill9(0);
+    cluster.spawn_node(0).unwrap();
+    assert_refused(&[&count[..], &["--consistency", "any"]].concat(), &["has lost its quorum"]);
+    eventually("the description has a warning", NOTICE_TIMEOUT, async || {
+        let described = finish(&["collections", "describe", "c", "--to", &router]);
+        described.stderr.contains("can lack recent writes, because partition").then_some(())
+    })
+    .await
+    .unwrap();
+    cluster.kill9(0);
+
     cluster.restart_all().await.unwrap();
     eventually("the cluster works again", NOTICE_TIMEOUT, async || {
         client.count_matching("c", None).await.ok().filter(|count| *count == 200)

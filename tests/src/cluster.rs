@@ -307,6 +307,14 @@ impl Cluster {
         self.nodes[index].start(&mut self.launch).await
     }
 
+    /// Like [`Cluster::restart`], but does not wait until the node is ready.
+    ///
+    /// # Errors
+    /// Returns an error if the process cannot be started.
+    pub fn spawn_node(&mut self, index: usize) -> anyhow::Result<()> {
+        self.nodes[index].spawn(&mut self.launch)
+    }
+
     /// Deletes the data folder of a node that has exited, and restarts the node with the same command. It joins with a new id.
     ///
     /// # Errors

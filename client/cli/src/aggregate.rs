@@ -64,11 +64,11 @@ pub struct AggregateArgs {
     /// Group by this field; can be used twice
     #[arg(long, value_name = "GROUPING")]
     by: Vec<Grouping>,
-    /// Maximum number of groups, 1 to 10,000. Numbers in steps and dates only have a limit with --order count or METRIC:FIELD
+    /// Maximum number of groups, 1 to 10,000. For every=N and dates, it applies only with --order count or METRIC:FIELD
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
     /// Order of the groups: count (largest group first), value (smallest value first), or METRIC:FIELD such as sum:price
-    /// (largest result first) [default: count; value for numbers in steps and dates]
+    /// (largest result first) [default: count; value for every=N and dates]
     #[arg(long, value_name = "ORDER", requires = "by")]
     order: Option<GroupOrder>,
     /// With --order count or METRIC:FIELD: smallest first
@@ -387,7 +387,8 @@ impl OmittedRecords {
         let mut notes = Vec::new();
         if self.over_limit > 0 {
             let hidden = records(self.over_limit, ["is", "are"]);
-            notes.push(format!("{hidden} in groups not shown; increase --limit"));
+            let groups = if scope.is_empty() { "groups" } else { "subgroups" };
+            notes.push(format!("{hidden} in {groups} not shown; increase --limit"));
         }
         if self.missing > 0 {
             let missing = records(self.missing, ["has", "have"]);
@@ -579,7 +580,7 @@ mod tests {
         assert_eq!(rows[0], (cells(&["a", "on", "2"]), vec![("avg(cpu)".to_owned(), "1.25".to_owned())]));
         assert_eq!(rows[1].0, cells(&["a", "off", "1"]));
         let expected = [
-            "7 records of these groups are in groups not shown; increase --limit",
+            "7 records of these groups are in subgroups not shown; increase --limit",
             "4 records of these groups have no number in `cpu` to group by in steps of 2",
         ];
         assert_eq!(omitted[1].notes(&"cpu:every=2".parse().unwrap(), " of these groups"), expected);

@@ -152,7 +152,7 @@ fn parse_vector(word: &str) -> Result<(String, VectorSpec), String> {
     let parts: Vec<&str> = word.split(':').collect();
     let (name, dims) = match parts.as_slice() {
         [name, dims, ..] if parts.len() <= 4 => (*name, *dims),
-        _ => return Err("expected NAME:DIMS[:DISTANCE[:INDEX]]".to_owned()),
+        _ => return Err("expected NAME:DIMS[:DISTANCE[:INDEX]], such as default:384".to_owned()),
     };
     let (dims, form) = parse_vector_form(dims)?;
     let distance = match parts.get(2) {
@@ -297,6 +297,7 @@ async fn list(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
 
 async fn describe(client: &Client, name: &str, output: OutputFormat) -> anyhow::Result<()> {
     let (Collection { spec, replicas, .. }, status) = client.get_collection(name).await?;
+    status.coverage.iter().for_each(crate::read_args::print_warnings);
     let text = match output {
         OutputFormat::Table => description(&spec, replicas, &status),
         OutputFormat::Json => format!("{}\n", document(&spec, replicas, &status)),

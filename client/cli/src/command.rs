@@ -20,7 +20,7 @@ pub enum Command {
     Patch(Box<patch::PatchArgs>),
     /// Deletes records by key or by filter
     Delete(Box<delete::DeleteArgs>),
-    /// Finds the records nearest to a vector
+    /// Finds records by vector, by example or by words
     Search(Box<search::SearchArgs>),
     /// Finds the records that match a filter
     Query(query::QueryArgs),

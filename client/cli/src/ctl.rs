@@ -88,8 +88,8 @@ enum CtlCommand {
     Replace {
         /// Id of the dead node
         node: u64,
-        /// Id of the node that receives the replicas, except those of partitions that already have one there [default: chosen by
-        /// free capacity]
+        /// Id of the node that receives the replicas. If it already has a replica of a partition, another node receives that one
+        /// [default: chosen by free capacity]
         #[arg(long)]
         by: Option<u64>,
         #[command(flatten)]

@@ -64,7 +64,7 @@ export reads the records twice, first to find their fields. It fails if CSV cann
 Parquet has a typed column for each declared field. Its column `payload` contains everything else as JSON: undeclared fields,
 lists, and values that the type of their column would change. The columns of vectors are named vector:NAME.
 
-The file gets its final name when it is complete. It contains the records from the start of the export, without later changes. If
+The file gets its final name when it is complete. It contains the records as they were when the export started. If
 the server loses this state, for example because a node fails, the export ends with an error.")]
 pub struct ExportArgs {
     #[command(flatten)]

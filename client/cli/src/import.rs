@@ -29,7 +29,7 @@ use flotilla_proto::schema::{CollectionSpec, Strategy};
 use crate::output::SummaryArgs;
 use crate::progress::Progress;
 use crate::target::{self, Target};
-use crate::{files, vector_file};
+use crate::{files, output, vector_file};
 
 pub mod batches;
 pub mod csv;
@@ -38,6 +38,7 @@ mod encoding;
 pub mod field_types;
 mod forgotten_vectors;
 mod jsonl;
+mod key_field;
 mod key_order;
 mod merge;
 mod named_fields;
@@ -88,8 +89,8 @@ Row i of the records gets row i of the vectors. Without --key, the key consists 
 second file adds records. A repeated import of the same file writes the same keys again, so an interrupted import can simply be
 repeated. With --resume, it skips acknowledged rows.
 
-A key that is written as an integer from 0 without leading zeros is a number; every other key is text. 42, \"42\" and 42.0 are one
-key, and 0042 is another.
+A non-negative integer without leading zeros is a number key; every other key is text. 42, \"42\" and 42.0 are one key, and 0042
+is another.
 
 A file from `flotilla export` (JSON Lines or Parquet) contains the keys, vectors and expiry times of its records. With --create,
 the new collection has the fields, vectors and index settings of the exported one.
@@ -123,7 +124,7 @@ pub struct ImportArgs {
     /// "values": [...]} (sparse). The field is removed from the payload
     #[arg(long, value_name = "FIELD", value_parser = field, conflicts_with = "vectors")]
     vector_field: Option<String>,
-    /// Write records that lack vectors of the collection. Records that they replace lose these vectors
+    /// Allow records without vectors. An existing record with the same key loses its vectors
     #[arg(long)]
     without_vectors: bool,
     /// Name of the vector in the collection
@@ -305,7 +306,11 @@ impl ImportArgs {
         let progress_note = || format!("stopped after {} acknowledged records", written.records);
         outcome.context(name).with_context(progress_note)?;
         written.print(without_vector(), started.elapsed().as_secs_f64())?;
-        let ImportSummary { records, rejected, skipped, conflicts, .. } = written;
+        let ImportSummary { records, inserted, rejected, skipped, conflicts } = written;
+        if self.create && self.run.resume.is_none() && records > inserted {
+            let rows = output::counted(records - inserted, "row");
+            eprintln!("{rows} repeated the key of an earlier row; the last row of each key remains");
+        }
         ensure!(
             !self.create || rejected == 0 || records + skipped + conflicts > 0,
             "all {rejected} rows were rejected"
@@ -462,7 +467,7 @@ impl ImportArgs {
                 self.infer_spec(&mut batches, survey, total).with_context(|| name.clone())?
             }
         };
-        Ok(PreparedImport { batches, spec, total, name, undeclared })
+        Ok(PreparedImport { batches: batches.for_collection(&spec), spec, total, name, undeclared })
     }
 
     /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each field, or else the first
@@ -551,6 +556,7 @@ impl ImportArgs {
             "--distance, --datatype and --index have no effect, because the records have no vectors: set --vectors or \
              --vector-field"
         );
+        settings.print_default_distance(&vectors);
         let partitions = self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS);
         Ok(CollectionSpec {
             name: self.collection.clone(),

@@ -55,7 +55,7 @@ fn assignment(argument: &str) -> Result<(String, Value), String> {
         serde_json::from_str(text).map_err(|error| match json::is_number_too_large(&error) {
             true => format!("the value of `{path}`: {}", json::NUMBER_TOO_LARGE),
             false => {
-                format!("the value of `{path}` is invalid JSON ({error}); quote text like this: '\"on\"'")
+                format!("the value of `{path}` is not JSON; quote text like this: '{path}=\"some text\"' ({error})")
             }
         })?;
     json::check_numbers(&value, text.as_bytes())?;

@@ -70,10 +70,10 @@ pub struct SearchArgs {
     /// Number of candidates in the graph search: more is slower and more accurate [default: the collection's]
     #[arg(long, value_name = "N")]
     ef: Option<u32>,
-    /// Target recall: the share of the nearest records to find, above 0 to 1. Replaces --ef
+    /// Target recall: the share of the nearest records to find, above 0 and at most 1. Replaces --ef
     #[arg(long, value_name = "SHARE", conflicts_with_all = ["ef", "exact"])]
     target_recall: Option<f32>,
-    /// Re-rank this many times the limit with full vectors, 1 to 100 [default: depends on the quantization]
+    /// Re-rank TIMES × --limit candidates with the full vectors; 1 to 100 [default: depends on the quantization]
     #[arg(long, value_name = "TIMES", conflicts_with_all = ["target_recall", "exact"])]
     oversampling: Option<f32>,
     /// Scan all vectors instead of using the graph index
@@ -381,7 +381,8 @@ impl SearchQueryArgs {
     async fn vector(&self, client: &Client, collection: &str, name: &str) -> anyhow::Result<Vector> {
         match (&self.vector, &self.vector_file, &self.key) {
             (Some(text), _, _) => {
-                let json = serde_json::from_str(text).context("--vector: invalid JSON")?;
+                let json = serde_json::from_str(text)
+                    .context("--vector: expected JSON such as '[0.1, 0.2, 0.3]'")?;
                 json::vector_from(&json).map_err(|error| anyhow::anyhow!("--vector: {error}"))
             }
             (_, Some(path), _) => read_row(path, self.row.unwrap_or(0)).map(Vector::Dense),

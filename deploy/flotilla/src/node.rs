@@ -89,7 +89,8 @@ pub struct NodeArgs {
     /// Shard id of this node, or the name of its pod (`db-shard-2`) [default: the environment variable SHARD_ID]
     #[arg(long, value_name = "NUMBER")]
     shard_id: Option<String>,
-    /// Kubernetes ValidatingAdmissionPolicy that rejects the removal of shard nodes with data. The cluster updates its limit
+    /// Kubernetes ValidatingAdmissionPolicy that rejects the removal of shard nodes with data. The cluster writes the minimum
+    /// number of shard nodes into it
     #[arg(long, value_name = "NAME")]
     scale_in_policy: Option<String>,
     /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access

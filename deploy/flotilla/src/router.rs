@@ -52,7 +52,7 @@ pub struct RouterArgs {
     /// Address to listen on [default: 127.0.0.1]
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<String>,
-    /// Seconds for which the router still accepts calls after health reports NOT_SERVING
+    /// At shutdown, report NOT_SERVING but accept calls for this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     lame_duck: u64,
     /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access

@@ -34,6 +34,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Interval at which a node checks whether it was paused.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the only member of a cluster checks the cluster of its seeds.
+const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of different reasons that a joining node logs.
 const LOGGED_REASONS_MAX: usize = 16;
 /// File name in the fault of a node that could not join its cluster.
@@ -332,6 +334,7 @@ pub(super) async fn announce(
                     reason = wait_for_successor(maps, &member) => return join_rejection.report_removal(reason),
                     // A second process can have joined meanwhile. The members then reject this one.
                     () = wait_for_pause() => is_logged = false,
+                    () = check_seeds(&meta, &seeds, &member, membership, boot, &peers, &join_rejection) => {}
                 }
             }
             Err(reason) => {
@@ -342,6 +345,37 @@ pub(super) async fn announce(
             }
         }
     }
+}
+
+/// Calls the seeds as long as this node is the only member of its cluster, and never returns. If a seed belongs to another cluster,
+/// this node has probably created a second one after it lost its data folder. It is then not ready.
+async fn check_seeds(
+    meta: &MetaGroup,
+    seeds: &[String],
+    member: &Node,
+    membership: Membership,
+    boot: u64,
+    peers: &Peers,
+    join_rejection: &JoinRejection,
+) {
+    let others: Vec<String> = seeds.iter().filter(|seed| **seed != member.peer_address).cloned().collect();
+    let mut is_rejected = false;
+    while !others.is_empty() && meta.map().nodes.len() == 1 {
+        match call_members(&others, member, Some(membership), boot, peers.trust()).await {
+            // The node stays unready if the seeds stop later.
+            Err(JoinError::Rejected(reason)) if !is_rejected => {
+                is_rejected = true;
+                tracing::error!(reason, "a seed belongs to another cluster: this node is not ready");
+                join_rejection.set_rejection(Some(reason));
+            }
+            Err(JoinError::Rejected(_) | JoinError::NoAnswer(_)) => {}
+            // The seed is another name of this node.
+            Ok(_) | Err(JoinError::Removed(_)) => break,
+        }
+        clock::sleep(SEED_CHECK_INTERVAL).await;
+    }
+    join_rejection.set_rejection(None);
+    std::future::pending().await
 }
 
 /// Waits until the map contains another address for this node. Then a second process with a copy of the data folder has joined while

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{
@@ -24,6 +25,9 @@ use super::{node_status, scaling, time_left, with_timeout};
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::{Outcome, Owner};
 use crate::partition::registry::Registry;
+
+/// How long a watch waits for the first current map of this node. A router waits twice as long for the response.
+const CURRENT_MAP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The service: see the module.
 pub struct MetaService {
@@ -272,6 +276,12 @@ impl meta_server::Meta for MetaService {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let after = request.into_inner().after_epoch;
+        // After a restart, the map can lack its last changes. A router would report that new collections do not exist.
+        self.registry.wait_for_current_map(CURRENT_MAP_TIMEOUT).await.map_err(|_| {
+            ApiError::Unavailable(
+                "this node has restarted and waits for a quorum of the meta group".to_owned(),
+            )
+        })?;
         if after > self.meta.map().epoch.0 {
             let reason = format!(
                 "this node has map epoch {}, older than {after}: use another node",

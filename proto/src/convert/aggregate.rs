@@ -139,7 +139,9 @@ fn kind_from_wire(
             AggregationKind::Histogram(NumberIntervals::new(interval, offset))
         }
         Some(WireKind::DateHistogram(_)) if !is_time => {
-            return reject(format!("it needs datetimes, the field is {declared}; declare it as datetime"));
+            return reject(format!(
+                "it needs a field that is declared as datetime, but this one is {declared}"
+            ));
         }
         Some(WireKind::DateHistogram(options)) => date_intervals(location, options)?,
     })

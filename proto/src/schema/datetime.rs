@@ -26,6 +26,9 @@ const DATE_BYTES: usize = 10;
 /// Maximum length of a datetime that is not in RFC 3339 form.
 const DATETIME_BYTES_MAX: usize = 64;
 const DAY_MICROS: i64 = 86_400_000_000;
+/// Milliseconds since 1970 at the start of the years 1971 and 10000.
+const YEAR_1971_MILLIS: i64 = 31_536_000_000;
+const YEAR_10000_MILLIS: i64 = 253_402_300_800_000;
 
 /// Converts a datetime value to microseconds since 1970-01-01T00:00:00Z. Returns `None` for other values, and if the result does
 /// not fit 64 bits.
@@ -55,6 +58,33 @@ pub fn datetime_period(value: &Value) -> Option<RangeInclusive<i64>> {
     };
     let last = if days > 0 { first + i64::from(days) * DAY_MICROS - 1 } else { first };
     Some(first..=last)
+}
+
+/// Returns a description of the problem if an integer is probably not a number of milliseconds. Seconds, microseconds and digits
+/// such as `20260131` are valid milliseconds, but mean another time.
+pub fn implausible_millis(integer: i64) -> Option<&'static str> {
+    if integer == 0 || YEARS.contains(&integer) {
+        None
+    } else if integer.unsigned_abs() < YEAR_1971_MILLIS as u64 {
+        Some("is a time around 1970 in milliseconds")
+    } else if integer >= YEAR_10000_MILLIS {
+        Some("is a time after the year 9999 in milliseconds")
+    } else {
+        is_compact_time(integer)
+            .then_some("looks like a date and a time, but integers are milliseconds since 1970")
+    }
+}
+
+/// Returns whether the digits are a time between 1900 and 2099, such as `202601310800` or `20260131080000`.
+fn is_compact_time(integer: i64) -> bool {
+    let digits = match integer {
+        190_000_000_000..210_000_000_000 => format!("{integer}00"),
+        19_000_000_000_000..21_000_000_000_000 => integer.to_string(),
+        _ => return false,
+    };
+    let [year, month, day, hour, minute, second] =
+        [0..4, 4..6, 6..8, 8..10, 10..12, 12..14].map(|at| &digits[at]);
+    datetime_text_micros(&format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z")).is_some()
 }
 
 /// Parses a datetime to microseconds since 1970-01-01T00:00:00Z. Drops the digits after microseconds.
@@ -216,6 +246,23 @@ mod tests {
             Some((9_000_000_000_000_000_000, 9_000_000_000_000_000_000))
         );
         assert_eq!((period("soon".into()), period(true.into())), (None, None));
+    }
+
+    #[test]
+    fn other_units_are_implausible_milliseconds() {
+        for millis in [0, 2026, 1_767_225_600_000, -1_000_000_000_000, 202_513_310_800] {
+            assert_eq!(implausible_millis(millis), None, "{millis}");
+        }
+        for (integer, problem) in [
+            (20_250_131, "around 1970"),
+            (1_738_310_400, "around 1970"),
+            (-45_000, "around 1970"),
+            (202_501_310_800, "a date and a time"),
+            (20_250_131_080_000, "a date and a time"),
+            (1_738_310_400_000_000, "after the year 9999"),
+        ] {
+            assert!(implausible_millis(integer).is_some_and(|text| text.contains(problem)), "{integer}");
+        }
     }
 
     proptest! {

@@ -47,6 +47,8 @@ pub(super) struct RetryState<'a> {
     hedge: Option<NodeId>,
     /// Nodes that were already counted as unresponsive.
     unresponsive: Vec<NodeId>,
+    /// Nodes that have returned an error.
+    failed: Vec<NodeId>,
     last_error: Option<Status>,
     damage: Option<Status>,
 }
@@ -68,6 +70,7 @@ impl<'a> RetryState<'a> {
             is_hedged: !matches!(call.replicas, ReplicaSelector::AllowedBy(_)) || call.replicas.is_leader(),
             hedge: None,
             unresponsive: Vec::new(),
+            failed: Vec::new(),
             last_error: None,
             damage: None,
         }
@@ -216,6 +219,9 @@ impl<'a> RetryState<'a> {
             RetryDecision::TryOtherReplica => {}
         }
         self.last_error = Some(status);
+        if !self.failed.contains(&node) {
+            self.failed.push(node);
+        }
         self.should_call = true;
         Ok(())
     }
@@ -230,12 +236,16 @@ impl<'a> RetryState<'a> {
     fn quorum_error(&self) -> Option<Status> {
         // The first round has not started yet.
         self.last_error.as_ref()?;
-        if !self.queue.running().iter().all(|node| self.unresponsive.contains(node)) {
+        // A node that has failed before is not expected to succeed now.
+        let first_attempts = || self.queue.running().iter().filter(|node| !self.failed.contains(node));
+        if !first_attempts().all(|node| self.unresponsive.contains(node)) {
             return None;
         }
         let PartitionCall { view, partition, replicas, .. } = self.call;
         let partition = view.partition(partition)?;
-        self.fanout.monitor.partition_error(&view.spec.name, partition, replicas.allows_any())
+        // One replica is sufficient for such a read, so it fails only after all have refused it.
+        let may_succeed = replicas.allows_any() && first_attempts().next().is_some();
+        self.fanout.monitor.partition_error(&view.spec.name, partition, may_succeed)
     }
 
     fn final_error(&mut self) -> Status {

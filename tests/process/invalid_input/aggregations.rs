@@ -117,7 +117,7 @@ pub(super) fn cases() -> Vec<InvalidCase> {
         (
             "with a date histogram of a non-date field",
             aggregation_of("x", Kind::DateHistogram(DateHistogram { unit: 1, ..Default::default() })),
-            &["declare it as datetime"],
+            &["needs a field that is declared as datetime"],
         ),
         (
             "ordered by an unknown metric",

@@ -82,7 +82,7 @@ impl FromStr for FieldMetric {
     fn from_str(word: &str) -> anyhow::Result<FieldMetric> {
         let (kind, field) = word
             .split_once(':')
-            .with_context(|| format!("`{word}`: expected METRIC:FIELD such as sum:price"))?;
+            .with_context(|| format!("`{word}`: expected `count`, or METRIC:FIELD such as sum:price"))?;
         ensure!(!field.is_empty(), "`{word}` contains no field name");
         let kind = match kind {
             "count" => MetricKind::Count,

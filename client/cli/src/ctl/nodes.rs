@@ -52,8 +52,9 @@ fn leader_warning(partitions: &[u64]) -> Option<String> {
         1 => "1 partition has".to_owned(),
         count => format!("{count} partitions have"),
     };
-    let text =
-        format!("{subject} no leader ({listed}{rest}): only reads with --consistency any can work there");
+    let text = format!(
+        "{subject} no leader ({listed}{rest}): only reads with --consistency any can work there, on nodes that have not restarted"
+    );
     (!partitions.is_empty()).then_some(text)
 }
 

@@ -12,6 +12,7 @@ use flotilla_proto::record::{Key, Payload, Record, Value, Vector};
 use flotilla_proto::schema::CollectionSpec;
 
 use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
+use super::key_field::KeyField;
 use super::records::{InvalidRow, Records, RowPosition};
 use super::row_keys::RowKeys;
 use crate::json;
@@ -83,6 +84,8 @@ pub struct Batches {
     /// Number of records without vectors.
     without_vector: Arc<AtomicU64>,
     key: Option<String>,
+    /// The key field, if the collection declares it.
+    declared_key: Option<KeyField>,
     /// Whether the key field is the key column of an export without a schema, which is not part of the payload.
     removes_key: bool,
     /// Creates the keys of rows without a key field.
@@ -111,6 +114,7 @@ impl Batches {
             vector_columns: Vec::new(),
             without_vector,
             key,
+            declared_key: None,
             removes_key,
             row_keys,
             whole,
@@ -123,6 +127,11 @@ impl Batches {
     /// Sets the keys of records without a key field.
     pub fn with_row_keys(self, row_keys: RowKeys) -> Batches {
         Batches { row_keys, ..self }
+    }
+
+    /// Converts the key field to the type that the collection declares for it.
+    pub fn for_collection(self, spec: &CollectionSpec) -> Batches {
+        Batches { declared_key: self.key.as_deref().and_then(|name| KeyField::new(spec, name)), ..self }
     }
 
     /// Reads vectors from a record field, given as vector name and field name.
@@ -205,10 +214,14 @@ impl Batches {
 
     /// Returns the next batch, or `None` at the end of the records.
     pub fn next_batch(&mut self) -> anyhow::Result<Option<Batch>> {
-        match self.buffered.pop_front() {
-            Some(batch) => Ok(Some(batch)),
-            None => self.read_batch(),
+        let mut batch = match self.buffered.pop_front() {
+            Some(batch) => Some(batch),
+            None => self.read_batch()?,
+        };
+        if let (Some(batch), Some(field)) = (&mut batch, &mut self.declared_key) {
+            batch.records.iter_mut().for_each(|record| field.convert(record));
         }
+        Ok(batch)
     }
 
     fn read_batch(&mut self) -> anyhow::Result<Option<Batch>> {

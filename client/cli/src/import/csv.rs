@@ -31,7 +31,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::ensure;
-use flotilla_proto::record::{Key, Payload};
+use flotilla_proto::record::{Key, Payload, Value};
 use flotilla_proto::schema::FieldType;
 
 use super::records::{InvalidRow, RowResult, column_path, insert_at_path, without_final_dots};
@@ -346,7 +346,13 @@ impl CsvRecordReader {
         for (index, (column, cell)) in self.columns.iter().zip(cells).enumerate() {
             let name = &column.name;
             let is_missing_key = self.key_column == Some(index) && self.key.is_none();
-            match column.kind.value(cell, column.decimal, &self.missing) {
+            let value =
+                if self.key_column == Some(index) && column.is_text_among_integers(cell, &self.missing) {
+                    Ok(Some(Value::Text(cell.text.trim_matches(' ').to_owned())))
+                } else {
+                    column.kind.value(cell, column.decimal, &self.missing)
+                };
+            match value {
                 Ok(Some(_)) if name.is_empty() && !cell.text.trim().is_empty() => {
                     return Err(format!("column {} has a value, but no name in the header", index + 1));
                 }
@@ -367,6 +373,15 @@ impl CsvRecordReader {
 }
 
 impl CsvColumn {
+    /// Returns whether a cell in a column of integer keys is a text key, such as `X9`, `0042`, `+49` or `1E3`.
+    fn is_text_among_integers(&self, cell: &Cell, missing: &MissingWords) -> bool {
+        self.kind == ColumnType::Integer
+            && match self.kind.value(cell, self.decimal, missing) {
+                Ok(value) => value.is_some() && cell.text.contains(['+', 'e', 'E']),
+                Err(_) => true,
+            }
+    }
+
     /// Converts a cell to a key, or returns `None` if it is a missing value. Numbers with a fraction keep their digits, and with
     /// decimal commas, `1.000` is 1000 in a column of numbers, and text elsewhere.
     fn key(&self, cell: &Cell, missing: &MissingWords) -> Option<Key> {
@@ -378,6 +393,7 @@ impl CsvColumn {
             return None;
         }
         match self.kind {
+            _ if self.is_text_among_integers(cell, missing) => Some(Key::from_cell(text)),
             ColumnType::Integer | ColumnType::Float => {
                 let value = self.kind.value(cell, self.decimal, missing).ok()??;
                 json::key_of(&value).or_else(|| Some(Key::from_cell(&self.decimal.normalized(text)?)))

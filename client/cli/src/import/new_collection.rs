@@ -143,6 +143,13 @@ impl VectorSettings {
         self.spec(dims, VectorForm::Dense(self.datatype))
     }
 
+    /// Prints a note if vectors use the cosine distance by default. The files of benchmarks often require another one.
+    pub fn print_default_distance(&self, vectors: &BTreeMap<String, VectorSpec>) {
+        if self.distance.is_none() && vectors.values().any(|vector| vector.distance == Distance::Cosine) {
+            eprintln!("searches will use the cosine distance; --distance selects another one");
+        }
+    }
+
     fn of(&self, vector: &Vector) -> VectorSpec {
         match vector {
             Vector::Dense(values) => self.dense(values.len()),

@@ -1,5 +1,7 @@
 //! `flotilla import --replace`: atomically replaces all records that match a filter.
 
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
 
 use anyhow::{Context as _, bail, ensure};
@@ -66,8 +68,8 @@ fn check_complete(records: u64, replaced: u64) -> anyhow::Result<()> {
     let deleted = replaced.saturating_sub(records);
     ensure!(
         records >= deleted,
-        "the input has {records} records, but {replaced} records match the filter: this would delete at least {deleted} records; \
-         use --yes to confirm"
+        "the input has {records} records with different keys, but {replaced} records match the filter: this would delete at \
+         least {deleted} records; use --yes to confirm"
     );
     Ok(())
 }
@@ -85,19 +87,22 @@ async fn replace(
     let (sender, receiver) = mpsc::channel::<Option<Vec<Record>>>(BATCHES_AHEAD);
     let name = spec.name.clone();
     let reader = tokio::task::spawn_blocking(move || -> anyhow::Result<()> {
-        let mut records = 0;
+        // Rows with the same key become one record. The check needs no more keys than half of the replaced records.
+        let (mut keys, hasher) = (HashSet::new(), RandomState::new());
         while let Some(batch) = batches.next_batch()? {
             let batch = reject_invalid_records(&spec, batch);
             if let Some(reject) = batch.rejects.first() {
                 bail!("{}: {}", reject.place, reject.reason);
             }
-            records += batch.records.len() as u64;
+            if (keys.len() as u64) < replaced.div_ceil(2) {
+                keys.extend(batch.records.iter().map(|record| hasher.hash_one(&record.key)));
+            }
             progress.advance(batch.records.len() as u64);
             if sender.blocking_send(Some(batch.records)).is_err() {
                 return Ok(());
             }
         }
-        check_complete(records, replaced)?;
+        check_complete(keys.len() as u64, replaced)?;
         progress.finish();
         let _ = sender.blocking_send(None);
         Ok(())

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use flotilla_client::{Client, Error, UpsertResult, WriteMode};
 use flotilla_proto::api_error::TenantLimit;
-use flotilla_proto::record::Record;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_proto::record::{Record, Value, visit_values};
+use flotilla_proto::schema::{CollectionSpec, FieldType, implausible_millis};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -258,14 +258,21 @@ impl ImportSink {
 pub fn reject_invalid_records(spec: &CollectionSpec, batch: Batch) -> Batch {
     let mut checked =
         Batch { rows: batch.rows, rejects: batch.rejects, whole: batch.whole, ..Batch::default() };
+    // Exported records must be restored with all their values.
+    let is_checked = |(_, kind): &(&String, &FieldType)| **kind == FieldType::Datetime && !batch.whole;
+    let steps = |(path, _): (&String, _)| path.split('.').map(str::to_owned).collect();
+    let datetimes: Vec<Vec<String>> = spec.fields.iter().filter(is_checked).map(steps).collect();
     for (position, record) in batch.places.into_iter().zip(batch.records) {
-        match spec.check_record("", &record) {
+        let result = spec
+            .check_record("", &record)
+            .map_err(|violation| reason(&violation.field, &violation.description))
+            .and_then(|()| datetimes.iter().try_for_each(|path| check_millis(&record, path)));
+        match result {
             Ok(()) => {
                 checked.places.push(position);
                 checked.records.push(record);
             }
-            Err(violation) => {
-                let reason = reason(&violation.field, &violation.description);
+            Err(reason) => {
                 checked.rejects.push(RejectedRow {
                     place: position,
                     reason,
@@ -275,6 +282,22 @@ pub fn reject_invalid_records(spec: &CollectionSpec, batch: Batch) -> Batch {
         }
     }
     checked
+}
+
+/// Rejects integers in a datetime field that are probably not milliseconds.
+fn check_millis(record: &Record, path: &[String]) -> Result<(), String> {
+    let mut found = None;
+    visit_values(&record.payload, path, &mut |value| {
+        if let Value::Int(integer) = value {
+            found = implausible_millis(*integer).map(|problem| (*integer, problem));
+        }
+        found.is_some()
+    });
+    let Some((integer, problem)) = found else { return Ok(()) };
+    Err(format!(
+        "payload.{}: {integer} {problem}; write it as text, such as 2026-01-31 08:00:00",
+        path.join(".")
+    ))
 }
 
 /// Formats the reason why a record is invalid.

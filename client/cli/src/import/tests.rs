@@ -369,3 +369,20 @@ fn index_names_are_parsed() {
         assert!(index_kind(word).unwrap_err().to_string().contains("unknown index"), "{word}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replacement_counts_rows_with_the_same_key_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = flotilla::open(dir.path().join("data")).await.unwrap();
+    let path = dir.path().join("shop.csv");
+    let rows: String = (0..100).map(|id| format!("{id},7\n")).collect();
+    std::fs::write(&path, format!("id,shop\n{rows}")).unwrap();
+    let base = ["--collection", "c", "--records", path.to_str().unwrap(), "--batch", "7"];
+    import(&client, &[&base[..], &["--key", "id", "--create"]].concat()).await.unwrap();
+    let replace = |key| [&base[..], &["--key", key, "--replace", "shop = 7"]].concat();
+    let error = format!("{:#}", import(&client, &replace("shop")).await.unwrap_err());
+    assert!(error.contains("would delete at least 99 records"), "{error}");
+    import(&client, &replace("id")).await.unwrap();
+    assert_eq!(count(&client, "c").await, 100);
+    client.close().await.unwrap();
+}

@@ -125,13 +125,11 @@ impl DataPort {
         };
         let readiness = self.readiness.subscribe();
         let ready = move || async move {
-            let reason = match *readiness.borrow() {
-                Readiness::Ready => return (StatusCode::OK, "ready\n".to_owned()),
-                Readiness::Draining => "shutting down".to_owned(),
-                Readiness::Starting => match node.rejection() {
-                    Some(reason) => format!("the cluster does not accept this node: {reason}"),
-                    None => STARTING.to_owned(),
-                },
+            let reason = match (*readiness.borrow(), node.rejection()) {
+                (Readiness::Draining, _) => "shutting down".to_owned(),
+                (_, Some(reason)) => format!("the cluster does not accept this node: {reason}"),
+                (Readiness::Starting, None) => STARTING.to_owned(),
+                (Readiness::Ready, None) => return (StatusCode::OK, "ready\n".to_owned()),
             };
             (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
         };

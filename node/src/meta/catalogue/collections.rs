@@ -84,8 +84,11 @@ impl Catalogue {
         for (path, kind) in add_fields {
             match spec.fields.insert(path.clone(), kind) {
                 Some(declared) if declared != kind => {
-                    let reason =
-                        format!("is declared as {} and cannot become {}", declared.name(), kind.name());
+                    let reason = format!(
+                        "is declared as {} and cannot become {}; import the records into a new collection instead",
+                        declared.name(),
+                        kind.name()
+                    );
                     return Err(ChangeError::Invalid(format!("add_fields[{path}]"), reason));
                 }
                 _ => {}

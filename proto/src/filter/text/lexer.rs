@@ -189,6 +189,10 @@ impl<'a> Lexer<'a> {
                 Ok(TokenKind::Symbol(*symbol))
             }
             None if first == '!' => Err(ParseError::at(self.at, "use `not`, `!=` or `!~`")),
+            None if first == '*' => Err(ParseError::at(
+                self.at,
+                "unexpected character '*'; a filter is only a condition as after WHERE in SQL, and patterns need quotes: name ~ \"web*\"",
+            )),
             None => Err(ParseError::at(self.at, format!("unexpected character {first:?} in the filter"))),
         }
     }

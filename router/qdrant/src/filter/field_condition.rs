@@ -126,7 +126,9 @@ impl FieldTests {
     /// Converts the tests of the field `key`.
     pub(super) fn convert(self, key: Option<JsonPath>, spec: &CollectionSpec) -> Result<v1::Filter, Failure> {
         if self.is_null.is_some() {
-            return Err(lacking("`is_null`: use `is_empty`, which also includes missing values"));
+            return Err(Failure::bad_input(
+                "Flotilla does not support the condition `is_null` yet; use `is_empty`, which also matches missing values".to_owned(),
+            ));
         }
         if self.is_empty() {
             return Err(Failure::invalid("filter", "At least one field condition must be specified"));
@@ -137,7 +139,7 @@ impl FieldTests {
             None => (key, None),
         };
         let key = key.ok_or_else(|| Failure::invalid("filter", "a condition lacks the member `key`"))?;
-        let path = key.dotted().ok_or_else(|| lacking(&format!("on one element of a list: `{key}`")))?;
+        let path = key.dotted().ok_or_else(|| lacking(&format!("on one element of a list (`{key}`)")))?;
         let field = TestedField { kind: spec.fields.get(&path).copied(), path };
         let mut tests = Vec::new();
         if let Some(test) = self.r#match {

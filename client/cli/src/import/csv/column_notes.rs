@@ -10,7 +10,7 @@ use crate::json;
 
 impl ColumnTypes {
     /// Returns a note for each undeclared text column that looks like numbers or dates, and for each column of numbers that
-    /// looks like chapters or versions.
+    /// looks like chapters, versions or codes.
     pub(super) fn column_notes(&self, names: &[String], counts: &[TypeCounts]) -> Vec<String> {
         let columns = names.iter().zip(counts).zip(&self.inferred);
         let undeclared = columns.filter(|((name, _), _)| !self.declared.contains_key(*name));
@@ -22,6 +22,13 @@ impl ColumnTypes {
                     format!(
                         "column `{name}` contains numbers, so `{number}` and `{value}` are equal; to keep chapters, versions or \
                          times as text, first create the collection with `--field '{name}:keyword'`"
+                    )
+                }),
+                ColumnType::Integer => count.grouped_code().map(|code| {
+                    format!(
+                        "column `{name}`: `{code}` is read as {}; to keep codes as text, first create the collection with \
+                         `--field '{name}:keyword'`",
+                        code.replace('.', "")
                     )
                 }),
                 _ => None,
@@ -128,6 +135,15 @@ mod tests {
               first create the collection with `--field 'Kapitel:float'`"
             ]
         );
+    }
+
+    #[test]
+    fn numbers_that_look_like_codes_are_reported() {
+        let (record, notes) =
+            import("ip;n;p\n192.168.100.200;1.500.000;1,5\n192.168.178.101;1.500;2,5\n", &[]);
+        assert_eq!(record, r#"{"ip":192168100200,"n":1500000,"p":1.5}"#);
+        assert_eq!(notes.len(), 1, "{notes:?}");
+        assert!(notes[0].starts_with("column `ip`: `192.168.100.200` is read as 192168100200;"), "{notes:?}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Types of CSV columns, and the conversion of cells to values.
 
 use flotilla_proto::record::{FLOAT_INTEGERS_END, Value};
-use flotilla_proto::schema::{datetime_period, datetime_text_micros};
+use flotilla_proto::schema::datetime_text_micros;
 
 use super::notation::DecimalMark;
 use crate::csv::Cell;
@@ -10,8 +10,6 @@ use crate::json;
 /// Missing values in columns of numbers, booleans and datetimes, as R, pandas, Excel, databases and people write them.
 const MISSING_WORDS: [&str; 12] =
     ["NA", "N/A", "#N/A", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N", "-", "\u{2013}"];
-
-const YEAR_MICROS: u64 = 365 * 86_400_000_000;
 
 /// Words for missing values in columns of numbers, booleans and datetimes: common ones, and those of the user.
 #[derive(Clone, Debug, Default)]
@@ -174,23 +172,15 @@ fn parse_list(text: &str) -> Result<Option<Vec<Value>>, &'static str> {
 }
 
 /// Converts a cell of a field that is declared as datetime: a text, a date such as `20260131`, a year or milliseconds since 1970.
-/// Rejects other integers. They are usually seconds since 1970, or days since 1900 from Excel, and would become times around 1970.
 fn declared_datetime(text: &str) -> Result<Value, &'static str> {
     if let Some(date) = basic_date(text) {
         return Ok(Value::Text(date));
     }
     let Some(integer) = parse_integer(text) else { return Ok(Value::Text(text.to_owned())) };
-    // A year covers more than one point in time.
-    let is_near_1970 = datetime_period(&integer)
-        .is_some_and(|period| period.start() == period.end() && period.start().unsigned_abs() < YEAR_MICROS);
     match integer {
         Value::Int(0) => {
             Err("is 1970-01-01; write it as a date, or set --missing 0 if it is a missing value")
         }
-        _ if is_near_1970 => Err(
-            "is a time around 1970 in milliseconds; write seconds as milliseconds, and day numbers from Excel as dates such as \
-             2026-01-31",
-        ),
         integer => Ok(integer),
     }
 }

@@ -57,12 +57,6 @@ fn integers_in_datetime_fields_are_dates_years_or_milliseconds() {
     let got = rows(open("at\n20251231\n1970\n1767225600000\n-315619200000\n", &declared));
     let expected = [r#""2025-12-31""#, "1970", "1767225600000", "-315619200000"];
     assert_eq!(got, expected.map(|at| Ok(format!("{{\"at\":{at}}}"))));
-    // A day number from Excel, seconds since 1970, and a date that does not exist.
-    for cell in ["45999", "1767225600", "20251331"] {
-        let got = rows(open(&format!("at\n{cell}\n"), &declared));
-        let error = got[0].as_ref().unwrap_err();
-        assert!(error.starts_with(&format!("column `at`: \"{cell}\" is a time around 1970")), "{error}");
-    }
     let got = rows(open("at\n0\n", &declared));
     assert!(got[0].as_ref().unwrap_err().contains("set --missing 0"), "{got:?}");
 }

@@ -41,8 +41,8 @@ pub struct TypeCounts {
     has_certain_comma: bool,
     /// The first number such as `1.500`, which is 1.5 or 1500.
     ambiguous_number: Option<String>,
-    /// Whether there is a text such as `1.500.000`. Beside `1.500`, its points can only separate thousands.
-    has_groups: bool,
+    /// The first text such as `1.500.000`. Beside `1.500`, its points can only separate thousands.
+    grouped_example: Option<String>,
     /// Numbers and dates in an unsupported notation, and the first of them.
     unsupported: u64,
     unsupported_example: Option<String>,
@@ -140,7 +140,9 @@ impl TypeCounts {
         self.comma_integers += u64::from(is_comma_integer);
         self.comma_floats += u64::from(is_comma_float);
         self.has_certain_comma |= is_number && has_certain_comma(text);
-        self.has_groups |= is_comma_integer && text.matches('.').count() > 1;
+        if is_comma_integer && text.matches('.').count() > 1 {
+            self.grouped_example.get_or_insert_with(|| text.to_owned());
+        }
         if is_comma_integer && is_float && self.ambiguous_number.is_none() {
             self.ambiguous_number = Some(text.to_owned());
         }
@@ -188,6 +190,11 @@ impl TypeCounts {
         fractions.padded.as_deref().filter(|_| shortest < longest)
     }
 
+    /// Returns a text such as `100.200.300` if no number has a single point. IP addresses and article numbers look like this.
+    pub fn grouped_code(&self) -> Option<&str> {
+        self.grouped_example.as_deref().filter(|_| self.ambiguous_number.is_none())
+    }
+
     /// Returns a cell that prevents a column of numbers or datetimes, if most of the other cells have this type.
     pub fn outlier(&self) -> Option<Outlier<'_>> {
         let (kind, fitting, example) = if self.numbers >= self.datetimes {
@@ -212,7 +219,8 @@ impl TypeCounts {
 
     /// Returns whether the column contains only numbers, and some of them can only have a decimal comma.
     pub fn has_decimal_comma(&self) -> bool {
-        let is_certain = self.has_certain_comma || self.has_groups && self.ambiguous_number.is_some();
+        let is_certain =
+            self.has_certain_comma || self.grouped_example.is_some() && self.ambiguous_number.is_some();
         is_certain && self.cells == self.comma_integers + self.comma_floats
     }
 

@@ -92,7 +92,7 @@ pub const KEYS: &[Key] = &[
         "qdrant.body_bytes_max",
         [512 << 20, 1 << 20, 4 << 30],
         "bytes",
-        "Maximum size of a request to the REST API of Qdrant. All requests together take at most twice this memory.",
+        "Maximum size of a write request to the REST API of Qdrant. All requests together take at most twice this memory.",
     ),
     Key {
         name: "storage.data_dir",

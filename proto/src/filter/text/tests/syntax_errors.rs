@@ -158,6 +158,7 @@ fn foreign_syntax_gets_a_hint() {
         ("a in [1, 2]", 6, "write a list in parentheses"),
         ("a = “x”", 5, "write text in straight quotes"),
         ("a = 1; b = 2", 6, "unexpected character ';' in the filter"),
+        ("select * from a", 8, "a filter is only a condition"),
         ("größe = %", 9, "unexpected character '%' in the filter"),
         ("name like 'web%'", 6, "use `~` for a pattern"),
         ("name starts with 'web'", 6, "use ~ \"web*\" to match the start"),
