@@ -146,6 +146,14 @@ impl NodeMonitor {
         }
     }
 
+    /// Records that a replica on this node has answered a call. The node is then no longer down, also before the next poll. Otherwise,
+    /// an election right after its return would count as a lost quorum.
+    pub(crate) fn record_replica_answer(&self, node: NodeId) {
+        if let Some(contact) = self.nodes.lock().get_mut(&node) {
+            contact.silent_since = None;
+        }
+    }
+
     fn down_nodes(&self) -> BTreeSet<NodeId> {
         let now = Instant::now();
         let contacts = self.nodes.lock();

@@ -40,7 +40,7 @@ pub struct VerifyArgs {
 
 /// Result of the comparison with the other replicas of the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum DigestMatch {
     Equal,
     Differs,
     Unknown,
@@ -68,10 +68,10 @@ impl VerifyArgs {
 }
 
 /// Compares each replica with the majority of its partition. Without a majority, all replicas count as different.
-fn verdicts(response: &VerifyResponse) -> Vec<(&ReplicaDigest, Verdict)> {
-    let verdict = |replica: &ReplicaDigest| {
+fn digest_matches(response: &VerifyResponse) -> Vec<(&ReplicaDigest, DigestMatch)> {
+    let digest_match = |replica: &ReplicaDigest| {
         if !replica.error.is_empty() {
-            return Verdict::Unknown;
+            return DigestMatch::Unknown;
         }
         let responding = || {
             response
@@ -80,17 +80,17 @@ fn verdicts(response: &VerifyResponse) -> Vec<(&ReplicaDigest, Verdict)> {
                 .filter(|other| other.partition == replica.partition && other.error.is_empty())
         };
         let equal_count = responding().filter(|other| other.digest == replica.digest).count();
-        if equal_count * 2 > responding().count() { Verdict::Equal } else { Verdict::Differs }
+        if equal_count * 2 > responding().count() { DigestMatch::Equal } else { DigestMatch::Differs }
     };
-    response.replicas.iter().map(|replica| (replica, verdict(replica))).collect()
+    response.replicas.iter().map(|replica| (replica, digest_match(replica))).collect()
 }
 
 /// Describes the problem, or returns `None` if all replicas are equal.
 fn describe_problem(responses: &[VerifyResponse]) -> Option<String> {
-    let count = |wanted: Verdict| {
-        responses.iter().flat_map(verdicts).filter(|(_, verdict)| *verdict == wanted).count()
+    let count = |wanted: DigestMatch| {
+        responses.iter().flat_map(digest_matches).filter(|(_, digest_match)| *digest_match == wanted).count()
     };
-    match (count(Verdict::Differs), count(Verdict::Unknown)) {
+    match (count(DigestMatch::Differs), count(DigestMatch::Unknown)) {
         (0, 0) => None,
         (0, unresponsive) => Some(format!("{unresponsive} replicas did not respond")),
         (divergent, 0) => Some(format!("{divergent} replicas differ")),
@@ -111,11 +111,11 @@ fn table(responses: &[VerifyResponse]) -> String {
         ("equal", left, 120),
     ]);
     for response in responses {
-        for (replica, verdict) in verdicts(response) {
-            let equal = match verdict {
-                Verdict::Equal => "yes".to_owned(),
-                Verdict::Differs => "NO".to_owned(),
-                Verdict::Unknown => format!("? {}", replica.error),
+        for (replica, digest_match) in digest_matches(response) {
+            let equal = match digest_match {
+                DigestMatch::Equal => "yes".to_owned(),
+                DigestMatch::Differs => "NO".to_owned(),
+                DigestMatch::Unknown => format!("? {}", replica.error),
             };
             let numbers = [replica.partition, replica.node, replica.log_index].map(|n| n.to_string());
             let cells = [response.collection.clone()].into_iter().chain(numbers);
@@ -126,11 +126,11 @@ fn table(responses: &[VerifyResponse]) -> String {
 }
 
 fn document(responses: &[VerifyResponse]) -> serde_json::Value {
-    let row = |(collection, (replica, verdict)): (&str, (&ReplicaDigest, Verdict))| {
-        let equal = match verdict {
-            Verdict::Equal => json!(true),
-            Verdict::Differs => json!(false),
-            Verdict::Unknown => json!(null),
+    let row = |(collection, (replica, digest_match)): (&str, (&ReplicaDigest, DigestMatch))| {
+        let equal = match digest_match {
+            DigestMatch::Equal => json!(true),
+            DigestMatch::Differs => json!(false),
+            DigestMatch::Unknown => json!(null),
         };
         let error = (!replica.error.is_empty()).then_some(&replica.error);
         json!({
@@ -139,7 +139,7 @@ fn document(responses: &[VerifyResponse]) -> serde_json::Value {
         })
     };
     let rows = responses.iter().flat_map(|response| {
-        verdicts(response).into_iter().map(|compared| (response.collection.as_str(), compared))
+        digest_matches(response).into_iter().map(|compared| (response.collection.as_str(), compared))
     });
     json!({"equal": describe_problem(responses).is_none(), "replicas": rows.map(row).collect::<Vec<_>>()})
 }
@@ -187,14 +187,17 @@ mod tests {
 
     #[test]
     fn replicas_are_compared_with_majority() {
-        use Verdict::{Differs, Equal, Unknown};
-        let verdicts_of = |replicas: &[(u64, u64, &str)]| {
+        use DigestMatch::{Differs, Equal, Unknown};
+        let digest_matches_of = |replicas: &[(u64, u64, &str)]| {
             let response = response(replicas);
-            verdicts(&response).into_iter().map(|(_, verdict)| verdict).collect::<Vec<Verdict>>()
+            digest_matches(&response)
+                .into_iter()
+                .map(|(_, digest_match)| digest_match)
+                .collect::<Vec<DigestMatch>>()
         };
-        assert_eq!(verdicts_of(&[(1, 1, "a"), (1, 2, "b"), (1, 3, "a")]), [Equal, Differs, Equal]);
-        assert_eq!(verdicts_of(&[(1, 1, "a"), (1, 2, "b"), (2, 1, "c")]), [Differs, Differs, Equal]);
-        assert_eq!(verdicts_of(&[(1, 1, "a"), (1, 2, "error: gone")]), [Equal, Unknown]);
+        assert_eq!(digest_matches_of(&[(1, 1, "a"), (1, 2, "b"), (1, 3, "a")]), [Equal, Differs, Equal]);
+        assert_eq!(digest_matches_of(&[(1, 1, "a"), (1, 2, "b"), (2, 1, "c")]), [Differs, Differs, Equal]);
+        assert_eq!(digest_matches_of(&[(1, 1, "a"), (1, 2, "error: gone")]), [Equal, Unknown]);
         let bad = response(&[(1, 1, "a"), (1, 2, "b"), (1, 3, "error: gone")]);
         assert_eq!(
             describe_problem(std::slice::from_ref(&bad)).unwrap(),

@@ -207,6 +207,7 @@ impl<'a> RetryState<'a> {
                 return Err(CallError::StaleView);
             }
             RetryDecision::NotLeader(leader) => {
+                self.fanout.monitor.record_replica_answer(node);
                 self.queue.set_named_leader(leader);
                 if self.queue.is_leader_damaged() && now - self.began > ELECTION_MAX {
                     return Err(CallError::Failed(status_for_caller(self.damage.take().unwrap_or(status))));
