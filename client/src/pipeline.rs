@@ -65,6 +65,7 @@ pipelined_reads!(
     Get: GetRequest -> GetResponse by records.get,
     Scan: ScanRequest -> ScanResponse by records.scan,
     Search: SearchRequest -> SearchResponse by searching.search,
+    SearchBatch: SearchBatchRequest -> SearchBatchResponse by searching.search_batch,
 );
 
 /// A read and the channel for its response.

@@ -347,9 +347,7 @@ impl Client {
         let to_wire = |search| self.search_to_wire(collection, search);
         let (searches, preferences): (Vec<_>, Vec<_>) = searches.into_iter().map(to_wire).unzip();
         let preference = preferences.first().copied().unwrap_or_default();
-        let send = |channel, request| async move { Client::searching(channel).search_batch(request).await };
-        let message = v1::SearchBatchRequest { searches };
-        let response = self.call_with_retries(message, preference, send).await?;
+        let response = self.call_read(v1::SearchBatchRequest { searches }, preference).await?;
         response.responses.into_iter().map(SearchResult::from_response).collect()
     }
 

@@ -97,6 +97,8 @@ pub struct Options {
     pub worker: worker::Options,
     /// Interval at which each replica compares one search with an exact search, to measure recall. Zero disables it.
     pub recall_interval: Duration,
+    /// Interval at which a node that runs alone closes the replicas without records that no request has used.
+    pub idle_interval: Duration,
     /// Comparison of replicas by digest.
     pub divergence: divergence::Options,
     /// Partitions, replicas and index of new collections that do not specify them.
@@ -158,6 +160,7 @@ impl Options {
             lag: lag::Options::default(),
             worker: worker::Options::default(),
             recall_interval: Duration::from_secs(30),
+            idle_interval: Duration::from_secs(60),
             divergence: divergence::Options::default(),
             defaults: CollectionDefaults::default(),
             growth: GrowthThresholds::default(),
@@ -275,7 +278,7 @@ impl Node {
             meta.register_single_node(member).await.map_err(to_fault)?;
             registry.mark_map_current();
             registry.reconcile(&meta.map(), true).await;
-            tasks.push(registry.start_on_use_task(meta.watch()).await);
+            tasks.push(registry.start_on_use_task(meta.watch(), options.idle_interval).await);
         } else {
             let seeds = options.cluster.map(|cluster| cluster.seeds).unwrap_or_default();
             tasks.push(task::spawn(join::announce(
@@ -440,6 +443,11 @@ impl Node {
     /// Number of hibernating replicas on this node.
     pub fn hibernating_replicas(&self) -> u64 {
         self.registry.serving().iter().filter(|replica| replica.group().is_hibernating()).count() as u64
+    }
+
+    /// Number of partitions without records that are not open.
+    pub fn unused_replicas(&self) -> usize {
+        self.registry.unused().len()
     }
 
     /// The durable state of each open group's log on this node (for the invariant `synced-stays`).

@@ -10,6 +10,7 @@ mod moves;
 pub mod node_status;
 mod peer;
 mod raft;
+mod read_request;
 mod replace;
 mod scaling;
 mod search_result;

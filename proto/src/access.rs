@@ -72,6 +72,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Shard/Import", Write),
     ("flotilla.shard.v1.Shard/Scan", Read),
     ("flotilla.shard.v1.Shard/Search", Read),
+    ("flotilla.shard.v1.Shard/SearchBatch", Read),
     ("flotilla.shard.v1.Shard/Status", Read),
     ("flotilla.shard.v1.Shard/TextStats", Read),
     ("flotilla.shard.v1.Shard/UnknownFields", Read),

@@ -92,7 +92,7 @@ mod tests {
             replacements: Default::default(),
             tenancy: None,
         };
-        Arc::new(PlacementMap { collections: vec![collection], ..Default::default() })
+        Arc::new(PlacementMap { collections: vec![collection.into()], ..Default::default() })
     }
 
     #[test]

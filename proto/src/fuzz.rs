@@ -326,7 +326,7 @@ mod tests {
         let map = crate::placement::PlacementMap {
             epoch: crate::ids::Epoch(4),
             nodes: vec![node.clone()],
-            collections: vec![ranges],
+            collections: vec![ranges.into()],
             meta: vec![crate::ids::NodeId(1)],
         };
         seed("map", 4, &|| map_to_wire(&map).encode_to_vec());

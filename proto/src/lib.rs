@@ -19,6 +19,7 @@ mod checks;
 pub mod codec;
 pub mod content_hash;
 pub mod convert;
+pub mod copy_on_write;
 pub mod filter;
 pub mod fulltext;
 #[cfg(any(test, feature = "fuzz"))]

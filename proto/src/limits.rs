@@ -46,6 +46,8 @@ pub const EXPIRES_AT_MS_MAX: u64 = 253_402_300_799_999;
 pub const TTL_MS_MAX: u64 = 3_155_760_000_000;
 /// Maximum number of searches of a batch.
 pub const SEARCHES_MAX: usize = 1_000;
+/// Searches in one call from a router to a partition.
+pub const PARTITION_SEARCHES_MAX: usize = 8;
 /// Maximum `limit` of a search, and maximum `offset + limit`.
 pub const LIMIT_MAX: u32 = 10_000;
 /// Default `limit` of a search.

@@ -195,7 +195,7 @@ pub struct SearchBatchResponse {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PipelineResponse {
     /// The result of the read.
-    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub answer: Option<Answer>,
 }
 
@@ -220,6 +220,9 @@ pub enum Answer {
     /// Result of a search.
     #[prost(message, tag = "6")]
     Search(SearchResponse),
+    /// Results of several searches.
+    #[prost(message, tag = "7")]
+    SearchBatch(SearchBatchResponse),
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::copy_on_write::CopyOnWrite;
 use crate::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use crate::key_set::KeySet;
 use crate::record::Key;
@@ -283,7 +284,7 @@ pub struct PlacementMap {
     /// The nodes, sorted by id.
     pub nodes: Vec<Node>,
     /// The collections, sorted by name.
-    pub collections: Vec<CollectionPlacement>,
+    pub collections: Vec<CopyOnWrite<CollectionPlacement>>,
     /// Nodes that vote in the meta group.
     pub meta: Vec<NodeId>,
 }
@@ -291,7 +292,7 @@ pub struct PlacementMap {
 impl PlacementMap {
     /// Returns the collection with this name, or `None` if it does not exist. Fast for thousands of collections.
     pub fn collection(&self, name: &str) -> Option<&CollectionPlacement> {
-        self.collections.get(self.position(name)?)
+        Some(self.collections.get(self.position(name)?)?)
     }
 
     /// Returns the position of the collection with this name in `collections`. Every request looks up its collection, so this must
@@ -302,7 +303,7 @@ impl PlacementMap {
 
     /// Returns the collection with this id. Slower than by name, because it checks all collections.
     pub fn collection_by_id(&self, id: CollectionId) -> Option<&CollectionPlacement> {
-        self.collections.iter().find(|c| c.id == id)
+        Some(self.collections.iter().find(|c| c.id == id)?)
     }
 
     /// Returns the node with this id, or `None` if it is not a member of the cluster.
@@ -312,12 +313,12 @@ impl PlacementMap {
 
     /// Returns the partition with this id, and its collection.
     pub fn partition(&self, id: PartitionId) -> Option<(&CollectionPlacement, &Partition)> {
-        self.collections.iter().find_map(|c| Some((c, c.partition(id)?)))
+        self.collections.iter().find_map(|c| Some((&**c, c.partition(id)?)))
     }
 
     /// Returns every partition with its collection.
     pub fn partitions(&self) -> impl Iterator<Item = (&CollectionPlacement, &Partition)> {
-        self.collections.iter().flat_map(|c| c.partitions.iter().map(move |p| (c, p)))
+        self.collections.iter().flat_map(|c| c.partitions.iter().map(move |p| (&**c, p)))
     }
 }
 
@@ -346,7 +347,7 @@ mod tests {
             tenancy: None,
         };
         let map = |names: [&str; 3]| PlacementMap {
-            collections: names.map(collection).into(),
+            collections: names.map(|name| collection(name).into()).into(),
             ..Default::default()
         };
         let (sorted, unsorted) = (map(["a", "b", "ba"]), map(["ba", "b", "a"]));

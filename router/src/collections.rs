@@ -43,7 +43,9 @@ fn epoch(collection: Option<&v1::Collection>) -> Epoch {
 /// Returns all collections, sorted by name.
 pub(crate) async fn list(router: &Router, deadline: Deadline) -> Result<v1::ListCollectionsResponse, Status> {
     let map = router.placement.wait_for_map(deadline).await?;
-    Ok(v1::ListCollectionsResponse { collections: map.collections.iter().map(collection_to_wire).collect() })
+    Ok(v1::ListCollectionsResponse {
+        collections: map.collections.iter().map(|c| collection_to_wire(c)).collect(),
+    })
 }
 
 /// Adds fields and changes search defaults.

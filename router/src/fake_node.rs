@@ -389,6 +389,13 @@ impl Shard for FakeNode {
         Err(Status::unimplemented("the fake node does not move slots"))
     }
 
+    async fn search_batch(
+        &self,
+        r: Request<shard::SearchBatchRequest>,
+    ) -> Result<Response<shard::SearchBatchResponse>, Status> {
+        hits::search_batch(self, r).await.map(Response::new)
+    }
+
     async fn search(
         &self,
         r: Request<shard::SearchRequest>,

@@ -164,6 +164,8 @@ impl PartitionCall<'_> {
 pub struct CallContext {
     /// The partition, the caller's epoch, and the required freshness.
     pub target: shard::Target,
+    /// The node that receives the request.
+    pub node: NodeId,
     timeout: Duration,
 }
 
@@ -298,7 +300,7 @@ impl Fanout {
             || ApiError::Unavailable(format!("the placement map has no address for node {node}"));
         let client = self.pool.shard(call.view.address(node).ok_or_else(no_address)?)?;
         let _call = NodeCall::start();
-        Ok(send(client, CallContext { target, timeout: call.deadline.next_hop_timeout() })
+        Ok(send(client, CallContext { target, node, timeout: call.deadline.next_hop_timeout() })
             .await?
             .into_inner())
     }

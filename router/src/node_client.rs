@@ -102,6 +102,7 @@ calls!(
     get: GetRequest -> GetResponse,
     scan: ScanRequest -> ScanResponse,
     search: SearchRequest -> SearchResponse,
+    search_batch: SearchBatchRequest -> SearchBatchResponse,
     status: StatusRequest -> StatusResponse,
     text_stats: TextStatsRequest -> TextStatsResponse,
     unknown_fields: UnknownFieldsRequest -> UnknownFieldsResponse,

@@ -324,7 +324,7 @@ mod tests {
             tenancy: None,
         };
         let map = |partitions: &[&[u64]]| PlacementMap {
-            collections: vec![collection(partitions)],
+            collections: vec![collection(partitions).into()],
             meta: ids(&[1, 2, 3]),
             ..Default::default()
         };

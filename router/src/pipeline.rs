@@ -18,6 +18,7 @@ use crate::Router;
 use crate::read::{self, scan};
 use crate::router::Operation;
 use crate::scope::Scope;
+use crate::search_batch::search_batch;
 use crate::task::run_on_task;
 use crate::{aggregate, search};
 
@@ -51,7 +52,11 @@ pub(crate) fn responses(
     requests.take_until(Box::pin(stream_end)).map(respond).buffered(CONCURRENT_READS_MAX)
 }
 
-async fn run_read(router: &Router, scope: &Scope, request: v1::PipelineRequest) -> Result<Answer, Status> {
+async fn run_read(
+    router: &Arc<Router>,
+    scope: &Arc<Scope>,
+    request: v1::PipelineRequest,
+) -> Result<Answer, Status> {
     let time = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms.into()));
     let deadline = router.admission.within(time);
     macro_rules! run {
@@ -70,9 +75,14 @@ async fn run_read(router: &Router, scope: &Scope, request: v1::PipelineRequest) 
         Some(Request::Count(message)) => run!(Count, "count", message, read::count),
         Some(Request::Aggregate(message)) => run!(Aggregate, "aggregate", message, aggregate::aggregate),
         Some(Request::Search(message)) => run!(Search, "search", message, search::search),
-        None => {
-            Err(Violation::new("request", "is missing: set get, scan, count, aggregate or search").into())
+        Some(Request::SearchBatch(message)) => {
+            search_batch(router, scope.clone(), message, deadline).await.map(Answer::SearchBatch)
         }
+        None => Err(Violation::new(
+            "request",
+            "is missing: set get, scan, count, aggregate, search or search_batch",
+        )
+        .into()),
     }
 }
 

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{map_from_wire, placement_from_wire};
+use flotilla_proto::copy_on_write::CopyOnWrite;
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::{shard, v1};
@@ -283,7 +284,7 @@ impl Placement {
             if map.collection(&newer.spec.name).is_some_and(|existing| existing.epoch >= newer.epoch) {
                 return None;
             }
-            replace_collection(&mut map, newer.clone());
+            replace_collection(&mut map, newer.clone().into());
             Some(Arc::new(map))
         });
         Ok(())
@@ -477,14 +478,10 @@ impl Placement {
 }
 
 /// Replaces the placement of the collection with the same name, or adds it.
-fn replace_collection(map: &mut PlacementMap, placement: CollectionPlacement) {
+fn replace_collection(map: &mut PlacementMap, placement: CopyOnWrite<CollectionPlacement>) {
     match map.collections.binary_search_by(|c| c.spec.name.cmp(&placement.spec.name)) {
         Ok(index) => map.collections[index] = placement,
-        Err(_) => {
-            map.collections.retain(|c| c.spec.name != placement.spec.name);
-            map.collections.push(placement);
-            map.collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-        }
+        Err(index) => map.collections.insert(index, placement),
     }
 }
 

@@ -26,6 +26,7 @@ mod ranking;
 mod recommend;
 mod records;
 mod scatter;
+mod shared_calls;
 mod text;
 
 use std::collections::{BTreeMap, HashMap};
@@ -43,7 +44,8 @@ use tonic::{Code, Status};
 use self::highlights::Highlighter;
 use self::plan::SearchPlan;
 use self::records::FetchedHit;
-use self::scatter::scatter;
+use self::scatter::{scatter, scatter_shared};
+pub(crate) use self::shared_calls::SharedCalls;
 use crate::Router;
 use crate::admission::Deadline;
 use crate::coverage::{CoverageBuilder, PartitionResponse};
@@ -61,10 +63,20 @@ const OMITTED_WORDS: &str = "a word of the text query matches too many words: th
 const ATTEMPTS_MAX: usize = 3;
 
 /// Returns the records that are nearest to a vector or to the given examples, or that match a full-text query, or both.
-pub async fn search(
+pub fn search(
     router: &Router,
     request: v1::SearchRequest,
     deadline: Deadline,
+) -> impl Future<Output = Result<passed::SearchResponse, Status>> {
+    search_with_calls(router, request, deadline, None)
+}
+
+/// Like [`search`], but can share its first node calls with the other searches of a batch.
+pub(crate) async fn search_with_calls(
+    router: &Router,
+    request: v1::SearchRequest,
+    deadline: Deadline,
+    shared: Option<&SharedCalls>,
 ) -> Result<passed::SearchResponse, Status> {
     let options = ReadOptions::new(request.read.as_ref())?;
     let mut views = router.placement.views(&request.collection, deadline);
@@ -73,7 +85,7 @@ pub async fn search(
     while attempts < ATTEMPTS_MAX {
         let view = views.next().await?;
         let context = ReadContext { router, view: &view, options: &options, deadline };
-        match attempt(context, &request).await {
+        match attempt(context, &request, shared).await {
             Ok(ViewRead::Complete(mut response)) => {
                 let text_field = request.text.as_ref().map(|text| &text.field);
                 let fields = RequestFields::of_filter(request.filter.as_ref())
@@ -101,6 +113,7 @@ pub async fn search(
 async fn attempt(
     context: ReadContext<'_>,
     request: &v1::SearchRequest,
+    shared: Option<&SharedCalls>,
 ) -> Result<ViewRead<passed::SearchResponse>, CallError> {
     let mut plan = SearchPlan::new(context.view, request).map_err(Status::from)?;
     if let Some(examples) = plan.examples.take() {
@@ -118,7 +131,11 @@ async fn attempt(
         plan.set_word_weights(word_weights.scoring);
         word_weights.plan
     });
-    let results = scatter(context, &plan.vector_request, text_views.as_ref()).await?;
+    let results = match shared.filter(|_| text_views.is_none()) {
+        // Boxed, so that single searches do not reserve space for it.
+        Some(shared) => Box::pin(scatter_shared(context, &plan.vector_request, shared)).await?,
+        None => scatter(context, &plan.vector_request, text_views.as_ref()).await?,
+    };
     let (parts, mut state) = split(context.view, results, &plan)?;
     state.has_omitted_words = text_plan.as_ref().is_some_and(|text_plan| text_plan.truncated);
     state.text_plan = text_plan.filter(|_| plan.explain);

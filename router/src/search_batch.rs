@@ -2,13 +2,16 @@
 //!
 //! Each search runs like a call of its own, with the caller's rights, admission and metrics. All of them have the deadline of the
 //! call. The number of hits is limited for the whole call, so that its response is not larger than that of a single search.
+//! Consecutive searches share their calls to the partitions ([`SharedCalls`]).
 
 use std::sync::Arc;
 
 use flotilla_proto::api_error::{Violation, rewrite_status};
-use flotilla_proto::limits::{GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, SEARCHES_MAX};
+use flotilla_proto::limits::{
+    GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX, SEARCHES_MAX,
+};
 use flotilla_proto::{passed, v1};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
@@ -16,14 +19,13 @@ use crate::Router;
 use crate::admission::Deadline;
 use crate::router::Operation;
 use crate::scope::Scope;
-use crate::search::search;
+use crate::search::{SharedCalls, search_with_calls};
 use crate::task::run_on_task;
 
-/// Number of searches that run one after the other on the same task. Several tasks use several threads, but starting one for each
-/// search costs more.
-const SEARCHES_PER_TASK: usize = 8;
-/// Maximum number of tasks of one call that run at once.
-const CONCURRENT_TASKS_MAX: usize = 16;
+/// Number of searches that run together on the same task. Several tasks use several threads.
+const SEARCHES_PER_TASK: usize = PARTITION_SEARCHES_MAX;
+/// Maximum number of tasks of one call that run at once. Each of their searches has its own admission permit.
+const CONCURRENT_TASKS_MAX: usize = 4;
 
 /// Runs the searches and returns their responses in the same order.
 ///
@@ -31,12 +33,12 @@ const CONCURRENT_TASKS_MAX: usize = 16;
 /// The error of the first search that fails, with its position.
 pub(crate) async fn search_batch(
     router: &Arc<Router>,
-    scope: Scope,
+    scope: Arc<Scope>,
     request: v1::SearchBatchRequest,
     deadline: Deadline,
 ) -> Result<passed::SearchBatchResponse, Status> {
     check(&request.searches)?;
-    let (scope, count) = (Arc::new(scope), request.searches.len());
+    let count = request.searches.len();
     let mut searches = request.searches.into_iter().enumerate();
     let mut groups: Vec<BoxFuture<'static, Result<Vec<passed::SearchResponse>, Status>>> = Vec::new();
     for _ in 0..count.div_ceil(SEARCHES_PER_TASK) {
@@ -53,26 +55,23 @@ pub(crate) async fn search_batch(
     Ok(passed::SearchBatchResponse { responses: responses.into_iter().flatten().collect() })
 }
 
-/// Runs searches one after the other. Each has its position in the call.
+/// Runs searches together. Each has its position in the call.
 async fn run_searches(
     router: Arc<Router>,
     scope: Arc<Scope>,
     searches: Vec<(usize, v1::SearchRequest)>,
     deadline: Deadline,
 ) -> Result<Vec<passed::SearchResponse>, Status> {
-    let router = &*router;
-    let mut responses = Vec::with_capacity(searches.len());
-    for (n, message) in searches {
-        let result = router
-            .run_as(Operation::read("search"), &scope, message, deadline, |message, deadline| {
-                search(router, message, deadline)
-            })
-            .await;
-        responses.push(result.map_err(|status| {
+    let (router, scope, shared) = (&*router, &*scope, SharedCalls::default());
+    let shared = (searches.len() > 1).then_some(&shared);
+    let run = |(n, message): (usize, v1::SearchRequest)| async move {
+        let search = |message, deadline| search_with_calls(router, message, deadline, shared);
+        let result = router.run_as(Operation::read("search"), scope, message, deadline, search).await;
+        result.map_err(|status| {
             rewrite_status(&status, |text| format!("searches[{n}]: {text}"), "", str::to_owned)
-        })?);
-    }
-    Ok(responses)
+        })
+    };
+    join_all(searches.into_iter().map(run)).await.into_iter().collect()
 }
 
 fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {

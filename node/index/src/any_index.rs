@@ -2,8 +2,8 @@
 
 use super::quantized_graph::{self, QuantizedGraph};
 use super::{
-    Backing, BaseIndex, Bitset, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, Lsh,
-    Neighbor, PackedCodes, Progress, Rows, Stats, VectorIndex, VectorQuery, lsh,
+    Backing, BaseIndex, Bitset, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError,
+    IndexSearch, Lsh, Neighbor, PackedCodes, Progress, Rows, Stats, VectorIndex, VectorQuery, lsh,
 };
 
 /// Build parameters.
@@ -121,6 +121,29 @@ impl AnyIndex {
     ) -> Option<Vec<Neighbor>> {
         self.graph()?.scan_packed(query, packed, k, rerank_count, stats)
     }
+
+    /// Returns the result and the statistics of [`VectorIndex::search`] for each search. Overlaps the memory accesses of
+    /// consecutive searches where the index supports it.
+    pub fn search_batch(&self, searches: &[IndexSearch<'_>]) -> Vec<(Vec<Neighbor>, Stats)> {
+        let search_alone = |IndexSearch { query, k, effort }: &IndexSearch<'_>| {
+            let mut stats = Stats::default();
+            (self.search(query, *k, *effort, &mut stats), stats)
+        };
+        let AnyIndex::Graph(graph) = self else { return searches.iter().map(search_alone).collect() };
+        let (pairs, rest) = searches.as_chunks::<2>();
+        let mut results = Vec::with_capacity(searches.len());
+        for pair in pairs {
+            match graph.search_pair(pair) {
+                Some(found) => results.extend(found.into_iter().zip(pair).map(|((found, stats), search)| {
+                    let accepts = |row| (row as usize) < search.query.rows.len();
+                    (self.duplicates().expand(found, search.k, accepts), stats)
+                })),
+                None => results.extend(pair.iter().map(search_alone)),
+            }
+        }
+        results.extend(rest.iter().map(search_alone));
+        results
+    }
 }
 
 impl VectorIndex for AnyIndex {
@@ -186,6 +209,33 @@ mod tests {
     use super::super::quantized_graph::Quantization;
     use super::super::{hnsw, test_vectors};
     use super::*;
+
+    #[test]
+    fn batch_returns_the_results_of_single_searches() {
+        let mut random = test_vectors::SeededRandom::new(2);
+        let mut data: Vec<f32> = (0..1_500 * 16).map(|_| random.signed()).collect();
+        data.extend_from_within(..200 * 16);
+        let (rows, distance) = (Rows::new(&data, 16).unwrap(), Distance::Euclidean);
+        let some_rows = Bitset::with_rows(rows.len(), (0..rows.len() as u32).step_by(3));
+        let search = |n: usize| {
+            let filter = if n == 5 { crate::RowFilter::Bits(&some_rows) } else { crate::RowFilter::All };
+            let query = VectorQuery::new(rows, distance, rows.row(n as u32 * 19)).with_filter(filter);
+            IndexSearch { query, k: n % 13, effort: (5 + n * n).into() }
+        };
+        let searches: Vec<IndexSearch<'_>> = (0..21).map(search).collect();
+        for quantization in [Quantization::None, Quantization::Scalar, Quantization::Binary] {
+            let params = quantized_graph::GraphBuildParams { quantization, ..Default::default() };
+            let graph = QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap();
+            let is_interleaved = graph.search_pair(&[searches[2], searches[3]]).is_some();
+            assert_eq!(is_interleaved, quantization == Quantization::Scalar);
+            let index = AnyIndex::Graph(graph);
+            let alone = searches.iter().map(|search| {
+                let mut stats = Stats::default();
+                (index.search(&search.query, search.k, search.effort, &mut stats), stats)
+            });
+            assert_eq!(index.search_batch(&searches), alone.collect::<Vec<_>>(), "{quantization:?}");
+        }
+    }
 
     /// 2,000 vectors with 8 values, 300 of them `[0.5; 8]`, the others normally distributed.
     #[test]

@@ -27,6 +27,7 @@ mod beam;
 mod build;
 mod coded;
 mod format;
+mod interleaved;
 mod layer;
 mod near_copies;
 mod old_graph;

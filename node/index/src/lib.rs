@@ -101,6 +101,17 @@ pub struct Effort {
     pub rerank_count: Option<usize>,
 }
 
+/// One search of a batch, with the parameters of [`VectorIndex::search`].
+#[derive(Clone, Copy, Debug)]
+pub struct IndexSearch<'a> {
+    /// The rows, the query vector and the filter.
+    pub query: VectorQuery<'a>,
+    /// Number of rows to return.
+    pub k: usize,
+    /// Number of candidates to keep and to re-rank.
+    pub effort: Effort,
+}
+
 impl From<usize> for Effort {
     fn from(width: usize) -> Effort {
         Effort { width, rerank_count: None }

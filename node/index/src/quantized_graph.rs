@@ -17,7 +17,8 @@ use super::codes::{CodeBuildParams, CodeKind};
 use super::hnsw;
 use super::{
     Backing, BaseIndex, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph,
-    IndexError, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, duplicates,
+    IndexError, IndexSearch, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery,
+    duplicates,
 };
 
 const MAGIC: [u8; 8] = *b"FLQUANT\n";
@@ -124,6 +125,11 @@ impl QuantizedGraph {
         };
         let codes = Some(codes.add_link_sketches(&graph, threads, progress)?);
         Ok(Self { graph, codes, calibration: Calibration::default() })
+    }
+
+    /// Returns the results of [`VectorIndex::search_distinct`] for two searches, or `None` if they cannot be interleaved.
+    pub(super) fn search_pair(&self, searches: &[IndexSearch<'_>; 2]) -> Option<[(Vec<Neighbor>, Stats); 2]> {
+        self.graph.search_pair(searches, self.codes.as_ref()?)
     }
 
     /// Whether the index contains quantized codes.

@@ -21,6 +21,9 @@ use super::live_index::LiveIndex;
 use super::record::{self, HEADER_BYTES, RecordFields, RecordKind};
 use super::segment::{self, SEGMENT_HEADER_BYTES, Segment};
 
+/// Capacity of the write buffer that a lane keeps between batches. A buffer that grows for each batch causes page faults.
+const BUFFER_BYTES_KEPT: usize = 4 << 20;
+
 pub struct Writer {
     pub lane: Arc<Lane>,
     pub dir: PathBuf,
@@ -186,7 +189,7 @@ impl Writer {
             self.lane.counters.bytes.fetch_add(self.staged.bytes.len() as u64, Ordering::Relaxed);
             self.staged.records = 0;
             self.staged.bytes.clear();
-            self.staged.bytes.shrink_to(1 << 20);
+            self.staged.bytes.shrink_to(BUFFER_BYTES_KEPT);
         }
         if sync && self.staged.run_start < self.next_seq {
             self.sync().await?;

@@ -99,6 +99,26 @@ pub(super) fn segment(
     Ok(found)
 }
 
+/// Returns the request that [`segment`] would send first, if it is a graph search without a filter.
+pub(super) fn graph_request<'a>(
+    segment: &dyn SegmentView,
+    round: &SearchRound<'a>,
+    query: &'a [f32],
+) -> Option<NearestQuery<'a>> {
+    let input = plan_input(segment, round);
+    let is_plain = round.filter.is_none() && round.search.text.is_none() && input.accepted > 0;
+    let SegmentPlan::Graph { ef } = is_plain.then(|| choose(&input))? else { return None };
+    let (vector, rerank_count) = (&round.search.vector, rerank_count(round).filter(|_| input.has_codes));
+    Some(NearestQuery {
+        vector,
+        query,
+        limit: round.limit,
+        method: Method::Graph { ef },
+        rerank_count,
+        rows: None,
+    })
+}
+
 /// Returns the input of the plan for a segment in which the filter accepts every live row.
 fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
     let vector = round.search.vector.as_str();

@@ -22,6 +22,7 @@
 //! **Not done here:** choosing the view, reading the payloads of hits, and converting distances to scores.
 
 pub mod aggregate;
+mod batch;
 mod execute;
 mod fingerprint;
 mod group;
@@ -46,6 +47,7 @@ use flotilla_proto::record::Key;
 use flotilla_proto::schema::{self, CollectionSpec, VectorForm};
 use flotilla_storage::{Fault, SegmentView, vectors};
 
+pub use self::batch::search_batch;
 pub use self::execute::candidates_per_hit;
 pub use self::group::{Group, Grouping};
 pub use self::key_mask::{KeyMask, MaskedSegment};
@@ -149,6 +151,10 @@ pub struct PlanReport {
 }
 
 impl PlanReport {
+    fn first_round(segments: &[&dyn SegmentView]) -> PlanReport {
+        PlanReport { rounds: 1, segments: segments.len() as u64, ..PlanReport::default() }
+    }
+
     /// Returns the names of the steps, separated by commas.
     pub fn step_names(&self) -> String {
         let names: Vec<&str> = self.steps.iter().map(|step| step.name()).collect();
@@ -239,37 +245,71 @@ fn run_round(
     round: SearchRound<'_>,
     cancelled: &dyn Fn() -> bool,
 ) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
-    let mut plan = PlanReport { rounds: 1, segments: segments.len() as u64, ..PlanReport::default() };
-    let search = round.search;
-    let vector = spec.vectors.get(&search.vector);
-    if round.limit == 0 || vector.is_none() && search.text.is_none() {
-        return Ok((vec![], plan));
-    }
-    let query = if vector.is_some_and(vectors::is_normalized) {
-        normalized(&search.query)
-    } else {
-        search.query.clone()
+    let Some(mut running) = RunningRound::start(segments, spec, round) else {
+        return Ok((vec![], PlanReport::first_round(segments)));
     };
-    // Excluded records must not reduce the number of hits. The index for sparse vectors is always exact.
-    let limit = round.limit.saturating_add(search.excluded.len());
-    let is_sparse = vector.is_some_and(|vector| vector.form == VectorForm::Sparse);
-    let (rows, partitions) = (live_rows(segments), partitions_sharing_hits(spec));
-    let round = SearchRound { limit, exact: round.exact || is_sparse, rows, partitions, ..round };
-    let mut merge = merge::Merge::new(limit, search.max_distance);
     for (number, segment) in segments.iter().enumerate() {
         if cancelled() {
             return Err(Fault::Cancelled);
         }
-        let neighbors = match &search.text {
-            Some(text) => text::segment(number, *segment, &round, text, merge.bound(), &mut plan)?,
-            None => execute::segment(number, *segment, &round, &query, &mut plan)?,
+        running.search_segment(number, *segment)?;
+    }
+    running.finish(segments, cancelled)
+}
+
+/// A pass over the segments in progress.
+struct RunningRound<'a> {
+    round: SearchRound<'a>,
+    /// The query vector, scaled to length 1 if the distance requires it.
+    query: Vec<f32>,
+    merge: merge::Merge,
+    plan: PlanReport,
+}
+
+impl<'a> RunningRound<'a> {
+    /// Returns `None` if the pass cannot return any hit.
+    fn start(segments: &[&dyn SegmentView], spec: &CollectionSpec, round: SearchRound<'a>) -> Option<Self> {
+        let search = round.search;
+        let vector = spec.vectors.get(&search.vector);
+        if round.limit == 0 || vector.is_none() && search.text.is_none() {
+            return None;
+        }
+        let query = if vector.is_some_and(vectors::is_normalized) {
+            normalized(&search.query)
+        } else {
+            search.query.clone()
+        };
+        // Excluded records must not reduce the number of hits. The index for sparse vectors is always exact.
+        let limit = round.limit.saturating_add(search.excluded.len());
+        let is_sparse = vector.is_some_and(|vector| vector.form == VectorForm::Sparse);
+        let (rows, partitions) = (live_rows(segments), partitions_sharing_hits(spec));
+        let round = SearchRound { limit, exact: round.exact || is_sparse, rows, partitions, ..round };
+        let merge = merge::Merge::new(limit, search.max_distance);
+        Some(RunningRound { round, query, merge, plan: PlanReport::first_round(segments) })
+    }
+
+    /// Adds the hits of the segment at position `number`.
+    fn search_segment(&mut self, number: usize, segment: &dyn SegmentView) -> Result<(), Fault> {
+        let RunningRound { round, query, merge, plan } = self;
+        let neighbors = match &round.search.text {
+            Some(text) => text::segment(number, segment, round, text, merge.bound(), plan)?,
+            None => execute::segment(number, segment, round, query, plan)?,
         };
         merge.add(number, neighbors);
+        Ok(())
     }
-    if search.text.is_none() {
-        execute::search_dense_segments(segments, &round, &query, &mut merge, &mut plan, cancelled)?;
+
+    fn finish(
+        self,
+        segments: &[&dyn SegmentView],
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
+        let RunningRound { round, query, mut merge, mut plan } = self;
+        if round.search.text.is_none() {
+            execute::search_dense_segments(segments, &round, &query, &mut merge, &mut plan, cancelled)?;
+        }
+        Ok((merge.finish(segments, &round.search.excluded)?, plan))
     }
-    Ok((merge.finish(segments, &search.excluded)?, plan))
 }
 
 /// Returns the number of live records that pass the filter, or of all live records without a filter.

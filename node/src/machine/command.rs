@@ -178,8 +178,11 @@ impl WriteCondition {
 impl Command {
     /// Encodes the command for the log.
     pub fn encode(&self) -> Result<Bytes, postcard::Error> {
-        let bytes = postcard::to_extend(self, vec![VERSION])?;
-        Ok(bytes.into())
+        // A buffer that grows would copy the records of a large command again.
+        let size: usize = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())?;
+        let mut bytes = Vec::with_capacity(1 + size);
+        bytes.push(VERSION);
+        Ok(postcard::to_extend(self, bytes)?.into())
     }
 
     /// Decodes a command. All replicas reject a command that they cannot decode.

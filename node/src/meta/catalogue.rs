@@ -14,14 +14,15 @@ mod nodes;
 pub mod replacements;
 pub mod replica_placement;
 pub mod scaling;
-mod shared_map;
 mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::copy_on_write::CopyOnWrite;
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId};
+use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::placement::{CollectionPlacement, CommittedReplacement, Node, ReplacementId};
 use flotilla_proto::schema::{CollectionSpec, FieldType};
 use flotilla_proto::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
@@ -31,7 +32,6 @@ use uuid::Uuid;
 use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
 use self::scaling::ScaleTarget;
-use self::shared_map::SharedMap;
 
 const VERSION: u8 = 5;
 
@@ -230,7 +230,7 @@ impl From<ChangeError> for ApiError {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Catalogue {
     /// The placement map, as the rest of the cluster sees it.
-    pub map: SharedMap,
+    pub map: CopyOnWrite<PlacementMap>,
     /// Queued, running and recently ended moves.
     pub moves: MoveList,
     /// Limits of each tenant class.
@@ -246,7 +246,7 @@ pub struct Catalogue {
 impl Default for Catalogue {
     fn default() -> Catalogue {
         Catalogue {
-            map: SharedMap::default(),
+            map: CopyOnWrite::default(),
             moves: MoveList::default(),
             classes: ClassLimits::default(),
             scaling: ScaleTarget::default(),

@@ -80,7 +80,7 @@ mod tests {
         };
         let node = |id| Node::new(NodeId(id), uuid::Uuid::from_u128(id.into()), "inproc");
         let nodes = (1..=nodes).map(node).collect();
-        PlacementMap { nodes, collections: vec![collection], ..Default::default() }
+        PlacementMap { nodes, collections: vec![collection.into()], ..Default::default() }
     }
 
     #[test]

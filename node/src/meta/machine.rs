@@ -282,7 +282,7 @@ mod tests {
         let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
         let catalogue = &mut machine.state.catalogue;
         for n in 1..3 {
-            catalogue.map.collections.push(CollectionPlacement {
+            let placement = CollectionPlacement {
                 id: flotilla_proto::ids::CollectionId::from_u128(n),
                 spec: CollectionSpec::default(),
                 epoch: flotilla_proto::ids::Epoch(1),
@@ -297,7 +297,8 @@ mod tests {
                     limits: TenantClass::Default.limits(),
                     is_full: true,
                 }),
-            });
+            };
+            catalogue.map.collections.push(placement.into());
         }
         let limits = Limits { max_collections: 3, ..TenantClass::Default.limits() };
         catalogue.classes.0.insert(TenantClass::Default, limits);

@@ -115,7 +115,7 @@ mod tests {
         let node = |id| Node::new(NodeId(id), uuid::Uuid::from_u128(id.into()), "h:1");
         PlacementMap {
             nodes: (1..=nodes).map(node).collect(),
-            collections: vec![collection],
+            collections: vec![collection.into()],
             ..PlacementMap::default()
         }
     }

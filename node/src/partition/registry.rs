@@ -164,7 +164,7 @@ impl Registry {
         let mut assigned: BTreeMap<PartitionId, &CollectionPlacement> = map
             .collections
             .iter()
-            .flat_map(|c| c.partitions.iter().map(move |p| (p, c)))
+            .flat_map(|c| c.partitions.iter().map(move |p| (p, &**c)))
             .filter(|(p, _)| p.replica_nodes().any(|node| node == self.node))
             .map(|(p, c)| (p.id, c))
             .collect();

@@ -7,12 +7,15 @@
 //! If the caller needs the records of the hits, [`Replica::hit_records`] reads them from the searched view. The hits contain the
 //! positions of their rows, so that no lookup by key is necessary.
 
+mod batch;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_env::{clock, task};
+use flotilla_env::clock::{self, Instant};
+use flotilla_env::task;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
@@ -44,17 +47,21 @@ impl Replica {
     ) -> Result<PartitionSearchResult, ApiError> {
         let started = clock::now();
         let read = self.read_view(terms).await?;
-        let view = read.view.clone();
         let view_search = Arc::new(ViewSearch { read, spec: self.store.spec(), search });
-        let in_flight = match cache_key
-            .filter(|cache_key| self.query_cache.is_active() && cache_key.uses_spec(&view_search.spec))
-        {
+        self.search_view(view_search, cache_key, started).await
+    }
+
+    /// Runs a search that arrived at the time `started`.
+    async fn search_view(
+        &self,
+        view_search: Arc<ViewSearch>,
+        cache_key: Option<CacheKey>,
+        started: Instant,
+    ) -> Result<PartitionSearchResult, ApiError> {
+        let in_flight = match cache_key.filter(|cache_key| self.uses_cache(cache_key, &view_search)) {
             Some(cache_key) => match self.look_up_cache(&cache_key, &view_search).await {
                 CacheOutcome::Answered(result) => {
-                    self.resources.load().record_search(started.elapsed());
-                    self.sample_recall(view_search, &result);
-                    let cache_duration = Some(started.elapsed());
-                    return Ok(PartitionSearchResult { answer: result, view, cache_duration });
+                    return Ok(self.finish_search(view_search, result, started, true));
                 }
                 CacheOutcome::Compute(in_flight) => in_flight,
             },
@@ -80,9 +87,25 @@ impl Replica {
         if is_short {
             self.is_cold.store(result.plan.micros > COLD_SEARCH_MICROS, Ordering::Relaxed);
         }
-        self.resources.load().record_search(started.elapsed());
-        self.sample_recall(view_search, &result);
-        Ok(PartitionSearchResult { answer: result, view, cache_duration: None })
+        Ok(self.finish_search(view_search, result, started, false))
+    }
+
+    fn uses_cache(&self, cache_key: &CacheKey, view_search: &ViewSearch) -> bool {
+        self.query_cache.is_active() && cache_key.uses_spec(&view_search.spec)
+    }
+
+    /// Records the duration and the recall of a search.
+    fn finish_search(
+        &self,
+        view_search: Arc<ViewSearch>,
+        answer: Arc<SearchResult>,
+        started: Instant,
+        is_cached: bool,
+    ) -> PartitionSearchResult {
+        let (view, duration) = (view_search.read.view.clone(), started.elapsed());
+        self.resources.load().record_search(duration);
+        self.sample_recall(view_search, &answer);
+        PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) }
     }
 
     /// Returns the encoded records of the hits from `offset` on, in the searched state and in the order of the hits. Omits the
@@ -113,10 +136,7 @@ impl Replica {
 
     /// Looks up the result in the cache. If another caller is computing it, waits for that.
     async fn look_up_cache(&self, cache_key: &CacheKey, view_search: &ViewSearch) -> CacheOutcome {
-        let state = CachedState {
-            serial: view_search.read.view.serial(),
-            ownership_filter: view_search.read.ownership_filter.clone(),
-        };
+        let state = view_search.cached_state();
         loop {
             match self.query_cache.find(cache_key, &state) {
                 CacheLookup::Hit(result) => return CacheOutcome::Answered(result),
@@ -200,6 +220,10 @@ struct ViewSearch {
 }
 
 impl ViewSearch {
+    fn cached_state(&self) -> CachedState {
+        CachedState { serial: self.read.view.serial(), ownership_filter: self.read.ownership_filter.clone() }
+    }
+
     /// Whether the search is short. A request may search all partitions of the collection one after the other on the same thread, so
     /// the limit applies to all of them together.
     fn is_short(&self) -> bool {

@@ -74,7 +74,7 @@ pub fn placement(partitions: u64) -> PlacementMap {
         replacements: Default::default(),
         tenancy: None,
     };
-    PlacementMap { epoch: Epoch(1), collections: vec![collection], ..Default::default() }
+    PlacementMap { epoch: Epoch(1), collections: vec![collection.into()], ..Default::default() }
 }
 
 fn log_options() -> flotilla_log::Options {

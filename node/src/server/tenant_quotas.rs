@@ -165,7 +165,7 @@ mod tests {
         let node = |id| Node::new(NodeId(id), Uuid::from_u128(id.into()), "inproc");
         PlacementMap {
             nodes: (1..=3).map(node).collect(),
-            collections: vec![collection],
+            collections: vec![collection.into()],
             ..Default::default()
         }
     }

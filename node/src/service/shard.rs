@@ -1,45 +1,34 @@
 //! gRPC service for reads and writes of partitions. It is one file, because every method first resolves its target:
 //! partition, epoch and freshness.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::checked_records::CheckedRecords;
-use flotilla_proto::convert::{
-    aggregations_from_wire, check_search_effort, filter_from_wire, key_from_wire, placement_to_wire,
-    value_from_wire, vector_from_wire,
-};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::group::{GroupBy, group_size};
+use flotilla_proto::convert::{aggregations_from_wire, key_from_wire, placement_to_wire};
 use flotilla_proto::ids::{CollectionId, Epoch, PartitionId};
-use flotilla_proto::limits::{EXAMPLES_MAX, LAG_MS_MAX, LIMIT_DEFAULT, LIMIT_MAX, UNKNOWN_FIELDS_MAX};
+use flotilla_proto::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
 use flotilla_proto::order::OrderBy;
 use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionSpec, Hnsw, check_key_prefix, check_max, check_path};
+use flotilla_proto::schema::{CollectionSpec, check_key_prefix, check_max, check_path};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::shard::{self, shard_server};
 use flotilla_proto::v1;
-use flotilla_query::{Grouping, KeyRange, PartitionSearch, UnknownFields, candidates_per_hit};
-use flotilla_storage::vectors;
+use flotilla_query::{KeyRange, UnknownFields};
 use flotilla_trace::LatencyHistograms;
-use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use super::fulltext::{text_from_wire, text_stats_request_from_wire, text_stats_to_wire};
-use super::search_result::search_result_to_wire;
+use super::fulltext::{text_stats_request_from_wire, text_stats_to_wire};
+use super::read_request::{SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key};
 use super::write::{write_from_wire, written_to_wire};
 use super::{replace, time_left, with_timeout};
 use crate::machine::command::RequestId;
 use crate::meta::MetaGroup;
 use crate::partition::freshness::{Consistency, ReadFreshness};
-use crate::partition::query_cache::CacheKey;
 use crate::partition::registry::Registry;
-use crate::partition::{AggregateQuery, Ownership, ReadTerms, RecordParts, Replica, ScanQuery, ScanStart};
+use crate::partition::{AggregateQuery, Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
 
 /// Maximum time that a call waits for a newer map. After that, the caller should use another node.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -198,17 +187,6 @@ fn empty_status(partition: u64) -> shard::StatusResponse {
     shard::StatusResponse { status: Some(status), log_index: 0 }
 }
 
-pub(super) fn keys_from_wire(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> {
-    let convert = |(n, key): (usize, v1::Key)| {
-        key_from_wire("", Some(key)).map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
-    };
-    keys.into_iter().enumerate().map(convert).collect()
-}
-
-fn compiled(filter: Option<v1::Filter>, spec: &CollectionSpec) -> Result<Option<CompiledFilter>, Violation> {
-    filter.map(|filter| CompiledFilter::new(&filter_from_wire(filter)?, spec)).transpose()
-}
-
 /// Converts the order and the first position of a page.
 fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result<ScanStart, Violation> {
     let shard::ScanRequest { order_by, descending, after, after_position: after_place, key_prefix, .. } =
@@ -224,88 +202,6 @@ fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result
     }
     let order = OrderBy::new(&order_by, descending, spec)?;
     Ok(ScanStart::Field(order, Some(after_place).filter(|position| !position.is_empty())))
-}
-
-fn search_from_wire(
-    request: shard::SearchRequest,
-    spec: &CollectionSpec,
-) -> Result<PartitionSearch, Violation> {
-    let search = request.search.ok_or_else(|| Violation::new("search", "is missing"))?;
-    if search.recommend.is_some() {
-        return Err(Violation::new("search.recommend", "is only supported by routers"));
-    }
-    check_search_effort(&search)?;
-    let limit = search.limit.unwrap_or(LIMIT_DEFAULT);
-    if limit == 0 || limit > LIMIT_MAX {
-        return Err(Violation::range("limit", 1, LIMIT_MAX, limit));
-    }
-    check_max("without", "keys", EXAMPLES_MAX, request.without.len())?;
-    let without = request.without.into_iter().map(|key| key_from_wire("without", Some(key)));
-    let grouping = match search.group_by.as_str() {
-        "" => None,
-        field => Some(grouping_from_wire(field, search.group_size, limit, request.groups, spec)?),
-    };
-    let mut partition_search = PartitionSearch {
-        filter: compiled(search.filter, spec)?,
-        limit: limit as usize,
-        target_recall: search.target_recall,
-        oversampling: search.oversampling,
-        exact: search.exact,
-        excluded: without.collect::<Result<_, _>>()?,
-        grouping,
-        ..PartitionSearch::default()
-    };
-    if let Some(text) = &search.text {
-        partition_search.text = Some(text_from_wire(text, request.scoring, spec)?);
-        partition_search.max_distance = search.score_threshold.map(|score| -score);
-        return Ok(partition_search);
-    }
-    let (name, vector) = spec.vector(&search.vector_name)?;
-    let query = vector_from_wire("vector", search.vector)?;
-    vector.check_vector("vector", &query)?;
-    let ef = match (search.ef, vector.index.hnsw()) {
-        (0, Some(hnsw)) => hnsw.ef_search,
-        (0, None) => Hnsw::default().ef_search,
-        (ef, _) => ef,
-    };
-    Ok(PartitionSearch {
-        vector: name.to_owned(),
-        query: vectors::into_query(vector, query),
-        ef: ef as usize,
-        candidates_per_hit: if search.ef == 0 { candidates_per_hit(&vector.index) } else { 0 },
-        max_distance: search.score_threshold.map(|score| vector.max_distance(score)),
-        ..partition_search
-    })
-}
-
-/// Converts the grouping of a search. `only` contains the requested groups; if it is empty, the nearest groups are returned.
-fn grouping_from_wire(
-    field: &str,
-    size: u32,
-    limit: u32,
-    only: Vec<v1::Value>,
-    spec: &CollectionSpec,
-) -> Result<Grouping, Violation> {
-    let by = GroupBy::new(field, spec)?;
-    let size = group_size(size, limit)? as usize;
-    check_max("groups", "values", limit as usize, only.len())?;
-    let key = |value: v1::Value| {
-        let value = value_from_wire("groups", value)?;
-        by.key(&value)
-            .ok_or_else(|| Violation::new("groups", format!("{} cannot be a group", value.type_name())))
-    };
-    let only = only.into_iter().map(key).collect::<Result<BTreeSet<_>, Violation>>()?;
-    Ok(Grouping { by, size, only: (!only.is_empty()).then_some(only) })
-}
-
-/// Converts the parts of a record to return. Requested fields are returned even without `with_payload`.
-fn parts_from_wire(
-    with_payload: bool,
-    fields: &[String],
-    with_vectors: bool,
-) -> Result<RecordParts, Violation> {
-    let fields = Projection::new(fields)?;
-    Ok(RecordParts { payload: with_payload || fields.is_some(), fields, vectors: with_vectors })
 }
 
 fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::UnknownFieldsResponse {
@@ -356,28 +252,43 @@ impl shard_server::Shard for ShardService {
         let target = request.target.take();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
         let timer = self.start_timer("read", target.as_ref());
-        let view = request.view;
-        let (explain, offset, parts) = match &request.search {
-            Some(search) => {
-                let parts = parts_from_wire(search.with_payload, &search.fields, search.with_vectors)?;
-                (search.explain, search.offset as usize, parts)
-            }
-            None => Default::default(),
-        };
+        let (view, output) = (request.view, SearchOutput::of(&request)?);
         let response = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
-            let spec = replica.spec();
-            let encoded_bytes = request.encoded_len();
-            let search = Arc::new(search_from_wire(request, &spec)?);
-            let key = CacheKey::new(replica.id(), search.clone(), encoded_bytes, spec);
-            let terms = ReadTerms { at: view, fresh, owned: &owned };
-            let found = replica.search(search, Some(key), terms).await?;
-            let records = replica.hit_records(&found, offset, parts).await?;
-            Ok(search_result_to_wire(replica.id(), &found, records, explain))
+            let (search, key) = search_with_cache_key(request, &replica)?;
+            let found =
+                replica.search(search, Some(key), ReadTerms { at: view, fresh, owned: &owned }).await?;
+            output.response(&replica, &found).await
         })
         .await?;
         timer.record();
         Ok(Response::new(response))
+    }
+
+    async fn search_batch(
+        &self,
+        request: Request<shard::SearchBatchRequest>,
+    ) -> Result<Response<shard::SearchBatchResponse>, Status> {
+        let timeout = time_left(&request);
+        let shard::SearchBatchRequest { target, searches } = request.into_inner();
+        check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len())?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        let timers: Vec<_> = searches.iter().map(|_| self.start_timer("read", target.as_ref())).collect();
+        let outputs: Vec<SearchOutput> = searches.iter().map(SearchOutput::of).collect::<Result<_, _>>()?;
+        let responses = with_timeout(timeout, async {
+            let (replica, owned) = self.target(target, timeout).await?;
+            let searches = searches.into_iter().map(|request| search_with_cache_key(request, &replica));
+            let terms = ReadTerms { at: 0, fresh, owned: &owned };
+            let results = replica.search_batch(searches.collect::<Result<_, _>>()?, terms).await?;
+            let mut responses = Vec::with_capacity(results.len());
+            for (output, found) in outputs.into_iter().zip(&results) {
+                responses.push(output.response(&replica, found).await?);
+            }
+            Ok(responses)
+        })
+        .await?;
+        timers.into_iter().for_each(RequestTimer::record);
+        Ok(Response::new(shard::SearchBatchResponse { responses }))
     }
 
     async fn text_stats(

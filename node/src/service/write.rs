@@ -13,7 +13,7 @@ use flotilla_proto::schema::{check_max, check_ttl};
 use flotilla_proto::shard::{self, write_request::Command};
 use flotilla_proto::v1::{self, WriteMode};
 
-use super::shard::keys_from_wire;
+use super::read_request::keys_from_wire;
 use crate::machine::RejectedRecord;
 use crate::machine::command::WriteCondition;
 use crate::partition::{RecordBatch, WriteOperation, WriteResult};

@@ -125,6 +125,18 @@ pub struct TermCounts {
 /// Cost of testing one payload against a filter, in index values read.
 const ROW_COST: u64 = 64;
 
+/// Runs the requests one after the other.
+fn nearest_each(
+    segment: &(impl SegmentView + ?Sized),
+    requests: &[NearestQuery<'_>],
+) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
+    let nearest = |request: &NearestQuery<'_>| {
+        let mut stats = Stats::default();
+        Ok((segment.nearest(request, &mut stats)?, stats))
+    };
+    requests.iter().map(nearest).collect()
+}
+
 /// One segment as a view sees it: rows `0..rows()`, some of them live. Growing, frozen and sealed segments implement it with the
 /// same semantics.
 pub trait SegmentView: Send + Sync {
@@ -198,6 +210,11 @@ pub trait SegmentView: Send + Sync {
     }
     /// Returns the nearest live rows, ordered by distance, then row.
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault>;
+    /// Returns the result and the statistics of [`SegmentView::nearest`] for each request. A sealed segment overlaps the memory
+    /// accesses of graph searches.
+    fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
+        nearest_each(self, requests)
+    }
     /// Returns a number that identifies these rows uniquely in the partition; `None` while the segment still grows.
     fn identity(&self) -> Option<u64>;
     /// Whether searches by this vector can use an index instead of a scan.

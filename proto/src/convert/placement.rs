@@ -3,6 +3,7 @@
 use super::collection::{collection_from_wire, collection_to_wire};
 use super::tenant::{tenancy_from_wire, tenancy_to_wire};
 use crate::api_error::Violation;
+use crate::copy_on_write::CopyOnWrite;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::{
     CollectionPlacement, Node, NodeKind, NodeState, Partition, PlacementMap, Replacements, ReplicaChange,
@@ -140,15 +141,17 @@ pub fn map_to_wire(map: &PlacementMap) -> v1::PlacementMap {
     v1::PlacementMap {
         epoch: map.epoch.0,
         nodes: map.nodes.iter().map(node_to_wire).collect(),
-        collections: map.collections.iter().map(placement_to_wire).collect(),
+        collections: map.collections.iter().map(|placement| placement_to_wire(placement)).collect(),
         meta: map.meta.iter().map(|node| node.0).collect(),
     }
 }
 
 /// Converts the placement map.
 pub fn map_from_wire(map: v1::PlacementMap) -> Result<PlacementMap, Violation> {
-    let collections = map.collections.into_iter().map(placement_from_wire);
-    let mut collections: Vec<CollectionPlacement> = collections.collect::<Result<_, _>>()?;
+    let collections =
+        map.collections.into_iter().map(|placement| placement_from_wire(placement).map(Into::into));
+    let mut collections: Vec<CopyOnWrite<CollectionPlacement>> =
+        collections.collect::<Result<_, Violation>>()?;
     // The lookup by name requires this order.
     collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     Ok(PlacementMap {

@@ -3144,7 +3144,7 @@ pub struct PipelineRequest {
     /// timeout in milliseconds, from when the server starts this read; 0: the server's default
     #[prost(uint32, tag = "1")]
     pub timeout_ms: u32,
-    #[prost(oneof = "pipeline_request::Request", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "pipeline_request::Request", tags = "2, 3, 4, 5, 6, 7")]
     pub request: ::core::option::Option<pipeline_request::Request>,
 }
 /// Nested message and enum types in `PipelineRequest`.
@@ -3161,11 +3161,13 @@ pub mod pipeline_request {
         Aggregate(super::AggregateRequest),
         #[prost(message, tag = "6")]
         Search(super::SearchRequest),
+        #[prost(message, tag = "7")]
+        SearchBatch(super::SearchBatchRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PipelineResponse {
-    #[prost(oneof = "pipeline_response::Response", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "pipeline_response::Response", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub response: ::core::option::Option<pipeline_response::Response>,
 }
 /// Nested message and enum types in `PipelineResponse`.
@@ -3185,6 +3187,8 @@ pub mod pipeline_response {
         Aggregate(super::AggregateResponse),
         #[prost(message, tag = "6")]
         Search(super::SearchResponse),
+        #[prost(message, tag = "7")]
+        SearchBatch(super::SearchBatchResponse),
     }
 }
 /// The status that a separate call would have returned.

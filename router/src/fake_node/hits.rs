@@ -135,3 +135,18 @@ pub(super) fn text_stats(
     response.expansions = lists.into_iter().map(list).collect();
     response
 }
+
+/// Records the call, and then runs each search like a call of its own.
+pub(super) async fn search_batch(
+    node: &super::FakeNode,
+    request: tonic::Request<shard::SearchBatchRequest>,
+) -> Result<shard::SearchBatchResponse, tonic::Status> {
+    node.receive("search_batch", &request, request.get_ref().target.as_ref(), 0).await?;
+    let shard::SearchBatchRequest { target, searches } = request.into_inner();
+    let mut responses = Vec::new();
+    for search in searches {
+        let request = tonic::Request::new(shard::SearchRequest { target: target.clone(), ..search });
+        responses.push(shard::shard_server::Shard::search(node, request).await?.into_inner());
+    }
+    Ok(shard::SearchBatchResponse { responses })
+}

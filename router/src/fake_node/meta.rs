@@ -87,7 +87,7 @@ impl Meta for FakeNode {
         let collection = Some(collection_to_wire(&placement));
         self.change(true, |map| {
             map.epoch = epoch;
-            map.collections.push(placement);
+            map.collections.push(placement.into());
             map.collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
         });
         Ok(Response::new(v1::CreateCollectionResponse { collection }))

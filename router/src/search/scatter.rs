@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use tonic::Status;
 
 use super::plan::SearchPlan;
+use super::shared_calls::SharedCalls;
 use super::{PartitionHits, SearchState};
 use crate::coverage::PartitionResponse;
 use crate::fanout::{CallError, ReplicaSelector};
@@ -26,6 +27,19 @@ pub(super) async fn scatter(
             let message = call.request(message);
             async move { shard.search(message).await }
         })
+    })
+    .await
+}
+
+/// Like [`scatter`] without views, but shares the calls with other searches.
+pub(super) async fn scatter_shared(
+    context: ReadContext<'_>,
+    request: &shard::SearchRequest,
+    shared: &SharedCalls,
+) -> Result<Vec<Result<PartitionResponse<shard::SearchResponse>, Status>>, CallError> {
+    call_each_partition(context, None, |partition, _, replicas| {
+        context
+            .call_by("search", partition, replicas, move |client, call| shared.search(client, call, request))
     })
     .await
 }

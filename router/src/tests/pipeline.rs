@@ -45,6 +45,18 @@ fn count_of(collection: &str) -> v1::CountRequest {
 }
 
 #[tokio::test]
+async fn batch_of_searches_is_one_read() {
+    let mut harness = TestRouter::with_records(60).await;
+    let batch = v1::SearchBatchRequest { searches: (0..9).map(|n| nearest(n as f32, 3)).collect() };
+    let mut pipeline = OpenPipeline::new(&mut harness).await;
+    pipeline.send(0, Request::SearchBatch(v1::SearchBatchRequest::default())).await;
+    pipeline.send(0, Request::SearchBatch(batch.clone())).await;
+    assert_eq!(pipeline.failure().await.0, Code::InvalidArgument);
+    let expected = harness.search.search_batch(batch).await.unwrap().into_inner();
+    assert_eq!(pipeline.next_response().await, Response::SearchBatch(expected));
+}
+
+#[tokio::test]
 async fn pipelined_reads_are_answered_in_order() {
     let mut harness = TestRouter::with_records(60).await;
     let get = v1::GetRequest { collection: "vms".into(), keys: vec![key(7), key(3)], ..Default::default() };

@@ -1,8 +1,10 @@
 //! Several searches in one call.
 
+use flotilla_proto::api_error::ApiError;
 use tonic::{Code, Status};
 
 use super::*;
+use crate::fake_node::Fault;
 
 impl TestRouter {
     async fn search_batch(
@@ -43,4 +45,23 @@ async fn batch_fails_with_position_of_failed_search() {
         assert_eq!(error.code(), Code::InvalidArgument);
         assert!(error.message().contains(reason), "{error:?}");
     }
+}
+
+#[tokio::test]
+async fn searches_of_a_batch_share_calls_to_partitions() {
+    let mut harness = TestRouter::with_records(60).await;
+    let searches: Vec<v1::SearchRequest> = (0..16).map(|n| nearest(n as f32, 2)).collect();
+    let partitions = harness.fake.map().collections[0].partitions.len();
+    let responses = harness.search_batch(searches.clone()).await.unwrap();
+    // The fake node also records each search of a shared call.
+    let calls = |harness: &TestRouter| {
+        ["search_batch", "search"].map(|name| harness.fake.seen(name).len() / partitions)
+    };
+    assert_eq!(calls(&harness), [2, 16]);
+    harness.fake.fault("search_batch", Fault::Refuse(ApiError::Internal("too large".into())));
+    assert_eq!(
+        harness.search_batch(searches).await.unwrap(),
+        responses,
+        "after a failed call, each search has its own"
+    );
 }

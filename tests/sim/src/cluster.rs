@@ -75,6 +75,7 @@ impl SimulatedCluster {
             let member = Member {
                 name: name.clone(),
                 seeds: if index == 0 { vec![] } else { names[..plan.nodes].to_vec() },
+                is_alone: names.len() == 1,
                 is_replica: index >= plan.nodes,
                 ordinal: u32::try_from(index).ok().filter(|_| index < plan.nodes),
                 tuning: plan.node_settings.clone(),

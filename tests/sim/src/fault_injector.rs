@@ -188,7 +188,7 @@ impl<'a> FaultInjector<'a> {
 
     /// Returns another member.
     fn other(&self, index: usize, selector: usize) -> usize {
-        (index + 1 + selector / 7 % (self.members.len() - 1)) % self.members.len()
+        (index + 1 + selector / 7 % (self.members.len() - 1).max(1)) % self.members.len()
     }
 
     fn inject(&mut self, sim: &mut Sim<'_>, now: Duration, fault: Fault) {

@@ -29,6 +29,8 @@ pub struct Member {
     pub name: String,
     /// Members to join through. Empty for the node that bootstraps the cluster.
     pub seeds: Vec<String>,
+    /// Whether the node runs without a cluster.
+    pub is_alone: bool,
     /// Whether the node is learner-only.
     pub is_replica: bool,
     /// The ordinal among the shard nodes. Nodes with the highest ordinals leave first.
@@ -96,7 +98,7 @@ impl Member {
         let mut options = Options::new(self.folder().join("data"));
         self.tuning.apply(&mut options);
         options.address = format!("{}:{DATA}", self.name);
-        options.cluster = Some(ClusterOptions {
+        options.cluster = (!self.is_alone).then(|| ClusterOptions {
             peer_address: format!("{}:{PEERS}", self.name),
             seeds: self.seeds.iter().map(|name| format!("{name}:{PEERS}")).collect(),
             is_replica: self.is_replica,

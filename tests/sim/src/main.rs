@@ -117,11 +117,12 @@ fn main() -> ExitCode {
         report.injected.iter().map(|(kind, times)| format!("{kind:?} {times}")).collect();
     let verbs: Vec<String> = report.verbs.iter().map(|(verb, times)| format!("{verb} {times}")).collect();
     println!(
-        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} calls {} faults {}",
+        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} closed {} calls {} faults {}",
         report.trace,
         report.simulated.as_secs_f64(),
         report.healed.as_secs_f64(),
         report.hibernating_max,
+        report.closed_replicas,
         verbs.join(", "),
         faults.join(", ")
     );

@@ -87,6 +87,19 @@ pub const KINDS: [FaultKind; 23] = [
     FaultKind::ScaleIn,
 ];
 
+/// The faults that a node without other replicas must survive.
+const SINGLE_NODE_KINDS: [FaultKind; 9] = [
+    FaultKind::Kill,
+    FaultKind::KillDuringRecovery,
+    FaultKind::PowerCut,
+    FaultKind::TornPowerCut,
+    FaultKind::ResetConnections,
+    FaultKind::DiskFull,
+    FaultKind::SlowDisk,
+    FaultKind::ClockSkew,
+    FaultKind::AddPartitions,
+];
+
 /// Number of shard nodes that always remain.
 pub const NODES_MIN: u32 = 3;
 
@@ -150,6 +163,7 @@ impl NodeSettings {
 
     pub fn apply(&self, options: &mut Options) {
         options.threads = 1;
+        options.idle_interval = Duration::from_millis(self.heartbeat_ms / 4);
         options.raft.heartbeat_ms = self.heartbeat_ms;
         options.raft.entries_kept = self.entries_kept;
         options.raft.hibernate_after_ms = self.hibernate_after_ms;
@@ -172,7 +186,7 @@ impl NodeSettings {
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
-    /// Number of shard nodes: 3 or 5.
+    /// Number of shard nodes: 3 or 5, or 1 for a node that runs alone.
     pub nodes: usize,
     /// Number of learner-only nodes.
     pub learners: usize,
@@ -203,6 +217,9 @@ impl Plan {
         let mut rng = SmallRng::seed_from_u64(seed);
         let rng = &mut rng;
         let storm = Duration::from_millis(rng.random_range(3_000..=6_000));
+        if seed % 16 == 14 {
+            return Plan::of_single_node(seed, rng, storm);
+        }
         let nodes = if rng.random_bool(0.7) { 3 } else { 5 };
         Plan {
             seed,
@@ -216,9 +233,24 @@ impl Plan {
             storm,
             latency: Duration::from_millis(rng.random_range(1..=10)),
             node_settings: NodeSettings::random(rng),
-            faults: faults(rng, storm),
+            faults: faults(rng, &KINDS, storm),
             has_groups: rng.random(),
             has_rests: seed.is_multiple_of(2),
+        }
+    }
+
+    /// A node that runs alone opens its replicas on first use, and closes idle ones without records. It has many partitions and few
+    /// keys here, so that this happens often.
+    fn of_single_node(seed: u64, rng: &mut SmallRng, storm: Duration) -> Plan {
+        Plan {
+            partitions: rng.random_range(4..=12),
+            keys: rng.random_range(8..=20),
+            storm,
+            node_settings: NodeSettings::random(rng),
+            faults: faults(rng, &SINGLE_NODE_KINDS, storm),
+            has_groups: rng.random(),
+            has_rests: rng.random(),
+            ..Plan::without_faults(seed, 1)
         }
     }
 
@@ -256,8 +288,8 @@ impl Plan {
     }
 }
 
-fn faults(rng: &mut SmallRng, storm: Duration) -> Vec<Fault> {
-    let mut kinds = KINDS.to_vec();
+fn faults(rng: &mut SmallRng, kinds: &[FaultKind], storm: Duration) -> Vec<Fault> {
+    let mut kinds = kinds.to_vec();
     kinds.shuffle(rng);
     kinds.truncate(rng.random_range(1..=6));
     let mut faults = Vec::new();

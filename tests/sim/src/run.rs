@@ -27,6 +27,8 @@ pub struct Report {
     pub injected: BTreeMap<FaultKind, u64>,
     /// The largest number of replicas that hibernated at the same time during the faults.
     pub hibernating_max: u64,
+    /// How often a running node closed an idle replica during the faults.
+    pub closed_replicas: u64,
     /// Number of acknowledged calls per verb.
     pub verbs: BTreeMap<&'static str, u64>,
     /// Simulated time.
@@ -49,8 +51,9 @@ pub fn run(seed: u64) -> Report {
     let verdict = cluster.check_history(outcome);
     let verbs = cluster.recorder.update(|history| history.verbs());
     let hibernating_max = cluster.state.hibernating_max.load(Ordering::SeqCst);
+    let closed_replicas = cluster.state.closed_replicas.load(Ordering::SeqCst);
     let (trace, simulated) = (cluster.trace(), cluster.sim.elapsed());
-    Report { verdict, trace, injected, hibernating_max, verbs, simulated, healed }
+    Report { verdict, trace, injected, hibernating_max, closed_replicas, verbs, simulated, healed }
 }
 
 /// Injects the faults, then waits until the cluster has recovered.
@@ -65,12 +68,18 @@ fn inject_and_recover(
 ) -> Result<(), String> {
     tracing::info!(elapsed = ?sim.elapsed(), "the fault storm starts");
     let (begin, mut invariant_checker) = (sim.elapsed(), InvariantChecker::default());
+    let mut unused_before = BTreeMap::new();
     while sim.elapsed() - begin < plan.storm {
         fault_injector.step(sim, sim.elapsed() - begin);
         conditions::step(sim);
         invariant_checker.check(registry, |name| fault_injector.has_disk_errors(name))?;
         let hibernating: u64 = registry.running().iter().map(|(.., node)| node.hibernating_replicas()).sum();
         state.hibernating_max.fetch_max(hibernating, Ordering::SeqCst);
+        for (name, process, node) in registry.running().into_iter().filter(|_| plan.nodes == 1) {
+            let unused = node.unused_replicas();
+            let before = unused_before.insert((name, process), unused).unwrap_or(unused);
+            state.closed_replicas.fetch_add(unused.saturating_sub(before) as u64, Ordering::SeqCst);
+        }
     }
     let faults_end = sim.elapsed();
     fault_injector.end_all(sim, faults_end - begin);

@@ -45,6 +45,8 @@ pub struct RunState {
     pub is_planning: AtomicBool,
     /// The largest number of replicas that hibernated at the same time.
     pub hibernating_max: AtomicU64,
+    /// How often a running node closed an idle replica.
+    pub closed_replicas: AtomicU64,
     /// The results of completed requests.
     pub applied: Mutex<Vec<String>>,
 }
@@ -146,7 +148,7 @@ async fn set_up(plan: &Plan, state: &RunState, routers: &[Api]) {
 async fn create_collections(plan: &Plan, router: &Api) -> Result<(), Status> {
     let groups = plan.has_groups.then(|| load::group_collection(GROUPS, GROUP_PARTITIONS));
     for spec in [load::collection(COLLECTION, plan.partitions)].into_iter().chain(groups) {
-        let spec = v1::CollectionSpec { replication_factor: 3, ..spec };
+        let spec = v1::CollectionSpec { replication_factor: plan.nodes.min(3) as u32, ..spec };
         match router.create(v1::CreateCollectionRequest { spec: Some(spec) }).await {
             Err(error) if error.code() != tonic::Code::AlreadyExists => return Err(error),
             _ => {}

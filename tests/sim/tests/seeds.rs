@@ -59,16 +59,30 @@ fn seed_run_is_deterministic() {
     }
 }
 
+/// Runs a seed, and returns the number after `name` in its report.
+fn reported_count(seed: u32, name: &str) -> u64 {
+    let (is_success, output) = sim(&["--seed", &seed.to_string()]);
+    assert!(is_success, "{output}");
+    let count = output.split_whitespace().skip_while(|word| *word != name).nth(1);
+    count.and_then(|count| count.parse().ok()).unwrap_or_default()
+}
+
 #[test]
 fn partitions_hibernate_between_calls() {
-    let hibernating = |seed: u32| {
-        let (is_success, output) = sim(&["--seed", &seed.to_string()]);
-        assert!(is_success, "{output}");
-        let count = output.split_whitespace().skip_while(|word| *word != "hibernating").nth(1);
-        count.and_then(|count| count.parse::<u64>().ok()).expect("a number")
-    };
     // Not every run has time for it: the heartbeat interval and the faults differ.
-    assert!((2..=20).step_by(2).any(|seed| hibernating(seed) >= 3), "no partition hibernates");
+    assert!(
+        (2..=20).step_by(2).any(|seed| reported_count(seed, "hibernating") >= 3),
+        "no partition hibernates"
+    );
+}
+
+#[test]
+fn single_node_closes_and_reopens_idle_replicas() {
+    // There are at most 16 partitions, so some of them were closed again after a request had opened them.
+    assert!(
+        (14..200).step_by(16).any(|seed| reported_count(seed, "closed") > 20),
+        "few replicas were closed"
+    );
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Beam {
     }
 
     #[inline]
-    fn offer(&mut self, vertex: u32, distance: u32) {
+    pub(super) fn offer(&mut self, vertex: u32, distance: u32) {
         let new = entry(vertex, distance);
         if self.entries.len() < self.width {
             self.entries.push(new);
@@ -58,7 +58,7 @@ impl Beam {
 
     /// New vertices must be nearer than this distance.
     #[inline]
-    fn bound(&self) -> f32 {
+    pub(super) fn bound(&self) -> f32 {
         match self.entries.last() {
             Some(last) if self.entries.len() >= self.width => from_ordered(parts(*last).1),
             _ => f32::INFINITY,
@@ -104,6 +104,37 @@ pub(super) struct Scratch {
 }
 
 impl Scratch {
+    /// Starts a search of `layer`, with the parameters of [`Scratch::search_layer`].
+    #[inline]
+    pub(super) fn start<L: Layer, M: QueryDistance>(
+        &mut self,
+        layer: &L,
+        probe: &mut M,
+        starts: &[u32],
+        width: usize,
+        excluded: &[u32],
+    ) {
+        self.visited.start(layer.len());
+        excluded.iter().for_each(|vertex| _ = self.visited.first(*vertex));
+        self.beam.start(width);
+        for start in starts {
+            if self.visited.first(*start) {
+                self.beam.offer(*start, probe.one(layer.row(*start)));
+            }
+        }
+    }
+
+    /// Stores up to `count` of the nearest unexpanded vertices in `expanding`.
+    #[inline]
+    pub(super) fn select_vertices(&mut self, count: usize) {
+        self.expanding.clear();
+        while self.expanding.len() < count
+            && let Some(vertex) = self.beam.next()
+        {
+            self.expanding.push(vertex);
+        }
+    }
+
     /// Searches `layer` from `starts` and leaves the `width` nearest vertices in the beam. It skips the vertices `excluded`.
     /// Returns the number of expanded vertices.
     pub(super) fn search_layer<L: Layer, M: QueryDistance>(
@@ -114,22 +145,10 @@ impl Scratch {
         width: usize,
         excluded: &[u32],
     ) -> u64 {
-        self.visited.start(layer.len());
-        excluded.iter().for_each(|vertex| _ = self.visited.first(*vertex));
-        self.beam.start(width);
-        for start in starts {
-            if self.visited.first(*start) {
-                self.beam.offer(*start, probe.one(layer.row(*start)));
-            }
-        }
+        self.start(layer, probe, starts, width, excluded);
         let mut expanded = 0;
         loop {
-            self.expanding.clear();
-            while self.expanding.len() < M::EXPAND_BATCH
-                && let Some(vertex) = self.beam.next()
-            {
-                self.expanding.push(vertex);
-            }
+            self.select_vertices(M::EXPAND_BATCH);
             if self.expanding.is_empty() {
                 return expanded;
             }

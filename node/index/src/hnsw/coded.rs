@@ -20,6 +20,39 @@ impl<'a> ScalarProbe<'a> {
     pub(super) fn new(codes: &'a Codes, query: &'a ScalarQuery<'a>) -> Self {
         Self { links: codes.link_sketches(), query, distances: 0 }
     }
+
+    /// Stores the unvisited links of `vertices` that may be nearer than `bound` in `fresh`, and prefetches their codes.
+    #[inline]
+    pub(super) fn select_links(
+        &self,
+        vertices: &[u32],
+        bound: f32,
+        visited: &mut Visited,
+        fresh: &mut Vec<u32>,
+    ) {
+        fresh.clear();
+        for block in vertices.iter().flat_map(|vertex| self.links.blocks_of(*vertex)) {
+            let mut mask = self.query.links_within(&block, bound);
+            while mask != 0 {
+                let link = block.links[mask.trailing_zeros() as usize];
+                mask &= mask - 1;
+                if visited.first(link) {
+                    self.query.prefetch(link);
+                    fresh.push(link);
+                }
+            }
+        }
+    }
+
+    /// Passes each of the vertices `fresh` to `found`, with its distance.
+    #[inline]
+    pub(super) fn measure(&mut self, fresh: &[u32], mut found: impl FnMut(u32, u32)) {
+        let (fours, rest) = fresh.as_chunks::<4>();
+        for four in fours {
+            four.iter().zip(self.four(*four)).for_each(|(vertex, distance)| found(*vertex, distance));
+        }
+        rest.iter().for_each(|vertex| found(*vertex, self.one(*vertex)));
+    }
 }
 
 impl QueryDistance for ScalarProbe<'_> {
@@ -52,25 +85,10 @@ impl QueryDistance for ScalarProbe<'_> {
         bound: f32,
         visited: &mut Visited,
         fresh: &mut Vec<u32>,
-        mut found: impl FnMut(u32, u32),
+        found: impl FnMut(u32, u32),
     ) {
-        fresh.clear();
-        for block in vertices.iter().flat_map(|vertex| self.links.blocks_of(*vertex)) {
-            let mut mask = self.query.links_within(&block, bound);
-            while mask != 0 {
-                let link = block.links[mask.trailing_zeros() as usize];
-                mask &= mask - 1;
-                if visited.first(link) {
-                    self.query.prefetch(link);
-                    fresh.push(link);
-                }
-            }
-        }
-        let (fours, rest) = fresh.as_chunks::<4>();
-        for four in fours {
-            four.iter().zip(self.four(*four)).for_each(|(vertex, distance)| found(*vertex, distance));
-        }
-        rest.iter().for_each(|vertex| found(*vertex, self.one(*vertex)));
+        self.select_links(vertices, bound, visited, fresh);
+        self.measure(fresh, found);
     }
 
     #[inline]

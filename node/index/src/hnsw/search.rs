@@ -10,7 +10,7 @@ use super::super::codes::CodeKind;
 use super::super::codes::scan::{CodeScan, ERROR_FACTOR, rerank_count};
 use super::super::neighbor::from_ordered;
 use super::super::row_filter::is_live;
-use super::super::{Codes, Duplicates, Effort, Neighbor, RowFilter, Stats, VectorQuery};
+use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorQuery};
 use super::beam::Scratch;
 use super::coded::{ProductProbe, ScalarProbe, SketchProbe};
 use super::format::{FrozenLayer, Graph, GraphView};
@@ -25,11 +25,11 @@ pub(super) struct ScratchPool(Mutex<Vec<Scratch>>);
 impl ScratchPool {
     const KEPT_MAX: usize = 16;
 
-    fn take(&self) -> Scratch {
+    pub(super) fn take(&self) -> Scratch {
         self.0.lock().pop().unwrap_or_default()
     }
 
-    fn put_back(&self, scratch: Scratch) {
+    pub(super) fn put_back(&self, scratch: Scratch) {
         let mut pool = self.0.lock();
         if pool.len() < Self::KEPT_MAX {
             pool.push(scratch);
@@ -94,7 +94,20 @@ impl Graph {
             }
         };
         stats.distances += distances;
-        if near_copies::fill_beam(query, &found) {
+        self.rerank(&IndexSearch { query: *query, k, effort }, codes, &found, stats)
+    }
+
+    /// Returns the result of a search with codes. `found` contains the rows and distances of its candidates, nearest first.
+    pub(super) fn rerank(
+        &self,
+        search: &IndexSearch<'_>,
+        codes: &Codes,
+        found: &[(u32, u32)],
+        stats: &mut Stats,
+    ) -> Vec<Neighbor> {
+        let IndexSearch { ref query, k, effort } = *search;
+        if near_copies::fill_beam(query, found) {
+            let (len, filter) = (query.rows.len().min(codes.len()), query.filter);
             let (duplicates, rerank_count) = (Duplicates::default(), effort.rerank_count);
             let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
             return scan.scan_rows(self.accepted_vertices(len, filter), stats);
@@ -152,12 +165,16 @@ impl Graph {
 }
 
 /// Returns the number of candidates that a search for `k` rows keeps.
-fn width(k: usize, ef: usize) -> usize {
+pub(super) fn width(k: usize, ef: usize) -> usize {
     if k == 0 { 0 } else { ef.max(k) }
 }
 
 /// Descends through the upper layers and returns the row where the search of layer 0 starts.
-fn descend_to_bottom<M: QueryDistance>(view: &GraphView<'_>, probe: &mut M, fresh: &mut Vec<u32>) -> u32 {
+pub(super) fn descend_to_bottom<M: QueryDistance>(
+    view: &GraphView<'_>,
+    probe: &mut M,
+    fresh: &mut Vec<u32>,
+) -> u32 {
     let mut vertex = view.entry();
     for number in (1..view.layers()).rev() {
         let layer = view.layer(number);

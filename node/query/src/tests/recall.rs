@@ -254,24 +254,56 @@ fn measure_partitions(fixtures: &[RecallFixture], queries: &[Vec<f32>]) -> (f64,
 
 #[test]
 fn partitions_share_the_candidates() {
-    const PARTITIONS: u64 = 4;
-    let dirs: Vec<tempfile::TempDir> = (0..PARTITIONS).map(|_| tempfile::tempdir().unwrap()).collect();
-    let open = |(partition, dir): (u64, &tempfile::TempDir)| {
-        let mut fixture = RecallFixture::new(dir.path(), graph(None));
-        fixture.write((0..8_000).filter(|n| ((n * 2_654_435_761) >> 16) % PARTITIONS == partition));
-        fixture.settle();
-        fixture
-    };
-    let mut fixtures: Vec<RecallFixture> = (0..).zip(&dirs).map(open).collect();
     let queries = queries(0..1_000);
-    let separate = measure_partitions(&fixtures, &queries);
-    for fixture in &mut fixtures {
-        let spec = CollectionSpec { partitions: PARTITIONS as u32, ..(*fixture.spec).clone() };
-        fixture.spec = Arc::new(spec);
+    let [one, four, sixteen] = [1, 4, 16].map(|partitions: u64| {
+        let dirs: Vec<tempfile::TempDir> = (0..partitions).map(|_| tempfile::tempdir().unwrap()).collect();
+        let open = |(partition, dir): (u64, &tempfile::TempDir)| {
+            let mut fixture = RecallFixture::new(dir.path(), graph(Some(Quantization::Scalar)));
+            // Few large clusters, in which a graph search misses some records.
+            let keys = (0..32_000).filter(|n| ((n * 2_654_435_761) >> 16) % partitions == partition);
+            fixture.write(keys.map(|n| n * 10));
+            fixture.settle();
+            fixture.spec =
+                Arc::new(CollectionSpec { partitions: partitions as u32, ..(*fixture.spec).clone() });
+            fixture
+        };
+        let fixtures: Vec<RecallFixture> = (0..).zip(&dirs).map(open).collect();
+        measure_partitions(&fixtures, &queries)
+    });
+    println!("recall and distances with 1, 4 and 16 partitions: {one:?} {four:?} {sixteen:?}");
+    for ((recall, distances), ratio_max) in [(four, 1.6), (sixteen, 4.0)] {
+        assert!(recall >= one.0 - 0.005, "recall {recall} instead of {}", one.0);
+        assert!(distances as f64 <= one.1 as f64 * ratio_max, "{distances} distances instead of {}", one.1);
     }
-    let shared = measure_partitions(&fixtures, &queries);
-    assert!(shared.0 >= separate.0 - 0.01, "recall {} instead of {}", shared.0, separate.0);
-    assert!(shared.1 * 10 < separate.1 * 9, "{} distances instead of {}", shared.1, separate.1);
+}
+
+#[test]
+fn batch_returns_the_results_of_single_searches() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = RecallFixture::new(dir.path(), graph(Some(Quantization::Scalar)));
+    fixture.write(0..8_000);
+    fixture.settle();
+    fixture.write(8_000..8_100);
+    let filter = fixture.below("anywhere", 0.5);
+    let searches = queries(0..100).into_iter().enumerate().map(|(n, query)| PartitionSearch {
+        limit: n,
+        ef: 10 + n,
+        exact: n == 7,
+        excluded: if n == 4 { vec![Key::Number(1)] } else { Vec::new() },
+        ..new_search(&query, (n % 5 == 3).then_some(&filter))
+    });
+    let searches: Vec<PartitionSearch> = searches.collect();
+    for deleted in [0..0, 0..50] {
+        fixture.delete(deleted);
+        let view = fixture.store.view();
+        let segments: Vec<&dyn SegmentView> = view.segments().collect();
+        let batch: Vec<&PartitionSearch> = searches.iter().collect();
+        // Repeated filters have other plans than new ones.
+        searches.iter().for_each(|search| drop(fixture.search(search)));
+        let results = crate::search_batch(&segments, &fixture.spec, &batch, &|| false).unwrap();
+        assert_eq!(results[1].plan.step_names(), "graph,exact");
+        assert_eq!(results, searches.iter().map(|search| fixture.search(search)).collect::<Vec<_>>());
+    }
 }
 
 #[test]

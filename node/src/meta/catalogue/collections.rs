@@ -35,8 +35,8 @@ impl Catalogue {
         let (slot_move, replacements) = (None, Default::default());
         let placement =
             CollectionPlacement { id, spec, epoch, partitions, slots, slot_move, replacements, tenancy };
-        self.map.collections.push(placement.clone());
-        self.map.collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+        let position = self.map.collections.partition_point(|other| other.spec.name < placement.spec.name);
+        self.map.collections.insert(position, placement.clone().into());
         Ok(Outcome::Placement(placement))
     }
 
@@ -105,7 +105,7 @@ impl Catalogue {
         }
         spec.check()?;
         let epoch = self.next_epoch();
-        let placement = &mut self.map.collections[index];
+        let placement = &mut *self.map.collections[index];
         placement.spec = spec;
         placement.epoch = epoch;
         // Open replacements have staged records for the former schema.
@@ -154,7 +154,7 @@ impl Catalogue {
         spec.check()?;
         let added = self.new_partitions(partitions - current, replication_factor, alive)?;
         let epoch = self.next_epoch();
-        let placement = &mut self.map.collections[index];
+        let placement = &mut *self.map.collections[index];
         placement.partitions.extend(added);
         if has_splits {
             placement.replacements.open.clear();

@@ -65,7 +65,7 @@ impl Catalogue {
         self.map.nodes.sort_by_key(|node| node.id);
         let epoch = self.next_epoch();
         if is_learner {
-            for collection in &mut self.map.collections {
+            for collection in self.map.collections.iter_mut().map(|collection| &mut **collection) {
                 for partition in &mut collection.partitions {
                     if !partition.learners.contains(&id) {
                         partition.learners.push(id);
@@ -113,7 +113,7 @@ impl Catalogue {
         self.removed_nodes.insert(uuid, node);
         self.scaling.node_left(node);
         let epoch = self.next_epoch();
-        for collection in &mut self.map.collections {
+        for collection in self.map.collections.iter_mut().map(|collection| &mut **collection) {
             for partition in &mut collection.partitions {
                 if partition.learners.contains(&node) {
                     partition.learners.retain(|learner| *learner != node);

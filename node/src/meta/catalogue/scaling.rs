@@ -185,7 +185,7 @@ mod tests {
         let partition = |(n, nodes): (usize, &&[u64])| {
             Partition::new(PartitionId(n as u64 + 1), nodes.iter().map(|id| NodeId(*id)).collect())
         };
-        catalogue.map.collections.push(CollectionPlacement {
+        let placement = CollectionPlacement {
             id: Uuid::nil(),
             spec: CollectionSpec::default(),
             epoch: Epoch(1),
@@ -194,7 +194,8 @@ mod tests {
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
-        });
+        };
+        catalogue.map.collections.push(placement.into());
         catalogue
     }
 

@@ -22,7 +22,7 @@ fn map(nodes: u64, partitions: &[&[u64]]) -> PlacementMap {
         replacements: Default::default(),
         tenancy: None,
     };
-    PlacementMap { nodes, collections: vec![collection], ..Default::default() }
+    PlacementMap { nodes, collections: vec![collection.into()], ..Default::default() }
 }
 
 fn plan_input(map: &PlacementMap) -> PlanInput {

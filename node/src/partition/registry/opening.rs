@@ -3,7 +3,7 @@
 //! A node that runs alone opens no replica without need. New partitions cost nothing until the first request: they have no
 //! files, no log entries and no Raft group. After a restart, requests open the replicas that they use, and the node opens the
 //! others with data in the background ([`Registry::open_used`]): it must delete their expired records and check their files.
-//! A replica without records is closed again when no request has used it for [`IDLE_INTERVAL`] to twice that time.
+//! A replica without records is closed again when no request has used it for one to two idle intervals.
 //!
 //! Members of a cluster open all their replicas immediately, because other nodes may need their votes.
 
@@ -22,9 +22,6 @@ use crate::partition::Replica;
 
 /// Maximum time that the start of a node waits for its replicas with data.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Interval between two searches for idle replicas.
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A replica that is not open.
 #[derive(Clone)]
@@ -63,7 +60,6 @@ impl Registry {
                 collection.partitions.iter().for_each(|partition| self.open_closed(partition.id));
                 continue;
             }
-            let mut shared_placement = None;
             for id in collection.partitions.iter().map(|partition| partition.id) {
                 if !is_outdated(self.replicas.read().get(&id), collection) {
                     continue;
@@ -74,7 +70,7 @@ impl Registry {
                     continue;
                 }
                 let has_no_files = !fs::exists(&folder).unwrap_or(true) && !self.lanes.has_group(id.0);
-                let placement = shared_placement.get_or_insert_with(|| Arc::new(collection.clone())).clone();
+                let placement = collection.share();
                 let mut replicas = self.replicas.write();
                 let is_unused = match replicas.get(&id) {
                     None => has_no_files,
@@ -163,6 +159,7 @@ impl Registry {
     pub async fn start_on_use_task(
         self: &Arc<Registry>,
         maps: watch::Receiver<Arc<PlacementMap>>,
+        idle_interval: Duration,
     ) -> task::JoinHandle<()> {
         let registry = self.clone();
         let (opened, are_open) = oneshot::channel();
@@ -170,7 +167,7 @@ impl Registry {
             registry.open_used().await;
             // The start may no longer wait for it.
             let _ = opened.send(());
-            registry.close_idle(&maps).await;
+            registry.close_idle(&maps, idle_interval).await;
         });
         let _ = tokio::time::timeout(START_TIMEOUT, are_open).await;
         task
@@ -185,9 +182,9 @@ impl Registry {
     }
 
     /// Repeatedly closes idle replicas without records. Never returns.
-    async fn close_idle(&self, maps: &watch::Receiver<Arc<PlacementMap>>) {
+    async fn close_idle(&self, maps: &watch::Receiver<Arc<PlacementMap>>, interval: Duration) {
         loop {
-            clock::sleep(IDLE_INTERVAL).await;
+            clock::sleep(interval).await;
             for replica in self.serving().into_iter().filter(|replica| !replica.take_was_used()) {
                 if replica.is_empty_and_quiet() {
                     self.close(&replica, maps).await;

@@ -41,7 +41,7 @@ impl Registry {
                     && (self.is_quarantined(partition.id) || is_on_other_nodes())
             };
             let partitions = collection.partitions.iter().filter(is_departing);
-            departing.extend(partitions.map(|partition| (collection, partition)));
+            departing.extend(partitions.map(|partition| (&**collection, partition)));
         }
         let some_remain = AtomicBool::new(false);
         let remove = |(collection, partition)| {

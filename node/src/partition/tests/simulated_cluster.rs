@@ -181,7 +181,7 @@ impl SimulatedCluster {
             replacements: Default::default(),
             tenancy: None,
         };
-        let map = PlacementMap { epoch: Epoch(1), collections: vec![placement], ..Default::default() };
+        let map = PlacementMap { epoch: Epoch(1), collections: vec![placement.into()], ..Default::default() };
         let partitions = (1..=3).map(|id| SimulatedPartition::new(id, &spec, &map)).collect();
         Arc::new(SimulatedCluster {
             rng: Mutex::new(SmallRng::seed_from_u64(seed)),

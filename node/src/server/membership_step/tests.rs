@@ -145,7 +145,7 @@ impl MetaGroupModel {
             node
         };
         catalogue.map.nodes = (1..=NODES).map(node).collect();
-        catalogue.map.collections.push(CollectionPlacement {
+        let placement = CollectionPlacement {
             id: uuid::Uuid::nil(),
             spec: CollectionSpec::default(),
             epoch: Epoch(1),
@@ -154,7 +154,8 @@ impl MetaGroupModel {
             slot_move: None,
             replacements: Default::default(),
             tenancy: None,
-        });
+        };
+        catalogue.map.collections.push(placement.into());
         let stopped = BTreeSet::new();
         MetaGroupModel { catalogue, members: members(&[1, 2, 3], &[4]), leader: NodeId(1), stopped }
     }

@@ -21,6 +21,9 @@ use super::super::Fault;
 use super::VerifyMode;
 use super::block_checksums::{BlockChecksums, BlockVerifier};
 
+/// Size of the buffer of a file that is written. With 8 KiB, the system calls took 12 % of the CPU time of a node under writes.
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
+
 /// A folder with tantivy files.
 #[derive(Clone, Debug)]
 pub(super) struct TantivyFolder {
@@ -181,7 +184,10 @@ impl Directory for TantivyFolder {
     fn open_write(&self, path: &Path) -> Result<WritePtr, OpenWriteError> {
         let opened = self.refuse_if_sealed().and_then(|()| fs::create_new(&self.dir.join(path)));
         match note_disk_full(&self.disk_full, opened) {
-            Ok(file) => Ok(BufWriter::new(Box::new(TantivyFile { file, disk_full: self.disk_full.clone() }))),
+            Ok(file) => {
+                let file = TantivyFile { file, disk_full: self.disk_full.clone() };
+                Ok(BufWriter::with_capacity(WRITE_BUFFER_BYTES, Box::new(file)))
+            }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(OpenWriteError::FileAlreadyExists(path.to_owned()))
             }

@@ -4,7 +4,7 @@ use std::collections::hash_map::Entry;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{
-    AnyIndex, Bitset, Effort, InvertedIndex, Neighbor, RowFilter, RowLists, Rows, Stats, TopK,
+    AnyIndex, Bitset, Effort, IndexSearch, InvertedIndex, Neighbor, RowFilter, RowLists, Rows, Stats, TopK,
     VectorIndex as _, VectorQuery,
 };
 use flotilla_proto::filter::CompiledFilter;
@@ -151,6 +151,29 @@ impl SealedView {
             }
         };
         Some(found.into_iter().map(|neighbor| column.in_segment(neighbor, 0)).collect())
+    }
+
+    /// Runs graph searches together. Returns `None` unless all of them use the same graph and accept all of its rows.
+    fn search_graph_batch(&self, requests: &[NearestQuery<'_>]) -> Option<Vec<(Vec<Neighbor>, Stats)>> {
+        let vector = requests.first()?.vector;
+        let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
+        let ((_, graph), column) = (self.sealed.graphs[ordinal].as_ref()?, self.sealed.column(ordinal)?);
+        if column.ends.is_some() || column.slot_rows.is_some() || self.live != self.sealed.rows() {
+            return None;
+        }
+        let searches = requests.iter().map(|request| match request.method {
+            Method::Graph { ef: width } if request.vector == vector && request.rows.is_none() => {
+                let query = VectorQuery::new(column.rows, column.distance, request.query);
+                let effort = Effort { width, rerank_count: request.rerank_count };
+                Some(IndexSearch { query, k: request.limit, effort })
+            }
+            _ => None,
+        });
+        let mut results = graph.search_batch(&searches.collect::<Option<Vec<_>>>()?);
+        for neighbor in results.iter_mut().flat_map(|(found, _)| found) {
+            *neighbor = column.in_segment(*neighbor, 0);
+        }
+        Some(results)
     }
 }
 
@@ -396,6 +419,10 @@ impl SegmentView for SealedView {
             column.scan(request.query, &visibility, &mut top, stats);
         }
         Ok(top.into_sorted())
+    }
+
+    fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
+        self.search_graph_batch(requests).map_or_else(|| crate::nearest_each(self, requests), Ok)
     }
 
     fn identity(&self) -> Option<u64> {

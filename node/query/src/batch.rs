@@ -1,0 +1,71 @@
+//! Several searches in one pass over the segments. Each has the same result and plan as alone.
+
+use flotilla_proto::schema::CollectionSpec;
+use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
+
+use super::plan::SegmentPlan;
+use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute};
+
+/// Returns the result of [`search`](crate::search) for each of `searches`. All of them search a segment before any searches the
+/// next one, and the graph searches without a filter overlap their memory accesses. Grouped searches need several passes, so they
+/// run alone.
+///
+/// # Errors
+/// As for a single search. The first error ends all searches.
+pub fn search_batch(
+    segments: &[&dyn SegmentView],
+    spec: &CollectionSpec,
+    searches: &[&PartitionSearch],
+    cancelled: &dyn Fn() -> bool,
+) -> Result<Vec<SearchResult>, Fault> {
+    let filters =
+        searches.iter().map(|search| Some(RoundFilter::new(search.filter.as_ref()?, segments.len())));
+    let filters: Vec<Option<RoundFilter<'_>>> = filters.collect();
+    let rounds = searches.iter().zip(&filters).map(|(search, filter)| {
+        let round = search.grouping.is_none().then(|| SearchRound::new(search, filter.as_ref()))?;
+        RunningRound::start(segments, spec, round)
+    });
+    let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();
+    for (number, segment) in segments.iter().enumerate() {
+        if cancelled() {
+            return Err(Fault::Cancelled);
+        }
+        search_segment(number, *segment, rounds.iter_mut().flatten().collect())?;
+    }
+    let finish = |(round, search): (Option<RunningRound<'_>>, &&PartitionSearch)| {
+        let Some(round) = round else { return super::search(segments, spec, search, cancelled) };
+        let (hits, plan) = round.finish(segments, cancelled)?;
+        Ok(SearchResult { hits, plan, ..SearchResult::default() })
+    };
+    rounds.into_iter().zip(searches).map(finish).collect()
+}
+
+/// Adds the hits of the segment at position `number` to all rounds.
+fn search_segment(
+    number: usize,
+    segment: &dyn SegmentView,
+    rounds: Vec<&mut RunningRound<'_>>,
+) -> Result<(), Fault> {
+    let requests: Vec<Option<NearestQuery<'_>>> = rounds
+        .iter()
+        .map(|running| execute::graph_request(segment, &running.round, &running.query))
+        .collect();
+    let methods: Vec<Option<Method>> =
+        requests.iter().map(|request| Some(request.as_ref()?.method)).collect();
+    let requests: Vec<NearestQuery<'_>> = requests.into_iter().flatten().collect();
+    let mut results = segment.nearest_batch(&requests)?.into_iter();
+    for (running, method) in rounds.into_iter().zip(methods) {
+        let hits_min = running.round.limit.min(segment.live() as usize);
+        match (method, method.and_then(|_| results.next())) {
+            (Some(Method::Graph { ef }), Some((found, stats))) if found.len() >= hits_min => {
+                running.plan.steps.push(SegmentPlan::Graph { ef });
+                running.plan.distances += stats.distances;
+                running.plan.visited += stats.visited;
+                running.merge.add(number, found);
+            }
+            // This includes graph searches with too few hits, which must be repeated exactly.
+            _ => running.search_segment(number, segment)?,
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! Converts and checks the parts of read requests: keys, filters, searches, and the requested parts of records.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::convert::{
+    check_search_effort, filter_from_wire, key_from_wire, value_from_wire, vector_from_wire,
+};
+use flotilla_proto::filter::CompiledFilter;
+use flotilla_proto::group::{GroupBy, group_size};
+use flotilla_proto::limits::{EXAMPLES_MAX, LIMIT_DEFAULT, LIMIT_MAX};
+use flotilla_proto::projection::Projection;
+use flotilla_proto::record::Key;
+use flotilla_proto::schema::{CollectionSpec, Hnsw, check_max};
+use flotilla_proto::{shard, v1};
+use flotilla_query::{Grouping, PartitionSearch, candidates_per_hit};
+use flotilla_storage::vectors;
+use prost::Message as _;
+
+use super::fulltext::text_from_wire;
+use super::search_result::search_result_to_wire;
+use crate::partition::query_cache::CacheKey;
+use crate::partition::{PartitionSearchResult, RecordParts, Replica};
+
+/// The requested content of the response to a search, besides its hits.
+#[derive(Default)]
+pub(super) struct SearchOutput {
+    explain: bool,
+    /// Number of hits without records.
+    offset: usize,
+    parts: RecordParts,
+}
+
+impl SearchOutput {
+    pub(super) fn of(request: &shard::SearchRequest) -> Result<SearchOutput, Violation> {
+        let Some(search) = &request.search else { return Ok(SearchOutput::default()) };
+        let parts = parts_from_wire(search.with_payload, &search.fields, search.with_vectors)?;
+        Ok(SearchOutput { explain: search.explain, offset: search.offset as usize, parts })
+    }
+
+    /// Reads the records of the hits, and returns the response.
+    pub(super) async fn response(
+        self,
+        replica: &Replica,
+        found: &PartitionSearchResult,
+    ) -> Result<shard::SearchResponse, ApiError> {
+        let records = replica.hit_records(found, self.offset, self.parts).await?;
+        Ok(search_result_to_wire(replica.id(), found, records, self.explain))
+    }
+}
+
+pub(super) fn search_with_cache_key(
+    request: shard::SearchRequest,
+    replica: &Replica,
+) -> Result<(Arc<PartitionSearch>, CacheKey), Violation> {
+    let (spec, encoded_bytes) = (replica.spec(), request.encoded_len());
+    let search = Arc::new(search_from_wire(request, &spec)?);
+    Ok((search.clone(), CacheKey::new(replica.id(), search, encoded_bytes, spec)))
+}
+
+pub(super) fn keys_from_wire(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> {
+    let convert = |(n, key): (usize, v1::Key)| {
+        key_from_wire("", Some(key)).map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
+    };
+    keys.into_iter().enumerate().map(convert).collect()
+}
+
+pub(super) fn compiled(
+    filter: Option<v1::Filter>,
+    spec: &CollectionSpec,
+) -> Result<Option<CompiledFilter>, Violation> {
+    filter.map(|filter| CompiledFilter::new(&filter_from_wire(filter)?, spec)).transpose()
+}
+
+fn search_from_wire(
+    request: shard::SearchRequest,
+    spec: &CollectionSpec,
+) -> Result<PartitionSearch, Violation> {
+    let search = request.search.ok_or_else(|| Violation::new("search", "is missing"))?;
+    if search.recommend.is_some() {
+        return Err(Violation::new("search.recommend", "is only supported by routers"));
+    }
+    check_search_effort(&search)?;
+    let limit = search.limit.unwrap_or(LIMIT_DEFAULT);
+    if limit == 0 || limit > LIMIT_MAX {
+        return Err(Violation::range("limit", 1, LIMIT_MAX, limit));
+    }
+    check_max("without", "keys", EXAMPLES_MAX, request.without.len())?;
+    let without = request.without.into_iter().map(|key| key_from_wire("without", Some(key)));
+    let grouping = match search.group_by.as_str() {
+        "" => None,
+        field => Some(grouping_from_wire(field, search.group_size, limit, request.groups, spec)?),
+    };
+    let mut partition_search = PartitionSearch {
+        filter: compiled(search.filter, spec)?,
+        limit: limit as usize,
+        target_recall: search.target_recall,
+        oversampling: search.oversampling,
+        exact: search.exact,
+        excluded: without.collect::<Result<_, _>>()?,
+        grouping,
+        ..PartitionSearch::default()
+    };
+    if let Some(text) = &search.text {
+        partition_search.text = Some(text_from_wire(text, request.scoring, spec)?);
+        partition_search.max_distance = search.score_threshold.map(|score| -score);
+        return Ok(partition_search);
+    }
+    let (name, vector) = spec.vector(&search.vector_name)?;
+    let query = vector_from_wire("vector", search.vector)?;
+    vector.check_vector("vector", &query)?;
+    let ef = match (search.ef, vector.index.hnsw()) {
+        (0, Some(hnsw)) => hnsw.ef_search,
+        (0, None) => Hnsw::default().ef_search,
+        (ef, _) => ef,
+    };
+    Ok(PartitionSearch {
+        vector: name.to_owned(),
+        query: vectors::into_query(vector, query),
+        ef: ef as usize,
+        candidates_per_hit: if search.ef == 0 { candidates_per_hit(&vector.index) } else { 0 },
+        max_distance: search.score_threshold.map(|score| vector.max_distance(score)),
+        ..partition_search
+    })
+}
+
+/// Converts the grouping of a search. `only` contains the requested groups; if it is empty, the nearest groups are returned.
+fn grouping_from_wire(
+    field: &str,
+    size: u32,
+    limit: u32,
+    only: Vec<v1::Value>,
+    spec: &CollectionSpec,
+) -> Result<Grouping, Violation> {
+    let by = GroupBy::new(field, spec)?;
+    let size = group_size(size, limit)? as usize;
+    check_max("groups", "values", limit as usize, only.len())?;
+    let key = |value: v1::Value| {
+        let value = value_from_wire("groups", value)?;
+        by.key(&value)
+            .ok_or_else(|| Violation::new("groups", format!("{} cannot be a group", value.type_name())))
+    };
+    let only = only.into_iter().map(key).collect::<Result<BTreeSet<_>, Violation>>()?;
+    Ok(Grouping { by, size, only: (!only.is_empty()).then_some(only) })
+}
+
+/// Converts the parts of a record to return. Requested fields are returned even without `with_payload`.
+pub(super) fn parts_from_wire(
+    with_payload: bool,
+    fields: &[String],
+    with_vectors: bool,
+) -> Result<RecordParts, Violation> {
+    let fields = Projection::new(fields)?;
+    Ok(RecordParts { payload: with_payload || fields.is_some(), fields, vectors: with_vectors })
+}
