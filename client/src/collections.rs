@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::convert::{collection_from_wire, fields_to_wire, spec_to_wire};
+use flotilla_proto::convert::{
+    alias_change_to_wire, collection_change_to_wire, collection_from_wire, spec_to_wire,
+};
 use flotilla_proto::ids::{CollectionId, Epoch};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_proto::placement::AliasChange;
+use flotilla_proto::schema::{CollectionChange, CollectionSpec};
 use flotilla_proto::v1;
 
 use crate::{Client, Error, ReadPreference, Result};
@@ -57,20 +60,24 @@ impl Client {
         response.collections.into_iter().map(|c| Collection::from_wire(Some(c))).collect()
     }
 
-    /// Adds field declarations and sets the default `ef` of searches, by vector name. Keeps everything else.
-    pub async fn update_collection(
-        &self,
-        name: &str,
-        add_fields: &BTreeMap<String, FieldType>,
-        ef_search: &BTreeMap<String, u32>,
-    ) -> Result<Collection> {
-        let (fields, languages) = fields_to_wire(add_fields);
-        let message = v1::UpdateCollectionRequest {
-            name: name.to_owned(),
-            add_fields: fields,
-            languages,
-            ef_search: ef_search.clone(),
-        };
+    /// Returns the name of the collection of each alias.
+    pub async fn list_aliases(&self) -> Result<BTreeMap<String, String>> {
+        let send = |channel, request| async move { Client::collections(channel).list(request).await };
+        Ok(self.call_with_retries(v1::ListCollectionsRequest {}, ReadPreference::Master, send).await?.aliases)
+    }
+
+    /// Changes aliases in order, all or none. Each later call uses either the old or the new collection of an alias.
+    pub async fn update_aliases(&self, changes: impl IntoIterator<Item = AliasChange>) -> Result<()> {
+        let message =
+            v1::UpdateAliasesRequest { changes: changes.into_iter().map(alias_change_to_wire).collect() };
+        let send =
+            |channel, request| async move { Client::collections(channel).update_aliases(request).await };
+        self.call_once(message, send).await.map(drop)
+    }
+
+    /// Adds and drops fields and vectors, and changes search defaults. Keeps everything else.
+    pub async fn update_collection(&self, name: &str, change: &CollectionChange) -> Result<Collection> {
+        let message = collection_change_to_wire(name, change);
         let send = |channel, request| async move { Client::collections(channel).update(request).await };
         let response = self.call_once(message, send).await?;
         Collection::from_wire(response.collection)

@@ -46,6 +46,7 @@ mod aggregate;
 mod client;
 mod cluster;
 mod collections;
+mod combine;
 mod credentials;
 mod error;
 mod hosts;
@@ -61,6 +62,7 @@ mod write;
 pub use aggregate::{Aggregate, AggregateResult, Aggregation, AggregationResult, Bucket, Unit};
 pub use client::{Client, Options, OwnedServer};
 pub use collections::Collection;
+pub use combine::CombinedSearch;
 pub use credentials::Credentials;
 pub use error::{Error, ErrorKind};
 pub use hosts::Hosts;
@@ -76,10 +78,11 @@ pub use filter::Filter;
 pub use flotilla_proto::fulltext::Language;
 pub use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
 pub use flotilla_proto::patch::{Patch, PayloadEdit};
-pub use flotilla_proto::placement::{CollectionPlacement, Node, Partition, PlacementMap};
+pub use flotilla_proto::placement::{AliasChange, CollectionPlacement, Node, Partition, PlacementMap};
 pub use flotilla_proto::record::{Key, Payload, Record, Value};
 pub use flotilla_proto::schema::{
-    CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, Strategy, VectorSpec,
+    CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, Strategy,
+    VectorSpec,
 };
 pub use flotilla_proto::v1::{CollectionStatus, Coverage, PartitionPlan, ReplicaDigest, VerifyResponse};
 pub use flotilla_security::Secret;

@@ -62,6 +62,12 @@ impl Scan {
         self
     }
 
+    /// Starts at this key, or at the next one if it does not exist. Cannot be combined with an order by field.
+    pub fn starting_at(mut self, key: impl Into<Key>) -> Scan {
+        self.wire.from_key = Some(key_to_wire(&key.into()));
+        self
+    }
+
     /// Limits the payload to these fields.
     pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Scan {
         self.wire.fields = fields.into_iter().map(Into::into).collect();

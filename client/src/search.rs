@@ -152,7 +152,7 @@ fn example(kind: v1::example::Kind) -> v1::Example {
 /// A search by vector, by examples, by words, or by a combination of both.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
-    wire: v1::SearchRequest,
+    pub(crate) wire: v1::SearchRequest,
     read: ReadOptions,
 }
 
@@ -175,6 +175,14 @@ impl Search {
     pub fn text(text: TextQuery) -> Search {
         Search {
             wire: v1::SearchRequest { text: Some(text.wire), ..Default::default() },
+            read: ReadOptions::default(),
+        }
+    }
+
+    /// Returns ten random records. The same seed selects the same records.
+    pub fn sample(seed: u64) -> Search {
+        Search {
+            wire: v1::SearchRequest { sample_seed: Some(seed), ..Default::default() },
             read: ReadOptions::default(),
         }
     }
@@ -364,7 +372,7 @@ impl Client {
 }
 
 impl SearchResult {
-    fn from_response(response: v1::SearchResponse) -> Result<SearchResult> {
+    pub(crate) fn from_response(response: v1::SearchResponse) -> Result<SearchResult> {
         let hit = |hit: v1::Hit| {
             let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
             Ok(Hit { record: record_from_response(record)?, score: hit.score, highlights: hit.highlights })

@@ -16,7 +16,6 @@ mod machine;
 pub mod plan;
 pub mod replication;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +29,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::{Epoch, LogIndex, META_GROUP, NodeId};
 use flotilla_proto::peer;
 use flotilla_proto::placement::{CollectionPlacement, Node, PlacementMap};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_proto::schema::{CollectionChange, CollectionSpec};
 use flotilla_proto::tenant::{Limits, TenantClass};
 use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
@@ -267,17 +266,21 @@ impl MetaGroup {
     pub async fn update(
         &self,
         name: String,
-        add_fields: BTreeMap<String, FieldType>,
-        ef_search: BTreeMap<String, u32>,
+        change: CollectionChange,
     ) -> Result<CollectionPlacement, ApiError> {
-        self.change_collection(Change::Update { name, add_fields, ef_search }).await
+        self.change_collection(Change::Update { name, change }).await
     }
 
     /// Deletes a collection; returns the first epoch without it.
     pub async fn delete(&self, name: String) -> Result<Epoch, ApiError> {
-        match self.change(Change::Delete { name }).await? {
+        self.change_map(Change::Delete { name }).await
+    }
+
+    /// Makes a change that returns the first epoch with it.
+    pub async fn change_map(&self, change: Change) -> Result<Epoch, ApiError> {
+        match self.change(change).await? {
             Outcome::Epoch(epoch) => Ok(epoch),
-            other => Err(ApiError::Internal(format!("unexpected outcome of a deletion: {other:?}"))),
+            other => Err(ApiError::Internal(format!("unexpected outcome instead of an epoch: {other:?}"))),
         }
     }
 

@@ -64,6 +64,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Meta/Scale", Admin),
     ("flotilla.shard.v1.Meta/Status", Read),
     ("flotilla.shard.v1.Meta/Update", Admin),
+    ("flotilla.shard.v1.Meta/UpdateAliases", Admin),
     ("flotilla.shard.v1.Meta/Watch", Read),
     ("flotilla.shard.v1.Shard/Aggregate", Read),
     ("flotilla.shard.v1.Shard/Count", Read),
@@ -94,6 +95,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.v1.Collections/Get", Read),
     ("flotilla.v1.Collections/List", Read),
     ("flotilla.v1.Collections/Update", Admin),
+    ("flotilla.v1.Collections/UpdateAliases", Admin),
     ("flotilla.v1.Records/Aggregate", Read),
     ("flotilla.v1.Records/Count", Read),
     ("flotilla.v1.Records/Delete", Write),
@@ -105,6 +107,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.v1.Records/ScanStream", Read),
     ("flotilla.v1.Records/Upsert", Write),
     ("flotilla.v1.Records/UpsertStream", Write),
+    ("flotilla.v1.Search/Combine", Read),
     ("flotilla.v1.Search/Search", Read),
     ("flotilla.v1.Search/SearchBatch", Read),
     // Standard services that the server also provides.

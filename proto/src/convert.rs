@@ -3,6 +3,7 @@
 
 mod aggregate;
 mod collection;
+mod collection_change;
 mod encoded;
 mod encoder;
 mod fast_decoder;
@@ -19,6 +20,9 @@ mod tenant;
 pub use aggregate::{aggregate_response_to_wire, aggregations_from_wire};
 pub use collection::{
     collection_from_wire, collection_to_wire, fields_from_wire, fields_to_wire, spec_from_wire, spec_to_wire,
+};
+pub use collection_change::{
+    alias_change_to_wire, alias_changes_from_wire, collection_change_from_wire, collection_change_to_wire,
 };
 pub use encoded::{
     RecordWithoutPayload, decode_key, decode_record, decode_version, encode_record, record_from_encoded,

@@ -14,29 +14,35 @@
 //! for any value except null; a map counts, an empty list does not. `within` and `within_box` apply to points ([`crate::geo`]) in
 //! `geo` fields and undeclared fields. A `geo` field supports only these two and `exists`.
 //!
+//! In a lenient field, a condition that does not fit the declared type applies as in an undeclared field. Conditions on nulls, on
+//! the number of values and on the elements of lists test the structure of a payload ([`StructureCondition`]).
+//!
 //! A filter has three notations: the protobuf message ([`crate::convert`]), JSON on the command line, and [`text`]. All are
 //! converted to a [`Filter`].
 
 mod fingerprint;
 mod glob;
+mod predicate;
+mod structure;
 pub mod text;
 
-use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use self::predicate::analyzer_of;
 use crate::api_error::Violation;
-use crate::fulltext::{self, Analyzer, MatchMode, PhrasePositions, count_phrases, query_runs, query_words};
-use crate::geo::{BadArgument, Region, visit_points};
+use crate::fulltext::{MatchMode, query_runs, query_words};
+use crate::geo::{BadArgument, Region, Ring};
 use crate::limits::*;
-use crate::record::{Key, Payload, Value, visit_values};
-use crate::scalar::{GroupKey, range_bound};
-use crate::schema::{CollectionSpec, FieldType, check_key, check_max, check_path, uuid_of, uuid_text};
+use crate::record::{Key, Payload, Value};
+use crate::scalar::range_bound;
+use crate::schema::{CollectionSpec, FieldType, check_key, check_max, check_path};
 use crate::similar_names;
 
 pub use self::glob::{Glob, LoneBackslash};
+pub use self::predicate::{FieldCondition, Predicate};
+pub use self::structure::{StructureCondition, StructureTest};
 pub use crate::scalar::Scalar;
 
 /// A condition on records.
@@ -97,6 +103,37 @@ pub enum Filter {
         /// Eastern longitude, in degrees.
         right: f64,
     },
+    /// The field has a point inside the first ring, and outside the others: see [`Region::polygon`].
+    WithinPolygon(String, Vec<Ring>),
+    /// The field has a value that equals none of these.
+    Except(String, Vec<Value>),
+    /// The field is null, or a list that contains null. A missing field does not count.
+    HasNull(String),
+    /// The number of values lies within the bounds. A list counts its elements; null and a missing field have 0, other values 1.
+    ValueCount {
+        /// Dotted path of the field.
+        field: String,
+        /// Minimum number of values.
+        min: u64,
+        /// Maximum number of values, if any.
+        max: Option<u64>,
+    },
+    /// One element of a list satisfies a whole filter.
+    Element {
+        /// Dotted path of the list.
+        field: String,
+        /// The position of the element, from 0; `None`: any element.
+        index: Option<u32>,
+        /// Conditions on `field` and on fields within it, by their whole paths.
+        #[serde(deserialize_with = "crate::nesting::deeper")]
+        filter: Box<Filter>,
+    },
+    /// At least this number of the conditions hold.
+    AtLeast(u32, #[serde(deserialize_with = "crate::nesting::deeper")] Vec<Filter>),
+    /// The record has the vector with this name.
+    HasVector(String),
+    /// Like [`Filter::Range`], but compares datetimes even if the field is not declared as `datetime`.
+    DatetimeRange(String, Bounds),
 }
 
 /// The bounds of a range.
@@ -134,181 +171,112 @@ pub enum CompiledFilter {
     Leaf(FieldCondition),
     /// The key is one of these. Sorted.
     Keys(Vec<Key>),
-}
-
-/// A test for the values of a field, with the declared type of the field.
-#[derive(Clone, Debug, PartialEq)]
-pub struct FieldCondition {
-    /// The path as given in the request.
-    pub field: String,
-    /// The steps of the path.
-    pub path: Vec<String>,
-    /// The declared type; `None`: undeclared.
-    pub kind: Option<FieldType>,
-    /// The test for values at the path.
-    pub test: Predicate,
-}
-
-/// A test for a single value.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Predicate {
-    /// The value equals one of these.
-    In(Vec<Scalar>),
-    /// The value lies within the bounds. Each bound has a flag that includes the bound itself.
-    Range {
-        /// The lower bound.
-        from: Option<(Scalar, bool)>,
-        /// The upper bound.
-        to: Option<(Scalar, bool)>,
-    },
-    /// The value is a text that starts with this prefix.
-    Prefix(String),
-    /// The value is a text that matches the pattern.
-    Glob(Glob),
-    /// The value is a text that contains these words.
-    Match {
-        /// The words: sorted, distinct, at most 64.
-        words: Vec<String>,
-        /// One of the words is sufficient.
-        any: bool,
-    },
-    /// The value is a text that contains these words as a phrase. At most 64.
-    Phrase(Vec<String>),
-    /// Any value passes.
-    Exists,
-    /// The value forms a group other than these: see [`crate::group`]. Only grouped searches use this test.
-    OtherGroup(BTreeSet<GroupKey>),
-    /// The value is a point in this region. [`FieldCondition::matches`] evaluates it, because a list can be one point.
-    Within(Region),
-}
-
-impl Predicate {
-    /// Returns whether `value`, of a field declared as `kind`, passes the test.
-    pub fn matches(&self, value: &Value, kind: Option<FieldType>) -> bool {
-        match self {
-            Predicate::Exists => true,
-            Predicate::OtherGroup(groups) => {
-                GroupKey::of(value, kind).is_some_and(|key| !groups.contains(&key))
-            }
-            Predicate::Prefix(_) | Predicate::Glob(_) if kind == Some(FieldType::Uuid) => {
-                uuid_of(value).is_some_and(|id| self.matches_text(&uuid_text(id), kind))
-            }
-            Predicate::Prefix(_) | Predicate::Glob(_) | Predicate::Match { .. } | Predicate::Phrase(_) => {
-                matches!(value, Value::Text(text) if self.matches_text(text, kind))
-            }
-            Predicate::Within(_) => false,
-            Predicate::In(expected_values) => Scalar::of(value, kind).is_some_and(|actual| {
-                expected_values.iter().any(|expected| actual.compare(expected) == Some(Ordering::Equal))
-            }),
-            Predicate::Range { from, to } => Scalar::of(value, kind).is_some_and(|actual| {
-                let above = |(bound, inclusive): &(Scalar, bool)| match actual.compare(bound) {
-                    Some(Ordering::Greater) => true,
-                    Some(Ordering::Equal) => *inclusive,
-                    _ => false,
-                };
-                let below = |(bound, inclusive): &(Scalar, bool)| match actual.compare(bound) {
-                    Some(Ordering::Less) => true,
-                    Some(Ordering::Equal) => *inclusive,
-                    _ => false,
-                };
-                from.as_ref().is_none_or(above) && to.as_ref().is_none_or(below)
-            }),
-        }
-    }
-
-    /// Returns whether a text, of a field declared as `kind`, passes the test. Returns false for tests that also apply to other
-    /// types.
-    pub fn matches_text(&self, text: &str, kind: Option<FieldType>) -> bool {
-        let analyzer = analyzer_of(kind);
-        match self {
-            Predicate::Prefix(prefix) => text.starts_with(prefix.as_str()),
-            Predicate::Glob(glob) => glob.matches(text),
-            Predicate::Match { words, any } => has_words(text, analyzer, words, *any),
-            Predicate::Phrase(phrase) => {
-                let mut found = Vec::new();
-                PhrasePositions::default().for_each_word(text, analyzer, |position, word| match phrase_bits(
-                    phrase, word,
-                ) {
-                    0 => {}
-                    bits => found.push((position, bits)),
-                });
-                count_phrases(&found, phrase.len()) > 0
-            }
-            Predicate::In(_)
-            | Predicate::Range { .. }
-            | Predicate::Exists
-            | Predicate::OtherGroup(_)
-            | Predicate::Within(_) => false,
-        }
-    }
-}
-
-/// Returns the positions of `word` in the phrase, as a bit set.
-fn phrase_bits(phrase: &[String], word: &str) -> u64 {
-    let matching = phrase.iter().take(TEXT_WORDS_MAX).enumerate().filter(|(_, other)| *other == word);
-    matching.map(|(position, _)| 1 << position).sum()
-}
-
-/// Returns whether the text contains all words, or any of them. `words` is sorted.
-fn has_words(text: &str, analyzer: Analyzer, words: &[String], any: bool) -> bool {
-    let mut missing: BTreeSet<&str> = words.iter().map(String::as_str).collect();
-    let mut buffer = String::new();
-    for word in fulltext::words(text) {
-        analyzer.term_into(word.text, &mut buffer);
-        if missing.remove(buffer.as_str()) && (any || missing.is_empty()) {
-            return true;
-        }
-    }
-    false
-}
-
-impl FieldCondition {
-    /// Returns whether any value at the path passes the test.
-    pub fn matches(&self, payload: &Payload) -> bool {
-        if let Predicate::Within(region) = &self.test {
-            return visit_points(payload, &self.path, &mut |point| {
-                point.is_ok_and(|point| region.contains(point))
-            });
-        }
-        visit_values(payload, &self.path, &mut |value| self.test.matches(value, self.kind))
-    }
+    /// At least this number of the conditions hold.
+    AtLeast(usize, Vec<CompiledFilter>),
+    /// A condition that no index evaluates.
+    Structure(Box<StructureCondition>),
+    /// The record has the vector with this [column name](CollectionSpec::column_name).
+    HasVector(String),
 }
 
 impl CompiledFilter {
     /// Checks `filter` against the collection and compiles it. An error contains the field of the invalid condition.
     pub fn new(filter: &Filter, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-        let mut nodes = 0;
-        compile(filter, spec, 1, &mut nodes)
+        compile(filter, spec, FilterPosition { depth: 1, list: None }, &mut 0)
     }
 
-    /// Returns whether a record matches. This is the reference: faster evaluations must return the same result.
+    /// Returns whether a record without vectors matches.
     pub fn matches(&self, key: &Key, payload: &Payload) -> bool {
+        self.matches_record(key, payload, &|_| false)
+    }
+
+    /// Returns whether a record matches. `has_vector` returns whether it has the vector with a column name. This is the reference:
+    /// faster evaluations must return the same result.
+    pub fn matches_record(&self, key: &Key, payload: &Payload, has_vector: &dyn Fn(&str) -> bool) -> bool {
+        let holds = |part: &CompiledFilter| part.matches_record(key, payload, has_vector);
         match self {
-            CompiledFilter::All(parts) => parts.iter().all(|part| part.matches(key, payload)),
-            CompiledFilter::Any(parts) => parts.iter().any(|part| part.matches(key, payload)),
-            CompiledFilter::Not(part) => !part.matches(key, payload),
+            CompiledFilter::All(parts) => parts.iter().all(holds),
+            CompiledFilter::Any(parts) => parts.iter().any(holds),
+            CompiledFilter::Not(part) => !holds(part),
             CompiledFilter::Leaf(leaf) => leaf.matches(payload),
             CompiledFilter::Keys(keys) => keys.binary_search(key).is_ok(),
+            CompiledFilter::AtLeast(count, parts) => {
+                parts.iter().filter(|part| holds(part)).take(*count).count() == *count
+            }
+            CompiledFilter::Structure(condition) => condition.matches(payload),
+            CompiledFilter::HasVector(column) => has_vector(column),
         }
     }
+
+    /// Whether the result depends on the vectors of a record.
+    pub fn uses_vectors(&self) -> bool {
+        match self {
+            CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
+                parts.iter().any(CompiledFilter::uses_vectors)
+            }
+            CompiledFilter::Not(part) => part.uses_vectors(),
+            CompiledFilter::Leaf(_) | CompiledFilter::Keys(_) | CompiledFilter::Structure(_) => false,
+            CompiledFilter::HasVector(_) => true,
+        }
+    }
+}
+
+/// The position of a condition within a filter.
+#[derive(Clone, Copy)]
+struct FilterPosition<'a> {
+    depth: usize,
+    /// The list of the innermost [`Filter::Element`] around the condition.
+    list: Option<&'a str>,
 }
 
 fn compile(
     filter: &Filter,
     spec: &CollectionSpec,
-    depth: usize,
+    position: FilterPosition<'_>,
     nodes: &mut usize,
 ) -> Result<CompiledFilter, Violation> {
     *nodes += 1;
-    check_max("filter", "levels", FILTER_DEPTH_MAX, depth)?;
+    check_max("filter", "levels", FILTER_DEPTH_MAX, position.depth)?;
     check_max("filter", "conditions", FILTER_NODES_MAX, *nodes)?;
+    position.list.map_or(Ok(()), |list| structure::check_within(list, filter))?;
+    let deeper = FilterPosition { depth: position.depth + 1, ..position };
     let mut compile_all = |parts: &[Filter]| -> Result<Vec<CompiledFilter>, Violation> {
-        parts.iter().map(|part| compile(part, spec, depth + 1, nodes)).collect()
+        parts.iter().map(|part| compile(part, spec, deeper, nodes)).collect()
     };
     Ok(match filter {
         Filter::All(parts) => CompiledFilter::All(compile_all(parts)?),
         Filter::Any(parts) => CompiledFilter::Any(compile_all(parts)?),
-        Filter::Not(part) => CompiledFilter::Not(Box::new(compile(part, spec, depth + 1, nodes)?)),
+        Filter::Not(part) => CompiledFilter::Not(Box::new(compile(part, spec, deeper, nodes)?)),
+        Filter::AtLeast(count, parts) => CompiledFilter::AtLeast(*count as usize, compile_all(parts)?),
+        Filter::Element { field, index, filter } => {
+            check_field(field, spec)?;
+            let inner = compile(filter, spec, FilterPosition { list: Some(field), ..deeper }, nodes)?;
+            let condition = StructureCondition::new(field, StructureTest::Element(*index, inner));
+            // The outermost condition includes the inner ones.
+            if position.list.is_none() { condition.with_indexed_part() } else { condition.into() }
+        }
+        Filter::HasNull(field) => {
+            check_field(field, spec)?;
+            StructureCondition::new(field, StructureTest::HasNull).into()
+        }
+        Filter::ValueCount { field, min, max } => {
+            check_field(field, spec)?;
+            StructureCondition::new(field, StructureTest::Count(*min..=max.unwrap_or(u64::MAX))).into()
+        }
+        Filter::HasVector(name) => {
+            let (name, _) =
+                spec.vector(name).map_err(|error| Violation::new("filter.has_vector", error.description))?;
+            CompiledFilter::HasVector(spec.column_name(name).to_owned())
+        }
+        Filter::Except(field, values) => except(field, values, spec)?,
+        Filter::DatetimeRange(field, bounds) => {
+            check_field(field, spec)?;
+            let kind = Some(FieldType::Datetime);
+            CompiledFilter::Leaf(field_condition(field, kind, range(field, bounds, kind)?))
+        }
+        Filter::WithinPolygon(field, rings) => {
+            leaf(field, spec, |kind| region(field, "within_polygon", kind, Region::polygon(rings)))?
+        }
         Filter::Keys(keys) => {
             check_max("filter.keys", "keys", FILTER_VALUES_MAX, keys.len())?;
             keys.iter().try_for_each(|key| check_key("filter.keys", key))?;
@@ -333,11 +301,11 @@ fn compile(
         }
         Filter::Range(field, bounds) => leaf(field, spec, |kind| range(field, bounds, kind))?,
         Filter::Prefix(field, prefix) => leaf(field, spec, |kind| {
-            needs_pattern(field, "prefix", kind)?;
+            needs_pattern(field, "prefix", kind, spec)?;
             Ok(Predicate::Prefix(lower_if_text(kind, prefix)))
         })?,
         Filter::Glob(field, pattern) => leaf(field, spec, |kind| {
-            needs_pattern(field, "glob", kind)?;
+            needs_pattern(field, "glob", kind, spec)?;
             let location = || format!("filter.{field}.glob");
             check_max(&location(), "bytes", GLOB_BYTES_MAX, pattern.len())?;
             let glob = Glob::new(&lower_if_text(kind, pattern))
@@ -428,18 +396,23 @@ fn distinct(mut words: Vec<String>) -> Vec<String> {
     words
 }
 
-fn analyzer_of(kind: Option<FieldType>) -> Analyzer {
-    kind.map(FieldType::analyzer).unwrap_or_default()
-}
-
 /// Converts a pattern for a field of type `kind`: the canonical text of UUIDs is in lower case.
 fn lower_if_text(kind: Option<FieldType>, pattern: &str) -> String {
     if kind == Some(FieldType::Uuid) { pattern.to_ascii_lowercase() } else { pattern.to_owned() }
 }
 
-/// Rejects a pattern for a field that contains neither text nor UUIDs.
-fn needs_pattern(field: &str, test: &str, kind: Option<FieldType>) -> Result<(), Violation> {
-    if kind == Some(FieldType::Uuid) { Ok(()) } else { needs_text(field, test, kind) }
+/// Rejects a pattern for a field that contains neither text nor only UUIDs.
+fn needs_pattern(
+    field: &str,
+    test: &str,
+    kind: Option<FieldType>,
+    spec: &CollectionSpec,
+) -> Result<(), Violation> {
+    if kind == Some(FieldType::Uuid) && !spec.lenient_fields.contains(field) {
+        Ok(())
+    } else {
+        needs_text(field, test, kind)
+    }
 }
 
 fn needs_text(field: &str, test: &str, kind: Option<FieldType>) -> Result<(), Violation> {
@@ -456,7 +429,7 @@ fn needs_text(field: &str, test: &str, kind: Option<FieldType>) -> Result<(), Vi
 fn leaf(
     field: &str,
     spec: &CollectionSpec,
-    test: impl FnOnce(Option<FieldType>) -> Result<Predicate, Violation>,
+    test: impl Fn(Option<FieldType>) -> Result<Predicate, Violation>,
 ) -> Result<CompiledFilter, Violation> {
     any_leaf(field, spec, |kind| Ok(vec![test(kind)?]))
 }
@@ -465,8 +438,38 @@ fn leaf(
 fn any_leaf(
     field: &str,
     spec: &CollectionSpec,
-    tests: impl FnOnce(Option<FieldType>) -> Result<Vec<Predicate>, Violation>,
+    tests: impl Fn(Option<FieldType>) -> Result<Vec<Predicate>, Violation>,
 ) -> Result<CompiledFilter, Violation> {
+    let (kind, tests) = typed_tests(field, spec, tests)?;
+    let mut leaves: Vec<CompiledFilter> =
+        tests.into_iter().map(|test| CompiledFilter::Leaf(field_condition(field, kind, test))).collect();
+    Ok(if leaves.len() == 1 { leaves.remove(0) } else { CompiledFilter::Any(leaves) })
+}
+
+/// Returns the tests for a field, and the type that they use. It is the declared one, unless they do not fit a lenient field.
+fn typed_tests(
+    field: &str,
+    spec: &CollectionSpec,
+    tests: impl Fn(Option<FieldType>) -> Result<Vec<Predicate>, Violation>,
+) -> Result<(Option<FieldType>, Vec<Predicate>), Violation> {
+    let kind = check_field(field, spec)?;
+    match tests(kind) {
+        Err(_) if spec.lenient_fields.contains(field) => Ok((None, tests(None)?)),
+        tests => Ok((kind, tests?)),
+    }
+}
+
+fn field_condition(field: &str, kind: Option<FieldType>, test: Predicate) -> FieldCondition {
+    FieldCondition {
+        field: field.to_owned(),
+        path: field.split('.').map(str::to_owned).collect(),
+        kind,
+        test,
+    }
+}
+
+/// Checks the path of a condition, and returns the declared type of its field.
+fn check_field(field: &str, spec: &CollectionSpec) -> Result<Option<FieldType>, Violation> {
     check_path("filter", field)?;
     let kind = spec.fields.get(field).copied();
     let is_nested = |path: &String| path.starts_with(&format!("{field}."));
@@ -477,12 +480,20 @@ fn any_leaf(
             format!("collection `{}` is strict and declares only {declared}", spec.name),
         ));
     }
-    let path: Vec<String> = field.split('.').map(str::to_owned).collect();
-    let condition = |test| {
-        CompiledFilter::Leaf(FieldCondition { field: field.to_owned(), path: path.clone(), kind, test })
-    };
-    let mut leaves: Vec<CompiledFilter> = tests(kind)?.into_iter().map(condition).collect();
-    Ok(if leaves.len() == 1 { leaves.remove(0) } else { CompiledFilter::Any(leaves) })
+    Ok(kind)
+}
+
+/// Compiles [`Filter::Except`]. Indexes decide the records without an excluded value; only the others are read.
+fn except(field: &str, values: &[Value], spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
+    let location = format!("filter.{field}.except");
+    check_max(&location, "values", FILTER_VALUES_MAX, values.len())?;
+    let (kind, tests) = typed_tests(field, spec, |kind| any_value(field, "except", values, kind))?;
+    let leaf = |test| CompiledFilter::Leaf(field_condition(field, kind, test));
+    let has_other = leaf(Predicate::NoneOf(tests.clone()));
+    // Each date without a time is another test.
+    let Ok([excluded]) = <[Predicate; 1]>::try_from(tests) else { return Ok(has_other) };
+    let has_only_others = vec![leaf(Predicate::Exists), CompiledFilter::Not(Box::new(leaf(excluded)))];
+    Ok(CompiledFilter::Any(vec![CompiledFilter::All(has_only_others), has_other]))
 }
 
 /// Checks a value of a condition. Returns the first and the last scalar that it covers.

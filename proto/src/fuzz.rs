@@ -324,6 +324,7 @@ mod tests {
             "http://127.0.0.1:1",
         );
         let map = crate::placement::PlacementMap {
+            aliases: Default::default(),
             epoch: crate::ids::Epoch(4),
             nodes: vec![node.clone()],
             collections: vec![ranges.into()],

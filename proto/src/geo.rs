@@ -1,4 +1,4 @@
-//! Geographic points, circles and boxes. Replicas evaluate a delete by such a condition independently, so the results must be
+//! Geographic points, circles, boxes and polygons. Replicas evaluate a delete by such a condition independently, so the results must be
 //! equal on all of them.
 //!
 //! **Points.** A point is a map with the numbers `lat` and `lon`, in degrees, or a list of exactly two numbers, longitude first
@@ -17,6 +17,7 @@
 use std::f64::consts::PI;
 use std::ops::RangeInclusive;
 
+use crate::limits::FILTER_VALUES_MAX;
 use crate::record::{Payload, Value, visit_fields};
 
 /// Mean radius of the earth in metres: (2 * equatorial radius + polar radius) / 3 (IUGG).
@@ -174,6 +175,32 @@ pub enum Region {
         /// The eastern meridian.
         right: f64,
     },
+    /// The points inside the first ring, and outside the others.
+    Polygon(Vec<Ring>),
+}
+
+/// The corners of a closed line, each as latitude and longitude in degrees. The last corner is connected to the first one.
+pub type Ring = Vec<[f64; 2]>;
+
+/// Returns whether a point lies inside a ring, or `None` if it lies on an edge. Counts the edges that cross the parallel east of the
+/// point (Shimrat, "Algorithm 112", CACM 1962).
+fn is_inside(ring: &[[f64; 2]], Point { lat, lon }: Point) -> Option<bool> {
+    let mut is_inside = false;
+    for ([lat_a, lon_a], [lat_b, lon_b]) in ring.iter().zip(ring.iter().cycle().skip(1)) {
+        let side = (lon_b - lon_a) * (lat - lat_a) - (lat_b - lat_a) * (lon - lon_a);
+        let is_between = |value: f64, a: f64, b: f64| (a.min(b)..=a.max(b)).contains(&value);
+        if side == 0.0 && is_between(lat, *lat_a, *lat_b) && is_between(lon, *lon_a, *lon_b) {
+            return None;
+        }
+        is_inside ^= (*lat_a > lat) != (*lat_b > lat) && (side > 0.0) == (lat_b > lat_a);
+    }
+    Some(is_inside)
+}
+
+/// Returns the range of the latitudes (`axis` 0) or longitudes (1) of a polygon.
+fn extent(rings: &[Ring], axis: usize) -> RangeInclusive<f64> {
+    let degrees = || rings.iter().take(1).flatten().map(|corner| corner[axis] + 0.0);
+    degrees().fold(f64::INFINITY, f64::min)..=degrees().fold(f64::NEG_INFINITY, f64::max)
 }
 
 impl Region {
@@ -212,13 +239,41 @@ impl Region {
         Ok(Region::Box { top, left, bottom, right })
     }
 
-    /// Returns whether the region contains a point. The border belongs to the region.
+    /// Creates a polygon from its exterior ring and its holes. Edges are straight lines in latitude and longitude, so they do not
+    /// cross the 180 degree meridian.
+    ///
+    /// # Errors
+    /// A ring has fewer than 3 corners, all have more than [`FILTER_VALUES_MAX`], or a corner is invalid.
+    pub fn polygon(rings: &[Ring]) -> Result<Region, BadArgument> {
+        let (fewest, total) =
+            (rings.iter().map(Vec::len).min().unwrap_or(0), rings.iter().map(Vec::len).sum::<usize>());
+        if fewest < 3 {
+            return Err(BadArgument {
+                name: "rings",
+                why: format!("a ring must have at least 3 corners, got {fewest}"),
+            });
+        }
+        if total > FILTER_VALUES_MAX {
+            let why = format!("a polygon must have at most {FILTER_VALUES_MAX} corners, got {total}");
+            return Err(BadArgument { name: "rings", why });
+        }
+        rings
+            .iter()
+            .flatten()
+            .try_for_each(|[lat, lon]| argument("rings", Point::new(*lat, *lon)).map(drop))?;
+        Ok(Region::Polygon(rings.to_vec()))
+    }
+
+    /// Returns whether the region contains a point. The border belongs to a circle and to a box, but not to a polygon.
     pub fn contains(&self, point: Point) -> bool {
         match self {
             Region::Circle { center, most, .. } => haversine(*center, point).min(1.0) <= *most,
             Region::Box { top, left, bottom, right } => {
                 let is_between = (*bottom..=*top).contains(&point.lat);
                 is_between && meridians(*left, *right).iter().any(|range| range.contains(&point.lon))
+            }
+            Region::Polygon(rings) => {
+                rings.iter().enumerate().all(|(number, ring)| is_inside(ring, point) == Some(number == 0))
             }
         }
     }
@@ -231,6 +286,7 @@ impl Region {
                 (center.lat - radius_degrees).max(-90.0)..=(center.lat + radius_degrees).min(90.0)
             }
             Region::Box { top, bottom, .. } => *bottom..=*top,
+            Region::Polygon(rings) => extent(rings, 0),
         }
     }
 
@@ -239,6 +295,7 @@ impl Region {
         match self {
             Region::Circle { center, radius_m, .. } => longitudes_around(*center, degrees_of(*radius_m)),
             Region::Box { left, right, .. } => meridians(*left, *right),
+            Region::Polygon(rings) => vec![extent(rings, 1)],
         }
     }
 }

@@ -21,7 +21,9 @@ pub mod content_hash;
 pub mod convert;
 pub mod copy_on_write;
 pub mod filter;
+pub mod formula;
 pub mod fulltext;
+pub mod fusion;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod geo;

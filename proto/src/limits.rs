@@ -126,6 +126,14 @@ pub const HIGHLIGHT_MARK_BYTES_MAX: usize = 64;
 pub const FILTER_TEXT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of collections per cluster.
 pub const COLLECTIONS_MAX: usize = 10_000;
+/// Aliases of one collection.
+pub const ALIASES_MAX: usize = 64;
+/// Vectors that a collection can have in its lifetime, including the dropped ones.
+pub const VECTOR_SLOTS_MAX: usize = 256;
+/// Searches that one request combines.
+pub const COMBINED_SEARCHES_MAX: usize = 64;
+/// Size of the text of a formula, in bytes.
+pub const FORMULA_BYTES_MAX: usize = 4_096;
 /// Maximum number of partitions per collection.
 pub const PARTITIONS_MAX: u32 = 256;
 /// Valid numbers of voting replicas per partition.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::api_error::Violation;
-use crate::limits::{PATCH_PATHS_MAX, PAYLOAD_BYTES_MAX};
+use crate::limits::{PATCH_PATHS_MAX, PAYLOAD_BYTES_MAX, VECTORS_MAX};
 use crate::record::{Key, Payload, Value, Vector};
 use crate::schema::{CollectionSpec, check_key, check_max, check_path, check_values};
 
@@ -156,6 +156,8 @@ pub struct Patch {
     pub edit: PayloadEdit,
     /// New vectors, by name.
     pub vectors: BTreeMap<String, Vector>,
+    /// Vectors to remove, by name.
+    pub unset_vectors: Vec<String>,
     /// The version that the record must have.
     pub if_version: Option<u64>,
 }
@@ -163,7 +165,13 @@ pub struct Patch {
 impl Patch {
     /// Creates an empty patch for `key`.
     pub fn new(key: impl Into<Key>) -> Patch {
-        Patch { key: key.into(), edit: PayloadEdit::default(), vectors: BTreeMap::new(), if_version: None }
+        Patch {
+            key: key.into(),
+            edit: PayloadEdit::default(),
+            vectors: BTreeMap::new(),
+            unset_vectors: Vec::new(),
+            if_version: None,
+        }
     }
 
     /// Sets the value at a dotted path.
@@ -184,6 +192,12 @@ impl Patch {
         self
     }
 
+    /// Removes the vector `name`, if the record has it.
+    pub fn unset_vector(mut self, name: &str) -> Patch {
+        self.unset_vectors.push(name.to_owned());
+        self
+    }
+
     /// Applies the patch only if the record has this version.
     pub fn if_version(mut self, version: u64) -> Patch {
         self.if_version = Some(version);
@@ -193,10 +207,19 @@ impl Patch {
     /// Rejects a patch that cannot apply to any record of the collection.
     pub fn check(&self, location: &str, spec: &CollectionSpec) -> Result<(), Violation> {
         check_key(&format!("{location}.key"), &self.key)?;
-        if self.edit.is_empty() && self.vectors.is_empty() {
+        if self.edit.is_empty() && self.vectors.is_empty() && self.unset_vectors.is_empty() {
             return Err(Violation::new(location, "changes nothing: set, unset or vectors is required"));
         }
         self.edit.check(location)?;
+        check_max(&format!("{location}.unset_vectors"), "names", VECTORS_MAX, self.unset_vectors.len())?;
+        for name in &self.unset_vectors {
+            let reason = match (spec.vectors.contains_key(name), self.vectors.contains_key(name)) {
+                (true, false) => continue,
+                (true, true) => "the patch also sets this vector".to_owned(),
+                (false, _) => format!("collection `{}` has no vector of this name", spec.name),
+            };
+            return Err(Violation::new(format!("{location}.unset_vectors[{name}]"), reason));
+        }
         spec.check_vectors(location, &self.vectors)
     }
 }

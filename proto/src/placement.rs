@@ -1,6 +1,8 @@
 //! The placement map: the nodes, the collections with their partitions, and the location of each replica. The meta Raft group
 //! owns it; routers and clients watch it. A request uses one version of the map, so it sees each slot in exactly one partition.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::copy_on_write::CopyOnWrite;
@@ -287,6 +289,32 @@ pub struct PlacementMap {
     pub collections: Vec<CopyOnWrite<CollectionPlacement>>,
     /// Nodes that vote in the meta group.
     pub meta: Vec<NodeId>,
+    /// The name of the collection of each alias.
+    pub aliases: BTreeMap<String, String>,
+}
+
+/// A change of an alias, which is another name of a collection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AliasChange {
+    /// Creates an alias, or switches it to another collection.
+    Set {
+        /// Has the form of a collection name. No collection has this name.
+        alias: String,
+        /// The name of an existing collection.
+        collection: String,
+    },
+    /// Gives an existing alias another name.
+    Rename {
+        /// The present name.
+        alias: String,
+        /// The new name. Replaces an alias with this name.
+        to: String,
+    },
+    /// Removes an alias, if it exists.
+    Remove {
+        /// The name of the alias.
+        alias: String,
+    },
 }
 
 impl PlacementMap {
@@ -299,6 +327,11 @@ impl PlacementMap {
     /// be fast for thousands of collections, also if the collection does not exist.
     pub fn position(&self, name: &str) -> Option<usize> {
         self.collections.binary_search_by(|c| c.spec.name.as_str().cmp(name)).ok()
+    }
+
+    /// Like [`PlacementMap::position`], but `name` can also be an alias.
+    pub fn resolve(&self, name: &str) -> Option<usize> {
+        self.position(name).or_else(|| self.position(self.aliases.get(name)?))
     }
 
     /// Returns the collection with this id. Slower than by name, because it checks all collections.

@@ -3,11 +3,12 @@
 //! The router runs the checks first, so that a batch with one invalid record writes nothing. The node repeats them, because it
 //! does not trust its callers.
 
+mod change;
 mod datetime;
 mod field;
 mod vector;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,7 @@ use crate::tenant::check_collection;
 pub use crate::checks::{
     check_key, check_key_prefix, check_max, check_name, check_path, check_ttl, check_values,
 };
+pub use change::{CollectionChange, VectorSlot};
 pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
 pub use field::{FieldType, uuid_of, uuid_text};
 pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
@@ -208,6 +210,15 @@ pub struct CollectionSpec {
     pub replication_factor: u32,
     /// How keys are assigned to slots.
     pub strategy: Strategy,
+    /// The declared fields that accept values of any type. Their index contains the values of the declared type.
+    #[serde(default)]
+    pub lenient_fields: BTreeSet<String>,
+    /// The sparse vectors for which searches weight each index by its inverse document frequency.
+    #[serde(default)]
+    pub idf_vectors: BTreeSet<String>,
+    /// How nodes store the vectors, after one was added or dropped: see [`CollectionSpec::stored_vectors`]. Only the server sets it.
+    #[serde(default)]
+    pub vector_slots: Vec<VectorSlot>,
 }
 
 /// How keys are assigned to slots. Each slot belongs to one partition.
@@ -340,16 +351,29 @@ impl CollectionSpec {
             check_name("spec.vectors", name)?;
             vector.check(name)?;
         }
+        let is_sparse =
+            |name: &&String| self.vectors.get(*name).is_some_and(|vector| vector.form == VectorForm::Sparse);
+        if let Some(name) = self.idf_vectors.iter().find(|name| !is_sparse(name)) {
+            return Err(Violation::new(format!("spec.vectors[{name}].idf"), "requires a sparse vector"));
+        }
         self.check_fields()
     }
 
+    /// Returns the declared fields that reject values of other types.
+    pub fn checked_fields(&self) -> impl Iterator<Item = (&String, &FieldType)> + Clone {
+        self.fields.iter().filter(|(path, _)| !self.lenient_fields.contains(*path))
+    }
+
     fn check_fields(&self) -> Result<(), Violation> {
-        for path in self.fields.keys() {
-            check_path("spec.fields", path)?;
+        if let Some(path) = self.lenient_fields.iter().find(|path| !self.fields.contains_key(*path)) {
+            return Err(Violation::new("spec.lenient_fields", format!("field `{path}` is not declared")));
+        }
+        self.fields.keys().try_for_each(|path| check_path("spec.fields", path))?;
+        for (path, _) in self.checked_fields() {
             let is_nested = |other: &&String| {
                 other.len() > path.len() && other.starts_with(path) && other.as_bytes()[path.len()] == b'.'
             };
-            if let Some(other) = self.fields.keys().find(is_nested) {
+            if let Some(other) = self.checked_fields().map(|(other, _)| other).find(is_nested) {
                 return Err(Violation::new(
                     "spec.fields",
                     format!("field `{path}` cannot hold both values and the declared field `{other}`"),
@@ -419,7 +443,7 @@ impl CollectionSpec {
         check_shape(payload, 1)
             .and_then(|bytes| check_max("", "bytes", PAYLOAD_BYTES_MAX, bytes))
             .map_err(|violation| violation.with_prefix(format!("{location}.payload")))?;
-        for (path, kind) in &self.fields {
+        for (path, kind) in self.checked_fields() {
             let mismatch = match path.contains('.') {
                 false => type_mismatch(*kind, payload, std::slice::from_ref(path)),
                 true => {

@@ -1,17 +1,23 @@
 //! Operations on collections. The router checks the request, the meta group applies it, and the router waits for the new
 //! placement map before it responds.
 
+use std::collections::BTreeSet;
+
 use flotilla_proto::api_error::Violation;
-use flotilla_proto::convert::{collection_to_wire, fields_from_wire, spec_from_wire};
+use flotilla_proto::convert::{
+    alias_changes_from_wire, collection_change_from_wire, collection_to_wire, spec_from_wire,
+};
 use flotilla_proto::ids::Epoch;
 use flotilla_proto::limits::EF_MAX;
 use flotilla_proto::schema::{check_name, check_path};
+use flotilla_proto::v1::alias_change::Action;
 use flotilla_proto::{shard, v1};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::Router;
 use crate::admission::Deadline;
 use crate::fanout::ResendPolicy;
+use crate::scope::Scope;
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
 pub(crate) async fn create(
@@ -45,18 +51,21 @@ pub(crate) async fn list(router: &Router, deadline: Deadline) -> Result<v1::List
     let map = router.placement.wait_for_map(deadline).await?;
     Ok(v1::ListCollectionsResponse {
         collections: map.collections.iter().map(|c| collection_to_wire(c)).collect(),
+        aliases: map.aliases.clone(),
     })
 }
 
-/// Adds fields and changes search defaults.
+/// Changes the fields, the vectors and the search defaults of a collection.
 pub(crate) async fn update(
     router: &Router,
-    request: v1::UpdateCollectionRequest,
+    mut request: v1::UpdateCollectionRequest,
     deadline: Deadline,
 ) -> Result<v1::UpdateCollectionResponse, Status> {
     request.add_fields.keys().try_for_each(|path| check_path("add_fields", path))?;
-    let (fields, languages) = (request.add_fields.clone(), request.languages.clone());
-    fields_from_wire("add_fields", fields, "languages", languages)?;
+    collection_change_from_wire(request.clone())?;
+    if let Some(collection) = router.placement.wait_for_map(deadline).await?.aliases.get(&request.name) {
+        request.name.clone_from(collection);
+    }
     for (name, ef) in &request.ef_search {
         if *ef == 0 || *ef > EF_MAX {
             return Err(Violation::range(format!("ef_search[{name}]"), 1, EF_MAX, ef).into());
@@ -66,6 +75,35 @@ pub(crate) async fn update(
     let response: v1::UpdateCollectionResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
+    Ok(response)
+}
+
+/// Changes aliases. The caller needs the right for each name in the request, and the audit log lists them.
+pub(crate) async fn update_aliases(
+    router: &Router,
+    scope: &Scope,
+    mut request: v1::UpdateAliasesRequest,
+    deadline: Deadline,
+) -> Result<v1::UpdateAliasesResponse, Status> {
+    alias_changes_from_wire(request.changes.clone())?;
+    let mut names = BTreeSet::new();
+    for v1::AliasChange { alias, action } in &mut request.changes {
+        let other = match action {
+            Some(Action::Collection(name) | Action::RenameTo(name)) => Some(name),
+            Some(Action::Remove(_)) | None => None,
+        };
+        for name in other.into_iter().chain([alias]) {
+            let mut named = v1::GetCollectionRequest { name: std::mem::take(name) };
+            scope.authorize(&mut named)?;
+            name.clone_from(&named.name);
+            names.insert(named.name);
+        }
+    }
+    let send = |mut meta: Meta, request| async move { meta.update_aliases(request).await };
+    let response: v1::UpdateAliasesResponse =
+        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
+    names.iter().for_each(|name| scope.audit_outcome(Some(name), Code::Ok));
+    router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
 }
 

@@ -11,7 +11,8 @@
 //! ```text
 //! server                                   ports, health, metrics, draining
 //! service                                  the public services
-//! pipeline, search_batch                   many reads on one stream, several searches in one call
+//! pipeline                                 many reads on one stream
+//! combine, search_batch                    several searches in one call, with one list of hits or one for each
 //! search, aggregate, patch, usage          operations built on others
 //! read, write, replace, collections, cluster
 //! router                                   the parts of a router, and the steps that every request passes
@@ -65,6 +66,7 @@ mod backoff;
 mod cluster;
 mod cluster_identity;
 mod collections;
+mod combine;
 mod datetime_warning;
 mod health;
 mod hedge;

@@ -83,6 +83,11 @@ impl Deref for CollectionView {
 }
 
 impl CollectionView {
+    /// Returns the view of the collection with this name or alias, if the map contains it.
+    pub fn new(map: Arc<PlacementMap>, name: &str) -> Option<CollectionView> {
+        map.resolve(name).map(|index| CollectionView { map, index })
+    }
+
     /// Returns the target of a call to `partition`. The caller adds the required freshness.
     pub fn target(&self, partition: PartitionId) -> shard::Target {
         // Faster than `to_string`.
@@ -243,16 +248,13 @@ impl Placement {
             Some(map) => map,
             None => self.wait_for_map(deadline).await?,
         };
-        match map.position(name) {
-            Some(index) => Ok(CollectionView { map, index }),
-            None => Err(ApiError::NotFound("collection", name.to_owned()).into()),
-        }
+        CollectionView::new(map, name).ok_or_else(|| ApiError::NotFound("collection", name.to_owned()).into())
     }
 
     /// Returns the views for a request that restarts whenever a node reports a stale view.
     pub fn views<'a>(&'a self, name: &'a str, deadline: Deadline) -> CollectionViews<'a> {
         let backoff = Backoff::new(VIEW_PAUSE.0, VIEW_PAUSE.1);
-        CollectionViews { placement: self, name, deadline, last: None, backoff }
+        CollectionViews { placement: self, name: name.into(), deadline, last: None, backoff }
     }
 
     /// Installs a whole map if it is newer. Keeps the placement of collections that is newer than the map.
@@ -489,7 +491,8 @@ fn replace_collection(map: &mut PlacementMap, placement: CopyOnWrite<CollectionP
 #[derive(Debug)]
 pub struct CollectionViews<'a> {
     placement: &'a Placement,
-    name: &'a str,
+    /// The requested name. After the first view, the name of its collection, so that a request does not follow a changed alias.
+    name: std::borrow::Cow<'a, str>,
     deadline: Deadline,
     last: Option<(CollectionId, u64)>,
     backoff: Backoff,
@@ -498,19 +501,19 @@ pub struct CollectionViews<'a> {
 impl CollectionViews<'_> {
     /// Returns the next view. If no newer one is available, requests the map; from the second time on, also pauses.
     pub async fn next(&mut self) -> Result<CollectionView, Status> {
-        let mut view = self.placement.view(self.name, self.deadline).await?;
+        let mut view = self.placement.view(&self.name, self.deadline).await?;
         if self.last == Some(view_version(&view)) {
             if let Err(status) = Box::pin(self.placement.refresh(self.deadline)).await {
                 tracing::debug!(error = %status.message(), "failed to request the placement map");
             }
-            view = self.placement.view(self.name, self.deadline).await?;
+            view = self.placement.view(&self.name, self.deadline).await?;
         }
         if self.last == Some(view_version(&view)) {
             tokio::time::sleep(
                 self.backoff.next_pause(&self.placement.random).min(self.deadline.remaining()),
             )
             .await;
-            view = self.placement.view(self.name, self.deadline).await?;
+            view = self.placement.view(&self.name, self.deadline).await?;
         }
         if self.deadline.remaining().is_zero() {
             return Err(crate::admission::deadline_exceeded(
@@ -518,6 +521,9 @@ impl CollectionViews<'_> {
             ));
         }
         self.last = Some(view_version(&view));
+        if self.name != view.spec.name {
+            self.name = view.spec.name.clone().into();
+        }
         Ok(view)
     }
 }

@@ -32,8 +32,6 @@ use crate::read::context::ReadContext;
 use crate::read_options::ReadOptions;
 use crate::unknown_fields::RequestFields;
 
-pub use self::token::token_for_first_key;
-
 /// Timeout for the status of a partition.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -276,7 +276,10 @@ impl Replacement {
             let record = record_from_encoded(|| format!("records[{}]", count + n), &encoded)?;
             self.view.spec.check_record_at(count + n, &record)?;
             received.hash.add(std::slice::from_ref(&encoded))?;
-            if !condition.matches(&record.key, &record.payload) {
+            let has_vector = |column: &str| {
+                record.vectors.contains_key(flotilla_proto::schema::VectorSlot::vector_name(column))
+            };
+            if !condition.matches_record(&record.key, &record.payload, &has_vector) {
                 let reason = format!(
                     "record `{}` does not match the filter of the replacement; every new record must match it",
                     record.key

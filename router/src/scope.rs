@@ -7,6 +7,8 @@
 //! A tenant with its own namespace uses collection names without the tenant prefix, and its rights refer to these names.
 //! [`Scope::authorize`] converts them to the names of the cluster, and responses contain the caller's names again.
 
+use std::collections::BTreeMap;
+
 use flotilla_proto::access::{AuthorizedCall, Right};
 use flotilla_proto::api_error::{self, ApiError, Violation};
 use flotilla_proto::tenant::{SEPARATOR, qualified_name, split_qualified_name};
@@ -86,7 +88,7 @@ macro_rules! impl_scoped_response {
 
 impl_scoped_response!(
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
-    StatusResponse, UpsertResponse, UsageResponse;
+    StatusResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
 );
 
@@ -185,6 +187,7 @@ macro_rules! impl_scoped_request {
 impl_scoped_request!(
     in v1:
     AggregateRequest.collection.filter,
+    CombineRequest.collection,
     CountRequest.collection.filter,
     DeleteCollectionRequest.name,
     GetCollectionRequest.name,
@@ -194,7 +197,7 @@ impl_scoped_request!(
 );
 impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
 impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, PlanRequest, ScaleRequest);
-impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UsageRequest, WatchRequest);
+impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
 
 impl_scoped_request!(
     in v1:
@@ -315,8 +318,10 @@ impl Scope {
     /// Converts the collection names of a status to the caller's names.
     pub(crate) fn localize_status(&self, status: Status) -> Status {
         let Some(tenant) = self.namespace() else { return status };
-        let (local_prefix, qualified_prefix) = ("collection `", format!("collection `{tenant}{SEPARATOR}"));
-        let localize = |text: &str| text.replace(&qualified_prefix, local_prefix);
+        let without_tenant = |text: String, kind: &str| {
+            text.replace(&format!("{kind} `{tenant}{SEPARATOR}"), &format!("{kind} `"))
+        };
+        let localize = |text: &str| ["collection", "alias"].into_iter().fold(text.to_owned(), without_tenant);
         api_error::rewrite_status(&status, localize, "collection", |name| {
             split_qualified_name(name).1.to_owned()
         })
@@ -355,7 +360,18 @@ impl Scope {
             let spec = c.collection.as_ref().and_then(|collection| collection.spec.as_ref());
             spec.is_some_and(|spec| self.can_see(&spec.name))
         });
+        map.aliases = self.visible_aliases(map.aliases);
         self.localize_response(map)
+    }
+
+    /// Removes the aliases of which the caller may not see both names, and converts the other names.
+    pub(crate) fn visible_aliases(&self, aliases: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let local = |name: String| {
+            if self.namespace().is_some() { split_qualified_name(&name).1.to_owned() } else { name }
+        };
+        let visible =
+            aliases.into_iter().filter(|(alias, collection)| self.can_see(alias) && self.can_see(collection));
+        visible.map(|(alias, collection)| (local(alias), local(collection))).collect()
     }
 
     /// The collection name for the audit log, if the call is one that the log contains.

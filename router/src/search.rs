@@ -126,7 +126,14 @@ async fn attempt(
         Some(query) => Some(text::compute_word_weights(context, query).await?),
         None => None,
     };
-    let text_views = word_weights.as_ref().map(|word_weights| word_weights.views.clone());
+    let mut text_views = word_weights.as_ref().map(|word_weights| word_weights.views.clone());
+    if let Some(name) = plan.vector_field().and_then(|(name, _)| context.view.spec.idf_vectors.get(name))
+        && let Some(query) = plan.query_vector_mut()
+    {
+        text_views = Some(
+            Box::pin(text::weigh_sparse_query(context, name.clone(), query, text_views.as_ref())).await?,
+        );
+    }
     let text_plan = word_weights.map(|word_weights| {
         plan.set_word_weights(word_weights.scoring);
         word_weights.plan

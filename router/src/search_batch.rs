@@ -74,7 +74,7 @@ async fn run_searches(
     join_all(searches.into_iter().map(run)).await.into_iter().collect()
 }
 
-fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {
+pub(crate) fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {
     if searches.is_empty() || searches.len() > SEARCHES_MAX {
         return Err(Violation::range("searches", 1, format!("{SEARCHES_MAX} searches"), searches.len()));
     }

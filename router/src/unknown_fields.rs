@@ -87,14 +87,24 @@ impl<'a> RequestFields<'a> {
 
     fn add_filter(&mut self, filter: &'a v1::Filter, is_negated: bool) {
         let field = match &filter.kind {
-            None | Some(Kind::Keys(_)) => return,
+            None | Some(Kind::Keys(_) | Kind::HasVector(_)) => return,
+            Some(Kind::AtLeast(test)) => {
+                return test.filters.iter().for_each(|part| self.add_filter(part, is_negated));
+            }
+            Some(Kind::Element(test)) => {
+                return test.filter.iter().for_each(|part| self.add_filter(part, is_negated));
+            }
+            Some(Kind::Except(test)) => &test.field,
+            Some(Kind::HasNull(test)) => &test.field,
+            Some(Kind::ValueCount(test)) => &test.field,
+            Some(Kind::WithinPolygon(test)) => &test.field,
             Some(Kind::All(list) | Kind::Any(list)) => {
                 return list.filters.iter().for_each(|part| self.add_filter(part, is_negated));
             }
             Some(Kind::Not(part)) => return self.add_filter(part, !is_negated),
             Some(Kind::Equal(test)) => &test.field,
             Some(Kind::In(test)) => &test.field,
-            Some(Kind::Range(test)) => &test.field,
+            Some(Kind::Range(test) | Kind::DatetimeRange(test)) => &test.field,
             Some(Kind::Prefix(test)) => &test.field,
             Some(Kind::Exists(test)) => &test.field,
             Some(Kind::Glob(test)) => &test.field,

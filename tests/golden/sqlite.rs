@@ -191,8 +191,6 @@ impl Condition {
 
     fn add(&mut self, filter: &Filter) {
         match filter {
-            Filter::Match { .. } | Filter::Phrase(..) => panic!("unexpected filter: {filter:?}"),
-            Filter::Within { .. } | Filter::WithinBox { .. } => panic!("unexpected filter: {filter:?}"),
             Filter::All(parts) => self.join(parts, " and ", "1"),
             Filter::Any(parts) => self.join(parts, " or ", "0"),
             Filter::Not(part) => {
@@ -242,6 +240,7 @@ impl Condition {
                 self.text.push_str(&format!("coalesce(typeof({name}) = 'text' and {name} glob ?, 0)"));
                 self.values.push(Sql::Text(glob(pattern)));
             }
+            _ => panic!("unexpected filter: {filter:?}"),
         }
     }
 

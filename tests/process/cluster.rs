@@ -24,6 +24,7 @@ mod power;
 mod replica;
 mod rolling;
 mod scale;
+mod schema;
 mod snapshot;
 mod split;
 mod storm;

@@ -1,6 +1,7 @@
 //! Points that the REST API of Qdrant and Flotilla's own API write together.
 
 use flotilla_tests::api;
+use flotilla_tests::process::{command, run};
 use flotilla_tests::server::Server;
 use serde_json::{Value, json};
 
@@ -126,10 +127,10 @@ fn a_list_of_operations_with_an_invalid_nested_value_writes_nothing() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let rest = Rest(server.address());
-    rest.result("PUT /collections/c", json!({"vectors": {}}));
-    for (field, kind) in [("o.n", "integer"), ("at", "geo")] {
-        rest.write("PUT /collections/c/index", json!({"field_name": field, "field_schema": kind}));
-    }
+    // Unlike payload indexes, these fields reject values of other types.
+    let create =
+        ["collections", "create", "c", "--field", "o.n:integer", "--field", "at:geo", "--to", &server.url()];
+    assert_eq!(run(command(crate::binary(), &create)).unwrap().code, Some(0));
     let payload = json!({"o": {"n": 1}, "at": {"lon": 7, "lat": 51}});
     rest.write("PUT /collections/c/points", json!({"points": [{"id": 1, "vector": {}, "payload": payload}]}));
     for (key, entries) in [("o", json!({"n": "text"})), ("at", json!({"lat": 100}))] {

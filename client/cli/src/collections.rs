@@ -1,5 +1,7 @@
 //! `flotilla collections`: lists, creates, changes, describes and deletes collections.
 
+mod arguments;
+
 use std::io::Write as _;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -10,6 +12,7 @@ use flotilla_proto::schema::{
 use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
+use self::arguments::{parse_delimiter, parse_ef_search, parse_field, parse_vector};
 use crate::collection_name::CollectionName;
 use crate::field_arg;
 use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
@@ -55,10 +58,11 @@ enum CollectionsCommand {
   flotilla collections create docs --vector text:768:dot:high_recall --vector image:512:euclidean:flat
   flotilla collections create docs --vector text:768/f16 --vector words:sparse --vector tokens:128/multi")]
     Create(CreateArgs),
-    /// Declares additional fields and changes the default search effort
+    /// Adds and drops fields and vectors, and changes the default search effort
     #[command(after_help = "Examples:
   flotilla collections update docs --field owner:keyword --field about:text:english
   flotilla collections update docs --ef-search default:200
+  flotilla collections update docs --vector large:1024 --drop-vector small --yes
 
 Existing records are indexed by the new fields in the background; `flotilla collections describe` shows how many remain.
 Filters on the new fields work immediately.")]
@@ -117,6 +121,12 @@ struct CreateArgs {
     /// such as / in file-17/000003. Cannot be changed later
     #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
     shard_delimiter: Option<u8>,
+    /// The declared fields accept values of any type, and index those of the declared type
+    #[arg(long)]
+    lenient: bool,
+    /// Weight the searches of this sparse vector by inverse document frequency
+    #[arg(long, value_name = "NAME")]
+    idf: Vec<String>,
     /// Reject undeclared fields
     #[arg(long)]
     strict: bool,
@@ -126,7 +136,7 @@ struct CreateArgs {
 }
 
 #[derive(Args, Debug)]
-#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search"])]
+#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf"])]
 struct UpdateArgs {
     #[command(flatten)]
     target: Target,
@@ -135,84 +145,30 @@ struct UpdateArgs {
     /// Field declaration, PATH:TYPE, as for `flotilla collections create`
     #[arg(long = "field", value_name = "FIELD", value_parser = parse_field)]
     fields: Vec<(String, FieldType)>,
+    /// The new fields accept values of any type, and index those of the declared type
+    #[arg(long, requires = "fields")]
+    lenient: bool,
+    /// Remove the declaration and the index of this field. Its values remain
+    #[arg(long = "drop-field", value_name = "PATH", value_parser = field_arg::parse)]
+    drop_fields: Vec<String>,
+    /// New vector, as for `flotilla collections create`. Existing records lack it
+    #[arg(long = "vector", value_name = "VECTOR", value_parser = parse_vector)]
+    vectors: Vec<(String, VectorSpec)>,
+    /// Remove this vector from the collection and from all records; requires --yes
+    #[arg(long = "drop-vector", value_name = "NAME", requires = "yes")]
+    drop_vectors: Vec<String>,
+    /// Confirm the removal of vectors, which cannot be undone
+    #[arg(long)]
+    yes: bool,
+    /// Weight the searches of this sparse vector by inverse document frequency
+    #[arg(long, value_name = "NAME")]
+    idf: Vec<String>,
     /// Default number of candidates in graph searches (ef), VECTOR:N
     #[arg(long, value_name = "EF", value_parser = parse_ef_search)]
     ef_search: Vec<(String, u32)>,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
-}
-
-fn parse_ef_search(word: &str) -> Result<(String, u32), String> {
-    let (name, ef) = word.rsplit_once(':').ok_or("expected VECTOR:N")?;
-    Ok((name.to_owned(), ef.parse().map_err(|_| format!("`{ef}` is not an integer"))?))
-}
-
-fn parse_vector(word: &str) -> Result<(String, VectorSpec), String> {
-    let parts: Vec<&str> = word.split(':').collect();
-    let (name, dims) = match parts.as_slice() {
-        [name, dims, ..] if parts.len() <= 4 => (*name, *dims),
-        _ => return Err("expected NAME:DIMS[:DISTANCE[:INDEX]], such as default:384".to_owned()),
-    };
-    let (dims, form) = parse_vector_form(dims)?;
-    let distance = match parts.get(2) {
-        None => form.distance(),
-        Some(word) => parse_option::<DistanceArg>("distance", word)?.into(),
-    };
-    let index = match (parts.get(3), form) {
-        (Some(word), _) => index_kind(word).map_err(|error| error.to_string())?,
-        (None, VectorForm::Dense(_)) => IndexKind::SERVER_DEFAULT,
-        (None, _) => IndexKind::Flat,
-    };
-    Ok((name.to_owned(), VectorSpec { dims, distance, index, form }))
-}
-
-/// Parses the size of a vector: dimensions, datatype and kind.
-fn parse_vector_form(word: &str) -> Result<(u32, VectorForm), String> {
-    if word == VectorForm::Sparse.name() {
-        return Ok((0, VectorForm::Sparse));
-    }
-    let (word, is_multi) = word.strip_suffix("/multi").map_or((word, false), |word| (word, true));
-    let (dims, datatype) = word.split_once('/').unwrap_or((word, Datatype::F32.name()));
-    let datatype = parse_option::<DatatypeArg>("datatype", datatype)?.into();
-    let dims = dims
-        .parse()
-        .map_err(|_| format!("the number of dimensions must be a positive integer, got `{dims}`"))?;
-    Ok((dims, if is_multi { VectorForm::Multi(datatype) } else { VectorForm::Dense(datatype) }))
-}
-
-/// Parses a word with the names of an option of `flotilla import`.
-fn parse_option<T: ValueEnum>(kind: &str, word: &str) -> Result<T, String> {
-    T::from_str(word, false).map_err(|_| {
-        let names = T::value_variants().iter().filter_map(T::to_possible_value);
-        let names: Vec<String> = names.map(|value| value.get_name().to_owned()).collect();
-        format!("unknown {kind} `{word}`; use {}", names.join(", "))
-    })
-}
-
-fn parse_field(word: &str) -> Result<(String, FieldType), String> {
-    let (_, last) = word.rsplit_once(':').ok_or("expected PATH:TYPE")?;
-    // A type contains at most one colon, but a path may contain several.
-    let parse = |(colon, _): (usize, &str)| {
-        let (path, kind) = (word.get(..colon)?, word.get(colon + 1..)?);
-        Some((path, FieldType::from_name(kind)?))
-    };
-    let (path, kind) = word.rmatch_indices(':').take(2).find_map(parse).ok_or_else(|| {
-        let names: Vec<&str> =
-            FieldType::all().map(FieldType::name).filter(|name| !name.contains('/')).collect();
-        format!(
-            "unknown field type `{last}`; use {}; text types accept the option /ignore_accents",
-            names.join(", ")
-        )
-    })?;
-    Ok((field_arg::parse(path)?, kind))
-}
-
-fn parse_delimiter(word: &str) -> Result<u8, String> {
-    match word.as_bytes() {
-        [byte] if byte.is_ascii() && !byte.is_ascii_control() => Ok(*byte),
-        _ => Err("expected one ASCII character".to_owned()),
-    }
 }
 
 impl CollectionsArgs {
@@ -249,11 +205,22 @@ impl CreateArgs {
             name: self.name.get().to_owned(),
             strategy,
             vectors: self.vectors.into_iter().collect(),
+            lenient_fields: self
+                .fields
+                .iter()
+                .filter(|_| self.lenient)
+                .map(|(path, _)| path.clone())
+                .collect(),
+            idf_vectors: self.idf.into_iter().collect(),
+            vector_slots: Vec::new(),
             fields: self.fields.into_iter().collect(),
             partitions: self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS),
             strict: self.strict,
             replication_factor: self.replicas.unwrap_or(DEFAULT_REPLICAS),
         };
+        if let Some(name) = spec.idf_vectors.iter().find(|name| !spec.vectors.contains_key(*name)) {
+            anyhow::bail!("--idf {name}: no --vector has this name");
+        }
         self.target.client().await?.create_collection(&spec).await?;
         print_change(self.output, "created", &spec.name)
     }
@@ -261,8 +228,16 @@ impl CreateArgs {
 
 impl UpdateArgs {
     async fn update(self) -> anyhow::Result<()> {
-        let (fields, ef_search) = (self.fields.into_iter().collect(), self.ef_search.into_iter().collect());
-        self.target.client().await?.update_collection(self.name.get(), &fields, &ef_search).await?;
+        let change = flotilla_client::CollectionChange {
+            add_fields: self.fields.into_iter().collect(),
+            is_lenient: self.lenient,
+            drop_fields: self.drop_fields,
+            add_vectors: self.vectors.into_iter().collect(),
+            drop_vectors: self.drop_vectors,
+            idf: self.idf.into_iter().map(|name| (name, true)).collect(),
+            ef_search: self.ef_search.into_iter().collect(),
+        };
+        self.target.client().await?.update_collection(self.name.get(), &change).await?;
         print_change(self.output, "updated", self.name.get())
     }
 }
@@ -315,10 +290,12 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
     row("slots", format_slots(&spec.strategy));
     row("undeclared fields", if spec.strict { "rejected" } else { "accepted" }.to_owned());
     for (name, vector) in &spec.vectors {
-        row(&format!("vector {name}"), format_vector(vector));
+        let idf = if spec.idf_vectors.contains(name) { ", idf" } else { "" };
+        row(&format!("vector {name}"), format_vector(vector) + idf);
     }
     for (path, kind) in &spec.fields {
-        row(&format!("field {path}"), kind.name().to_owned());
+        let lenient = if spec.lenient_fields.contains(path) { ", lenient" } else { "" };
+        row(&format!("field {path}"), format!("{}{lenient}", kind.name()));
     }
     row("records", status.records.to_string());
     row("segments", status.segments.to_string());

@@ -3,8 +3,8 @@
 use clap::Subcommand;
 
 use crate::{
-    aggregate, collections, ctl, delete, export, grow, import, keys, patch, plan, query, scan, search,
-    tenants, verify,
+    aggregate, aliases, collections, ctl, delete, export, grow, import, keys, patch, plan, query, scan,
+    search, tenants, verify,
 };
 
 /// A user command.
@@ -32,6 +32,8 @@ pub enum Command {
     Aggregate(Box<aggregate::AggregateArgs>),
     /// Lists, creates, changes, describes and deletes collections
     Collections(collections::CollectionsArgs),
+    /// Lists, sets and deletes aliases of collections
+    Aliases(aliases::AliasesArgs),
     /// Increases the number of partitions of a collection, online
     Grow(grow::GrowArgs),
     /// Compares the replicas of each partition
@@ -59,6 +61,7 @@ impl Command {
             Command::Count(args) => args.run(),
             Command::Aggregate(args) => args.run(),
             Command::Collections(args) => args.run(),
+            Command::Aliases(args) => args.run(),
             Command::Grow(args) => args.run(),
             Command::Verify(args) => args.run(),
             Command::Plan(args) => args.run(),

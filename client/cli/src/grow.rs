@@ -87,6 +87,9 @@ impl GrowArgs {
     async fn partition_count(&self, client: &Client) -> anyhow::Result<u32> {
         let (map, _) = client.describe().await?;
         let name = self.collection.get();
+        if let Some(collection) = map.aliases.get(name) {
+            anyhow::bail!("`{name}` is an alias: use the name of its collection, `{collection}`");
+        }
         let placement =
             map.collection(name).with_context(|| format!("collection `{name}` does not exist"))?;
         Ok(placement.partitions.len() as u32)

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, ErrorKind};
-use flotilla_proto::schema::{CollectionSpec, Strategy};
+use flotilla_proto::schema::{CollectionSpec, FieldType, Strategy};
 
 use crate::output::SummaryArgs;
 use crate::progress::Progress;
@@ -424,8 +424,7 @@ impl ImportArgs {
         existing: Option<CollectionSpec>,
     ) -> anyhow::Result<PreparedImport> {
         let vectors = self.open_vectors()?.map(|(_, file)| file.rows());
-        let no_fields = BTreeMap::new();
-        let declared = existing.as_ref().map_or(&no_fields, |spec| &spec.fields);
+        let declared = &existing.as_ref().map(cell_types).unwrap_or_default();
         let rows = match &mut source {
             Some(source) => source.prescan(declared)?,
             None => Some(vectors.context("nothing to import: set --records or --vectors")?),
@@ -586,3 +585,12 @@ impl ImportArgs {
 
 #[cfg(test)]
 pub(crate) mod tests;
+
+/// Returns the types of the cells for declared fields. A lenient field accepts any value, so its type only prevents that texts become numbers.
+fn cell_types(spec: &CollectionSpec) -> BTreeMap<String, FieldType> {
+    let mut types = spec.fields.clone();
+    types.retain(|path, kind| {
+        !spec.lenient_fields.contains(path) || *kind == FieldType::Keyword || kind.is_text()
+    });
+    types
+}

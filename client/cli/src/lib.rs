@@ -5,6 +5,7 @@
 //! [`progress`], [`read_args`], [`table`], [`target`], [`vector_file`].
 
 pub mod aggregate;
+pub mod aliases;
 pub mod cells;
 pub mod collection_name;
 pub mod collections;

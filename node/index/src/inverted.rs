@@ -230,6 +230,11 @@ impl InvertedIndex {
         pairs(query).map(|(index, _)| self.postings_of(index).len()).sum()
     }
 
+    /// Iterates over the lists that have a value for `index`.
+    pub fn lists_with(&self, index: u32) -> impl ExactSizeIterator<Item = u32> + '_ {
+        self.postings_of(index).iter().map(|[list, _]| *list)
+    }
+
     fn postings_of(&self, index: u32) -> &[[u32; 2]] {
         let found = self.parts().and_then(|(indices, starts, postings)| {
             let i = indices.binary_search(&index).ok()?;

@@ -160,6 +160,9 @@ fn count_from_terms(
             is_plain && filter.is_none() && aggregation.nested.is_empty() && segment.live() == segment.rows()
         });
         let Some(field) = field else { return Ok(None) };
+        if !segment.column(&field.name)?.is_some_and(|column| column.has_type(field.kind)) {
+            return Ok(None);
+        }
         let terms_max = segment.rows() as usize / ROWS_PER_TERM;
         let Some(counts) = segment.term_counts(&field.name, terms_max)? else { return Ok(None) };
         let (mut list, mut other_count) = (Vec::with_capacity(counts.terms.len()), 0);

@@ -62,7 +62,7 @@ pub(super) fn segment(
     let limit = round.limit;
     let mut search = SegmentSearch {
         segment,
-        vector: &round.search.vector,
+        vector: round.search.column_name(),
         query,
         limit,
         rows: rows.as_ref(),
@@ -106,9 +106,10 @@ pub(super) fn graph_request<'a>(
     query: &'a [f32],
 ) -> Option<NearestQuery<'a>> {
     let input = plan_input(segment, round);
-    let is_plain = round.filter.is_none() && round.search.text.is_none() && input.accepted > 0;
+    let is_plain = round.filter.is_none() && round.search.is_by_vector() && input.accepted > 0;
     let SegmentPlan::Graph { ef } = is_plain.then(|| choose(&input))? else { return None };
-    let (vector, rerank_count) = (&round.search.vector, rerank_count(round).filter(|_| input.has_codes));
+    let (vector, rerank_count) =
+        (round.search.column_name(), rerank_count(round).filter(|_| input.has_codes));
     Some(NearestQuery {
         vector,
         query,
@@ -121,7 +122,7 @@ pub(super) fn graph_request<'a>(
 
 /// Returns the input of the plan for a segment in which the filter accepts every live row.
 fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
-    let vector = round.search.vector.as_str();
+    let vector = round.search.column_name();
     let is_indexed = segment.is_indexed(vector);
     let has_codes = segment.has_codes(vector);
     let rerank_count = rerank_count(round).filter(|_| has_codes);
@@ -144,7 +145,7 @@ fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
 /// number of accepted rows is not known yet.
 pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>) -> u64 {
     let input = plan_input(segment, round);
-    if !input.exact && segment.creates_codes(&round.search.vector) {
+    if !input.exact && segment.creates_codes(round.search.column_name()) {
         // The creation takes much longer than a search, and the cost model does not contain it.
         return u64::MAX;
     }
@@ -210,7 +211,7 @@ fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usize, bool) {
     let search = round.search;
     match search
         .target_recall
-        .map(|target| segment.candidates_for_recall(&search.vector, target, round.limit))
+        .map(|target| segment.candidates_for_recall(search.column_name(), target, round.limit))
     {
         None => (candidates(ef_for_limit(segment, round), segment, round), round.exact),
         Some(Some(ef)) => (ef, round.exact),
@@ -234,7 +235,7 @@ pub fn candidates_per_hit(index: &IndexKind) -> usize {
 /// Returns the number of candidates that a graph of all rows needs for the limit of the round.
 fn ef_for_limit(segment: &dyn SegmentView, round: &SearchRound<'_>) -> usize {
     let search = round.search;
-    if search.oversampling.is_some() || !segment.has_codes(&search.vector) {
+    if search.oversampling.is_some() || !segment.has_codes(search.column_name()) {
         return search.ef;
     }
     let ef_min = round.limit.saturating_mul(search.candidates_per_hit).min(EF_MAX as usize);

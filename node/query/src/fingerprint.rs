@@ -23,6 +23,8 @@ impl PartialEq for PartitionSearch {
             excluded,
             grouping,
             text,
+            column,
+            sample_seed,
         } = self;
         // The words of a query vector can contain any bits, also those of NaN.
         bytes(query) == bytes(&other.query)
@@ -36,6 +38,7 @@ impl PartialEq for PartitionSearch {
             && *excluded == other.excluded
             && *grouping == other.grouping
             && *text == other.text
+            && (column, sample_seed) == (&other.column, &other.sample_seed)
     }
 }
 
@@ -45,7 +48,7 @@ impl PartitionSearch {
         let mut hasher = FxHasher::default();
         hasher.write(bytes(&self.query));
         (&self.vector, self.limit, self.ef, self.exact, &self.excluded).hash(&mut hasher);
-        self.candidates_per_hit.hash(&mut hasher);
+        (self.candidates_per_hit, self.sample_seed).hash(&mut hasher);
         let numbers = [self.target_recall, self.oversampling, self.max_distance];
         numbers.map(|number| number.map(f32::to_bits)).hash(&mut hasher);
         self.filter.as_ref().map(|filter| filter.fingerprint()).hash(&mut hasher);

@@ -31,6 +31,7 @@ mod merge;
 mod order;
 mod plan;
 mod round_filter;
+mod sample;
 mod scan;
 mod text;
 mod unknown_fields;
@@ -64,6 +65,8 @@ pub use self::unknown_fields::{UnknownFields, unknown_fields};
 pub struct PartitionSearch {
     /// Name of the vector in the collection.
     pub vector: String,
+    /// The [column name](CollectionSpec::column_name) of the vector, if it differs from its name.
+    pub column: Option<String>,
     /// The query vector, packed by [`vectors::query`].
     pub query: Vec<f32>,
     /// Return only records that pass this filter.
@@ -90,6 +93,20 @@ pub struct PartitionSearch {
     pub grouping: Option<Grouping>,
     /// Search for text instead of a vector.
     pub text: Option<TextSearch>,
+    /// Return a random sample with this seed instead of searching.
+    pub sample_seed: Option<u64>,
+}
+
+impl PartitionSearch {
+    /// Returns the name of the vector in segments.
+    fn column_name(&self) -> &str {
+        self.column.as_deref().unwrap_or(&self.vector)
+    }
+
+    /// Whether the search compares vectors.
+    pub fn is_by_vector(&self) -> bool {
+        self.text.is_none() && self.sample_seed.is_none()
+    }
 }
 
 /// One pass of a search over all segments. A grouped search needs several, each with its own filter and limit.
@@ -271,7 +288,7 @@ impl<'a> RunningRound<'a> {
     fn start(segments: &[&dyn SegmentView], spec: &CollectionSpec, round: SearchRound<'a>) -> Option<Self> {
         let search = round.search;
         let vector = spec.vectors.get(&search.vector);
-        if round.limit == 0 || vector.is_none() && search.text.is_none() {
+        if round.limit == 0 || vector.is_none() && search.is_by_vector() {
             return None;
         }
         let query = if vector.is_some_and(vectors::is_normalized) {
@@ -291,9 +308,10 @@ impl<'a> RunningRound<'a> {
     /// Adds the hits of the segment at position `number`.
     fn search_segment(&mut self, number: usize, segment: &dyn SegmentView) -> Result<(), Fault> {
         let RunningRound { round, query, merge, plan } = self;
-        let neighbors = match &round.search.text {
-            Some(text) => text::segment(number, segment, round, text, merge.bound(), plan)?,
-            None => execute::segment(number, segment, round, query, plan)?,
+        let neighbors = match (&round.search.text, round.search.sample_seed) {
+            (Some(text), _) => text::segment(number, segment, round, text, merge.bound(), plan)?,
+            (None, Some(seed)) => sample::segment(number, segment, round, seed, plan)?,
+            (None, None) => execute::segment(number, segment, round, query, plan)?,
         };
         merge.add(number, neighbors);
         Ok(())
@@ -305,7 +323,7 @@ impl<'a> RunningRound<'a> {
         cancelled: &dyn Fn() -> bool,
     ) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
         let RunningRound { round, query, mut merge, mut plan } = self;
-        if round.search.text.is_none() {
+        if round.search.is_by_vector() {
             execute::search_dense_segments(segments, &round, &query, &mut merge, &mut plan, cancelled)?;
         }
         Ok((merge.finish(segments, &round.search.excluded)?, plan))

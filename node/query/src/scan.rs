@@ -249,7 +249,7 @@ impl PageFilter<'_> {
         if let Some(passing) = &self.passing[segment] {
             return Ok(passing.contains(row));
         }
-        if self.decoded < DECODED_MAX {
+        if self.decoded < DECODED_MAX && !filter.uses_vectors() {
             self.decoded += 1;
             return Ok(filter.matches(key, &self.segments[segment].payload(row)?));
         }

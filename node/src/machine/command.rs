@@ -4,14 +4,14 @@
 //! stored form, and the field types that the leader used to interpret a filter. The replicas cannot use their own types,
 //! because they apply changes to the collection's fields at different times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use flotilla_proto::filter::Filter;
 use flotilla_proto::ids::{CollectionId, LogIndex};
 use flotilla_proto::patch::PayloadEdit;
 use flotilla_proto::record::Key;
-use flotilla_proto::schema::FieldType;
+use flotilla_proto::schema::{FieldType, VectorSlot};
 use flotilla_storage::row::{StoredRow, StoredVector};
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ use crate::machine::Rejection;
 use crate::machine::moves::MoveStep;
 use crate::machine::replacements::ReplacementStep;
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -30,6 +30,8 @@ pub struct Command {
     pub request: Option<RequestId>,
     /// The operation that every replica applies.
     pub body: Operation,
+    /// The vectors that the leader knew, if the collection has added or dropped any. Replicas declare them before the operation.
+    pub vectors: Vec<VectorSlot>,
 }
 
 /// Identifies a request of a client.
@@ -125,6 +127,8 @@ pub enum LimitedRows {
 pub struct PayloadRules {
     /// The declared fields.
     pub fields: BTreeMap<String, FieldType>,
+    /// The declared fields that accept values of any type.
+    pub lenient_fields: BTreeSet<String>,
     /// Whether other fields are rejected.
     pub strict: bool,
 }
@@ -138,6 +142,8 @@ pub struct PatchRow {
     pub edit: PayloadEdit,
     /// Vectors to replace, sorted by ordinal.
     pub vectors: Vec<StoredVector>,
+    /// Ordinals of the vectors to remove.
+    pub unset_vectors: Vec<u16>,
     /// If set, the change requires this version of the record.
     pub if_version: Option<LogIndex>,
 }
@@ -176,6 +182,11 @@ impl WriteCondition {
 }
 
 impl Command {
+    /// Creates a command that declares no vectors.
+    pub fn new(collection: CollectionId, request: Option<RequestId>, body: Operation) -> Command {
+        Command { collection, request, body, vectors: Vec::new() }
+    }
+
     /// Encodes the command for the log.
     pub fn encode(&self) -> Result<Bytes, postcard::Error> {
         // A buffer that grows would copy the records of a large command again.

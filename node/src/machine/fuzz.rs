@@ -78,8 +78,7 @@ pub fn sample_entries() -> Vec<Vec<u8>> {
         Operation::DeleteMatching { filter: some_filter(), fields: spec().fields, layout: 0 },
         Operation::Digest { deep: true },
     ];
-    let command =
-        |body| Command { collection: CollectionId::from_u128(7), request: Some(RequestId::new(3, 4)), body };
+    let command = |body| Command::new(CollectionId::from_u128(7), Some(RequestId::new(3, 4)), body);
     let commands: Vec<Bytes> = bodies.into_iter().map(|body| command(body).encode().unwrap()).collect();
     let entries = flotilla_raft::fuzz::entries(commands[0].clone());
     let samples = commands.iter().map(|bytes| (1, bytes)).chain(entries.iter().map(|bytes| (0, bytes)));

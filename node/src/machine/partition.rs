@@ -25,7 +25,7 @@ use bytes::Bytes;
 use flotilla_proto::filter::{CompiledFilter, Filter};
 use flotilla_proto::ids::{CollectionId, LogIndex};
 use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_proto::schema::{CollectionSpec, FieldType, VectorSlot};
 use flotilla_storage::store::{RestoredState, Store};
 use flotilla_storage::{Fault, OwnershipDiff, Quarantine, StoredRow, WriteCount};
 use tokio::sync::Notify;
@@ -119,9 +119,23 @@ impl PartitionMachine {
         self.published_state.clone()
     }
 
+    /// Returns the specification for a filter that the leader has checked with these fields. It depends only on the log, because
+    /// replicas receive changes of the collection at different times. A valid filter has the same meaning if its fields are lenient.
+    fn spec_for_filter(&self, fields: BTreeMap<String, FieldType>) -> CollectionSpec {
+        let (vector_slots, lenient_fields) = (self.store.vector_slots(), fields.keys().cloned().collect());
+        let present = vector_slots.iter().filter(|slot| !slot.is_dropped);
+        let vectors =
+            present.map(|slot| (VectorSlot::vector_name(&slot.column).to_owned(), slot.spec)).collect();
+        let name = self.store.spec().name.clone();
+        CollectionSpec { name, vectors, vector_slots, fields, lenient_fields, ..CollectionSpec::default() }
+    }
+
     fn apply_operation(&mut self, index: LogIndex, command: Command) -> Result<Reply, Fault> {
         if command.collection != self.collection {
             return Ok(Reply::Rejected(Rejection::OtherIncarnation));
+        }
+        if !command.vectors.is_empty() {
+            self.store.declare_vectors(&command.vectors);
         }
         let request = command.request;
         match command.body {
@@ -197,7 +211,7 @@ impl PartitionMachine {
             if layout != self.presence.ownership_version || !self.presence.write_paused.is_empty() {
                 return Ok(Reply::Rejected(Rejection::Moved));
             }
-            let spec = CollectionSpec { fields, strict: false, ..(*self.store.spec()).clone() };
+            let spec = self.spec_for_filter(fields);
             match CompiledFilter::new(filter, &spec) {
                 Ok(filter) => self.select_matching(index, &filter, &mut admitted)?,
                 Err(error) => return Ok(Reply::Rejected(Rejection::Unreadable(error.to_string()))),

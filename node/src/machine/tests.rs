@@ -39,7 +39,7 @@ fn open(dir: &Path) -> TestMachine {
 
 impl TestMachine {
     fn apply(&mut self, index: LogIndex, body: Operation) -> Reply {
-        let command = Command { collection: COLLECTION, request: None, body };
+        let command = Command::new(COLLECTION, None, body);
         self.machine.apply(index, &command.encode().unwrap()).unwrap()
     }
 
@@ -157,7 +157,7 @@ fn upsert_over_quota_is_rejected_on_all_replicas() {
         (with_limit(upsert(10..11)), Some((1, 1))),
     ];
     for (index, (body, counts)) in (1..).zip(steps) {
-        let bytes = Command { collection: COLLECTION, request: None, body }.encode().unwrap();
+        let bytes = Command::new(COLLECTION, None, body).encode().unwrap();
         for (n, replica) in machines.iter_mut().enumerate() {
             let reply = replica.machine.apply(index, &bytes).unwrap();
             let expected = match counts {

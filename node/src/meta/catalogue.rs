@@ -4,10 +4,11 @@
 //! replica. It reads no clock and makes no calls. All inputs, such as new ids, reachable nodes or partition sizes, are part
 //! of the change. Every change of the map creates a new epoch.
 //!
-//! Submodules: [`nodes`] (membership), [`collections`] (collections and partitions), [`moves`] (moves of replicas and
+//! Submodules: [`nodes`] (membership), [`collections`] (collections and partitions), [`aliases`], [`moves`] (moves of replicas and
 //! slots), [`replica_placement`] (choice of nodes for replicas), [`replacements`] (atomic replacements of records), [`tenants`] (owners and
 //! limits), [`scaling`] (requested number of nodes).
 
+mod aliases;
 mod collections;
 pub mod moves;
 mod nodes;
@@ -22,9 +23,10 @@ use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::copy_on_write::CopyOnWrite;
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId};
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::placement::{CollectionPlacement, CommittedReplacement, Node, ReplacementId};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_proto::placement::{
+    AliasChange, CollectionPlacement, CommittedReplacement, Node, PlacementMap, ReplacementId,
+};
+use flotilla_proto::schema::{CollectionChange, CollectionSpec};
 use flotilla_proto::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -33,7 +35,7 @@ use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
 use self::scaling::ScaleTarget;
 
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
 
 /// A change of the catalogue, as stored in the meta group's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,14 +53,12 @@ pub enum Change {
         /// The tenant that owns it, if any.
         owner: Option<Owner>,
     },
-    /// Declares more fields and changes search defaults.
+    /// Changes the fields, the vectors and the search defaults of a collection.
     Update {
         /// Name of the collection.
         name: String,
-        /// Fields to declare.
-        add_fields: BTreeMap<String, FieldType>,
-        /// New `ef_search` by vector name.
-        ef_search: BTreeMap<String, u32>,
+        /// The change.
+        change: CollectionChange,
     },
     /// Deletes a collection with its records.
     Delete {
@@ -151,6 +151,8 @@ pub enum Change {
     Leave(NodeId),
     /// Cancels the draining of this node and of all nodes with lower ordinals.
     Stay(NodeId),
+    /// Changes aliases in order, all or none.
+    UpdateAliases(Vec<AliasChange>),
 }
 
 /// The tenant that owns a new collection.
@@ -192,6 +194,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum ChangeError {
     NoCollection(String),
+    NoAlias(String),
     NoNode(u64),
     NoMove(u64),
     Exists(String),
@@ -211,6 +214,7 @@ impl From<ChangeError> for ApiError {
     fn from(error: ChangeError) -> ApiError {
         match error {
             ChangeError::NoCollection(name) => ApiError::NotFound("collection", name),
+            ChangeError::NoAlias(name) => ApiError::NotFound("alias", name),
             ChangeError::NoNode(id) => ApiError::NotFound("node", id.to_string()),
             ChangeError::NoMove(id) => ApiError::NotFound("move", id.to_string()),
             ChangeError::Exists(name) => ApiError::AlreadyExists("collection", name),
@@ -289,7 +293,8 @@ impl Catalogue {
         match change {
             Change::AddNode(node) => self.add_node(node),
             Change::Create { id, spec, alive, owner } => self.create(id, spec, &alive, owner),
-            Change::Update { name, add_fields, ef_search } => self.update(&name, add_fields, ef_search),
+            Change::Update { name, change } => self.update(&name, change),
+            Change::UpdateAliases(changes) => self.update_aliases(changes),
             Change::Delete { name } => self.delete(&name),
             Change::Drain { node, epoch, moves } => self.drain(node, epoch, moves),
             Change::RemoveNode { node } => self.remove_node(node),

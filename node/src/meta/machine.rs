@@ -22,7 +22,7 @@ use super::derived::{self, DerivedStore};
 use crate::machine::{Machine, Reply};
 
 /// Format of the file `CATALOGUE`. Files with another format are rejected.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 const MAGIC: &[u8; 8] = b"FLOTCATA";
 const STATE: &str = "catalogue";
 const CATALOGUE: &str = "CATALOGUE";

@@ -123,7 +123,11 @@ fn check_matching(
 }
 
 fn rules(spec: &CollectionSpec) -> PayloadRules {
-    PayloadRules { fields: spec.fields.clone(), strict: spec.strict }
+    PayloadRules {
+        fields: spec.fields.clone(),
+        lenient_fields: spec.lenient_fields.clone(),
+        strict: spec.strict,
+    }
 }
 
 fn patch_row(spec: &CollectionSpec, n: usize, patch: &Patch) -> Result<PatchRow, Violation> {
@@ -132,6 +136,11 @@ fn patch_row(spec: &CollectionSpec, n: usize, patch: &Patch) -> Result<PatchRow,
         key: patch.key.to_bytes(),
         edit: patch.edit.clone(),
         vectors: stored_vectors(&patch.vectors, spec)?,
+        unset_vectors: patch
+            .unset_vectors
+            .iter()
+            .filter_map(|name| u16::try_from(spec.vector_ordinal(name)?).ok())
+            .collect(),
         if_version: patch.if_version,
     })
 }

@@ -175,8 +175,7 @@ impl Replica {
 
     async fn propose_digest(&self, deep: bool) -> Result<LogIndex, ApiError> {
         self.check_serving()?;
-        let command =
-            Command { collection: self.collection, request: None, body: Operation::Digest { deep } };
+        let command = Command::new(self.collection, None, Operation::Digest { deep });
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         match self.group.propose(command).await? {
             Reply::Written { log_index, .. } => Ok(log_index),

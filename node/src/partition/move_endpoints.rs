@@ -58,6 +58,19 @@ impl Replica {
     }
 
     async fn apply_import(&self, step: MoveStep) -> StepResult<ImportCursor> {
+        if let MoveStep::Import(batch) = &step {
+            let known = self.spec().stored_vectors().len();
+            if batch
+                .rows
+                .iter()
+                .flat_map(|row| &row.vectors)
+                .any(|vector| usize::from(vector.ordinal) >= known)
+            {
+                return Err(ApiError::Unavailable(
+                    "this node has not received a new vector of the collection yet; retry".to_owned(),
+                ));
+            }
+        }
         // Like other writes, imports wait while background work is too far behind.
         self.wait_for_capacity().await?;
         let result = Replica::propose_move_step(self, step).await?;
@@ -92,7 +105,7 @@ impl MoveTargetClient {
 
     /// Sends the step to the replica that leads the partition.
     async fn send(&self, step: MoveStep) -> StepResult<ImportCursor> {
-        let command = Command { collection: self.collection, request: None, body: Operation::Move(step) };
+        let command = Command::new(self.collection, None, Operation::Move(step));
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         let mut candidates = self.replicas.clone();
         let mut last =

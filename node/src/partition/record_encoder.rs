@@ -99,7 +99,9 @@ impl<'a> RecordEncoder<'a> {
     fn vectors(&self, segment: &dyn SegmentView, row: u32) -> Result<BTreeMap<String, Vector>, Fault> {
         let mut vectors = BTreeMap::new();
         for name in self.spec.vectors.keys() {
-            vectors.extend(segment.vector(name, row)?.map(|values| (name.clone(), values)));
+            vectors.extend(
+                segment.vector(self.spec.column_name(name), row)?.map(|values| (name.clone(), values)),
+            );
         }
         Ok(vectors)
     }

@@ -21,7 +21,7 @@ use flotilla_proto::ids::LogIndex;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::{PartitionSearch, SearchResult, TextStats, TextStatsRequest};
-use flotilla_storage::{Fault, SegmentView, View};
+use flotilla_storage::{Fault, SegmentView, SparseStats, View};
 
 use super::query_cache::{CacheKey, CacheLookup, CachedState, InFlight};
 use super::read_view::ReadView;
@@ -166,10 +166,29 @@ impl Replica {
         Ok((weights, log_index))
     }
 
+    /// Counts the records with the sparse vector `column` and with each of `indices`, which ascend. Also returns the log index of
+    /// the view.
+    pub async fn sparse_stats(
+        &self,
+        column: String,
+        indices: Vec<u32>,
+        terms: ReadTerms<'_>,
+    ) -> Result<(SparseStats, LogIndex), ApiError> {
+        let read = self.read_view(terms).await?;
+        let (log_index, mut stats) = (read.view.at, SparseStats::new(indices));
+        self.compute(move |_| {
+            read.with_segments(|segments| {
+                segments.iter().try_for_each(|segment| segment.add_sparse_stats(&column, &mut stats))
+            })?;
+            Ok((stats, log_index))
+        })
+        .await
+    }
+
     /// Compares the result with an exact scan if a recall sample is due. The caller does not wait for the comparison.
     fn sample_recall(&self, view_search: Arc<ViewSearch>, result: &Arc<SearchResult>) {
-        let PartitionSearch { exact, grouping, text, .. } = &*view_search.search;
-        if *exact || grouping.is_some() || text.is_some() {
+        let PartitionSearch { exact, grouping, .. } = &*view_search.search;
+        if *exact || grouping.is_some() || !view_search.search.is_by_vector() {
             return;
         }
         let Some(sample) = self.recall.sample() else { return };

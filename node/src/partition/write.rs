@@ -145,7 +145,8 @@ impl Replica {
             Operation::Upsert(rows) => rows.len() as u64,
             _ => 1,
         };
-        let command = Command { collection: self.collection, request, body };
+        let vectors = self.store.spec().vector_slots.clone();
+        let command = Command { collection: self.collection, request, body, vectors };
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
         self.replicate(command, affected).instrument(span).await

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 /// Format of the data folder; no other format is read. It covers all files, log entries and machine states in the folder.
 /// Raise it with each incompatible change of any of them.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 
 /// The cluster that a data folder belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,15 +1,18 @@
 //! Converts the messages of full-text searches.
 
-use flotilla_proto::api_error::Violation;
+use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{clauses_from_wire, expansions_from_wire};
 use flotilla_proto::fulltext::{MatchMode, check_text_field};
 use flotilla_proto::limits::TEXT_PARTITION_EXPANSIONS_MAX;
+use flotilla_proto::record::Vector;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::{shard, v1};
 use flotilla_query::{TextSearch, TextStats, TextStatsRequest};
 
+use crate::partition::{ReadTerms, Replica};
+
 /// Converts a request for term statistics.
-pub(super) fn text_stats_request_from_wire(
+fn text_stats_request_from_wire(
     request: shard::TextStatsRequest,
     spec: &CollectionSpec,
 ) -> Result<TextStatsRequest, Violation> {
@@ -20,7 +23,7 @@ pub(super) fn text_stats_request_from_wire(
 }
 
 /// Converts term statistics, which were computed from the view at `log_index`.
-pub(super) fn text_stats_to_wire(stats: TextStats, log_index: u64) -> shard::TextStatsResponse {
+fn text_stats_to_wire(stats: TextStats, log_index: u64) -> shard::TextStatsResponse {
     let term_to_wire = |(word, records): (String, u64)| shard::ExpandedTerm { word, records };
     let list_to_wire = |(words, cut): (Vec<(String, u64)>, bool)| shard::ExpandedTerms {
         words: words.into_iter().map(term_to_wire).collect(),
@@ -57,4 +60,31 @@ pub(super) fn text_from_wire(
         (false, v1::TextOperator::Any | v1::TextOperator::Unspecified) => MatchMode::Any,
     };
     Ok(TextSearch::new(&text.field, analyzer, match_mode, &clauses, scoring.mean_length))
+}
+
+/// Returns the statistics of a text field or of a sparse vector.
+pub(super) async fn term_stats(
+    replica: &Replica,
+    request: shard::TextStatsRequest,
+    terms: ReadTerms<'_>,
+) -> Result<shard::TextStatsResponse, ApiError> {
+    let spec = replica.spec();
+    if request.vector.is_empty() {
+        let (stats, log_index) =
+            replica.term_weights(text_stats_request_from_wire(request, &spec)?, terms).await?;
+        return Ok(text_stats_to_wire(stats, log_index));
+    }
+    let (name, vector) = spec.vector(&request.vector)?;
+    vector.check_vector(
+        "indices",
+        &Vector::Sparse(request.indices.iter().map(|index| (*index, 1.0)).collect()),
+    )?;
+    let (stats, log_index) =
+        replica.sparse_stats(spec.column_name(name).to_owned(), request.indices, terms).await?;
+    Ok(shard::TextStatsResponse {
+        log_index,
+        records: stats.records,
+        containing: stats.containing,
+        ..Default::default()
+    })
 }

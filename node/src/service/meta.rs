@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{
-    collection_to_wire, fields_from_wire, limits_to_wire, map_to_wire, spec_from_wire, tenancy_from_wire,
+    alias_changes_from_wire, collection_change_from_wire, collection_to_wire, limits_to_wire, map_to_wire,
+    spec_from_wire, tenancy_from_wire,
 };
 use flotilla_proto::limits::PARTITIONS_MAX;
 use flotilla_proto::placement::PlacementMap;
@@ -23,7 +24,7 @@ use super::moves::MovePlanner;
 use super::replace::{change_from_wire, outcome_to_wire};
 use super::{node_status, scaling, time_left, with_timeout};
 use crate::meta::MetaGroup;
-use crate::meta::catalogue::{Outcome, Owner};
+use crate::meta::catalogue::{Change, Outcome, Owner};
 use crate::partition::registry::Registry;
 
 /// How long a watch waits for the first current map of this node. A router waits twice as long for the response.
@@ -77,10 +78,15 @@ impl CollectionDefaults {
         if spec.partitions == 0 {
             spec.partitions = partitions_for(spec, self.partitions, shard_nodes);
         }
+        self.fill_vectors(&mut spec.vectors);
+    }
+
+    /// Sets the missing index and quantization of vectors.
+    fn fill_vectors(&self, vectors: &mut std::collections::BTreeMap<String, v1::VectorParams>) {
         let is_list = |vector: &v1::VectorParams| {
             matches!(vector.kind(), v1::VectorKind::Sparse | v1::VectorKind::Multi)
         };
-        for vector in spec.vectors.values_mut().filter(|vector| !is_list(vector)) {
+        for vector in vectors.values_mut().filter(|vector| !is_list(vector)) {
             if vector.index() == v1::IndexKind::Unspecified && vector.hnsw.is_none() {
                 match (self.index.hnsw(), self.index) {
                     (None, IndexKind::Lsh(_)) => vector.set_index(v1::IndexKind::Lsh),
@@ -199,15 +205,26 @@ impl meta_server::Meta for MetaService {
         request: Request<v1::UpdateCollectionRequest>,
     ) -> Result<Response<v1::UpdateCollectionResponse>, Status> {
         let timeout = time_left(&request);
-        let v1::UpdateCollectionRequest { name, add_fields, ef_search, languages } = request.into_inner();
-        let fields = fields_from_wire("add_fields", add_fields, "languages", languages)?;
+        let mut request = request.into_inner();
+        self.defaults.fill_vectors(&mut request.add_vectors);
+        let (name, change) = (request.name.clone(), collection_change_from_wire(request)?);
         let placement = with_timeout(timeout, async {
-            let placement = self.meta.update(name, fields, ef_search).await?;
+            let placement = self.meta.update(name, change).await?;
             self.registry.wait_for_epoch(placement.epoch, timeout).await?;
             Ok(placement)
         })
         .await?;
         Ok(Response::new(v1::UpdateCollectionResponse { collection: Some(collection_to_wire(&placement)) }))
+    }
+
+    async fn update_aliases(
+        &self,
+        request: Request<v1::UpdateAliasesRequest>,
+    ) -> Result<Response<v1::UpdateAliasesResponse>, Status> {
+        let timeout = time_left(&request);
+        let change = Change::UpdateAliases(alias_changes_from_wire(request.into_inner().changes)?);
+        let epoch = with_timeout(timeout, self.meta.change_map(change)).await?;
+        Ok(Response::new(v1::UpdateAliasesResponse { epoch: epoch.0 }))
     }
 
     async fn delete(

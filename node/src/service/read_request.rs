@@ -107,6 +107,11 @@ fn search_from_wire(
         partition_search.max_distance = search.score_threshold.map(|score| -score);
         return Ok(partition_search);
     }
+    if search.sample_seed.is_some() {
+        partition_search.sample_seed = search.sample_seed;
+        partition_search.max_distance = search.score_threshold.map(|score| -score);
+        return Ok(partition_search);
+    }
     let (name, vector) = spec.vector(&search.vector_name)?;
     let query = vector_from_wire("vector", search.vector)?;
     vector.check_vector("vector", &query)?;
@@ -117,6 +122,7 @@ fn search_from_wire(
     };
     Ok(PartitionSearch {
         vector: name.to_owned(),
+        column: Some(spec.column_name(name)).filter(|column| *column != name).map(str::to_owned),
         query: vectors::into_query(vector, query),
         ef: ef as usize,
         candidates_per_hit: if search.ef == 0 { candidates_per_hit(&vector.index) } else { 0 },

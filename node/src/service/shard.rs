@@ -20,7 +20,7 @@ use flotilla_query::{KeyRange, UnknownFields};
 use flotilla_trace::LatencyHistograms;
 use tonic::{Request, Response, Status};
 
-use super::fulltext::{text_stats_request_from_wire, text_stats_to_wire};
+use super::fulltext::term_stats;
 use super::read_request::{SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key};
 use super::write::{write_from_wire, written_to_wire};
 use super::{replace, time_left, with_timeout};
@@ -300,14 +300,13 @@ impl shard_server::Shard for ShardService {
         let (target, view) = (request.target.take(), request.view);
         let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
         let timer = self.start_timer("read", target.as_ref());
-        let (weights, log_index) = with_timeout(timeout, async {
+        let response = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
-            let stats_request = text_stats_request_from_wire(request, &replica.spec())?;
-            replica.term_weights(stats_request, ReadTerms { at: view, fresh, owned: &owned }).await
+            term_stats(&replica, request, ReadTerms { at: view, fresh, owned: &owned }).await
         })
         .await?;
         timer.record();
-        Ok(Response::new(text_stats_to_wire(weights, log_index)))
+        Ok(Response::new(response))
     }
 
     async fn get(&self, request: Request<shard::GetRequest>) -> Result<Response<shard::GetResponse>, Status> {

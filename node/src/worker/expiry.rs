@@ -69,7 +69,7 @@ impl WorkerState {
     /// Proposes deletions until no expired record is left, or a proposal fails.
     async fn expire_due(&self, collection: CollectionId) -> Result<(), Fault> {
         while let Some(body) = expiry_command(&self.store, clock::unix_millis(), ROWS_MAX)? {
-            let Ok(command) = (Command { collection, request: None, body }).encode() else { return Ok(()) };
+            let Ok(command) = Command::new(collection, None, body).encode() else { return Ok(()) };
             let result = tokio::select! {
                 result = self.group.propose(command) => result,
                 () = self.expiry_wake.notified() => return Ok(()),

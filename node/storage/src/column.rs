@@ -96,6 +96,16 @@ impl<'a> VectorColumn<'a> {
         }
     }
 
+    /// Returns the rows with this vector, of a block with `rows` rows.
+    pub fn row_set(&self, rows: usize) -> Bitset {
+        self.slot_rows.map_or_else(|| Bitset::full(rows), |map| Bitset::with_rows(rows, map.iter().copied()))
+    }
+
+    /// Iterates over the slots of the accepted rows.
+    pub fn accepted_slots<'b>(&'b self, visibility: &'b RowVisibility<'b>) -> impl Iterator<Item = u32> + 'b {
+        (0..self.len() as u32).filter(|slot| visibility.accepts(self.row_of(*slot)))
+    }
+
     /// Number of slots.
     pub fn len(&self) -> usize {
         self.ends.map_or(self.rows.len(), <[u32]>::len)

@@ -125,7 +125,7 @@ impl DeepDigestScan {
                     return Err(Fault::Cancelled);
                 }
                 if segment.is_live(self.row) {
-                    let row = segment.stored(self.row)?;
+                    let row = self.view.stored(segment, self.row)?;
                     let version = segment.version(self.row);
                     bytes_read += row.size();
                     self.rows_read += 1;

@@ -1,7 +1,7 @@
 //! Evaluates a filter on a segment or a chunk: combines the results of the indexes, then tests the undecided rows one by one.
 
 use flotilla_index::Bitset;
-use flotilla_proto::filter::{CompiledFilter, FieldCondition};
+use flotilla_proto::filter::{CompiledFilter, FieldCondition, StructureCondition};
 use flotilla_proto::record::{Key, Payload};
 
 use super::Fault;
@@ -119,7 +119,8 @@ fn cheapest_first<'a, 'b, I: FilterIndex>(
             _ if parts.len() == 1 => 0,
             FilterNode::Leaf(leaf) => indexes.cost(leaf)?,
             FilterNode::Rows(rows) => rows.len() as u64,
-            FilterNode::All(_) | FilterNode::Any(_) | FilterNode::Not(_) => u64::MAX,
+            FilterNode::Set(_) => 0,
+            _ => u64::MAX,
         };
         costs.push((cost, part));
     }
@@ -127,7 +128,7 @@ fn cheapest_first<'a, 'b, I: FilterIndex>(
     Ok(costs.into_iter().map(|(_, part)| part).collect())
 }
 
-/// A filter in which keys are replaced by rows of the segment.
+/// A filter in which keys and vectors are replaced by rows of the segment.
 pub(super) enum FilterNode<'a> {
     All(Vec<FilterNode<'a>>),
     Any(Vec<FilterNode<'a>>),
@@ -135,26 +136,42 @@ pub(super) enum FilterNode<'a> {
     Leaf(&'a FieldCondition),
     /// The row is one of these (ascending).
     Rows(Vec<u32>),
+    /// The row is in this set.
+    Set(Bitset),
+    AtLeast(usize, Vec<FilterNode<'a>>),
+    Structure(&'a StructureCondition),
+}
+
+/// Finds rows of a segment or a chunk by other parts than their payloads.
+#[derive(Clone, Copy)]
+pub(super) struct RowLookup<'a> {
+    /// Returns the live row of a key.
+    pub row_of: &'a dyn Fn(&Key) -> Result<Option<u32>, Fault>,
+    /// Returns the rows that have the vector with a column name, or `None` if no row has it.
+    pub rows_with_vector: &'a dyn Fn(&str) -> Option<Bitset>,
 }
 
 impl<'a> FilterNode<'a> {
-    /// Looks up the keys of `filter` with `row_of`.
-    pub(super) fn of(
-        filter: &'a CompiledFilter,
-        row_of: &dyn Fn(&Key) -> Result<Option<u32>, Fault>,
-    ) -> Result<FilterNode<'a>, Fault> {
+    /// Looks up the keys and vectors of `filter`.
+    pub(super) fn of(filter: &'a CompiledFilter, lookup: RowLookup<'_>) -> Result<FilterNode<'a>, Fault> {
         let to_nodes = |parts: &'a [CompiledFilter]| -> Result<Vec<FilterNode<'a>>, Fault> {
-            parts.iter().map(|part| FilterNode::of(part, row_of)).collect()
+            parts.iter().map(|part| FilterNode::of(part, lookup)).collect()
         };
         Ok(match filter {
             CompiledFilter::All(parts) => FilterNode::All(to_nodes(parts)?),
             CompiledFilter::Any(parts) => FilterNode::Any(to_nodes(parts)?),
-            CompiledFilter::Not(part) => FilterNode::Not(Box::new(FilterNode::of(part, row_of)?)),
+            CompiledFilter::Not(part) => FilterNode::Not(Box::new(FilterNode::of(part, lookup)?)),
             CompiledFilter::Leaf(leaf) => FilterNode::Leaf(leaf),
+            CompiledFilter::AtLeast(0, _) => FilterNode::All(Vec::new()),
+            CompiledFilter::AtLeast(count, parts) => FilterNode::AtLeast(*count, to_nodes(parts)?),
+            CompiledFilter::Structure(condition) => FilterNode::Structure(condition),
+            CompiledFilter::HasVector(column) => {
+                (lookup.rows_with_vector)(column).map_or(FilterNode::Rows(Vec::new()), FilterNode::Set)
+            }
             CompiledFilter::Keys(keys) => {
                 let mut rows = Vec::new();
                 for key in keys {
-                    rows.extend(row_of(key)?);
+                    rows.extend((lookup.row_of)(key)?);
                 }
                 rows.sort_unstable();
                 FilterNode::Rows(rows)
@@ -198,6 +215,23 @@ impl<'a> FilterNode<'a> {
                 }
                 result
             }
+            FilterNode::AtLeast(count, parts) => {
+                // The numbers of parts that surely hold, and that may hold, by row.
+                let mut counts = vec![[0_u16; 2]; indexes.rows()];
+                for part in parts {
+                    let part = part.known(indexes)?;
+                    for (n, rows) in [&part.sure, part.maybe()].into_iter().enumerate() {
+                        rows.iter().for_each(|row| counts[row as usize][n] += 1);
+                    }
+                }
+                let [sure, maybe] = [0, 1].map(|n| {
+                    let rows = (0..).zip(&counts).filter(|(_, counts)| usize::from(counts[n]) >= *count);
+                    Bitset::with_rows(indexes.rows(), rows.map(|(row, _)| row))
+                });
+                PartialMatch::with_undecided(sure, maybe)
+            }
+            FilterNode::Structure(_) => PartialMatch::undecided(indexes.rows()),
+            FilterNode::Set(rows) => PartialMatch::decided(rows.clone()),
             FilterNode::Not(part) => part.known(indexes)?.not(),
             FilterNode::Leaf(leaf) => indexes.evaluate(leaf)?,
             FilterNode::Rows(rows) => {
@@ -213,6 +247,11 @@ impl<'a> FilterNode<'a> {
             FilterNode::Any(parts) => parts.iter().any(|part| part.matches(row, payload)),
             FilterNode::Not(part) => !part.matches(row, payload),
             FilterNode::Leaf(leaf) => leaf.matches(payload),
+            FilterNode::AtLeast(count, parts) => {
+                parts.iter().filter(|part| part.matches(row, payload)).count() >= *count
+            }
+            FilterNode::Structure(condition) => condition.matches(payload),
+            FilterNode::Set(rows) => rows.contains(row),
             FilterNode::Rows(rows) => rows.binary_search(&row).is_ok(),
         }
     }

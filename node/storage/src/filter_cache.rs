@@ -199,9 +199,11 @@ impl FilterCache {
 /// Whether to cache the filter. Filters with lists of keys are long, rarely repeated, and quickly evaluated.
 fn is_worth_caching(filter: &CompiledFilter) -> bool {
     match filter {
-        CompiledFilter::All(parts) | CompiledFilter::Any(parts) => parts.iter().all(is_worth_caching),
+        CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
+            parts.iter().all(is_worth_caching)
+        }
         CompiledFilter::Not(part) => is_worth_caching(part),
-        CompiledFilter::Leaf(_) => true,
+        CompiledFilter::Leaf(_) | CompiledFilter::Structure(_) | CompiledFilter::HasVector(_) => true,
         CompiledFilter::Keys(_) => false,
     }
 }

@@ -79,7 +79,7 @@ pub fn payload(bytes: &[u8]) {
     let filter = test_data::filter(&mut TestRandom::new(u64::from(input.read_u8())), 2);
     let filter = CompiledFilter::new(&filter, &spec).expect("the sample's filters fit its collection");
     let (key, bytes) = (Key::Number(4), input.read_rest());
-    let result = PayloadFilter::of(&filter).matches(&key.to_bytes(), bytes);
+    let result = PayloadFilter::of(&filter).decode(bytes).map(|fields| filter.matches(&key, &fields));
     if let Ok(payload) = decode_payload(bytes) {
         assert_eq!(result.ok(), Some(filter.matches(&key, &payload)), "{filter:?} of {payload:?}");
         let stored = encode_payload(&payload).expect("a decoded payload");

@@ -27,7 +27,7 @@ pub(super) use chunk::Chunk;
 use flotilla_index::{Bitset, Neighbor, RowFilter, Stats, TopK};
 
 use super::column::{RowVisibility, VectorColumn, stored_vectors};
-use super::evaluate::FilterNode;
+use super::evaluate::{FilterNode, RowLookup};
 use super::payload_filter::{self, PayloadFilter};
 use super::payload_reader::FieldCallback;
 use super::row::{StoredRow, decode_payload, for_each_stored_field};
@@ -327,14 +327,18 @@ impl SegmentView for GrowingView {
         let payload_filter = PayloadFilter::of(filter);
         let mut matches = Bitset::new(self.chunks.rows as usize);
         for chunk in &self.chunks.list {
-            let node = FilterNode::of(filter, &|key| {
-                let key = key.to_bytes();
-                let found = chunk.rows_of(&key).find(|row| self.is_live_in(chunk, *row));
-                Ok(found)
-            })?;
+            let row_of =
+                |key: &Key| Ok(chunk.rows_of(&key.to_bytes()).find(|row| self.is_live_in(chunk, *row)));
+            let rows_with_vector = |name: &str| {
+                let ordinal = ordinal(&self.shapes, name)?;
+                Some(chunk.column(ordinal, &self.shapes[ordinal])?.row_set(chunk.rows()))
+            };
+            let node =
+                FilterNode::of(filter, RowLookup { row_of: &row_of, rows_with_vector: &rows_with_vector })?;
             let Ok(partial) = node.known(&**chunk);
             let found = partial.resolve_undecided(|local| {
-                let is_match = || payload_filter.matches(chunk.key(local), chunk.payload(local));
+                let is_match =
+                    || payload_filter.decode(chunk.payload(local)).map(|fields| node.matches(local, &fields));
                 Ok(self.is_live_in(chunk, local)
                     && is_match().map_err(|_| invalid_row(chunk.base() + local))?)
             })?;
@@ -360,6 +364,18 @@ impl SegmentView for GrowingView {
             }
         }
         Ok(top.into_sorted())
+    }
+
+    fn add_sparse_stats(&self, vector: &str, stats: &mut crate::SparseStats) -> Result<(), Fault> {
+        let Some(ordinal) = ordinal(&self.shapes, vector) else { return Ok(()) };
+        for chunk in &self.chunks.list {
+            let Some(column) = chunk.column(ordinal, &self.shapes[ordinal]) else { continue };
+            for slot in column.accepted_slots(&self.visibility(chunk, None)) {
+                stats
+                    .add_record(flotilla_index::row_lists::pairs(column.words(slot)).map(|(index, _)| index));
+            }
+        }
+        Ok(())
     }
 
     fn identity(&self) -> Option<u64> {

@@ -37,6 +37,7 @@ pub mod quarantine;
 pub mod row;
 mod sealed;
 mod shape;
+mod sparse_stats;
 mod stamped_file;
 pub mod store;
 #[allow(missing_docs)]
@@ -64,6 +65,7 @@ use payload_reader::FieldCallback;
 pub use quarantine::Quarantine;
 use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
+pub use sparse_stats::SparseStats;
 pub use store::{Options, RestoredState, Store, StoreStatus, WriteCount};
 pub use text::{MarkedWordsCallback, TermOccurrences, TermQuery, TermStats, TextField, TopWords, WordMarks};
 pub use view::View;
@@ -99,7 +101,7 @@ pub enum Method {
 /// A nearest-neighbour query for one segment.
 #[derive(Clone, Copy, Debug)]
 pub struct NearestQuery<'a> {
-    /// Name of the vector; it exists in the collection's spec.
+    /// The [column name](flotilla_proto::schema::CollectionSpec::column_name) of the vector.
     pub vector: &'a str,
     /// The query vector, packed by [`vectors`]; normalized if the stored vectors are.
     pub query: &'a [f32],
@@ -214,6 +216,15 @@ pub trait SegmentView: Send + Sync {
     /// accesses of graph searches.
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
         nearest_each(self, requests)
+    }
+    /// Adds the live rows with the sparse vector `vector` to `stats`.
+    fn add_sparse_stats(&self, vector: &str, stats: &mut SparseStats) -> Result<(), Fault> {
+        for row in self.live_rows() {
+            if let Some(Vector::Sparse(pairs)) = self.vector(vector, row)? {
+                stats.add_record(pairs.into_iter().map(|(index, _)| index));
+            }
+        }
+        Ok(())
     }
     /// Returns a number that identifies these rows uniquely in the partition; `None` while the segment still grows.
     fn identity(&self) -> Option<u64>;

@@ -18,7 +18,7 @@ use super::stamped_file::FileFormat;
 pub(super) const MANIFEST: &str = "MANIFEST";
 
 /// The format version also applies to the state machine's state in the file.
-pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 2 };
+pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 3 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -30,6 +30,8 @@ pub(super) struct Manifest {
     pub next_number: u64,
     /// The sealed segments.
     pub segments: Vec<SegmentEntry>,
+    /// The vectors at `applied`; empty in the first manifest.
+    pub shapes: Vec<crate::shape::VectorShape>,
 }
 
 /// A sealed segment in the manifest.

@@ -1,27 +1,25 @@
-//! Tests a stored payload against a filter, and decodes only the fields that the filter uses.
+//! Decodes only the fields of a stored payload that a filter uses.
 //!
 //! Each condition uses few top-level fields, so the others are skipped without allocation or copies. Only [`CompiledFilter::matches`]
 //! defines the meaning of a filter; this module gives it a payload that contains only the necessary fields.
 
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Value, names_on_path};
+use flotilla_proto::record::{Payload, Value, names_on_path};
 
 use super::payload_reader::{self, InvalidPayload};
 use super::row::split_expiry;
 
-pub(super) struct PayloadFilter<'a> {
-    filter: &'a CompiledFilter,
+pub(super) struct PayloadFilter {
     fields: Projection,
-    has_keys: bool,
 }
 
-impl<'a> PayloadFilter<'a> {
+impl PayloadFilter {
     /// Determines the parts of a record that `filter` uses.
-    pub fn of(filter: &'a CompiledFilter) -> PayloadFilter<'a> {
-        let (mut fields, mut has_keys) = (Vec::new(), false);
-        collect(filter, &mut fields, &mut has_keys);
-        PayloadFilter { filter, fields: Projection::of_fields(fields), has_keys }
+    pub fn of(filter: &CompiledFilter) -> PayloadFilter {
+        let mut fields = Vec::new();
+        collect(filter, &mut fields);
+        PayloadFilter { fields: Projection::of_fields(fields) }
     }
 
     /// The top-level fields that the filter uses.
@@ -29,25 +27,24 @@ impl<'a> PayloadFilter<'a> {
         &self.fields
     }
 
-    /// Whether the record passes the filter.
-    pub fn matches(&self, key: &[u8], payload: &[u8]) -> Result<bool, InvalidPayload> {
-        let key = if self.has_keys { Key::from_bytes(key).ok_or(InvalidPayload)? } else { Key::Number(0) };
-        let fields = match self.fields.count() {
-            0 => Payload::new(),
-            _ => decode_fields(payload, |name| self.fields.selects(name))?,
-        };
-        Ok(self.filter.matches(&key, &fields))
+    /// Decodes the fields that the filter uses.
+    pub fn decode(&self, payload: &[u8]) -> Result<Payload, InvalidPayload> {
+        match self.fields.count() {
+            0 => Ok(Payload::new()),
+            _ => decode_fields(payload, |name| self.fields.selects(name)),
+        }
     }
 }
 
-fn collect<'a>(filter: &'a CompiledFilter, fields: &mut Vec<&'a str>, has_keys: &mut bool) {
+fn collect<'a>(filter: &'a CompiledFilter, fields: &mut Vec<&'a str>) {
     match filter {
-        CompiledFilter::All(parts) | CompiledFilter::Any(parts) => {
-            parts.iter().for_each(|part| collect(part, fields, has_keys));
+        CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
+            parts.iter().for_each(|part| collect(part, fields));
         }
-        CompiledFilter::Not(part) => collect(part, fields, has_keys),
+        CompiledFilter::Not(part) => collect(part, fields),
         CompiledFilter::Leaf(leaf) => fields.extend(names_on_path(&leaf.field)),
-        CompiledFilter::Keys(_) => *has_keys = true,
+        CompiledFilter::Structure(condition) => fields.extend(names_on_path(&condition.field)),
+        CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => {}
     }
 }
 
@@ -76,6 +73,7 @@ pub(super) fn decode_into(
 #[cfg(test)]
 mod tests {
     use flotilla_proto::filter::Filter;
+    use flotilla_proto::record::Key;
 
     use super::*;
     use crate::row::encode_payload;
@@ -89,7 +87,8 @@ mod tests {
             let payload = test_data::payload(&mut rng);
             let filter = CompiledFilter::new(&test_data::filter(&mut rng, 3), &spec).unwrap();
             let (key, bytes) = (Key::Number(round % 7), encode_payload(&payload).unwrap());
-            let result = PayloadFilter::of(&filter).matches(&key.to_bytes(), &bytes);
+            let result =
+                PayloadFilter::of(&filter).decode(&bytes).map(|fields| filter.matches(&key, &fields));
             assert_eq!(result, Ok(filter.matches(&key, &payload)), "{payload:?} {filter:?}");
         }
     }
@@ -105,15 +104,14 @@ mod tests {
         let bytes = encode_payload(&payload).unwrap();
         let filter = CompiledFilter::new(&Filter::Exists("z".into()), &spec).unwrap();
         let payload_filter = PayloadFilter::of(&filter);
-        let key = Key::Number(1).to_bytes();
-        assert_eq!(payload_filter.matches(&key, &bytes), Ok(true));
+        assert_eq!(payload_filter.decode(&bytes), Ok(Payload::from([("z".into(), 1.into())])));
         for len in 0..bytes.len() {
-            assert_eq!(payload_filter.matches(&key, &bytes[..len]), Err(InvalidPayload));
+            assert_eq!(payload_filter.decode(&bytes[..len]), Err(InvalidPayload));
         }
         for index in 0..bytes.len() {
             let mut flipped = bytes.to_vec();
             flipped[index] ^= 0x81;
-            let _ = payload_filter.matches(&key, &flipped);
+            let _ = payload_filter.decode(&flipped);
         }
     }
 }

@@ -164,12 +164,12 @@ impl PayloadIndex {
     pub fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
         match filter {
             // One part without an index would require reading all rows that pass the other parts, even to return a small page.
-            CompiledFilter::All(parts) | CompiledFilter::Any(parts) => {
+            CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.iter().all(|part| self.evaluates_cheaply(part))
             }
-            CompiledFilter::Not(_) => false,
+            CompiledFilter::Not(_) | CompiledFilter::Structure(_) => false,
             CompiledFilter::Leaf(leaf) => self.leaves.evaluates_cheaply(leaf),
-            CompiledFilter::Keys(_) => true,
+            CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,
         }
     }
 
@@ -185,12 +185,14 @@ impl PayloadIndex {
                 let lookups = others.iter().map(|cost| if is_few { *lowest } else { *cost });
                 lookups.fold(*lowest, u64::saturating_add)
             }
-            CompiledFilter::Any(parts) => {
+            CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.iter().map(|part| self.cost(part)).fold(0, u64::saturating_add)
             }
             CompiledFilter::Not(part) => self.cost(part).saturating_add(u64::from(self.rows)),
             CompiledFilter::Leaf(leaf) => self.leaves.cost(leaf).unwrap_or(u64::MAX),
             CompiledFilter::Keys(keys) => keys.len() as u64,
+            CompiledFilter::Structure(_) => u64::MAX,
+            CompiledFilter::HasVector(_) => u64::from(self.rows),
         }
     }
 
@@ -210,14 +212,23 @@ impl PayloadIndex {
         fault(&self.dir, error)
     }
 
-    /// Returns the rows that pass, including deleted ones. `row_of` returns the live row of a key, so conditions on keys never
-    /// match a deleted row.
+    /// Returns the rows that pass, including deleted ones, if no row has a vector. `row_of` returns the live row of a key, so
+    /// conditions on keys never match a deleted row.
     pub fn matching(
         &self,
         filter: &CompiledFilter,
         row_of: &dyn Fn(&Key) -> Result<Option<u32>, Fault>,
     ) -> Result<Bitset, Fault> {
-        let node = evaluate::FilterNode::of(filter, row_of)?;
+        self.matching_rows(filter, evaluate::RowLookup { row_of, rows_with_vector: &|_| None })
+    }
+
+    /// Like [`PayloadIndex::matching`], for rows with vectors.
+    pub(super) fn matching_rows(
+        &self,
+        filter: &CompiledFilter,
+        lookup: evaluate::RowLookup<'_>,
+    ) -> Result<Bitset, Fault> {
+        let node = evaluate::FilterNode::of(filter, lookup)?;
         let partial = node.known(&self.leaves).map_err(|error| fault(&self.dir, error))?;
         let stored_filter = PayloadFilter::of(filter);
         partial.resolve_undecided(|row| {

@@ -1,7 +1,7 @@
 //! The stored form of a record, and its conversion from and to a record.
 //!
 //! Log entries already contain rows in this form. So replicas apply them without a schema, encoding or vector arithmetic, and all
-//! store the same bits. A vector is identified by its ordinal among the collection's sorted vector names, which never change, and
+//! store the same bits. A vector is identified by its ordinal ([`CollectionSpec::vector_ordinal`]), which never changes, and
 //! packed by [`super::vectors`]. Keys are encoded by [`Key::to_bytes`], payloads by postcard.
 //!
 //! This module does not check a record against its limits; [`CollectionSpec::check_record`] does so before the command is
@@ -14,7 +14,7 @@ use flotilla_proto::api_error::Violation;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::projection::Projection;
 use flotilla_proto::record::{Key, Payload, Record, Vector};
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_proto::schema::{CollectionSpec, VectorSlot};
 use serde::{Deserialize, Serialize};
 
 use super::payload_reader::{self, FieldCallback, InvalidPayload};
@@ -38,7 +38,7 @@ pub struct StoredRow {
 /// One vector of a row.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredVector {
-    /// Position of its name among the collection's sorted vector names.
+    /// See [`CollectionSpec::vector_ordinal`].
     pub ordinal: u16,
     /// Factor that restores the user's values; 1 unless the vector was normalized.
     pub norm: f32,
@@ -59,9 +59,13 @@ impl StoredRow {
     /// Converts the row back to a record; `None` if it does not fit the collection.
     pub fn to_domain(&self, spec: &CollectionSpec, version: LogIndex) -> Option<Record> {
         let mut found = BTreeMap::new();
+        let slots = spec.stored_vectors();
         for vector in &self.vectors {
-            let (name, shape) = spec.vectors.iter().nth(usize::from(vector.ordinal))?;
-            found.insert(name.clone(), vectors::unpack(shape, &vector.values, vector.norm));
+            let slot = slots.get(usize::from(vector.ordinal))?;
+            if !slot.is_dropped {
+                let name = VectorSlot::vector_name(&slot.column).to_owned();
+                found.insert(name, vectors::unpack(&slot.spec, &vector.values, vector.norm));
+            }
         }
         let payload = decode_payload(&self.payload).ok()?;
         let (key, expires_at_ms) = (Key::from_bytes(&self.key)?, self.expires_at_ms());
@@ -102,8 +106,7 @@ pub fn stored_vectors(
 ) -> Result<Vec<StoredVector>, Violation> {
     let mut stored = Vec::with_capacity(vectors.len());
     for (name, values) in vectors {
-        let found = spec.vectors.iter().enumerate().find(|(_, (other, _))| *other == name);
-        let Some((ordinal, (_, vector))) = found else {
+        let Some((ordinal, vector)) = spec.vector_ordinal(name).zip(spec.vectors.get(name)) else {
             return Err(Violation::new(
                 format!("record.vectors[{name}]"),
                 format!("collection `{}` has no vector of this name", spec.name),
@@ -113,6 +116,7 @@ pub fn stored_vectors(
         let (values, norm) = vectors::pack(vector, values);
         stored.push(StoredVector { ordinal, norm, values });
     }
+    stored.sort_unstable_by_key(|vector| vector.ordinal);
     Ok(stored)
 }
 

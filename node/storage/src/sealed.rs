@@ -135,7 +135,7 @@ impl SealedSegment {
         verify_mode: VerifyMode,
     ) -> Result<SealedSegment, Fault> {
         let header = SegmentHeader::read(dir)?;
-        if header.shapes.len() != shapes.len()
+        if header.shapes.len() > shapes.len()
             || header.shapes.iter().zip(&**shapes).any(|(a, b)| !a.has_same_layout(b))
         {
             return Err(Fault::damaged(dir.join(HEADER), 0, "its vectors differ from the collection's"));
@@ -158,6 +158,7 @@ impl SealedSegment {
         let deleted_at = (0..header.rows).map(|_| AtomicU64::new(0)).collect();
         let files =
             Arc::new(Files { dir: dir.to_owned(), header, keys, versions, expiring, columns, payloads });
+        let shapes = &files.header.shapes.clone();
         let filters = FilterCache::new(files.header.rows, shapes.len());
         let (dead, codes) = (Arc::default(), shapes.iter().map(|_| LazyCodes::default()).collect());
         let mut sealed = SealedSegment { files, graphs: Vec::new(), deleted_at, dead, filters, codes };
@@ -215,6 +216,16 @@ impl SealedSegment {
     /// The declared fields that the payload index contains.
     pub fn fields(&self) -> &BTreeMap<String, FieldType> {
         &self.files.header.fields
+    }
+
+    /// Whether the segment contains values of a vector that is dropped in `shapes`.
+    pub fn has_dropped_values(&self, shapes: &Shapes) -> bool {
+        self.files
+            .header
+            .columns
+            .iter()
+            .zip(&**shapes)
+            .any(|(column, shape)| shape.is_dropped && column.count > 0)
     }
 
     /// Whether any of its vectors can have a graph.

@@ -1,12 +1,16 @@
 //! The collection's vectors as segments use them: by ordinal, with the types of the index layer.
+//!
+//! Only log entries add and drop vectors ([`Store::declare_vectors`](crate::Store::declare_vectors)), because replicas receive a new
+//! spec at different times. A segment may have fewer vectors than the store. A merge omits the values of a vector only after its drop
+//! is durable, so that a replay of the log reads the same rows.
 
 use std::sync::Arc;
 
 use flotilla_index::{Distance, Quantization, any_index, hnsw, lsh, quantized_graph};
-use flotilla_proto::schema::{self, CollectionSpec, Hnsw, IndexKind, VectorSpec};
+use flotilla_proto::schema::{self, Hnsw, IndexKind, VectorSlot, VectorSpec};
 use serde::{Deserialize, Serialize};
 
-use super::vectors;
+use super::{StoredRow, vectors};
 
 /// Minimum number of dimensions for quantization. Shorter vectors are read as quickly as their codes, and one bit per value
 /// carries too little information.
@@ -14,21 +18,42 @@ const QUANTIZED_DIMS_MIN: u32 = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VectorShape {
-    /// The vector's name.
+    /// The vector's [column name](schema::CollectionSpec::column_name).
     pub name: String,
     /// Its declaration in the collection's spec.
     pub spec: VectorSpec,
+    /// Whether the vector was dropped. New segments then omit its values.
+    pub is_dropped: bool,
 }
 
 /// All vectors of a collection, by ordinal.
 pub(super) type Shapes = Arc<[VectorShape]>;
 
-pub(super) fn shapes(spec: &CollectionSpec) -> Shapes {
-    let shape = |(name, spec): (&String, &VectorSpec)| VectorShape { name: name.clone(), spec: *spec };
-    spec.vectors.iter().map(shape).collect()
+/// Returns the shapes with the additions and drops of `slots`, or `None` if they already contain them. `slots` may be outdated.
+pub(super) fn extended(shapes: &[VectorShape], slots: &[VectorSlot]) -> Option<Shapes> {
+    let is_known = |(ordinal, slot): (usize, &VectorSlot)| {
+        shapes.get(ordinal).is_some_and(|shape| shape.is_dropped || !slot.is_dropped)
+    };
+    if slots.iter().enumerate().all(is_known) {
+        return None;
+    }
+    let mut shapes = shapes.to_vec();
+    shapes.extend(slots.iter().skip(shapes.len()).map(VectorShape::of));
+    shapes.iter_mut().zip(slots).for_each(|(shape, slot)| shape.is_dropped |= slot.is_dropped);
+    Some(shapes.into())
+}
+
+/// Removes the values of dropped vectors from a row. They remain in its segment until the next merge.
+pub(super) fn remove_dropped(shapes: &[VectorShape], row: &mut StoredRow) {
+    row.vectors
+        .retain(|vector| shapes.get(usize::from(vector.ordinal)).is_none_or(|shape| !shape.is_dropped));
 }
 
 impl VectorShape {
+    pub fn of(slot: &VectorSlot) -> VectorShape {
+        VectorShape { name: slot.column.clone(), spec: slot.spec, is_dropped: slot.is_dropped }
+    }
+
     /// Number of 32-bit words per row.
     pub fn words(&self) -> usize {
         vectors::words(&self.spec)
@@ -78,6 +103,9 @@ impl VectorShape {
 
     /// Returns the parameters of the graph or hash index; `None` if the vector is scanned.
     pub fn graph(&self) -> Option<any_index::IndexBuildParams> {
+        if self.is_dropped {
+            return None;
+        }
         if let IndexKind::Lsh(schema::Lsh { coarse, fine }) = self.spec.index {
             return Some(any_index::IndexBuildParams::Lsh(lsh::LshBuildParams {
                 coarse,
@@ -104,5 +132,5 @@ impl VectorShape {
 }
 
 pub(super) fn ordinal(shapes: &[VectorShape], name: &str) -> Option<usize> {
-    shapes.binary_search_by(|shape| shape.name.as_str().cmp(name)).ok()
+    shapes.iter().position(|shape| shape.name == name)
 }

@@ -172,16 +172,20 @@ pub struct Store {
 }
 
 /// The state machine's state in the manifest.
-#[derive(Debug)]
+#[derive(Clone)]
 struct DurableMachine {
     applied: LogIndex,
     machine: Arc<Vec<u8>>,
+    shapes: Shapes,
 }
 
 /// State shared by the writer and segment swaps.
 struct State {
     spec: Arc<CollectionSpec>,
+    /// The vectors after the last command.
     shapes: Shapes,
+    /// The vectors at the durable index.
+    durable_shapes: Shapes,
     sealed: Vec<Arc<SealedSegment>>,
     /// Oldest first.
     frozen: VecDeque<FrozenState>,
@@ -206,6 +210,7 @@ struct State {
 struct FrozenState {
     applied: LogIndex,
     machine: Arc<Vec<u8>>,
+    shapes: Shapes,
     number: u64,
     /// Rows written since the previous frozen state; may be empty.
     rows: GrowingSegment,
@@ -218,8 +223,8 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Replaces the collection's spec, which must have the same vectors. New segments index the newly declared fields; the
-    /// background rewrites the older segments.
+    /// Replaces the collection's spec. New segments index the newly declared fields; the background rewrites the older
+    /// segments. The stored vectors change only with [`Store::declare_vectors`].
     pub fn set_spec(&self, spec: Arc<CollectionSpec>) {
         self.state.lock().spec = spec;
     }
@@ -441,7 +446,14 @@ impl State {
         });
         let presence = Arc::clone(&self.presence);
         let parts = sealed.chain(in_memory).collect();
-        ViewState { serial: next_serial(), at, digest: self.digest, segments: parts, presence }
+        ViewState {
+            serial: next_serial(),
+            at,
+            digest: self.digest,
+            segments: parts,
+            presence,
+            shapes: Arc::clone(&self.shapes),
+        }
     }
 
     fn take_number(&mut self) -> u64 {

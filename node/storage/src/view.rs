@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::record::Key;
 
-use super::{Digest, Fault, OwnershipDiff, SegmentView};
+use super::shape::{Shapes, remove_dropped};
+use super::{Digest, Fault, OwnershipDiff, SegmentView, StoredRow};
 
 #[derive(Clone)]
 pub(super) struct ViewSegment {
@@ -31,6 +32,8 @@ pub(super) struct ViewState {
     pub segments: Vec<ViewSegment>,
     /// Differences between the keys that the partition owns and those stored in this state.
     pub presence: Arc<OwnershipDiff>,
+    /// The vectors at that log index.
+    pub shapes: Shapes,
 }
 
 /// Returns the serial number of the next state.
@@ -49,7 +52,14 @@ impl ViewState {
             parts.insert(position.unwrap_or(parts.len()).min(parts.len()), part);
         }
         let presence = Arc::clone(&self.presence);
-        ViewState { serial: next_serial(), at: self.at, digest: self.digest, segments: parts, presence }
+        ViewState {
+            serial: next_serial(),
+            at: self.at,
+            digest: self.digest,
+            shapes: Arc::clone(&self.shapes),
+            segments: parts,
+            presence,
+        }
     }
 }
 
@@ -91,6 +101,13 @@ impl View {
     /// Iterates over the segments. A segment's ordinal is its position here; it is valid for this view only.
     pub fn segments(&self) -> impl ExactSizeIterator<Item = &dyn SegmentView> {
         self.published.segments.iter().map(|part| &*part.segment)
+    }
+
+    /// Returns a row of one of the segments, without dropped vectors. So it is equal on all replicas, whenever they merge.
+    pub fn stored(&self, segment: &dyn SegmentView, row: u32) -> Result<StoredRow, Fault> {
+        let mut row = segment.stored(row)?;
+        remove_dropped(&self.published.shapes, &mut row);
+        Ok(row)
     }
 
     /// Returns a segment by its position, or `None` if `ordinal` is not less than [`View::len`].

@@ -17,6 +17,8 @@ use crate::v1;
 
 /// Converts a description and fills in all defaults. Call [`CollectionSpec::check`] to validate the result.
 pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violation> {
+    let idf_vectors =
+        spec.vectors.iter().filter(|(_, params)| params.idf).map(|(name, _)| name.clone()).collect();
     let vectors = spec
         .vectors
         .into_iter()
@@ -32,7 +34,18 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
     let splits: Vec<Key> = splits.collect::<Result<_, _>>()?;
     let strategy = strategy_from_wire(spec.strategy, splits, &spec.shard_delimiter)?;
     let (strict, replication_factor) = (spec.strict, spec.replication_factor);
-    Ok(CollectionSpec { name: spec.name, vectors, fields, partitions, strict, replication_factor, strategy })
+    Ok(CollectionSpec {
+        name: spec.name,
+        vectors,
+        fields,
+        partitions,
+        strict,
+        replication_factor,
+        strategy,
+        lenient_fields: spec.lenient_fields.into_iter().collect(),
+        idf_vectors,
+        vector_slots: Vec::new(),
+    })
 }
 
 /// Converts the strategy. A delimiter selects the strategy `shard_key`, which requires one.
@@ -174,7 +187,7 @@ fn language_to_wire(language: Language) -> v1::Language {
     }
 }
 
-fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<VectorSpec, Violation> {
+pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<VectorSpec, Violation> {
     let form = form_from_wire(name, &params)?;
     let distance = match v1::Distance::try_from(params.distance) {
         Ok(v1::Distance::Unspecified) => form.distance(),
@@ -286,63 +299,68 @@ fn hnsw_from_wire(name: &str, params: v1::HnswParams) -> Result<Hnsw, Violation>
     })
 }
 
+pub(super) fn vector_to_wire(v: &VectorSpec, idf: bool) -> v1::VectorParams {
+    let distance = match v.distance {
+        Distance::Cosine => v1::Distance::Cosine,
+        Distance::Dot => v1::Distance::Dot,
+        Distance::Euclidean => v1::Distance::Euclidean,
+        Distance::Manhattan => v1::Distance::Manhattan,
+        Distance::Hamming => v1::Distance::Hamming,
+    };
+    let kind = match v.form {
+        VectorForm::Dense(_) => v1::VectorKind::Dense,
+        VectorForm::Sparse => v1::VectorKind::Sparse,
+        VectorForm::Multi(_) => v1::VectorKind::Multi,
+    };
+    let datatype = match v.form.datatype() {
+        Datatype::F32 => v1::Datatype::F32,
+        Datatype::F16 => v1::Datatype::F16,
+        Datatype::I8 => v1::Datatype::I8,
+        Datatype::Bit => v1::Datatype::Bit,
+    };
+    let (index, quantization) = match v.index {
+        IndexKind::SERVER_DEFAULT => (v1::IndexKind::Unspecified, v1::Quantization::Unspecified),
+        IndexKind::Flat => (v1::IndexKind::Flat, v1::Quantization::Unspecified),
+        IndexKind::Lsh(_) => (v1::IndexKind::Lsh, v1::Quantization::Unspecified),
+        IndexKind::Hnsw(_) => (v1::IndexKind::Hnsw, v1::Quantization::None),
+        IndexKind::Quantized(_, Quantization::Scalar) => (v1::IndexKind::Hnsw, v1::Quantization::Scalar),
+        IndexKind::Quantized(_, Quantization::Binary) => (v1::IndexKind::Hnsw, v1::Quantization::Binary),
+        IndexKind::Quantized(_, Quantization::Product) => (v1::IndexKind::Hnsw, v1::Quantization::Product),
+    };
+    let hnsw = v.index.hnsw().filter(|_| v.index != IndexKind::SERVER_DEFAULT).map(|h| v1::HnswParams {
+        preset: String::new(),
+        m: h.m,
+        ef_construction: h.ef_construction,
+        ef_search: h.ef_search,
+    });
+    let lsh = match v.index {
+        IndexKind::Lsh(lsh) => Some(v1::LshParams { coarse: lsh.coarse, fine: lsh.fine }),
+        _ => None,
+    };
+    v1::VectorParams {
+        dims: v.dims,
+        lsh,
+        distance: distance.into(),
+        index: index.into(),
+        hnsw,
+        quantization: quantization.into(),
+        datatype: datatype.into(),
+        kind: kind.into(),
+        idf,
+    }
+}
+
 /// Converts a description to a message.
 pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
-    let vector = |v: &VectorSpec| {
-        let distance = match v.distance {
-            Distance::Cosine => v1::Distance::Cosine,
-            Distance::Dot => v1::Distance::Dot,
-            Distance::Euclidean => v1::Distance::Euclidean,
-            Distance::Manhattan => v1::Distance::Manhattan,
-            Distance::Hamming => v1::Distance::Hamming,
-        };
-        let kind = match v.form {
-            VectorForm::Dense(_) => v1::VectorKind::Dense,
-            VectorForm::Sparse => v1::VectorKind::Sparse,
-            VectorForm::Multi(_) => v1::VectorKind::Multi,
-        };
-        let datatype = match v.form.datatype() {
-            Datatype::F32 => v1::Datatype::F32,
-            Datatype::F16 => v1::Datatype::F16,
-            Datatype::I8 => v1::Datatype::I8,
-            Datatype::Bit => v1::Datatype::Bit,
-        };
-        let (index, quantization) = match v.index {
-            IndexKind::SERVER_DEFAULT => (v1::IndexKind::Unspecified, v1::Quantization::Unspecified),
-            IndexKind::Flat => (v1::IndexKind::Flat, v1::Quantization::Unspecified),
-            IndexKind::Lsh(_) => (v1::IndexKind::Lsh, v1::Quantization::Unspecified),
-            IndexKind::Hnsw(_) => (v1::IndexKind::Hnsw, v1::Quantization::None),
-            IndexKind::Quantized(_, Quantization::Scalar) => (v1::IndexKind::Hnsw, v1::Quantization::Scalar),
-            IndexKind::Quantized(_, Quantization::Binary) => (v1::IndexKind::Hnsw, v1::Quantization::Binary),
-            IndexKind::Quantized(_, Quantization::Product) => {
-                (v1::IndexKind::Hnsw, v1::Quantization::Product)
-            }
-        };
-        let hnsw = v.index.hnsw().filter(|_| v.index != IndexKind::SERVER_DEFAULT).map(|h| v1::HnswParams {
-            preset: String::new(),
-            m: h.m,
-            ef_construction: h.ef_construction,
-            ef_search: h.ef_search,
-        });
-        let lsh = match v.index {
-            IndexKind::Lsh(lsh) => Some(v1::LshParams { coarse: lsh.coarse, fine: lsh.fine }),
-            _ => None,
-        };
-        v1::VectorParams {
-            dims: v.dims,
-            lsh,
-            distance: distance.into(),
-            index: index.into(),
-            hnsw,
-            quantization: quantization.into(),
-            datatype: datatype.into(),
-            kind: kind.into(),
-        }
-    };
     let (fields, languages) = fields_to_wire(&spec.fields);
     v1::CollectionSpec {
         name: spec.name.clone(),
-        vectors: spec.vectors.iter().map(|(name, v)| (name.clone(), vector(v))).collect(),
+        vectors: spec
+            .vectors
+            .iter()
+            .map(|(name, v)| (name.clone(), vector_to_wire(v, spec.idf_vectors.contains(name))))
+            .collect(),
+        lenient_fields: spec.lenient_fields.iter().cloned().collect(),
         fields,
         languages,
         partitions: spec.partitions,

@@ -21,6 +21,10 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
     let value = |field: &str, value: Option<v1::Value>| {
         value_from_wire(&format!("filter.{field}"), value.unwrap_or_default())
     };
+    let bounds = |r: v1::filter::Range| -> Result<Bounds, Violation> {
+        let bound = |v: Option<v1::Value>| v.map(|v| value(&r.field, Some(v))).transpose();
+        Ok(Bounds { gt: bound(r.gt)?, gte: bound(r.gte)?, lt: bound(r.lt)?, lte: bound(r.lte)? })
+    };
     Ok(match filter.kind {
         None => return Err(Violation::new("filter", "a condition is needed")),
         Some(Kind::All(list)) => Filter::All(each(list)?),
@@ -34,11 +38,32 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
             let wanted = i.values.into_iter().map(|v| value(&i.field, Some(v))).collect::<Result<_, _>>()?;
             Filter::In(i.field, wanted)
         }
-        Some(Kind::Range(r)) => {
-            let bound = |v: Option<v1::Value>| v.map(|v| value(&r.field, Some(v))).transpose();
-            let bounds =
-                Bounds { gt: bound(r.gt)?, gte: bound(r.gte)?, lt: bound(r.lt)?, lte: bound(r.lte)? };
-            Filter::Range(r.field.clone(), bounds)
+        Some(Kind::Except(e)) => {
+            let excluded =
+                e.values.into_iter().map(|v| value(&e.field, Some(v))).collect::<Result<_, _>>()?;
+            Filter::Except(e.field, excluded)
+        }
+        Some(Kind::Range(r)) => Filter::Range(r.field.clone(), bounds(r)?),
+        Some(Kind::DatetimeRange(r)) => Filter::DatetimeRange(r.field.clone(), bounds(r)?),
+        Some(Kind::HasNull(n)) => Filter::HasNull(n.field),
+        Some(Kind::HasVector(v)) => Filter::HasVector(v.name),
+        Some(Kind::ValueCount(c)) => Filter::ValueCount { field: c.field, min: c.min, max: c.max },
+        Some(Kind::AtLeast(a)) => Filter::AtLeast(a.count, each(v1::filter::List { filters: a.filters })?),
+        Some(Kind::Element(e)) => {
+            let filter = Box::new(nested(*e.filter.unwrap_or_default(), depth + 1)?);
+            Filter::Element { field: e.field, index: e.index, filter }
+        }
+        Some(Kind::WithinPolygon(p)) => {
+            let ring = |ring: v1::filter::Ring| match ring.degrees.as_chunks::<2>() {
+                (corners, []) => Ok(corners.to_vec()),
+                _ => Err(Violation::new(
+                    format!("filter.{}.within_polygon", p.field),
+                    format!("a ring needs two numbers for each corner, got {}", ring.degrees.len()),
+                )),
+            };
+            let rings = [p.exterior.unwrap_or_default()].into_iter().chain(p.holes).map(ring);
+            let rings = rings.collect::<Result<_, _>>()?;
+            Filter::WithinPolygon(p.field, rings)
         }
         Some(Kind::Prefix(p)) => Filter::Prefix(p.field, p.prefix),
         Some(Kind::Glob(g)) => Filter::Glob(g.field, g.pattern),
@@ -62,6 +87,13 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
 pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
     let list = |parts: &[Filter]| v1::filter::List { filters: parts.iter().map(filter_to_wire).collect() };
     let bound = |value: &Option<crate::record::Value>| value.as_ref().map(value_to_wire);
+    let range = |field: &str, b: &Bounds| v1::filter::Range {
+        field: field.to_owned(),
+        gt: bound(&b.gt),
+        gte: bound(&b.gte),
+        lt: bound(&b.lt),
+        lte: bound(&b.lte),
+    };
     let kind = match filter {
         Filter::All(parts) => Kind::All(list(parts)),
         Filter::Any(parts) => Kind::Any(list(parts)),
@@ -73,13 +105,34 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
             field: field.clone(),
             values: values.iter().map(value_to_wire).collect(),
         }),
-        Filter::Range(field, b) => Kind::Range(v1::filter::Range {
+        Filter::Except(field, values) => Kind::Except(v1::filter::Except {
             field: field.clone(),
-            gt: bound(&b.gt),
-            gte: bound(&b.gte),
-            lt: bound(&b.lt),
-            lte: bound(&b.lte),
+            values: values.iter().map(value_to_wire).collect(),
         }),
+        Filter::Range(field, bounds) => Kind::Range(range(field, bounds)),
+        Filter::DatetimeRange(field, bounds) => Kind::DatetimeRange(range(field, bounds)),
+        Filter::HasNull(field) => Kind::HasNull(v1::filter::HasNull { field: field.clone() }),
+        Filter::HasVector(name) => Kind::HasVector(v1::filter::HasVector { name: name.clone() }),
+        Filter::ValueCount { field, min, max } => {
+            Kind::ValueCount(v1::filter::ValueCount { field: field.clone(), min: *min, max: *max })
+        }
+        Filter::AtLeast(count, parts) => {
+            Kind::AtLeast(v1::filter::AtLeast { count: *count, filters: list(parts).filters })
+        }
+        Filter::Element { field, index, filter } => {
+            let filter = Some(Box::new(filter_to_wire(filter)));
+            Kind::Element(Box::new(v1::filter::Element { field: field.clone(), filter, index: *index }))
+        }
+        Filter::WithinPolygon(field, rings) => {
+            let mut rings =
+                rings.iter().map(|ring| v1::filter::Ring { degrees: ring.as_flattened().to_vec() });
+            let exterior = rings.next();
+            Kind::WithinPolygon(v1::filter::WithinPolygon {
+                field: field.clone(),
+                exterior,
+                holes: rings.collect(),
+            })
+        }
         Filter::Prefix(field, prefix) => {
             Kind::Prefix(v1::filter::Prefix { field: field.clone(), prefix: prefix.clone() })
         }

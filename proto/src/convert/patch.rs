@@ -19,7 +19,7 @@ pub fn edit_from_wire(
 
 /// Converts a patch. `field` is its path in the request, for example `patches[3]`.
 pub fn patch_from_wire(field: &str, patch: v1::Patch) -> Result<Patch, Violation> {
-    let v1::Patch { key, set, unset, vectors, if_version } = patch;
+    let v1::Patch { key, set, unset, vectors, unset_vectors, if_version } = patch;
     let vector = |(name, vector): (String, v1::Vector)| {
         let vector = vector_from_wire(&format!("{field}.vectors[{name}]"), Some(vector))?;
         Ok((name, vector))
@@ -28,16 +28,17 @@ pub fn patch_from_wire(field: &str, patch: v1::Patch) -> Result<Patch, Violation
         key: key_from_wire(&format!("{field}.key"), key)?,
         edit: edit_from_wire(field, set, unset)?,
         vectors: vectors.into_iter().map(vector).collect::<Result<_, Violation>>()?,
+        unset_vectors,
         if_version,
     })
 }
 
 /// Converts a patch to a message.
 pub fn patch_to_wire(patch: Patch) -> v1::Patch {
-    let Patch { key, edit, vectors, if_version } = patch;
+    let Patch { key, edit, vectors, unset_vectors, if_version } = patch;
     let (set, unset) = edit_to_wire(edit);
     let vectors = vectors.into_iter().map(|(name, vector)| (name, vector_to_wire(vector))).collect();
-    v1::Patch { key: Some(key_to_wire(&key)), set, unset, vectors, if_version }
+    v1::Patch { key: Some(key_to_wire(&key)), set, unset, vectors, unset_vectors, if_version }
 }
 
 /// Converts changes of a payload to message fields: the values to set and the paths to remove.

@@ -143,6 +143,7 @@ pub fn map_to_wire(map: &PlacementMap) -> v1::PlacementMap {
         nodes: map.nodes.iter().map(node_to_wire).collect(),
         collections: map.collections.iter().map(|placement| placement_to_wire(placement)).collect(),
         meta: map.meta.iter().map(|node| node.0).collect(),
+        aliases: map.aliases.clone(),
     }
 }
 
@@ -158,6 +159,7 @@ pub fn map_from_wire(map: v1::PlacementMap) -> Result<PlacementMap, Violation> {
         epoch: Epoch(map.epoch),
         nodes: map.nodes.into_iter().map(node_from_wire).collect::<Result<_, Violation>>()?,
         collections,
+        aliases: map.aliases,
         meta: map.meta.into_iter().map(NodeId).collect(),
     })
 }

@@ -32,7 +32,11 @@ impl Predicate {
             Predicate::Match { words, any } => (words, any).hash(hasher),
             Predicate::Phrase(words) => words.hash(hasher),
             // A comparison of the filters distinguishes these.
-            Predicate::Glob(_) | Predicate::Exists | Predicate::OtherGroup(_) | Predicate::Within(_) => {}
+            Predicate::Glob(_)
+            | Predicate::Exists
+            | Predicate::OtherGroup(_)
+            | Predicate::Within(_)
+            | Predicate::NoneOf(_) => {}
         }
     }
 }
@@ -49,7 +53,7 @@ impl CompiledFilter {
     fn hash_into(&self, hasher: &mut impl Hasher) {
         std::mem::discriminant(self).hash(hasher);
         match self {
-            CompiledFilter::All(parts) | CompiledFilter::Any(parts) => {
+            CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.len().hash(hasher);
                 parts.iter().for_each(|part| part.hash_into(hasher));
             }
@@ -59,6 +63,8 @@ impl CompiledFilter {
                 leaf.test.hash_into(hasher);
             }
             CompiledFilter::Keys(keys) => keys.len().hash(hasher),
+            CompiledFilter::Structure(condition) => condition.field.hash(hasher),
+            CompiledFilter::HasVector(column) => column.hash(hasher),
         }
     }
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::fulltext;
 use crate::geo::EARTH_RADIUS_M;
 
 fn spec() -> CollectionSpec {

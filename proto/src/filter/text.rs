@@ -19,9 +19,19 @@
 //!           | value order path [ order value ]
 //!           | "within" "(" path "," number "," number "," number ")"
 //!           | "within_box" "(" path "," number "," number "," number "," number ")"
+//!           | "within_polygon" "(" path "," ring { "," ring } ")"
+//!           | "except" "(" path "," "(" [ value { "," value } ] ")" ")"
+//!           | "has_null" "(" path ")"
+//!           | "has_vector" "(" text ")"
+//!           | "value_count" "(" path "," integer [ "," integer ] ")"
+//!           | "element" "(" path "," filter ")"
+//!           | "element_at" "(" path "," integer "," filter ")"
+//!           | "at_least" "(" integer { "," filter } ")"
+//!           | "as_datetime" "(" filter ")"
 //!           | "key" ( "=" | "!=" | "<>" ) key
 //!           | "key" [ "not" ] "in" "(" [ key { "," key } ] ")"
 //!           | "true" | "false"
+//! ring      = "(" number "," number { "," number "," number } ")"
 //! order     = "<" | "<=" | ">" | ">="
 //! number    = integer | float
 //! value     = text | integer | float | "true" | "false"
@@ -39,7 +49,7 @@
 //! - **Keywords** (`and`, `between`, `exists`, `false`, `in`, `is`, `key`, `not`, `null`, `or`, `true`) are case-insensitive.
 //!   Write a field name in backquotes if it equals a keyword or contains other characters: `` `key` = 7 ``. After a dot, a name
 //!   may start with a digit and may equal a keyword: `disks.0`, `a.key`. `match`, `phrase`, `all` and `any` are keywords only
-//!   where the grammar expects them after a field, and `within` and `within_box` only before a bracket. Elsewhere they are names.
+//!   where the grammar expects them after a field, and names of functions, such as `within`, only before a bracket. Elsewhere they are names.
 //! - **`a != b` means `not a = b`**, so it also matches records without `a`. The same applies to `!~`, `not in`, `not between`,
 //!   `not match` and `not phrase`. `a is not null` means `exists a`.
 //! - **`between` includes both bounds.** To exclude a bound, write a chain: `8 <= cpu < 64`. For a field with several values, a

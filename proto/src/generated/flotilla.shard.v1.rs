@@ -288,6 +288,12 @@ pub struct TextStatsRequest {
     /// log index of the view to read; 0: the current state
     #[prost(uint64, tag = "5")]
     pub view: u64,
+    /// Instead of field: the name of a sparse vector. The response counts the records with it, and those with each of `indices`.
+    #[prost(string, tag = "6")]
+    pub vector: ::prost::alloc::string::String,
+    /// ascending
+    #[prost(uint32, repeated, tag = "7")]
+    pub indices: ::prost::alloc::vec::Vec<u32>,
 }
 /// A word, and how it matches other words.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2371,6 +2377,32 @@ pub mod meta_client {
                 .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Update"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn update_aliases(
+            &mut self,
+            request: impl tonic::IntoRequest<
+                super::super::super::v1::UpdateAliasesRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::UpdateAliasesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Meta/UpdateAliases",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "UpdateAliases"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -2585,6 +2617,13 @@ pub mod meta_server {
             request: tonic::Request<super::super::super::v1::UpdateCollectionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::super::super::v1::UpdateCollectionResponse>,
+            tonic::Status,
+        >;
+        async fn update_aliases(
+            &self,
+            request: tonic::Request<super::super::super::v1::UpdateAliasesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::UpdateAliasesResponse>,
             tonic::Status,
         >;
         async fn delete(
@@ -3065,6 +3104,54 @@ pub mod meta_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpdateSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Meta/UpdateAliases" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateAliasesSvc<T: Meta>(pub Arc<T>);
+                    impl<
+                        T: Meta,
+                    > tonic::server::UnaryService<
+                        super::super::super::v1::UpdateAliasesRequest,
+                    > for UpdateAliasesSvc<T> {
+                        type Response = super::super::super::v1::UpdateAliasesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::super::super::v1::UpdateAliasesRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Meta>::update_aliases(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateAliasesSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

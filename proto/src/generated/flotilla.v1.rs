@@ -100,7 +100,7 @@ pub struct Record {
 pub struct Filter {
     #[prost(
         oneof = "filter::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub kind: ::core::option::Option<filter::Kind>,
 }
@@ -216,6 +216,73 @@ pub mod filter {
         #[prost(double, tag = "5")]
         pub right: f64,
     }
+    /// The point lies inside a polygon, and outside its holes. Edges are straight lines in latitude and longitude, and do not belong
+    /// to the polygon. At most 10,000 corners in total.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct WithinPolygon {
+        #[prost(string, tag = "1")]
+        pub field: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub exterior: ::core::option::Option<Ring>,
+        #[prost(message, repeated, tag = "3")]
+        pub holes: ::prost::alloc::vec::Vec<Ring>,
+    }
+    /// The corners of a closed line, at least 3: the latitude and the longitude of each, in degrees.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Ring {
+        #[prost(double, repeated, tag = "1")]
+        pub degrees: ::prost::alloc::vec::Vec<f64>,
+    }
+    /// The field has a value that equals none of `values`, at most 10,000. Unlike `not in`, it holds for \["a", "b"\] except "a", and
+    /// does not hold for a missing field.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Except {
+        #[prost(string, tag = "1")]
+        pub field: ::prost::alloc::string::String,
+        #[prost(message, repeated, tag = "2")]
+        pub values: ::prost::alloc::vec::Vec<super::Value>,
+    }
+    /// The field is null, or a list that contains null. A missing field does not count.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct HasNull {
+        #[prost(string, tag = "1")]
+        pub field: ::prost::alloc::string::String,
+    }
+    /// The field has `min` to `max` values. A list counts its elements; null and a missing field have 0, and other values 1.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct ValueCount {
+        #[prost(string, tag = "1")]
+        pub field: ::prost::alloc::string::String,
+        #[prost(uint64, tag = "2")]
+        pub min: u64,
+        #[prost(uint64, optional, tag = "3")]
+        pub max: ::core::option::Option<u64>,
+    }
+    /// One element of the list `field` satisfies the whole filter; with `index`, the element at this position, from 0. The filter
+    /// contains only conditions on `field` and on fields within it, by their whole paths.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Element {
+        #[prost(string, tag = "1")]
+        pub field: ::prost::alloc::string::String,
+        #[prost(message, optional, boxed, tag = "2")]
+        pub filter: ::core::option::Option<::prost::alloc::boxed::Box<super::Filter>>,
+        #[prost(uint32, optional, tag = "3")]
+        pub index: ::core::option::Option<u32>,
+    }
+    /// At least `count` of the conditions hold.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct AtLeast {
+        #[prost(uint32, tag = "1")]
+        pub count: u32,
+        #[prost(message, repeated, tag = "2")]
+        pub filters: ::prost::alloc::vec::Vec<super::Filter>,
+    }
+    /// The record has the vector `name`.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct HasVector {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         /// every condition holds; an empty list is true
@@ -249,6 +316,23 @@ pub mod filter {
         Within(Within),
         #[prost(message, tag = "14")]
         WithinBox(WithinBox),
+        #[prost(message, tag = "15")]
+        WithinPolygon(WithinPolygon),
+        #[prost(message, tag = "16")]
+        Except(Except),
+        #[prost(message, tag = "17")]
+        HasNull(HasNull),
+        #[prost(message, tag = "18")]
+        ValueCount(ValueCount),
+        #[prost(message, tag = "19")]
+        Element(::prost::alloc::boxed::Box<Element>),
+        #[prost(message, tag = "20")]
+        AtLeast(AtLeast),
+        #[prost(message, tag = "21")]
+        HasVector(HasVector),
+        /// like range, but compares datetimes even if the field is not declared as datetime
+        #[prost(message, tag = "22")]
+        DatetimeRange(Range),
     }
 }
 /// Which partitions contributed to a response, and which are missing. Also contains warnings.
@@ -466,6 +550,10 @@ pub struct VectorParams {
     pub lsh: ::core::option::Option<LshParams>,
     #[prost(enumeration = "VectorKind", tag = "7")]
     pub kind: i32,
+    /// Only for sparse vectors: a search multiplies each value of its query by ln(1 + (N - n + 0.5) / (n + 0.5)). N is the number of
+    /// records with this vector in all partitions, and n the number of those with the index (inverse document frequency).
+    #[prost(bool, tag = "9")]
+    pub idf: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionSpec {
@@ -509,6 +597,9 @@ pub struct CollectionSpec {
     /// share a partition. Cannot be changed later.
     #[prost(string, tag = "10")]
     pub shard_delimiter: ::prost::alloc::string::String,
+    /// Declared fields that accept values of any type. Their index contains the values of the declared type; filters also find the others.
+    #[prost(string, repeated, tag = "11")]
+    pub lenient_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Collection {
@@ -554,6 +645,12 @@ pub struct ListCollectionsRequest {}
 pub struct ListCollectionsResponse {
     #[prost(message, repeated, tag = "1")]
     pub collections: ::prost::alloc::vec::Vec<Collection>,
+    /// the name of the collection of each alias
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub aliases: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollectionRequest {
@@ -577,6 +674,24 @@ pub struct UpdateCollectionRequest {
         ::prost::alloc::string::String,
         i32,
     >,
+    /// the new fields accept values of any type: see CollectionSpec.lenient_fields
+    #[prost(bool, tag = "5")]
+    pub lenient: bool,
+    /// declarations to remove, before add_fields applies; the values remain
+    #[prost(string, repeated, tag = "6")]
+    pub drop_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// new vectors, by name; existing records lack them
+    #[prost(btree_map = "string, message", tag = "7")]
+    pub add_vectors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VectorParams,
+    >,
+    /// vectors to remove from all records, before add_vectors applies
+    #[prost(string, repeated, tag = "8")]
+    pub drop_vectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// new value of VectorParams.idf, by vector name
+    #[prost(btree_map = "string, bool", tag = "9")]
+    pub idf: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollectionResponse {
@@ -590,6 +705,40 @@ pub struct DeleteCollectionRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCollectionResponse {}
+/// An alias is another name of a collection, for all calls except Delete and moves. A collection has at most 64.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AliasChange {
+    /// has the form of a collection name; no collection has this name
+    #[prost(string, tag = "1")]
+    pub alias: ::prost::alloc::string::String,
+    #[prost(oneof = "alias_change::Action", tags = "2, 3, 4")]
+    pub action: ::core::option::Option<alias_change::Action>,
+}
+/// Nested message and enum types in `AliasChange`.
+pub mod alias_change {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        /// create the alias, or switch it to this collection
+        #[prost(string, tag = "2")]
+        Collection(::prost::alloc::string::String),
+        /// remove the alias, if it exists
+        #[prost(bool, tag = "3")]
+        Remove(bool),
+        /// give the alias another name
+        #[prost(string, tag = "4")]
+        RenameTo(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateAliasesRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<AliasChange>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateAliasesResponse {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+}
 /// Sums over the partitions that answered.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionStatus {
@@ -1113,7 +1262,7 @@ pub mod collections_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 1,000
+        /// Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
         /// collections or the tenant has reached max_collections.
         pub async fn create(
             &mut self,
@@ -1189,8 +1338,8 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("flotilla.v1.Collections", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Declares fields and changes search defaults. Keeps everything that the request does not contain. Nodes index existing records
-        /// in the background. The type of a declared field cannot change: the call returns INVALID_ARGUMENT.
+        /// Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
+        /// existing records in the background. To change the type of a field, drop and add it.
         pub async fn update(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateCollectionRequest>,
@@ -1215,7 +1364,32 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("flotilla.v1.Collections", "Update"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a collection and all its records.
+        /// Changes aliases atomically. Requires the admin role for each name in the request. Running calls keep their collection.
+        pub async fn update_aliases(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateAliasesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateAliasesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Collections/UpdateAliases",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Collections", "UpdateAliases"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a collection with all its records and aliases.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteCollectionRequest>,
@@ -1255,7 +1429,7 @@ pub mod collections_server {
     /// Generated trait containing gRPC methods that should be implemented for use with CollectionsServer.
     #[async_trait]
     pub trait Collections: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 1,000
+        /// Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
         /// collections or the tenant has reached max_collections.
         async fn create(
             &self,
@@ -1280,8 +1454,8 @@ pub mod collections_server {
             tonic::Response<super::ListCollectionsResponse>,
             tonic::Status,
         >;
-        /// Declares fields and changes search defaults. Keeps everything that the request does not contain. Nodes index existing records
-        /// in the background. The type of a declared field cannot change: the call returns INVALID_ARGUMENT.
+        /// Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
+        /// existing records in the background. To change the type of a field, drop and add it.
         async fn update(
             &self,
             request: tonic::Request<super::UpdateCollectionRequest>,
@@ -1289,7 +1463,15 @@ pub mod collections_server {
             tonic::Response<super::UpdateCollectionResponse>,
             tonic::Status,
         >;
-        /// Deletes a collection and all its records.
+        /// Changes aliases atomically. Requires the admin role for each name in the request. Running calls keep their collection.
+        async fn update_aliases(
+            &self,
+            request: tonic::Request<super::UpdateAliasesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateAliasesResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a collection with all its records and aliases.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteCollectionRequest>,
@@ -1540,6 +1722,51 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpdateSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Collections/UpdateAliases" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateAliasesSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::UpdateAliasesRequest>
+                    for UpdateAliasesSvc<T> {
+                        type Response = super::UpdateAliasesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateAliasesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::update_aliases(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateAliasesSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2132,6 +2359,10 @@ pub struct SearchRequest {
     /// candidates. Absent: a default for the quantization. Not with exact or target_recall.
     #[prost(float, optional, tag = "23")]
     pub oversampling: ::core::option::Option<f32>,
+    /// Instead of vector or text: return a uniform random sample of the records that match. The same seed selects the same records.
+    /// The scores are the random numbers, 0 to 1.
+    #[prost(uint64, optional, tag = "24")]
+    pub sample_seed: ::core::option::Option<u64>,
     /// return only these payload fields: at most 64 dotted paths; overrides with_payload
     #[prost(string, repeated, tag = "22")]
     pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2350,6 +2581,85 @@ pub struct SearchBatchResponse {
     /// in the order of the searches
     #[prost(message, repeated, tag = "1")]
     pub responses: ::prost::alloc::vec::Vec<SearchResponse>,
+}
+/// Combines the hits of several searches of one collection into one list. Each search reads the state at its own start.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CombineRequest {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// 1 to 64 searches, without group_by; together they return at most 10,000 hits. They use the collection, the read options and
+    /// the parts of records of this request.
+    #[prost(message, repeated, tag = "2")]
+    pub searches: ::prost::alloc::vec::Vec<SearchRequest>,
+    /// number of hits: 1 to 10,000; absent: 10
+    #[prost(uint32, optional, tag = "6")]
+    pub limit: ::core::option::Option<u32>,
+    /// number of hits to skip
+    #[prost(uint32, tag = "7")]
+    pub offset: u32,
+    /// return only hits with at least this combined score
+    #[prost(float, optional, tag = "8")]
+    pub score_threshold: ::core::option::Option<f32>,
+    /// return the whole payload of each hit
+    #[prost(bool, tag = "9")]
+    pub with_payload: bool,
+    /// return the vectors of each hit
+    #[prost(bool, tag = "10")]
+    pub with_vectors: bool,
+    /// return only these payload fields: at most 64 dotted paths; overrides with_payload
+    #[prost(string, repeated, tag = "11")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "12")]
+    pub read: ::core::option::Option<ReadOptions>,
+    /// absent: rank_fusion with its defaults
+    #[prost(oneof = "combine_request::Scoring", tags = "3, 4, 5")]
+    pub scoring: ::core::option::Option<combine_request::Scoring>,
+}
+/// Nested message and enum types in `CombineRequest`.
+pub mod combine_request {
+    /// absent: rank_fusion with its defaults
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Scoring {
+        #[prost(message, tag = "3")]
+        RankFusion(super::RankFusion),
+        #[prost(message, tag = "4")]
+        DistributionFusion(super::DistributionFusion),
+        #[prost(message, tag = "5")]
+        Formula(super::Formula),
+    }
+}
+/// Reciprocal rank fusion (Cormack et al., SIGIR 2009): each search contributes 1 / (k + rank / weight). Ranks start at 1.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RankFusion {
+    /// absent: 60
+    #[prost(uint32, optional, tag = "1")]
+    pub k: ::core::option::Option<u32>,
+    /// one for each search, 0 or more; empty: 1 for all
+    #[prost(float, repeated, tag = "2")]
+    pub weights: ::prost::alloc::vec::Vec<f32>,
+}
+/// Each search contributes its score, scaled so that 0 and 1 are three standard deviations below and above its mean score.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DistributionFusion {}
+/// Computes the score from the scores of the searches and from the payload.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Formula {
+    /// For example `$score + 0.2 * exp_decay(datetime(published), datetime('2026-12-01'), 604800) + 0.1 * $in_stock`. At most 4,096
+    /// bytes. The page `Combining searches` of the documentation lists the functions.
+    #[prost(string, tag = "1")]
+    pub expression: ::prost::alloc::string::String,
+    /// by name; `$name` is 1 if the condition holds, else 0
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub conditions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Filter,
+    >,
+    /// values for records without a field, by dotted path, or without a score, such as `$score\[1\]`
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub defaults: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Value,
+    >,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2581,6 +2891,28 @@ pub mod search_client {
                 .insert(GrpcMethod::new("flotilla.v1.Search", "SearchBatch"));
             self.inner.unary(req, path, codec).await
         }
+        /// Runs several searches, and merges their hits by fusion or by a formula.
+        pub async fn combine(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CombineRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Search/Combine",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Search", "Combine"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2609,6 +2941,11 @@ pub mod search_server {
             tonic::Response<super::SearchBatchResponse>,
             tonic::Status,
         >;
+        /// Runs several searches, and merges their hits by fusion or by a formula.
+        async fn combine(
+            &self,
+            request: tonic::Request<super::CombineRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
     }
     /// Returns the same errors as the service Records.
     #[derive(Debug)]
@@ -2760,6 +3097,49 @@ pub mod search_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SearchBatchSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Search/Combine" => {
+                    #[allow(non_camel_case_types)]
+                    struct CombineSvc<T: Search>(pub Arc<T>);
+                    impl<T: Search> tonic::server::UnaryService<super::CombineRequest>
+                    for CombineSvc<T> {
+                        type Response = super::SearchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CombineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Search>::combine(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CombineSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2978,6 +3358,9 @@ pub struct Patch {
     /// apply the patch only if the stored version equals this one
     #[prost(uint64, optional, tag = "5")]
     pub if_version: ::core::option::Option<u64>,
+    /// vectors to remove, by vector name; vectors that the record lacks are ignored
+    #[prost(string, repeated, tag = "6")]
+    pub unset_vectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PatchList {
@@ -3102,6 +3485,9 @@ pub struct ScanRequest {
     /// shard_delimiter of the collection, the scan reads a single partition.
     #[prost(string, optional, tag = "11")]
     pub key_prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// start at this key, or at the next one if it does not exist. Not with order_by
+    #[prost(message, optional, tag = "12")]
+    pub from_key: ::core::option::Option<Key>,
 }
 /// A page of a scan. All pages show each partition in the state of the first page. A node keeps that state for 60 s after each
 /// page, for at most 32 scans per partition.
@@ -4461,6 +4847,12 @@ pub struct PlacementMap {
     /// nodes that vote in the meta group, the Raft group that owns this map
     #[prost(uint64, repeated, tag = "4")]
     pub meta: ::prost::alloc::vec::Vec<u64>,
+    /// the name of the collection of each alias
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub aliases: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeRequest {}

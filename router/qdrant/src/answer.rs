@@ -31,6 +31,8 @@ pub(crate) enum Answer {
     Parts(BoxStream<'static, Result<Bytes, Failure>>),
     /// A text that is not JSON.
     Text(&'static str),
+    /// A JSON text that is the whole response.
+    Document(&'static str),
 }
 
 impl Answer {
@@ -82,6 +84,7 @@ impl Answer {
                     }
                 }
             }
+            Answer::Document(json) => result = json.into(),
             Answer::Text(text) => result = serde_json::to_vec(text).map_err(Failure::internal)?,
         }
         Ok(result)
@@ -101,6 +104,7 @@ impl Answer {
                 let parts = parts.map(|part| part.map_err(|failure| std::io::Error::other(failure.text)));
                 ("application/json", Body::from_stream(parts))
             }
+            Answer::Document(json) => ("application/json", Body::from(json)),
             Answer::Text(text) => ("text/plain; charset=utf-8", Body::from(text)),
         };
         response(StatusCode::OK, kind, body)

@@ -79,6 +79,8 @@ impl_calls! {
         v1::ListCollectionsRequest => v1::ListCollectionsResponse;
     update_collection = Collections::update, "flotilla.v1.Collections/Update",
         v1::UpdateCollectionRequest => v1::UpdateCollectionResponse;
+    update_aliases = Collections::update_aliases, "flotilla.v1.Collections/UpdateAliases",
+        v1::UpdateAliasesRequest => v1::UpdateAliasesResponse;
     delete_collection = Collections::delete, "flotilla.v1.Collections/Delete",
         v1::DeleteCollectionRequest => v1::DeleteCollectionResponse;
     describe_cluster = Cluster::describe, "flotilla.v1.Cluster/Describe", v1::DescribeRequest => v1::DescribeResponse;

@@ -1,9 +1,10 @@
-//! Collections: list, create, describe, update and delete.
+//! Collections: list, create, describe, update and delete; add and remove vectors.
 //!
 //! Flotilla chooses the storage, the optimization and the number of replicas itself. Settings for them are accepted without an effect.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_proto::convert::spec_to_wire;
 use flotilla_proto::limits::{EF_MAX, M_RANGE};
 use flotilla_proto::schema::{Datatype, Distance, FieldType, VectorForm, VectorSpec};
 use flotilla_proto::v1;
@@ -98,14 +99,6 @@ pub(crate) async fn exists(call: RestCall) -> Result<Answer, Failure> {
     Answer::json(&json!({"exists": exists}))
 }
 
-/// There are no aliases yet.
-pub(crate) async fn aliases(call: RestCall) -> Result<Answer, Failure> {
-    if !call.path.is_empty() {
-        call.collection().await?;
-    }
-    Answer::json(&json!({"aliases": []}))
-}
-
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let name = collection_name(call.path_part(0))?;
     let mut spec = call.json::<NewCollection>().await?.into_spec(name)?;
@@ -122,16 +115,85 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     Answer::json(&true)
 }
 
-/// All settings that this request can change are hints.
+/// Changes the modifiers of sparse vectors. All other settings that this request can change are hints.
 pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
     #[derive(Deserialize)]
-    struct CollectionChange {
+    struct SettingsChange {
+        sparse_vectors: Option<BTreeMap<String, SparseVectorConfig>>,
         metadata: Option<Value>,
     }
-    call.collection().await?;
-    let CollectionChange { metadata } = call.json().await?;
+    let collection = call.collection().await?;
+    let SettingsChange { sparse_vectors, metadata } = call.json().await?;
     check_metadata(metadata.as_ref())?;
+    let mut idf = BTreeMap::new();
+    for (name, SparseVectorConfig { modifier }) in sparse_vectors.unwrap_or_default() {
+        let stored = collection.vector(&name)?.stored.to_owned();
+        idf.extend(modifier.map(|modifier| (stored, modifier == Modifier::Idf)));
+    }
+    if !idf.is_empty() {
+        call.backend
+            .update_collection(v1::UpdateCollectionRequest {
+                name: collection.name,
+                idf,
+                ..Default::default()
+            })
+            .await?;
+    }
     Answer::json(&true)
+}
+
+/// Adds a vector. Has no effect if the collection has it already, with the same settings.
+pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    enum NewVector {
+        Dense(Box<VectorConfig>),
+        Sparse(SparseVectorConfig),
+    }
+    let collection = call.collection().await?;
+    let name = call.path_part(1).to_owned();
+    let params = match call.json().await? {
+        NewVector::Dense(config) => config.into_params(&name, None, None)?,
+        NewVector::Sparse(config) => config.params(),
+    };
+    let stored = stored_vector(&name).into_owned();
+    let existing = spec_to_wire(&collection).vectors.remove(&stored);
+    // An unspecified datatype means 32-bit floats.
+    let settings = |params: &v1::VectorParams| {
+        (params.dims, params.distance, params.kind, params.datatype.max(v1::Datatype::F32.into()), params.idf)
+    };
+    match existing {
+        Some(existing) if settings(&existing) == settings(&params) => {}
+        Some(_) => {
+            return Err(Failure::bad_input(format!("Vector `{name}` already exists with other settings")));
+        }
+        None => {
+            let add_vectors = BTreeMap::from([(stored, params)]);
+            call.backend
+                .update_collection(v1::UpdateCollectionRequest {
+                    name: collection.name,
+                    add_vectors,
+                    ..Default::default()
+                })
+                .await?;
+        }
+    }
+    Answer::json(&call.written())
+}
+
+/// Removes a vector from the collection and from all points, if it exists.
+pub(crate) async fn delete_vector(call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let stored = stored_vector(call.path_part(1)).into_owned();
+    if collection.vectors.contains_key(&stored) {
+        let request = v1::UpdateCollectionRequest {
+            name: collection.name,
+            drop_vectors: vec![stored],
+            ..Default::default()
+        };
+        call.backend.update_collection(request).await?;
+    }
+    Answer::json(&call.written())
 }
 
 pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
@@ -166,11 +228,10 @@ impl NewCollection {
         let mut vectors = BTreeMap::new();
         for (name, config) in dense {
             let params = config.into_params(&name, default_hnsw, default_quantization.as_ref())?;
-            vectors.insert(stored_vector(&name, false).into_owned(), params);
+            vectors.insert(stored_vector(&name).into_owned(), params);
         }
-        for (name, SparseVectorConfig { modifier }) in self.sparse_vectors.unwrap_or_default() {
-            let stored = stored_vector(&name, modifier == Some(Modifier::Idf)).into_owned();
-            if vectors.insert(stored, sparse_params()).is_some() {
+        for (name, config) in self.sparse_vectors.unwrap_or_default() {
+            if vectors.insert(stored_vector(&name).into_owned(), config.params()).is_some() {
                 return Err(Failure::bad_input(format!("two vectors have the name `{name}`")));
             }
         }
@@ -187,9 +248,11 @@ impl NewCollection {
     }
 }
 
-fn sparse_params() -> v1::VectorParams {
-    let (kind, distance) = (v1::VectorKind::Sparse.into(), v1::Distance::Dot.into());
-    v1::VectorParams { kind, distance, ..Default::default() }
+impl SparseVectorConfig {
+    fn params(self) -> v1::VectorParams {
+        let (kind, distance) = (v1::VectorKind::Sparse.into(), v1::Distance::Dot.into());
+        v1::VectorParams { kind, distance, idf: self.modifier == Some(Modifier::Idf), ..Default::default() }
+    }
 }
 
 impl VectorConfig {
@@ -303,7 +366,7 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
         "config": {
             "params": {
                 "vectors": dense_configs(&dense),
-                "sparse_vectors": sparse_configs(&sparse),
+                "sparse_vectors": sparse_configs(&sparse, &collection.idf_vectors),
                 "shard_number": collection.placement().partitions.len(),
                 "replication_factor": replicas.max(1),
                 "write_consistency_factor": replicas / 2 + 1,
@@ -347,17 +410,19 @@ fn dense_configs(dense: &[(&String, &VectorSpec)]) -> Value {
         config
     };
     match dense {
-        [(stored, spec)] if shown_vector(stored).0.is_empty() => config(spec),
+        [(stored, spec)] if shown_vector(stored).is_empty() => config(spec),
         dense => {
-            dense.iter().map(|(stored, spec)| (shown_vector(stored).0.into_owned(), config(spec))).collect()
+            dense.iter().map(|(stored, spec)| (shown_vector(stored).into_owned(), config(spec))).collect()
         }
     }
 }
 
-fn sparse_configs(sparse: &[(&String, &VectorSpec)]) -> Value {
+fn sparse_configs(sparse: &[(&String, &VectorSpec)], idf_vectors: &BTreeSet<String>) -> Value {
     let config = |(stored, _): &(&String, &VectorSpec)| {
-        let (name, has_idf) = shown_vector(stored);
-        (name.into_owned(), if has_idf { json!({"modifier": "idf"}) } else { json!({}) })
+        (
+            shown_vector(stored).into_owned(),
+            if idf_vectors.contains(*stored) { json!({"modifier": "idf"}) } else { json!({}) },
+        )
     };
     sparse.iter().map(config).collect()
 }
@@ -384,9 +449,9 @@ mod tests {
         }));
         let created = created.unwrap();
         let names: Vec<&String> = created.vectors.keys().collect();
-        assert_eq!(names, ["default", "plain", "q--bm25.idf"]);
+        assert_eq!(names, ["bm25", "default", "plain"]);
         assert_eq!((created.vectors["default"].dims, created.replication_factor), (4, 2));
-        assert_eq!(created.vectors["plain"], sparse_params());
+        assert_eq!((created.vectors["plain"].idf, created.vectors["bm25"].idf), (false, true));
 
         let multitenant = spec(json!({
             "vectors": {"image": {"size": 8, "distance": "Euclid", "datatype": "uint8", "multivector_config": {"comparator": "max_sim"}}},
@@ -435,7 +500,7 @@ mod tests {
         );
         assert_eq!(dense_configs(&[]), json!({}));
         assert_eq!(
-            sparse_configs(&[(&"q--bm25.idf".to_owned(), &plain)]),
+            sparse_configs(&[(&"bm25".to_owned(), &plain)], &["bm25".to_owned()].into()),
             json!({"bm25": {"modifier": "idf"}})
         );
     }

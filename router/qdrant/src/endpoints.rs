@@ -23,12 +23,15 @@ use crate::backend::{Backend, Identity, LastCoverage};
 use crate::body::BodyReader;
 use crate::call::{CallBody, Parameters, RestCall};
 use crate::failure::Failure;
-use crate::{cluster, collections, facet, payload_index, points_read, points_write, query, scroll};
+use crate::{aliases, cluster, collections, facet, payload_index, points_read, points_write, query, scroll};
 
 use Right::{Admin, Open, Read, Write};
 
 /// Longest timeout that a client can set. The router has a lower limit for each call.
 const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+
+/// The description of all endpoints.
+const OPENAPI: &str = include_str!("../openapi.json");
 
 type Handler = fn(RestCall) -> BoxFuture<'static, Result<Answer, Failure>>;
 
@@ -110,16 +113,22 @@ const ENDPOINTS: &[Endpoint] = &[
     endpoint("PUT /collections/{name}/index", Admin, |call| Box::pin(payload_index::create(call))),
     endpoint("DELETE /collections/{name}/index/{field}", Admin, |call| Box::pin(payload_index::delete(call))),
     endpoint("GET /collections/{name}/cluster", Read, |call| Box::pin(cluster::collection(call))),
-    endpoint("GET /collections/{name}/aliases", Read, |call| Box::pin(collections::aliases(call))),
-    endpoint("GET /aliases", Read, |call| Box::pin(collections::aliases(call))),
+    endpoint("GET /collections/{name}/aliases", Read, |call| Box::pin(aliases::list(call))),
+    endpoint("GET /aliases", Read, |call| Box::pin(aliases::list(call))),
+    endpoint("POST /collections/aliases", Admin, |call| Box::pin(aliases::update(call))),
+    endpoint("PUT /collections/{name}/vectors/{vector}", Admin, |call| {
+        Box::pin(collections::create_vector(call))
+    }),
+    endpoint("DELETE /collections/{name}/vectors/{vector}", Admin, |call| {
+        Box::pin(collections::delete_vector(call))
+    }),
+    endpoint("GET /openapi.json", Open, |_| Box::pin(async { Ok(Answer::Document(OPENAPI)) })),
     endpoint("GET /cluster", Read, |call| Box::pin(cluster::cluster(call))),
     endpoint("GET /healthz", Open, |_| Box::pin(async { Ok(Answer::Text("healthz check passed")) })),
 ];
 
 /// Endpoints of Qdrant that Flotilla does not have, each with the reason. Variable parts as in [`ENDPOINTS`]; `*` matches the rest.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("POST /collections/aliases", "Aliases are"),
-    ("* /collections/{name}/vectors/*", "New vectors of an existing collection are"),
     ("* /collections/{name}/shards*", "Shard keys are"),
     ("* /collections/{name}/cluster", "Moves of shards through this API are"),
     ("* /collections/{name}/snapshots*", "Snapshots are"),
@@ -144,6 +153,7 @@ const ROUTES: &[&str] = &[
     "/quotas",
     "/quotas/{*rest}",
     "/healthz",
+    "/openapi.json",
 ];
 
 /// Answers the calls of the API.
@@ -301,7 +311,6 @@ mod tests {
         for (method, path, code) in [
             (Method::GET, "/collections/c/nothing", 404),
             (Method::POST, "/collections/c", 405),
-            (Method::POST, "/collections/aliases", 501),
             (Method::GET, "/collections/c/points/recommend/batch", 405),
             (Method::GET, "/collections/c/snapshots", 501),
             (Method::DELETE, "/cluster/peer/1", 501),
@@ -311,9 +320,27 @@ mod tests {
     }
 
     #[test]
-    fn all_endpoints_except_probes_require_a_right() {
+    fn openapi_document_lists_all_endpoints() {
+        let document: serde_json::Value = serde_json::from_str(OPENAPI).unwrap();
+        let mut listed = Vec::new();
+        for (path, item) in document["paths"].as_object().unwrap() {
+            let methods = ["get", "put", "post", "patch", "delete"]
+                .into_iter()
+                .filter(|method| item.get(method).is_some());
+            listed.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
+        }
+        // The port itself serves these paths.
+        let mut served = vec!["GET /", "GET /livez", "GET /readyz", "GET /metrics"];
+        served.extend(ENDPOINTS.iter().map(|endpoint| endpoint.name));
+        listed.sort_unstable();
+        served.sort_unstable();
+        assert_eq!(listed, served);
+    }
+
+    #[test]
+    fn all_endpoints_with_data_require_a_right() {
         for Endpoint { name, right, .. } in ENDPOINTS {
-            assert_eq!(*right == Open, *name == "GET /healthz", "{name}");
+            assert_eq!(*right == Open, matches!(*name, "GET /healthz" | "GET /openapi.json"), "{name}");
             let path = name.split_once(' ').unwrap().1;
             let is_routed = ROUTES.iter().any(|route| match route.split_once("{*rest}") {
                 Some((start, _)) => path.starts_with(start),

@@ -26,7 +26,7 @@ struct FacetRequest {
     _shard_key: NoShardKey,
 }
 
-/// Returns the most frequent values, then by value. Works with and without a payload index.
+/// Returns the most frequent values, then by value. Works with and without a payload index. Ignores floats.
 pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: FacetRequest = call.json().await?;
@@ -40,26 +40,46 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
             format!("value {size} invalid, must be from 1 to {TERMS_MAX}"),
         ));
     }
-    let terms = aggregation::Terms { size, order: aggregation::terms::Order::Count.into(), prefix_chars: 0 };
-    let values = v1::Aggregation { field, kind: Some(aggregation::Kind::Terms(terms)), ..Default::default() };
-    let aggregate = v1::AggregateRequest {
-        collection: collection.name.clone(),
-        filter: request.filter.unwrap_or_default().convert(&collection)?,
-        aggregations: BTreeMap::from([(VALUES.to_owned(), values)]),
-        read: None,
-    };
-    let mut results = call.backend.aggregate(aggregate).await?.results;
-    let buckets = match results.remove(VALUES).and_then(|result| result.kind) {
-        Some(aggregation_result::Kind::Buckets(buckets)) => buckets.buckets,
-        _ => Vec::new(),
-    };
-    let hits = buckets.into_iter().map(|bucket| {
-        let value = shown_value(bucket.value.and_then(|value| value.kind));
-        let value = value
-            .ok_or_else(|| Failure::bad_input("a facet needs texts, integers or booleans, not floats"))?;
-        Ok(json!({"value": value, "count": bucket.count}))
-    });
-    let hits: Vec<Value> = hits.collect::<Result<_, Failure>>()?;
+    let filter = request.filter.unwrap_or_default().convert(&collection)?;
+    let mut hits = Vec::new();
+    // If floats take the places of other values, a second call returns as many values as possible.
+    for requested in [size, TERMS_MAX] {
+        let terms = aggregation::Terms {
+            size: requested,
+            order: aggregation::terms::Order::Count.into(),
+            prefix_chars: 0,
+        };
+        let values = v1::Aggregation {
+            field: field.clone(),
+            kind: Some(aggregation::Kind::Terms(terms)),
+            ..Default::default()
+        };
+        let aggregate = v1::AggregateRequest {
+            collection: collection.name.clone(),
+            filter: filter.clone(),
+            aggregations: BTreeMap::from([(VALUES.to_owned(), values)]),
+            read: None,
+        };
+        let buckets = match call
+            .backend
+            .aggregate(aggregate)
+            .await?
+            .results
+            .remove(VALUES)
+            .and_then(|result| result.kind)
+        {
+            Some(aggregation_result::Kind::Buckets(buckets)) => buckets.buckets,
+            _ => Vec::new(),
+        };
+        let is_complete = buckets.len() < requested as usize;
+        let hit = |bucket: aggregation_result::Bucket| {
+            Some(json!({"value": shown_value(bucket.value?.kind)?, "count": bucket.count}))
+        };
+        hits = buckets.into_iter().filter_map(hit).take(size as usize).collect();
+        if is_complete || hits.len() == size as usize {
+            break;
+        }
+    }
     Answer::json(&json!({"hits": hits}))
 }
 

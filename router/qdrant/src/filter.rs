@@ -4,9 +4,7 @@
 //! - An empty list of conditions is always true in Qdrant, also in `should`. Such lists are left out.
 //! - A test that does not fit the declared type of a field is false in Qdrant, and an error in Flotilla. It becomes false here.
 //! - Flotilla's paths enter lists, with or without `[]`.
-//!
-//! Flotilla lacks some of Qdrant's conditions. If a combination of others means the same, the conversion uses it. All others are rejected
-//! with a sentence that names them.
+//! - Conditions on the elements of a list contain whole paths in Flotilla, and paths within the element in Qdrant.
 
 mod field_condition;
 
@@ -14,20 +12,20 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use flotilla_proto::convert::key_to_wire;
-use flotilla_proto::limits::{FILTER_NODES_MAX, FILTER_VALUES_MAX};
+use flotilla_proto::limits::FILTER_VALUES_MAX;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
-use prost::Message;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use self::field_condition::{FieldTests, Flag, GeoBox, GeoRadius, Match, Range, ValuesCount};
+use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
 use crate::failure::Failure;
 use crate::ids::GivenId;
-use crate::json_path::JsonPath;
+use crate::json_path::{JsonPath, ListElement};
 use crate::list_memory::{ListMemory, read_elements, take_memory};
+use crate::names::stored_vector;
 
 /// A filter in JSON. All members hold.
 #[derive(Debug, Default, Deserialize)]
@@ -44,7 +42,7 @@ pub(crate) struct FilterJson {
 #[serde(deny_unknown_fields)]
 struct MinShould {
     conditions: OneOrMany<Condition>,
-    min_count: usize,
+    min_count: u64,
 }
 
 /// A condition in JSON. Its kind depends on the members that are present. An unknown member is an error: without it, a misspelled condition
@@ -57,12 +55,12 @@ struct Condition {
     range: Option<Range>,
     geo_bounding_box: Option<GeoBox>,
     geo_radius: Option<GeoRadius>,
-    geo_polygon: Option<IgnoredAny>,
+    geo_polygon: Option<GeoPolygon>,
     values_count: Option<ValuesCount>,
     is_empty: Option<Flag>,
     is_null: Option<Flag>,
     has_id: Option<OneOrMany<GivenId>>,
-    has_vector: Option<IgnoredAny>,
+    has_vector: Option<String>,
     nested: Option<Box<Nested>>,
     slice: Option<IgnoredAny>,
     must: Option<OneOrMany<Condition>>,
@@ -79,20 +77,39 @@ struct Nested {
     filter: FilterJson,
 }
 
+/// The place of a condition.
+#[derive(Clone, Copy)]
+struct ConditionScope<'a> {
+    spec: &'a CollectionSpec,
+    /// Within `nested`: the dotted path of the list.
+    list: Option<&'a str>,
+}
+
+impl ConditionScope<'_> {
+    /// Returns the whole dotted path of a key, and the elements of lists that the key selects.
+    fn resolve(self, key: &JsonPath) -> Result<(String, Vec<ListElement>), Failure> {
+        let (path, elements) = key.with_elements(self.list);
+        match take_memory(path.len().saturating_mul(elements.len() + 1)) {
+            true => Ok((path, elements)),
+            false => Err(Failure::bad_input("the paths of the filter are too long")),
+        }
+    }
+}
+
 impl FilterJson {
     /// Converts the filter. Returns `None` if it is always true.
     pub(crate) fn convert(self, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
         let _memory = ListMemory::limit();
-        let parts = self.parts(spec)?;
+        let parts = self.parts(ConditionScope { spec, list: None })?;
         Ok(if parts.is_empty() { None } else { Some(all(parts)) })
     }
 
-    fn parts(self, spec: &CollectionSpec) -> Result<Vec<v1::Filter>, Failure> {
+    fn parts(self, scope: ConditionScope<'_>) -> Result<Vec<v1::Filter>, Failure> {
         let convert_all = |conditions: Option<OneOrMany<Condition>>| {
             let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
             conditions
                 .into_iter()
-                .map(|condition| condition.convert(spec))
+                .map(|condition| condition.convert(scope))
                 .collect::<Result<Vec<_>, Failure>>()
         };
         let mut parts = convert_all(self.must)?;
@@ -102,7 +119,9 @@ impl FilterJson {
         }
         parts.extend(convert_all(self.must_not)?.into_iter().map(not));
         if let Some(MinShould { conditions, min_count }) = self.min_should {
-            parts.extend(at_least(min_count, convert_all(Some(conditions))?)?);
+            let (count, filters) =
+                (u32::try_from(min_count).unwrap_or(u32::MAX), convert_all(Some(conditions))?);
+            parts.push(filter(Kind::AtLeast(v1::filter::AtLeast { count, filters })));
         }
         Ok(parts)
     }
@@ -137,7 +156,7 @@ impl Condition {
         ])
     }
 
-    fn convert(self, spec: &CollectionSpec) -> Result<v1::Filter, Failure> {
+    fn convert(self, scope: ConditionScope<'_>) -> Result<v1::Filter, Failure> {
         if self.has_several_kinds() {
             let reason = "an object in a filter has one kind of condition: use one object for each of them";
             return Err(Failure::bad_input(reason));
@@ -147,28 +166,28 @@ impl Condition {
             return Ok(any(stored.chunks(FILTER_VALUES_MAX).map(|chunk| keys(chunk.to_vec())).collect()));
         }
         if let Some(nested) = self.nested {
-            return nested.convert(spec);
+            return nested.convert(scope);
         }
-        if self.has_vector.is_some() {
-            return Err(lacking("`has_vector`"));
+        if let Some(name) = self.has_vector {
+            let name = stored_vector(&name).into_owned();
+            let exists = scope.spec.vectors.contains_key(&name);
+            return Ok(if exists { has_vector(name) } else { any(Vec::new()) });
         }
         if self.slice.is_some() {
-            return Err(lacking("`slice`"));
-        }
-        if self.geo_polygon.is_some() {
-            return Err(lacking("`geo_polygon`"));
+            return Err(Failure::bad_input("Flotilla does not support the condition `slice`"));
         }
         let tests = FieldTests {
             r#match: self.r#match,
             range: self.range,
             geo_bounding_box: self.geo_bounding_box,
             geo_radius: self.geo_radius,
+            geo_polygon: self.geo_polygon,
             values_count: self.values_count,
             is_empty: self.is_empty,
             is_null: self.is_null,
         };
         if self.key.is_some() || !tests.is_empty() {
-            return tests.convert(self.key, spec);
+            return tests.convert(self.key, scope);
         }
         let filter = FilterJson {
             must: self.must,
@@ -176,35 +195,37 @@ impl Condition {
             must_not: self.must_not,
             min_should: self.min_should,
         };
-        Ok(filter.convert(spec)?.unwrap_or_else(|| all(Vec::new())))
+        Ok(all(filter.parts(scope)?))
     }
 }
 
 impl Nested {
-    /// A filter with a single test of a value means the same as a condition on the path, which enters the list.
-    fn convert(self, spec: &CollectionSpec) -> Result<v1::Filter, Failure> {
-        let FilterJson { must, should, must_not, min_should } = self.filter;
-        let mut conditions: Vec<Condition> =
-            [must, should].into_iter().flatten().flat_map(|conditions| conditions.0).collect();
-        let has_others = must_not.is_some_and(|conditions| !conditions.0.is_empty()) || min_should.is_some();
-        match (conditions.pop(), conditions.is_empty() && !has_others) {
-            (Some(condition @ Condition { key: Some(_), is_empty: None, values_count: None, .. }), true) => {
-                let key = condition.key.as_ref().map(|key| self.key.join(key));
-                Condition { key, ..condition }.convert(spec)
-            }
-            _ => Err(lacking("`nested` with more than one condition")),
-        }
+    fn convert(self, scope: ConditionScope<'_>) -> Result<v1::Filter, Failure> {
+        let (list, elements) = scope.resolve(&self.key)?;
+        let inner = all(self.filter.parts(ConditionScope { list: Some(&list), ..scope })?);
+        Ok(within_elements(&elements, element(list, None, inner)))
     }
+}
+
+/// Applies a condition to the elements that a path selects.
+fn within_elements(elements: &[ListElement], condition: v1::Filter) -> v1::Filter {
+    elements
+        .iter()
+        .rfold(condition, |inner, ListElement { list, index }| element(list.clone(), Some(*index), inner))
+}
+
+fn element(field: String, index: Option<u32>, condition: v1::Filter) -> v1::Filter {
+    filter(Kind::Element(Box::new(v1::filter::Element { field, filter: Some(Box::new(condition)), index })))
+}
+
+/// The record has the vector with this stored name.
+pub(crate) fn has_vector(name: String) -> v1::Filter {
+    filter(Kind::HasVector(v1::filter::HasVector { name }))
 }
 
 /// Whether more than one of the members is present.
 fn has_several(is_present: &[bool]) -> bool {
     is_present.iter().filter(|is_present| **is_present).count() > 1
-}
-
-/// Returns the failure for a condition that filters cannot express.
-fn lacking(condition: &str) -> Failure {
-    Failure::bad_input(format!("Flotilla does not support the condition {condition} yet"))
 }
 
 fn filter(kind: Kind) -> v1::Filter {
@@ -242,6 +263,8 @@ pub(crate) fn condition_count(filter: &v1::Filter) -> usize {
     let count = |part: &v1::Filter| 1 + condition_count(part);
     match &filter.kind {
         Some(Kind::All(list) | Kind::Any(list)) => list.filters.iter().map(count).sum(),
+        Some(Kind::AtLeast(at_least)) => at_least.filters.iter().map(count).sum(),
+        Some(Kind::Element(element)) => element.filter.as_deref().map_or(0, count),
         Some(Kind::Not(part)) => count(part),
         _ => 0,
     }
@@ -250,36 +273,6 @@ pub(crate) fn condition_count(filter: &v1::Filter) -> usize {
 /// The condition does not hold.
 pub(crate) fn not(condition: v1::Filter) -> v1::Filter {
     filter(Kind::Not(Box::new(condition)))
-}
-
-/// Returns the condition that `count` of the filters hold, as a list of all combinations. Returns `None` if it is always true.
-fn at_least(count: usize, filters: Vec<v1::Filter>) -> Result<Option<v1::Filter>, Failure> {
-    match count {
-        0 => return Ok(None),
-        _ if count > filters.len() => return Ok(Some(any(Vec::new()))),
-        _ => {}
-    }
-    let combinations = (1..=count)
-        .fold(1_usize, |total, n| total.saturating_mul((filters.len() + n).saturating_sub(count)) / n);
-    if combinations.saturating_mul(count) > FILTER_NODES_MAX {
-        return Err(lacking("`min_should` with so many conditions"));
-    }
-    // Each condition is in the same number of combinations.
-    let further_copies = (combinations * count / filters.len()).saturating_sub(1);
-    let bytes: usize = filters.iter().map(Message::encoded_len).sum();
-    if !take_memory(further_copies.saturating_mul(bytes)) {
-        return Err(lacking("`min_should` with so many values"));
-    }
-    let mut found: Vec<Vec<usize>> = vec![Vec::new()];
-    for _ in 0..count {
-        let next = |chosen: &Vec<usize>| {
-            let first = chosen.last().map_or(0, |last| last + 1);
-            (first..filters.len()).map(|index| [chosen.as_slice(), &[index]].concat()).collect::<Vec<_>>()
-        };
-        found = found.iter().flat_map(next).collect();
-    }
-    let chosen = |indexes: Vec<usize>| all(indexes.into_iter().map(|index| filters[index].clone()).collect());
-    Ok(Some(any(found.into_iter().map(chosen).collect())))
 }
 
 /// A value, or a list of values.

@@ -123,6 +123,11 @@ methods! {
         CreateFieldIndexCollection => PointsOperationResponse;
     "qdrant.Points/DeleteFieldIndex" = "DELETE /collections/{name}/index/{field}",
         DeleteFieldIndexCollection => PointsOperationResponse;
+    "qdrant.Points/CreateVectorName" = "PUT /collections/{name}/vectors/{vector}",
+        CreateVectorNameRequest => PointsOperationResponse;
+    "qdrant.Points/DeleteVectorName" = "DELETE /collections/{name}/vectors/{vector}",
+        DeleteVectorNameRequest => PointsOperationResponse;
+    "qdrant.Collections/UpdateAliases" = "POST /collections/aliases", ChangeAliases => CollectionOperationResponse;
     "qdrant.Collections/List" = "GET /collections", ListCollectionsRequest => ListCollectionsResponse;
     "qdrant.Collections/Get" = "GET /collections/{name}", GetCollectionInfoRequest => GetCollectionInfoResponse;
     "qdrant.Collections/CollectionExists" = "GET /collections/{name}/exists",

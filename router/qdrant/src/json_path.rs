@@ -8,6 +8,9 @@ use flotilla_proto::record::{Payload, Value};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
+/// Maximum number of names and brackets in a path. Payloads have fewer levels.
+const STEPS_MAX: usize = 128;
+
 /// A step of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum PathStep {
@@ -26,6 +29,15 @@ pub(crate) struct JsonPath {
     steps: Vec<PathStep>,
 }
 
+/// One element of a list on a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ListElement {
+    /// The dotted path of the list.
+    pub(crate) list: String,
+    /// The position of the element, from 0.
+    pub(crate) index: u32,
+}
+
 impl JsonPath {
     /// Parses a path.
     ///
@@ -33,6 +45,7 @@ impl JsonPath {
     /// A description for the client.
     pub(crate) fn parse(text: &str) -> Result<JsonPath, String> {
         let invalid = || format!("invalid JSON path {text:?}");
+        let too_long = || format!("a JSON path has more than {STEPS_MAX} steps");
         let (mut steps, mut rest) = (Vec::new(), text);
         loop {
             let (name, after_name) = match rest.strip_prefix('"') {
@@ -53,30 +66,36 @@ impl JsonPath {
                 rest = after_index;
             }
             match rest.strip_prefix('.') {
+                Some(_) if steps.len() >= STEPS_MAX => return Err(too_long()),
                 Some(next) => rest = next,
+                None if steps.len() > STEPS_MAX => return Err(too_long()),
                 None if rest.is_empty() => return Ok(JsonPath { text: text.to_owned(), steps }),
                 None => return Err(invalid()),
             }
         }
     }
 
-    /// Returns the path that starts with this one and continues with `rest`.
-    pub(crate) fn join(&self, rest: &JsonPath) -> JsonPath {
-        let steps = [self.steps.as_slice(), &rest.steps].concat();
-        JsonPath { text: format!("{self}.{rest}"), steps }
+    /// Returns the dotted path of Flotilla without the indexes of elements, and these elements. `list` is the dotted path of the list in
+    /// whose elements this path starts, if any.
+    pub(crate) fn with_elements(&self, list: Option<&str>) -> (String, Vec<ListElement>) {
+        let (mut names, mut elements) = (Vec::from_iter(list), Vec::new());
+        for step in &self.steps {
+            match step {
+                PathStep::Field(name) => names.push(name),
+                PathStep::Elements => {}
+                PathStep::Index(index) => elements.push(ListElement {
+                    list: names.join("."),
+                    index: u32::try_from(*index).unwrap_or(u32::MAX),
+                }),
+            }
+        }
+        (names.join("."), elements)
     }
 
     /// Returns the dotted path of Flotilla. Returns `None` if the path contains the index of an element.
     pub(crate) fn dotted(&self) -> Option<String> {
-        let mut names = Vec::with_capacity(self.steps.len());
-        for step in &self.steps {
-            match step {
-                PathStep::Field(name) => names.push(name.as_str()),
-                PathStep::Elements => {}
-                PathStep::Index(_) => return None,
-            }
-        }
-        Some(names.join("."))
+        let (path, elements) = self.with_elements(None);
+        elements.is_empty().then_some(path)
     }
 
     /// Returns the name of the field if the path has no further steps. Returns `None` if the name contains a dot.
@@ -85,6 +104,11 @@ impl JsonPath {
             [PathStep::Field(name)] if !name.contains('.') => Some(name),
             _ => None,
         }
+    }
+
+    /// Returns the name of the field at which the path starts.
+    pub(crate) fn first_field(&self) -> &str {
+        if let Some(PathStep::Field(name)) = self.steps.first() { name } else { "" }
     }
 
     /// Returns a payload that only contains these entries, in the map at this path. Each list on the path has one element.
@@ -106,6 +130,43 @@ impl JsonPath {
     pub(crate) fn remove_from(&self, payload: &mut Payload) {
         remove_below(payload, &self.steps);
     }
+}
+
+/// Removes all values that are neither at one of these paths nor on the way to it. The paths contain no indexes of elements.
+pub(crate) fn keep_only(payload: &mut Payload, paths: &[JsonPath]) {
+    keep_below(payload, &paths.iter().map(|path| path.steps.as_slice()).collect::<Vec<_>>());
+}
+
+fn keep_below(payload: &mut Payload, paths: &[&[PathStep]]) {
+    payload.retain(|name, value| {
+        let rests = after_step(paths, |step| matches!(step, PathStep::Field(field) if field == name));
+        if !rests.is_empty() {
+            keep_at(value, &rests);
+        }
+        !rests.is_empty()
+    });
+}
+
+fn keep_at(value: &mut Value, paths: &[&[PathStep]]) {
+    match value {
+        _ if paths.iter().any(|steps| steps.is_empty()) => {}
+        Value::Map(fields) => keep_below(fields, paths),
+        Value::List(items) => match after_step(paths, |step| *step == PathStep::Elements) {
+            rests if rests.is_empty() => items.clear(),
+            rests => items.iter_mut().for_each(|item| keep_at(item, &rests)),
+        },
+        _ => {}
+    }
+}
+
+/// Returns the remaining steps of the paths that start with a certain step.
+fn after_step<'a>(paths: &[&'a [PathStep]], is_wanted: impl Fn(&PathStep) -> bool) -> Vec<&'a [PathStep]> {
+    paths
+        .iter()
+        .filter_map(|steps| steps.split_first())
+        .filter(|(first, _)| is_wanted(first))
+        .map(|(_, rest)| rest)
+        .collect()
 }
 
 /// Sets the entries of a payload, and removes those that are null.
@@ -234,6 +295,10 @@ mod tests {
             ["", ".", "a.", "a..b", "[]", "a[", "a[x]", "a[-1]", "a]b[", "\"a", "a\"b\"", "a[]b", "\"\""]
         {
             assert!(JsonPath::parse(text).is_err(), "{text}");
+        }
+        for step in [".a", "[0]"] {
+            assert!(JsonPath::parse(&format!("a{}", step.repeat(STEPS_MAX - 1))).is_ok());
+            assert!(JsonPath::parse(&format!("a{}", step.repeat(STEPS_MAX))).is_err());
         }
     }
 

@@ -8,11 +8,12 @@
 //! **Layers**, top to bottom. A module uses only modules of lower lines.
 //!
 //! ```text
-//! grpc                                    the gRPC API: messages become calls of endpoints
+//! grpc, fuzz                              the gRPC API: messages become calls of endpoints; the fuzz target
 //! endpoints                               all paths, each with its right and its function
 //! query, scroll, points_read, facet       reads
 //! points_write                            writes: reads and checks them
-//! collections, payload_index, cluster     collections and the cluster
+//! collections, aliases                    collections and their other names
+//! payload_index, cluster                  indexes and the cluster
 //! write                                   carries out checked writes
 //! conditional_write                       writes of points that match a filter
 //! rewrite, pages                          changes that need the whole record; pages of records
@@ -31,6 +32,7 @@
 //! - The server never confirms a request that it has not carried out. If Flotilla lacks a feature, the response names it. The only
 //!   exceptions are settings that affect storage and speed, but no results.
 
+mod aliases;
 mod answer;
 mod backend;
 mod body;
@@ -43,6 +45,8 @@ mod endpoints;
 mod facet;
 mod failure;
 mod filter;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod grpc;
 mod ids;
 mod json_path;

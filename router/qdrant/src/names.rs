@@ -3,8 +3,7 @@
 //! Names that Flotilla allows are stored unchanged. Others are stored in an escaped form: `my notes` as `q--my.20notes`. The escaped form
 //! starts with [`PREFIX`], and each byte except letters, digits, `_` and `-` is written as a dot and two hexadecimal digits.
 //!
-//! Qdrant's vector without a name is stored as `default`. A sparse vector with the modifier `idf` is stored in the escaped form, followed
-//! by [`IDF`]. Escaped names contain a dot only before digits, so no other name has this ending.
+//! Qdrant's vector without a name is stored as `default`.
 
 use std::borrow::Cow;
 
@@ -12,8 +11,6 @@ use flotilla_proto::schema::check_name;
 
 /// Start of the stored form of escaped names.
 const PREFIX: &str = "q--";
-/// End of the stored name of a sparse vector with the modifier `idf`.
-const IDF: &str = ".idf";
 /// The stored name of the vector without a name.
 pub(crate) const UNNAMED: &str = "default";
 /// Maximum size of a name in Qdrant, in bytes.
@@ -45,29 +42,17 @@ pub(crate) fn shown_collection(stored: &str) -> Cow<'_, str> {
 }
 
 /// Returns the stored name of a vector.
-pub(crate) fn stored_vector(name: &str, has_idf: bool) -> Cow<'_, str> {
+pub(crate) fn stored_vector(name: &str) -> Cow<'_, str> {
     match name {
-        "" if !has_idf => Cow::Borrowed(UNNAMED),
-        _ if has_idf => Cow::Owned(escape(name) + IDF),
+        "" => Cow::Borrowed(UNNAMED),
         UNNAMED => Cow::Owned(escape(name)),
         name => stored(name),
     }
 }
 
-/// Returns the name of a vector for the client, and whether it has the modifier `idf`.
-pub(crate) fn shown_vector(stored: &str) -> (Cow<'_, str>, bool) {
-    if stored == UNNAMED {
-        return (Cow::Borrowed(""), false);
-    }
-    let escaped = stored.strip_prefix(PREFIX);
-    let (escaped, has_idf) = match escaped.and_then(|escaped| escaped.strip_suffix(IDF)) {
-        Some(escaped) => (Some(escaped), true),
-        None => (escaped, false),
-    };
-    match escaped.and_then(unescape) {
-        Some(name) => (Cow::Owned(name), has_idf),
-        None => (Cow::Borrowed(stored), false),
-    }
+/// Returns the name of a vector for the client.
+pub(crate) fn shown_vector(stored: &str) -> Cow<'_, str> {
+    if stored == UNNAMED { Cow::Borrowed("") } else { shown_collection(stored) }
 }
 
 fn stored(name: &str) -> Cow<'_, str> {
@@ -127,19 +112,12 @@ mod tests {
 
     #[test]
     fn any_name_of_a_vector_returns_from_its_stored_form() {
-        for (name, has_idf, expected) in [
-            ("", false, "default"),
-            ("default", false, "q--default"),
-            ("text-dense", false, "text-dense"),
-            ("bm25", true, "q--bm25.idf"),
-            ("bm25.idf", false, "bm25.idf"),
-            ("q--bm25.idf", false, "q--q--bm25.2Eidf"),
-            ("a b", true, "q--a.20b.idf"),
-            ("", true, "q--.idf"),
-        ] {
-            let stored = stored_vector(name, has_idf);
+        for (name, expected) in
+            [("", "default"), ("default", "q--default"), ("text-dense", "text-dense"), ("a b", "q--a.20b")]
+        {
+            let stored = stored_vector(name);
             assert_eq!(stored, expected);
-            assert_eq!(shown_vector(&stored), (Cow::Borrowed(name), has_idf));
+            assert_eq!(shown_vector(&stored), name);
         }
     }
 }

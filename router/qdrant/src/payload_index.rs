@@ -1,18 +1,15 @@
-//! Payload indexes. Flotilla indexes the fields that a collection declares, so an index becomes a declaration.
-//!
-//! Qdrant also indexes a field with several types, and removes indexes. Flotilla does not, so these requests have no effect. Their status is
-//! `acknowledged` instead of `completed`. Conditions have the same results with and without an index.
+//! Payload indexes. Flotilla indexes the fields that a collection declares, so an index becomes the declaration of a lenient field. It
+//! accepts values of any type. A field has one index: a second one replaces the first one.
 
 use std::collections::BTreeMap;
 
-use axum::http::StatusCode;
 use flotilla_proto::convert::fields_to_wire;
 use flotilla_proto::schema::FieldType;
 use flotilla_proto::v1;
 use serde::Deserialize;
 
 use crate::answer::Answer;
-use crate::call::{RestCall, UpdateResult};
+use crate::call::RestCall;
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
 
@@ -28,7 +25,12 @@ struct NewIndex {
 #[serde(untagged)]
 enum IndexSchema {
     Type(IndexType),
-    Parameters { r#type: IndexType, stemmer: Option<Stemmer> },
+    Parameters {
+        r#type: IndexType,
+        stemmer: Option<Stemmer>,
+        tokenizer: Option<String>,
+        lowercase: Option<bool>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -52,43 +54,57 @@ struct Stemmer {
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let NewIndex { field_name, field_schema } = call.json().await?;
-    let declaration = field_name.dotted().zip(field_schema.map(IndexSchema::field_type));
-    let is_declared = match declaration {
-        None => false,
-        Some((path, kind)) if collection.fields.contains_key(&path) => {
-            collection.fields.get(&path) == Some(&kind)
-        }
-        Some((path, kind)) => {
-            let (add_fields, languages) = fields_to_wire(&BTreeMap::from([(path, kind)]));
-            let name = collection.name.clone();
-            let request = v1::UpdateCollectionRequest { name, add_fields, languages, ..Default::default() };
-            match call.backend.update_collection(request).await {
-                Ok(_) => true,
-                // The collection has too many fields, or declares a field above or below this one.
-                Err(failure) if failure.code == StatusCode::BAD_REQUEST => false,
-                Err(failure) => return Err(failure),
-            }
-        }
-    };
-    Answer::json(&UpdateResult::new(is_declared))
+    let schema = field_schema
+        .ok_or_else(|| Failure::bad_input("Can't auto-detect field type, please specify `field_schema`"))?;
+    let ((path, _), kind) = (field_name.with_elements(None), schema.field_type()?);
+    let declared = collection.fields.get(&path).copied();
+    if declared != Some(kind) {
+        let drop_fields = declared.map(|_| path.clone()).into_iter().collect();
+        let (add_fields, languages) = fields_to_wire(&BTreeMap::from([(path, kind)]));
+        let name = collection.name;
+        let request = v1::UpdateCollectionRequest {
+            name,
+            add_fields,
+            languages,
+            lenient: true,
+            drop_fields,
+            ..Default::default()
+        };
+        call.backend.update_collection(request).await?;
+    }
+    Answer::json(&call.written())
 }
 
+/// Removes the index of a field, if it has one.
 pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let path = JsonPath::parse(call.path_part(1)).map_err(Failure::bad_input)?;
-    let is_declared = path.dotted().is_some_and(|path| collection.fields.contains_key(&path));
-    Answer::json(&UpdateResult::new(!is_declared))
+    let (path, _) = JsonPath::parse(call.path_part(1)).map_err(Failure::bad_input)?.with_elements(None);
+    if collection.fields.contains_key(&path) {
+        let request = v1::UpdateCollectionRequest {
+            name: collection.name,
+            drop_fields: vec![path],
+            ..Default::default()
+        };
+        call.backend.update_collection(request).await?;
+    }
+    Answer::json(&call.written())
 }
 
 impl IndexSchema {
-    fn field_type(self) -> FieldType {
+    fn field_type(self) -> Result<FieldType, Failure> {
         let (kind, language) = match self {
             IndexSchema::Type(kind) => (kind, None),
-            IndexSchema::Parameters { r#type, stemmer } => {
+            IndexSchema::Parameters { tokenizer: Some(tokenizer), .. } if tokenizer == "prefix" => {
+                return Err(Failure::unsupported("The tokenizer `prefix` is"));
+            }
+            IndexSchema::Parameters { lowercase: Some(false), .. } => {
+                return Err(Failure::unsupported("Case-sensitive text indexes (`lowercase: false`) are"));
+            }
+            IndexSchema::Parameters { r#type, stemmer, .. } => {
                 (r#type, stemmer.and_then(|stemmer| stemmer.language))
             }
         };
-        match kind {
+        Ok(match kind {
             IndexType::Keyword => FieldType::Keyword,
             IndexType::Integer => FieldType::Integer,
             IndexType::Float => FieldType::Float,
@@ -101,7 +117,7 @@ impl IndexSchema {
                     language.and_then(|language| FieldType::from_name(&format!("text:{language}")));
                 with_stemmer.unwrap_or(FieldType::Text)
             }
-        }
+        })
     }
 }
 
@@ -124,7 +140,15 @@ mod tests {
             ),
         ] {
             let schema: IndexSchema = serde_json::from_value(schema).unwrap();
-            assert_eq!(schema.field_type(), expected);
+            assert_eq!(schema.field_type(), Ok(expected));
+        }
+        for schema in
+            [json!({"type": "text", "tokenizer": "prefix"}), json!({"type": "text", "lowercase": false})]
+        {
+            assert_eq!(
+                serde_json::from_value::<IndexSchema>(schema).unwrap().field_type().unwrap_err().code,
+                501
+            );
         }
         assert!(serde_json::from_value::<IndexSchema>(json!("number")).is_err());
     }

@@ -70,6 +70,17 @@ pub(crate) async fn delete_vectors(call: RestCall) -> Result<Answer, Failure> {
     change(call, DeleteVectorsJson::prepare).await
 }
 
+/// Reads and checks the body of an upsert, or of a list of operations. Writes nothing.
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) fn check_body(is_upsert: bool, json: &[u8], collection: TargetCollection) -> Result<(), Failure> {
+    use serde::de::DeserializeSeed as _;
+    let reader = &mut serde_json::Deserializer::from_slice(json);
+    match is_upsert {
+        true => UpsertSeed(collection).deserialize(reader)?.map(drop),
+        false => OperationsSeed(collection).deserialize(reader)?.map(drop),
+    }
+}
+
 /// Reads the body, checks it with `prepare`, and writes it.
 async fn change<T: DeserializeOwned>(
     mut call: RestCall,

@@ -193,6 +193,12 @@ pub(crate) async fn discover_batch(call: RestCall) -> Result<Answer, Failure> {
     older_batch::<DiscoverRequest>(call).await
 }
 
+/// Reads and plans a query. Does not run it.
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) fn check_body(json: &[u8], collection: &TargetCollection) -> Result<(), Failure> {
+    serde_json::from_slice::<QueryRequest>(json)?.plan(collection).map(drop)
+}
+
 /// Answers an older request. Its result is a list.
 async fn older_query<T: DeserializeOwned + Into<QueryRequest>>(
     mut call: RestCall,
@@ -575,7 +581,7 @@ mod tests {
         let spec = VectorSpec::new(2, Distance::Dot, IndexKind::Flat);
         let search = |limit| {
             let request = v1::SearchRequest { limit: Some(limit), ..Default::default() };
-            let field = VectorField { stored: "default", spec: &spec, has_idf: false };
+            let field = VectorField { stored: "default", spec: &spec };
             QueryPlan::Search(Box::new(request), field, Selection::new(None, None, false))
         };
         let sizes = |limits: &[u32]| -> Vec<usize> {

@@ -1,7 +1,8 @@
 //! Scrolls: points by id, or by the value of a field.
 
+use flotilla_proto::convert::key_to_wire;
+use flotilla_proto::schema::FieldType;
 use flotilla_proto::v1;
-use flotilla_router::read::token_for_first_key;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -72,7 +73,7 @@ pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
     let mut scan = scan_request(&collection, filter, &selection)?;
     if let Some(offset) = request.offset {
         let first = first_key(&call.backend, &collection, offset).await?;
-        scan.next = token_for_first_key(collection.placement(), &scan, &first);
+        scan.from_key = Some(key_to_wire(&first));
     }
     let options = ListOptions { limit, has_next_offset: true, ..ListOptions::default() };
     PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await
@@ -95,7 +96,7 @@ pub(crate) fn scan_request(
     })
 }
 
-/// Returns the request for the records that match and have a value in the field, sorted by it.
+/// Returns the request for the records that match and have a number or a datetime in the field, sorted by it.
 pub(crate) fn ordered_scan(
     collection: &TargetCollection,
     filter: Option<v1::Filter>,
@@ -110,14 +111,17 @@ pub(crate) fn ordered_scan(
     let path = key
         .dotted()
         .ok_or_else(|| Failure::bad_input(format!("`order_by` does not support the path `{key}`")))?;
-    let mut conditions = vec![json!({"key": key.to_string(), "is_empty": false})];
+    let has_datetimes = collection.fields.get(&path) == Some(&FieldType::Datetime);
+    let in_range = |range| json!({"key": key.to_string(), "range": range});
+    let (number, datetime) = (in_range(json!({})), in_range(json!({"gte": "0001-01-01T00:00:00Z"})));
+    let mut conditions = vec![if has_datetimes { datetime } else { json!({"should": [number, datetime]}) }];
     if let Some(start) = start_from.filter(|start| !start.is_null()) {
         let bound = if is_descending { "lte" } else { "gte" };
-        conditions.push(json!({"key": key.to_string(), "range": {bound: start}}));
+        conditions.push(in_range(json!({bound: start})));
     }
     let with_value: FilterJson = serde_json::from_value(json!({"must": conditions}))?;
     let filters = filter.into_iter().chain(with_value.convert(collection)?).collect();
-    let selection = selection.ordered_by(OrderField { path: path.clone(), is_descending });
+    let selection = selection.ordered_by(OrderField { path: path.clone(), is_descending, has_datetimes });
     let scan = scan_request(collection, Some(all(filters)), &selection)?;
     Ok((v1::ScanRequest { order_by: path, descending: is_descending, ..scan }, selection))
 }

@@ -4,7 +4,6 @@ use std::fmt;
 
 use flotilla_proto::convert::record_from_encoded;
 use flotilla_proto::limits::PROJECTION_MAX;
-use flotilla_proto::projection::Projection;
 use flotilla_proto::record::{Record, Value, visit_values};
 use flotilla_proto::schema::datetime_text_micros;
 use serde::de::value::MapAccessDeserializer;
@@ -15,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::failure::Failure;
 use crate::filter::OneOrMany;
 use crate::ids::ShownId;
-use crate::json_path::JsonPath;
+use crate::json_path::{JsonPath, keep_only};
 use crate::list_memory::read_elements;
 use crate::payload::ShownPayload;
 use crate::vectors::ShownVectors;
@@ -111,6 +110,8 @@ pub(crate) struct OrderField {
     /// Dotted path.
     pub(crate) path: String,
     pub(crate) is_descending: bool,
+    /// Whether the field is declared as `datetime`. Otherwise, Flotilla sorts its texts by their bytes.
+    pub(crate) has_datetimes: bool,
 }
 
 impl Selection {
@@ -151,29 +152,33 @@ impl Selection {
         if let WithVectors::Named(names) = &self.vectors {
             check_count("with_vector", names.len())?;
         }
+        if let WithPayload::Include(paths) = &self.payload
+            && let Some(path) = paths.iter().find(|path| path.dotted().is_none())
+        {
+            return Err(Failure::bad_input(format!(
+                "with_payload: `{path}` selects one element of a list, which is not supported"
+            )));
+        }
         match &self.payload {
             _ if self.order.is_some() => Ok((true, Vec::new())),
             WithPayload::All(all) => Ok((*all, Vec::new())),
             WithPayload::Exclude(_) => Ok((true, Vec::new())),
-            WithPayload::Include(paths) => Ok((false, dotted_paths(paths)?)),
+            WithPayload::Include(paths) => {
+                Ok((false, paths.iter().map(|path| path.first_field().to_owned()).collect()))
+            }
         }
     }
 
     /// Returns the point for the response, with the requested parts.
     pub(crate) fn point(&self, encoded: &[u8]) -> Result<ShownPoint<'_>, Failure> {
         let mut record = record_from_encoded(|| "record".to_owned(), encoded).map_err(Failure::internal)?;
-        let order_value = self.order.as_ref().and_then(|field| field.value_of(&record));
+        let order_value = self.order.as_ref().map_or(Ok(None), |field| field.value_of(&record))?;
         match &self.payload {
             WithPayload::Exclude(paths) => {
                 paths.iter().for_each(|path| path.remove_from(&mut record.payload))
             }
-            // Without an order, the record contains only these fields.
-            WithPayload::Include(paths) if self.order.is_some() => {
-                let projection = Projection::new(&dotted_paths(paths)?).map_err(Failure::bad_input)?;
-                let payload = std::mem::take(&mut record.payload);
-                record.payload = projection.map(|projection| projection.apply(payload)).unwrap_or_default();
-            }
-            WithPayload::Include(_) | WithPayload::All(_) => {}
+            WithPayload::Include(paths) => keep_only(&mut record.payload, paths),
+            WithPayload::All(_) => {}
         }
         Ok(ShownPoint { record, selection: self, score: None, order_value })
     }
@@ -187,20 +192,13 @@ fn check_count(member: &str, count: usize) -> Result<(), Failure> {
     }
 }
 
-fn dotted_paths(paths: &[JsonPath]) -> Result<Vec<String>, Failure> {
-    let dotted = |path: &JsonPath| {
-        let text = || format!("with_payload: `{path}` selects one element of a list, which is not supported");
-        path.dotted().ok_or_else(|| Failure::bad_input(text()))
-    };
-    paths.iter().map(dotted).collect()
-}
-
 impl OrderField {
     /// Returns the least value of the record, or the greatest one in a descending order.
-    fn value_of(&self, record: &Record) -> Option<OrderValue> {
+    fn value_of(&self, record: &Record) -> Result<Option<OrderValue>, Failure> {
         let path: Vec<String> = self.path.split('.').map(str::to_owned).collect();
         let mut found: Option<OrderValue> = None;
-        visit_values(&record.payload, &path, &mut |value| {
+        let lacks_index = visit_values(&record.payload, &path, &mut |value| {
+            let is_text = matches!(value, Value::Text(_));
             let value = OrderValue::of(value);
             let is_first = |other: &OrderValue| match self.is_descending {
                 true => value.is_some_and(|value| value.float() > other.float()),
@@ -209,9 +207,14 @@ impl OrderField {
             if found.as_ref().is_none_or(is_first) {
                 found = value;
             }
-            false
+            is_text && value.is_some() && !self.has_datetimes
         });
-        found
+        if lacks_index {
+            let reason =
+                format!("`order_by` needs a payload index with the type `datetime` for `{}`", self.path);
+            return Err(Failure::bad_input(reason));
+        }
+        Ok(found)
     }
 }
 
@@ -309,6 +312,7 @@ mod tests {
         for (request, expected) in [
             (json!({}), json!({"id": 7, "payload": payload})),
             (json!({"with_payload": false}), json!({"id": 7})),
+            (json!({"with_payload": ["o.z", "a.z"]}), json!({"id": 7, "payload": {"a": "b", "o": {}}})),
             (
                 json!({"with_payload": {"exclude": ["o.x", "a"]}}),
                 json!({"id": 7, "payload": {"o": {"y": 2}}}),
@@ -333,7 +337,7 @@ mod tests {
         let values = Value::List(vec![3.into(), 1.5.into()]);
         let encoded = record_to_encoded(&Record::new(7).field("n", values).field("a", "b"));
         for (is_descending, value) in [(false, json!(1.5)), (true, json!(3))] {
-            let order = OrderField { path: "n".to_owned(), is_descending };
+            let order = OrderField { path: "n".to_owned(), is_descending, has_datetimes: false };
             let selection = selection(json!({"with_payload": ["a"]})).unwrap().ordered_by(order);
             assert_eq!(selection.payload_request(), Ok((true, vec![])));
             let shown = serde_json::to_value(selection.point(&encoded).unwrap()).unwrap();
@@ -346,7 +350,7 @@ mod tests {
         let request = |json| selection(json).unwrap().payload_request();
         assert_eq!(
             request(json!({"with_payload": ["a", "l[].x"]})),
-            Ok((false, vec!["a".into(), "l.x".into()]))
+            Ok((false, vec!["a".into(), "l".into()]))
         );
         assert_eq!(request(json!({"with_payload": {"include": []}})), Ok((false, vec![])));
         assert_eq!(request(json!({"with_payload": {"exclude": ["a"]}})), Ok((true, vec![])));

@@ -10,12 +10,12 @@ use flotilla_router::placement::CollectionView;
 
 use crate::backend::Backend;
 use crate::failure::Failure;
-use crate::names::{UNNAMED, stored_collection, stored_vector};
+use crate::names::{stored_collection, stored_vector};
 
 /// An existing collection.
 #[derive(Clone, Debug)]
 pub(crate) struct TargetCollection {
-    /// The stored name, without the tenant. For requests.
+    /// The stored name of the collection or of its alias, without the tenant. For requests.
     pub(crate) name: String,
     view: CollectionView,
 }
@@ -34,7 +34,11 @@ impl TargetCollection {
     pub(crate) async fn open(backend: &Backend, shown: &str) -> Result<TargetCollection, Failure> {
         let name = collection_name(shown)?;
         let view = backend.collection(&name).await?;
-        Ok(TargetCollection { name, view })
+        Ok(TargetCollection::new(name, view))
+    }
+
+    pub(crate) fn new(name: String, view: CollectionView) -> TargetCollection {
+        TargetCollection { name, view }
     }
 
     pub(crate) fn placement(&self) -> &CollectionPlacement {
@@ -62,19 +66,11 @@ impl Deref for TargetCollection {
 }
 
 fn vector_field<'a>(spec: &'a CollectionSpec, using: &str) -> Result<VectorField<'a>, Failure> {
-    let field = |stored: &str, has_idf| {
-        let (stored, spec) = spec.vectors.get_key_value(stored)?;
-        Some(VectorField { stored, spec, has_idf })
-    };
-    let only = || {
-        let mut vectors = spec.vectors.keys();
-        let only =
-            vectors.next().filter(|name| using.is_empty() && vectors.next().is_none() && *name != UNNAMED)?;
-        field(only, crate::names::shown_vector(only).1)
-    };
-    let found =
-        field(&stored_vector(using, false), false).or_else(|| field(&stored_vector(using, true), true));
-    found.or_else(only).ok_or_else(|| Failure::bad_input(format!("Not existing vector name error: {using}")))
+    let only = || spec.vectors.first_key_value().filter(|_| using.is_empty() && spec.vectors.len() == 1);
+    let found = spec.vectors.get_key_value(&*stored_vector(using)).or_else(only);
+    let (stored, spec) =
+        found.ok_or_else(|| Failure::bad_input(format!("Not existing vector name error: {using}")))?;
+    Ok(VectorField { stored, spec })
 }
 
 /// A vector of a collection.
@@ -83,8 +79,6 @@ pub(crate) struct VectorField<'a> {
     /// The stored name.
     pub(crate) stored: &'a str,
     pub(crate) spec: &'a VectorSpec,
-    /// Whether it is a sparse vector with the modifier `idf`.
-    pub(crate) has_idf: bool,
 }
 
 impl VectorField<'_> {
@@ -157,14 +151,13 @@ mod tests {
     #[test]
     fn vectors_are_found_by_their_name_in_qdrant() {
         let found = |names: &[&str], using: &str| {
-            vector_field(&spec(names), using).map(|field| (field.stored.to_owned(), field.has_idf))
+            vector_field(&spec(names), using).map(|field| field.stored.to_owned())
         };
-        let named = |stored: &str, has_idf| Ok((stored.to_owned(), has_idf));
-        assert_eq!(found(&["default", "image"], ""), named("default", false));
-        assert_eq!(found(&["default", "image"], "image"), named("image", false));
-        assert_eq!(found(&["image"], ""), named("image", false));
-        assert_eq!(found(&["default", "q--bm25.idf"], "bm25"), named("q--bm25.idf", true));
-        assert_eq!(found(&["default", "q--default"], "default"), named("q--default", false));
+        let named = |stored: &str| Ok(stored.to_owned());
+        assert_eq!(found(&["default", "image"], ""), named("default"));
+        assert_eq!(found(&["default", "image"], "image"), named("image"));
+        assert_eq!(found(&["image"], ""), named("image"));
+        assert_eq!(found(&["default", "q--default"], "default"), named("q--default"));
         for (names, using) in [(&["image", "text"][..], ""), (&["default"][..], "image"), (&[][..], "")] {
             let failure = found(names, using).unwrap_err();
             assert_eq!(failure.text, format!("Wrong input: Not existing vector name error: {using}"));
@@ -183,7 +176,7 @@ mod tests {
             (&sparse, Vector::Sparse(vec![]), true),
             (&sparse, vec![(7, 0.0)].into(), false),
         ] {
-            let field = VectorField { stored: "default", spec, has_idf: false };
+            let field = VectorField { stored: "default", spec };
             assert_eq!(field.is_left_out(&vector), expected, "{vector:?}");
         }
     }

@@ -211,7 +211,7 @@ pub(crate) struct ShownVectors<'a> {
 
 impl Serialize for ShownVectors<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let named = self.vectors.iter().map(|(stored, vector)| (shown_vector(stored).0, ShownVector(vector)));
+        let named = self.vectors.iter().map(|(stored, vector)| (shown_vector(stored), ShownVector(vector)));
         let is_selected =
             |name: &str| self.names.is_none_or(|names| names.iter().any(|selected| selected == name));
         let selected: Vec<_> = named.filter(|(name, _)| is_selected(name)).collect();
@@ -284,7 +284,7 @@ mod tests {
     fn only_an_unnamed_vector_is_shown_without_a_name() {
         let stored = BTreeMap::from([
             ("default".to_owned(), Vector::from(vec![1.0, 0.5])),
-            ("q--bm25.idf".to_owned(), Vector::from(vec![(3, 1.0)])),
+            ("bm25".to_owned(), Vector::from(vec![(3, 1.0)])),
         ]);
         let shown = |vectors: &BTreeMap<String, Vector>, names: Option<&[String]>| {
             serde_json::to_value(ShownVectors { vectors, names }).unwrap()

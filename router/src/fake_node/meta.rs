@@ -113,6 +113,13 @@ impl Meta for FakeNode {
         updated.map(|c| Response::new(v1::UpdateCollectionResponse { collection: Some(c) }))
     }
 
+    async fn update_aliases(
+        &self,
+        _: Request<v1::UpdateAliasesRequest>,
+    ) -> Result<Response<v1::UpdateAliasesResponse>, Status> {
+        Err(Status::unimplemented("the fake node has no aliases"))
+    }
+
     async fn delete(
         &self,
         r: Request<v1::DeleteCollectionRequest>,

@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::convert::key_from_wire;
 use flotilla_proto::convert::{decode_key, key_to_wire};
 use flotilla_proto::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_proto::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
@@ -31,7 +32,7 @@ use flotilla_proto::order::OrderBy;
 use flotilla_proto::placement::Partition;
 use flotilla_proto::projection::Projection;
 use flotilla_proto::record::Key;
-use flotilla_proto::schema::check_key_prefix;
+use flotilla_proto::schema::{check_key, check_key_prefix};
 use flotilla_proto::{passed, shard, v1};
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -172,6 +173,9 @@ impl Scan {
         if request.descending && request.order_by.is_empty() {
             return Err(Violation::new("descending", "requires order_by"));
         }
+        if request.from_key.is_some() && !request.order_by.is_empty() {
+            return Err(Violation::new("from_key", "cannot be combined with order_by"));
+        }
         Projection::new(&request.fields)?;
         if let Some(prefix) = &request.key_prefix {
             check_key_prefix("key_prefix", prefix)?;
@@ -309,9 +313,17 @@ impl Scan {
             Some(id) if id != view.id => {
                 return Err(ApiError::NotFound("collection", view.spec.name.clone()).into());
             }
+            None if self.request.from_key.is_some() => {
+                let first = key_from_wire("from_key", self.request.from_key.clone())?;
+                check_key("from_key", &first)?;
+                self.last = token::predecessor(&first).map(RecordPosition::Key);
+            }
             _ => {}
         }
-        self.collection = Some(view.id);
+        if self.collection.replace(view.id).is_none() {
+            // The scan does not follow a changed alias.
+            self.request.collection.clone_from(&view.spec.name);
+        }
         let (layout, prefix) = (view.layout(), self.request.key_prefix.as_deref());
         let is_called = |ordinal: usize| prefix.is_none_or(|prefix| view.may_own_prefix(ordinal, prefix));
         let complete = |partition: &Partition| {

@@ -8,7 +8,6 @@
 use flotilla_proto::api_error::Violation;
 use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_proto::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, PARTITIONS_MAX};
-use flotilla_proto::placement::CollectionPlacement;
 use flotilla_proto::record::Key;
 use flotilla_proto::v1;
 use prost::Message as _;
@@ -58,20 +57,8 @@ pub(super) struct ScanPosition {
     pub(super) has_changed: bool,
 }
 
-/// Returns the token with which a scan by key starts at the key `first`, or at the next one if this record does not exist.
-pub fn token_for_first_key(
-    collection: &CollectionPlacement,
-    request: &v1::ScanRequest,
-    first: &Key,
-) -> String {
-    predecessor(first).map_or_else(String::new, |last| {
-        let position = ScanPosition { last: last.to_bytes(), ..ScanPosition::default() };
-        encode(collection.id, request.into(), &position)
-    })
-}
-
 /// Returns a key below `key` without any valid key between them. Returns `None` for the smallest key.
-fn predecessor(key: &Key) -> Option<Key> {
+pub(super) fn predecessor(key: &Key) -> Option<Key> {
     let mut text = match key {
         Key::Number(number) => return number.checked_sub(1).map(Key::Number),
         Key::Text(text) => text.clone(),

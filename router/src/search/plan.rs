@@ -74,10 +74,11 @@ impl SearchPlan {
         let fusion = request.fusion.as_ref().map(|fusion| Fusion::new(fusion, depth)).transpose()?;
         check_parts(request)?;
         let highlight = request.highlight.as_ref().map(HighlightOptions::new).transpose()?;
-        let (searched_field, examples) = match text.is_some() && fusion.is_none() {
-            true => (None, None),
-            false => vector_target(view, request)?,
-        };
+        let (searched_field, examples) =
+            match text.is_some() && fusion.is_none() || request.sample_seed.is_some() {
+                true => (None, None),
+                false => vector_target(view, request)?,
+            };
         let is_approximate = |vector: &VectorSpec| !request.exact && vector.index != IndexKind::Flat;
         let is_later_page = request.offset > 0
             && fusion.is_none()
@@ -142,6 +143,11 @@ impl SearchPlan {
     /// The name and the definition of the searched vector field.
     pub(super) fn vector_field(&self) -> Option<(&str, &VectorSpec)> {
         Some((&self.vector_request.search.as_ref()?.vector_name, self.vector.as_ref()?))
+    }
+
+    /// Returns the query vector, after the examples were converted.
+    pub(super) fn query_vector_mut(&mut self) -> Option<&mut v1::Vector> {
+        self.vector_request.search.as_mut()?.vector.as_mut()
     }
 
     /// Sets the word weights of the full-text part.
@@ -231,6 +237,9 @@ fn check_parts(request: &v1::SearchRequest) -> Result<(), Violation> {
     let has_vector = request.vector.is_some() || request.recommend.is_some();
     let invalid = |field: &str, reason: &str| Err(Violation::new(field, reason));
     match (&request.fusion, &request.text) {
+        (_, text) if request.sample_seed.is_some() && (has_vector || text.is_some()) => {
+            invalid("sample_seed", "cannot be combined with vector, recommend or text")
+        }
         (Some(_), Some(_)) if !request.group_by.is_empty() => {
             invalid("group_by", "is not supported in a hybrid search (vector and text together)")
         }

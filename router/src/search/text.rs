@@ -76,6 +76,27 @@ pub(super) async fn compute_word_weights(
     Ok(TextStatistics { scoring, views: views_of(&responses), plan })
 }
 
+/// Multiplies each value of a sparse query by the inverse document frequency of its index, over all partitions. Uses `views` if
+/// there are any. Returns the views that answered.
+pub(super) async fn weigh_sparse_query(
+    context: ReadContext<'_>,
+    vector: String,
+    query: &mut v1::Vector,
+    views: Option<&PartitionViews>,
+) -> Result<PartitionViews, CallError> {
+    let mut indices = query.indices.clone();
+    indices.sort_unstable();
+    let request = shard::TextStatsRequest { vector, indices, ..Default::default() };
+    let responses = call_partitions(context, &request, views).await?;
+    let totals = WordTotals::new(&responses, request.indices.len());
+    for (index, value) in query.indices.iter().zip(&mut query.values) {
+        let containing =
+            request.indices.binary_search(index).map_or(0, |position| totals.containing[position]);
+        *value *= bm25::weight(totals.records, containing) as f32;
+    }
+    Ok(views_of(&responses))
+}
+
 fn exact_clause(word: &QueryWord) -> Clause {
     Clause { terms: vec![(word.terms.word().to_owned(), 0)], ..Clause::default() }
 }

@@ -39,6 +39,7 @@ impl Collections for PublicApi {
         let work = |_, deadline| async move {
             let mut response = collections::list(&self.0, deadline).await?;
             response.collections.retain(|c| c.spec.as_ref().is_some_and(|spec| scope.can_see(&spec.name)));
+            response.aliases = scope.visible_aliases(response.aliases);
             Ok(response)
         };
         self.0.run(Operation::system("list_collections"), request, work).await
@@ -53,6 +54,15 @@ impl Collections for PublicApi {
                 collections::update(&self.0, message, deadline)
             })
             .await
+    }
+
+    async fn update_aliases(
+        &self,
+        request: Request<v1::UpdateAliasesRequest>,
+    ) -> Result<Response<v1::UpdateAliasesResponse>, Status> {
+        let scope = self.0.scope(&request)?;
+        let work = |message, deadline| collections::update_aliases(&self.0, &scope, message, deadline);
+        self.0.run(Operation::change("update_aliases"), request, work).await
     }
 
     async fn delete(

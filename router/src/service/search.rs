@@ -20,6 +20,14 @@ impl Search for PublicApi {
             .await
     }
 
+    async fn combine(
+        &self,
+        request: Request<v1::CombineRequest>,
+    ) -> Result<Response<passed::SearchResponse>, Status> {
+        let work = |message, deadline| crate::combine::combine(&self.0, message, deadline);
+        self.0.run(Operation::read("combine"), request, work).await
+    }
+
     async fn search_batch(
         &self,
         request: Request<v1::SearchBatchRequest>,

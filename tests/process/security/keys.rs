@@ -31,6 +31,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Collections/Get", ALL),
     ("flotilla.v1.Collections/List", ALL),
     ("flotilla.v1.Collections/Update", ADMIN),
+    ("flotilla.v1.Collections/UpdateAliases", ADMIN),
     ("flotilla.v1.Records/Aggregate", ALL),
     ("flotilla.v1.Records/Count", ALL),
     ("flotilla.v1.Records/Delete", WRITERS),
@@ -42,6 +43,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Records/ScanStream", ALL),
     ("flotilla.v1.Records/Upsert", WRITERS),
     ("flotilla.v1.Records/UpsertStream", WRITERS),
+    ("flotilla.v1.Search/Combine", ALL),
     ("flotilla.v1.Search/Search", ALL),
     ("flotilla.v1.Search/SearchBatch", ALL),
 ];
@@ -81,6 +83,14 @@ fn request_message(method: &str) -> Vec<u8> {
         "flotilla.v1.Collections/Create" => {
             let spec = Some(api::collection("docs", 4, vec![]));
             v1::CreateCollectionRequest { spec }.encode_to_vec()
+        }
+        // No such alias exists.
+        "flotilla.v1.Collections/UpdateAliases" => {
+            let change = v1::AliasChange {
+                alias: "docs".to_owned(),
+                action: Some(v1::alias_change::Action::Remove(true)),
+            };
+            v1::UpdateAliasesRequest { changes: vec![change] }.encode_to_vec()
         }
         "flotilla.v1.Search/SearchBatch" => {
             let search = v1::SearchRequest { collection: "docs".to_owned(), ..Default::default() };

@@ -33,6 +33,7 @@ fn rest_api_requires_the_same_rights() {
     assert_eq!(send("GET /healthz", "", "").status, 200);
 
     let point = r#"{"points": [{"id": 1, "vector": [1, 0]}]}"#;
+    let alias = r#"{"actions": [{"create_alias": {"collection_name": "docs", "alias_name": "other"}}]}"#;
     let index = r#"{"field_name": "a", "field_schema": "keyword"}"#;
     for (request, body, [reads, writes, administers]) in [
         ("GET /collections/docs", "", [200, 200, 200]),
@@ -42,6 +43,10 @@ fn rest_api_requires_the_same_rights() {
         ("PUT /collections/docs/points", point, [FORBIDDEN, 200, 200]),
         ("POST /collections/docs/points/delete", r#"{"points": [2]}"#, [FORBIDDEN, 200, 200]),
         ("PUT /collections/docs/index", index, [FORBIDDEN, FORBIDDEN, 200]),
+        ("PUT /collections/docs/vectors/words", r#"{"sparse": {}}"#, [FORBIDDEN, FORBIDDEN, 200]),
+        ("DELETE /collections/docs/vectors/words", "", [FORBIDDEN, FORBIDDEN, 200]),
+        // An administrator of `other` must not make it an alias of `docs`.
+        ("POST /collections/aliases", alias, [FORBIDDEN, FORBIDDEN, 200]),
         ("DELETE /collections/docs", "", [FORBIDDEN, FORBIDDEN, 200]),
     ] {
         // The last request deletes the collection, so its administrator is the last caller.

@@ -129,6 +129,16 @@ async fn tenants_have_separate_names_limits_and_folders() {
     }
     a.upsert("docs", 0..20).await.unwrap();
     assert_eq!((a.count("docs").await.unwrap(), b.count("docs").await.unwrap()), (20, 0));
+    let alias = v1::AliasChange {
+        alias: "live".into(),
+        action: Some(v1::alias_change::Action::Collection("docs".into())),
+    };
+    let request = a.request(v1::UpdateAliasesRequest { changes: vec![alias] });
+    CollectionsClient::new(a.channel.clone()).update_aliases(request).await.unwrap();
+    assert_eq!(
+        (a.count("live").await.unwrap(), b.count("live").await.unwrap_err().code()),
+        (20, Code::NotFound)
+    );
     assert_eq!(b.names().await, ["docs"]);
     assert_eq!(o.names().await, ["acme/docs", "beta/docs", "large/docs"]);
     assert_eq!(s.count("docs").await.unwrap_err().code(), Code::PermissionDenied);

@@ -208,6 +208,10 @@ fn documented_limits_are_correct() {
         COLLECTIONS_MAX as u64,
         u64::from(PARTITIONS_MAX),
         MESSAGE_BYTES_MAX as u64,
+        ALIASES_MAX as u64,
+        VECTOR_SLOTS_MAX as u64,
+        COMBINED_SEARCHES_MAX as u64,
+        FORMULA_BYTES_MAX as u64,
     ];
     assert_eq!(documented, limits);
 }

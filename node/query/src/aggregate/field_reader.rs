@@ -45,7 +45,7 @@ impl<'a> FieldReaders<'a> {
             pending.extend(&named.aggregation.nested);
             let Some(field) = &named.aggregation.field else { continue };
             if readers.fields.iter().all(|reader| reader.field.name != field.name) {
-                let column = segment.column(&field.name)?;
+                let column = segment.column(&field.name)?.filter(|column| column.has_type(field.kind));
                 let terms = column.as_ref().map_or(0, FieldColumn::terms);
                 readers.fields.push(FieldReader {
                     field,

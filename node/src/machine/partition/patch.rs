@@ -70,8 +70,8 @@ fn version_conflict(if_version: Option<LogIndex>, present: Option<LogIndex>) -> 
 impl PartitionMachine {
     /// Returns the collection's specification with the rules of a command.
     fn spec_with_rules(&self, rules: PayloadRules) -> CollectionSpec {
-        let PayloadRules { fields, strict } = rules;
-        CollectionSpec { fields, strict, ..(*self.store.spec()).clone() }
+        let PayloadRules { fields, lenient_fields, strict } = rules;
+        CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() }
     }
 
     /// Publishes all commands before `index`, and returns their view.
@@ -100,18 +100,19 @@ impl PartitionMachine {
             let mut changed: BTreeMap<Vec<u8>, StoredRow> = BTreeMap::new();
             let mut rejected = RejectedItems::new();
             for item in items {
-                let PatchRow { edit, vectors, if_version, .. } = &item.change;
+                let PatchRow { edit, vectors, unset_vectors, if_version, .. } = &item.change;
                 let present = match changed.get(item.key()) {
                     Some(row) => Some((index, row.clone())),
                     None => find_row(&view, item.key())?,
                 };
                 let version = present.as_ref().map(|(version, _)| *version);
-                let (None, Some((_, row))) = (version_conflict(*if_version, version), present) else {
+                let (None, Some((_, mut row))) = (version_conflict(*if_version, version), present) else {
                     rejected.push(
                         item.refused(version, version_conflict(*if_version, version).unwrap_or_default()),
                     );
                     continue;
                 };
+                row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
                 match apply_edit(row, edit, vectors, &spec)
                     .map_err(|_| machine.undecodable_record(index, item.key()))?
                 {
@@ -223,7 +224,7 @@ impl PartitionMachine {
         if layout != self.presence.ownership_version || !self.presence.write_paused.is_empty() {
             return Ok(Err(Rejection::Moved));
         }
-        match CompiledFilter::new(filter, &CollectionSpec { strict: false, ..spec.clone() }) {
+        match CompiledFilter::new(filter, &self.spec_for_filter(spec.fields.clone())) {
             Ok(filter) => self.select_matching(index, &filter, admitted)?,
             Err(error) => return Ok(Err(Rejection::Unreadable(error.to_string()))),
         }
@@ -261,7 +262,7 @@ impl PartitionMachine {
 fn find_row(view: &View, key: &[u8]) -> Result<Option<(LogIndex, StoredRow)>, Fault> {
     let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
     match found.and_then(|(index, row)| Some((view.segment(index)?, row))) {
-        Some((segment, row)) => Ok(Some((segment.version(row), segment.stored(row)?))),
+        Some((segment, row)) => Ok(Some((segment.version(row), view.stored(segment, row)?))),
         None => Ok(None),
     }
 }

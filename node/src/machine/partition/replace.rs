@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::placement::ReplacementId;
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_query;
 use flotilla_storage::{Fault, SegmentView, StoredRow, WriteCount};
 
@@ -72,7 +71,7 @@ impl PartitionMachine {
     ) -> Result<AppliedReplacement, Fault> {
         let StagedReplacement { id, begun, filter, fields, rows, .. } = staged;
         let new_keys: BTreeSet<&[u8]> = rows.iter().map(|row| row.key.as_slice()).collect();
-        let spec = CollectionSpec { fields, strict: false, ..(*self.store.spec()).clone() };
+        let spec = self.spec_for_filter(fields);
         let mut deleted = Vec::new();
         // Invalid filters were rejected before the proposal.
         if let Ok(filter) = CompiledFilter::new(&filter, &spec) {

@@ -16,7 +16,7 @@ fn inserts(keys: &[u64]) -> Operation {
 impl TestMachine {
     fn request(&mut self, index: LogIndex, serial: u64, body: Operation) -> Reply {
         let request = Some(RequestId::new(5, serial));
-        let command = Command { collection: COLLECTION, request, body };
+        let command = Command::new(COLLECTION, request, body);
         self.machine.apply(index, &command.encode().unwrap()).unwrap()
     }
 }
@@ -98,8 +98,13 @@ fn patch_by_filter_is_bounded_and_deduplicated() {
     };
     assert_eq!((field.as_str(), reason.contains("10050 records")), ("matching.filter", true), "{reason}");
     assert_eq!(decided_parts(&replica.request(21, 2, all(&Patch::new(0).set("m", 1)))), (50, 3, vec![]));
-    let patches =
-        vec![PatchRow { key: vec![9, 9], edit: deep.edit.clone(), vectors: vec![], if_version: None }];
+    let patches = vec![PatchRow {
+        key: vec![9, 9],
+        edit: deep.edit.clone(),
+        vectors: vec![],
+        unset_vectors: vec![],
+        if_version: None,
+    }];
     let reply = replica.request(22, 4, Operation::Patch { patches, rules: rules() });
     assert_eq!(decided_parts(&reply), (0, 22, vec![0]), "an invalid key has no record");
 }

@@ -179,6 +179,7 @@ fn body(command: &ModelCommand) -> Operation {
                 key: patch.key.to_bytes(),
                 edit: patch.edit.clone(),
                 vectors: Vec::new(),
+                unset_vectors: Vec::new(),
                 if_version: patch.if_version,
             };
             Operation::Patch { patches: patches.iter().map(row).collect(), rules: rules() }
@@ -194,7 +195,11 @@ fn body(command: &ModelCommand) -> Operation {
 }
 
 fn rules() -> PayloadRules {
-    PayloadRules { fields: [("n".to_owned(), FieldType::Integer)].into(), strict: false }
+    PayloadRules {
+        fields: [("n".to_owned(), FieldType::Integer)].into(),
+        lenient_fields: Default::default(),
+        strict: false,
+    }
 }
 
 fn model_reply(reply: &Reply) -> ModelReply {
@@ -364,7 +369,7 @@ fn random_writes_match_model_on_all_replicas() {
             // The worker's commands do not belong to a client request and are not repeated.
             let is_client_request = !matches!(model_command, ModelCommand::Expire(..));
             let request = is_client_request.then_some(request);
-            let command = Command { collection: COLLECTION, request, body: body(&model_command) };
+            let command = Command::new(COLLECTION, request, body(&model_command));
             let bytes = command.encode().unwrap();
             assert_eq!(Command::decode(&bytes), Ok(command));
             let replies = replicas.each_mut().map(|replica| replica.apply(index, &bytes));

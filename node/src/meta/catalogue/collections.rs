@@ -1,13 +1,11 @@
 //! Collections, their partitions, and the owners of their slots.
 
-use std::collections::BTreeMap;
-
 use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_proto::limits::{COLLECTIONS_MAX, PARTITIONS_MAX, SLOTS};
 use flotilla_proto::placement::{CollectionPlacement, NodeKind, Partition};
 use flotilla_proto::record::Key;
 use flotilla_proto::ring;
-use flotilla_proto::schema::{CollectionSpec, FieldType, Strategy};
+use flotilla_proto::schema::{CollectionChange, CollectionSpec, Strategy};
 
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
 
@@ -19,7 +17,7 @@ impl Catalogue {
         alive: &[NodeId],
         owner: Option<Owner>,
     ) -> Result<Outcome, ChangeError> {
-        if self.map.collection(&spec.name).is_some() {
+        if self.map.resolve(&spec.name).is_some() {
             return Err(ChangeError::Exists(spec.name));
         }
         if self.map.collections.len() >= COLLECTIONS_MAX {
@@ -73,37 +71,9 @@ impl Catalogue {
         Ok((0..).zip(chosen).map(partition).collect())
     }
 
-    pub(super) fn update(
-        &mut self,
-        name: &str,
-        add_fields: BTreeMap<String, FieldType>,
-        ef_search: BTreeMap<String, u32>,
-    ) -> Result<Outcome, ChangeError> {
+    pub(super) fn update(&mut self, name: &str, change: CollectionChange) -> Result<Outcome, ChangeError> {
         let index = self.position(name)?;
-        let mut spec = self.map.collections[index].spec.clone();
-        for (path, kind) in add_fields {
-            match spec.fields.insert(path.clone(), kind) {
-                Some(declared) if declared != kind => {
-                    let reason = format!(
-                        "is declared as {} and cannot become {}; import the records into a new collection instead",
-                        declared.name(),
-                        kind.name()
-                    );
-                    return Err(ChangeError::Invalid(format!("add_fields[{path}]"), reason));
-                }
-                _ => {}
-            }
-        }
-        for (vector, ef) in ef_search {
-            match spec.vectors.get_mut(&vector).and_then(|v| v.index.hnsw_mut()) {
-                Some(hnsw) => hnsw.ef_search = ef,
-                None => {
-                    let reason = format!("collection `{name}` has no vector of this name with an HNSW index");
-                    return Err(ChangeError::Invalid(format!("ef_search[{vector}]"), reason));
-                }
-            }
-        }
-        spec.check()?;
+        let spec = self.map.collections[index].spec.changed(change)?;
         let epoch = self.next_epoch();
         let placement = &mut *self.map.collections[index];
         placement.spec = spec;
@@ -116,6 +86,7 @@ impl Catalogue {
     pub(super) fn delete(&mut self, name: &str) -> Result<Outcome, ChangeError> {
         let index = self.position(name)?;
         let deleted = self.map.collections.remove(index);
+        self.map.aliases.retain(|_, collection| collection != name);
         self.moves.abort_collection(deleted.id);
         Ok(Outcome::Epoch(self.next_epoch()))
     }

@@ -1,8 +1,6 @@
-use std::collections::BTreeMap;
-
 use flotilla_proto::ids::PartitionId;
 use flotilla_proto::placement::{NodeKind, NodeState};
-use flotilla_proto::schema::Strategy;
+use flotilla_proto::schema::{FieldType, Strategy};
 
 use super::moves::{MoveKind, MoveState};
 use super::replacements::ReplacementPhase;
@@ -23,6 +21,10 @@ fn with_nodes(count: u128) -> Catalogue {
 
 fn spec(name: &str) -> CollectionSpec {
     CollectionSpec { name: name.into(), partitions: 3, replication_factor: 1, ..Default::default() }
+}
+
+fn new_field(kind: FieldType) -> CollectionChange {
+    CollectionChange { add_fields: [("f".to_owned(), kind)].into(), ..Default::default() }
 }
 
 fn all_nodes(catalogue: &Catalogue) -> Vec<NodeId> {
@@ -69,8 +71,7 @@ fn rejected_changes_have_no_effect() {
     assert_eq!(error_of(&mut catalogue, delete), ApiError::NotFound("collection", "b".into()));
     let update = Change::Update {
         name: "a".into(),
-        add_fields: BTreeMap::new(),
-        ef_search: [("v".to_owned(), 9)].into(),
+        change: CollectionChange { ef_search: [("v".to_owned(), 9)].into(), ..Default::default() },
     };
     assert!(error_of(&mut catalogue, update).to_string().contains("ef_search[v]"));
     let three = CollectionSpec { replication_factor: 3, ..spec("b") };
@@ -83,10 +84,9 @@ fn rejected_changes_have_no_effect() {
 fn declared_field_type_cannot_change() {
     let mut catalogue = with_nodes(1);
     create(&mut catalogue, spec("a"));
-    let add = |kind| [("f".to_owned(), kind)].into();
-    catalogue.update("a", add(FieldType::Integer), BTreeMap::new()).unwrap();
-    catalogue.update("a", add(FieldType::Integer), BTreeMap::new()).unwrap();
-    let message = error_of(catalogue.update("a", add(FieldType::Bool), BTreeMap::new()));
+    catalogue.update("a", new_field(FieldType::Integer)).unwrap();
+    catalogue.update("a", new_field(FieldType::Integer)).unwrap();
+    let message = error_of(catalogue.update("a", new_field(FieldType::Bool)));
     assert!(message.contains("declared as integer and cannot become bool"));
 }
 
@@ -406,7 +406,7 @@ fn replacement_ends_by_commit_close_or_layout_change() {
     replaced(catalogue.replace(collection, (1, 2), ReplacementPhase::Close));
     assert!(error_of(catalogue.replace(collection, (1, 2), commit(0))).contains("was cancelled"));
     replaced(catalogue.replace(collection, (1, 3), open(3)));
-    catalogue.update("a", BTreeMap::from([("f".into(), FieldType::Bool)]), BTreeMap::new()).unwrap();
+    catalogue.update("a", new_field(FieldType::Bool)).unwrap();
     assert!(error_of(catalogue.replace(collection, (1, 3), commit(0))).contains("was cancelled"));
     assert!(matches!(
         catalogue.replace(Uuid::from_u128(99), (1, 3), open(3)),

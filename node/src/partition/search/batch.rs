@@ -33,9 +33,12 @@ impl Replica {
         let started = clock::now();
         let (read, spec) = (self.read_view(terms).await?, self.store.spec());
         let (mut pass, mut sources) = (Vec::new(), Vec::with_capacity(searches.len()));
+        // Equal searches only wait for a computation as long as its caller holds a handle.
+        let mut waiter_handles = Vec::new();
         for (search, cache_key) in searches {
             let view_search = Arc::new(ViewSearch { read: read.clone(), spec: spec.clone(), search });
             let mut add_to_pass = |in_flight: Option<InFlight>| {
+                waiter_handles.extend(in_flight.as_ref().map(InFlight::waiter_handle));
                 pass.push((view_search.clone(), in_flight.map(InFlight::start)));
                 ResultSource::Pass(pass.len() - 1)
             };

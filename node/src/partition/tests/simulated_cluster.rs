@@ -104,7 +104,7 @@ impl SimulatedPartition {
     }
 
     pub fn propose(&mut self, request: Option<RequestId>, body: Operation) -> Reply {
-        let command = Command { collection: COLLECTION, request, body };
+        let command = Command::new(COLLECTION, request, body);
         self.log.push(command.encode().unwrap());
         self.apply(self.log.len() as u64)
     }

@@ -93,7 +93,9 @@ impl Chunk {
             versions.extend_from_slice(&chunk.versions);
             marks.extend(chunk.deleted_at.iter().map(|mark| AtomicU64::new(mark.load(Ordering::Relaxed))));
         }
-        let columns = left.columns.iter().zip(&right.columns);
+        // The collection may have more vectors in the newer chunk.
+        let empty = ColumnData::default();
+        let columns = left.columns.iter().chain(std::iter::repeat(&empty)).zip(&right.columns);
         let columns = columns.map(|(a, b)| ColumnData::join(a, b, shift)).collect();
         let sorted =
             merge(&left.sorted, &right.sorted, shift, |a, b| left.keys.get(a).cmp(right.keys.get(b)));

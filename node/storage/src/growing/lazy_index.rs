@@ -463,19 +463,20 @@ impl LazyIndexes {
     /// Whether the existing indexes can evaluate the filter without reading rows.
     pub fn is_indexed(&self, filter: &CompiledFilter) -> bool {
         match filter {
-            CompiledFilter::All(parts) | CompiledFilter::Any(parts) => {
+            CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.iter().all(|part| self.is_indexed(part))
             }
             CompiledFilter::Not(part) => self.is_indexed(part),
             CompiledFilter::Leaf(leaf) => self.is_field_indexed(leaf),
-            CompiledFilter::Keys(_) => true,
+            CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,
+            CompiledFilter::Structure(_) => false,
         }
     }
 
     fn is_field_indexed(&self, leaf: &FieldCondition) -> bool {
         match leaf.test {
             Predicate::Match { .. } | Predicate::Phrase(_) => self.words.has(&text_field(leaf)),
-            Predicate::Within(_) | Predicate::OtherGroup(_) => false,
+            Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) => false,
             _ => self.values.has(&(leaf.field.clone(), leaf.kind)),
         }
     }
@@ -498,7 +499,7 @@ impl FilterIndex for Chunk {
                 .lazy_indexes()
                 .words(self, &text_field(leaf))
                 .and_then(|words| words.evaluate(&leaf.test)),
-            Predicate::Within(_) | Predicate::OtherGroup(_) => None,
+            Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) => None,
             _ => {
                 let field = (leaf.field.clone(), leaf.kind);
                 let values =

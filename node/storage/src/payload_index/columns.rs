@@ -56,6 +56,7 @@ const PREFIX_LISTS_MAX: (usize, usize) = (4, 1_024);
 
 /// The column of one declared field.
 pub struct FieldColumn {
+    kind: FieldType,
     dir: PathBuf,
     values: TypedColumn,
     unindexed_rows: Bitset,
@@ -135,11 +136,23 @@ impl Columns {
         let unindexed_rows = unindexed_rows()?;
         let is_complete = unindexed_rows.words().iter().all(|word| *word == 0);
         let prefixes = prefixes.clone();
-        Ok(Some(FieldColumn { dir: dir.to_owned(), values, unindexed_rows, is_complete, prefixes }))
+        Ok(Some(FieldColumn {
+            kind: *kind,
+            dir: dir.to_owned(),
+            values,
+            unindexed_rows,
+            is_complete,
+            prefixes,
+        }))
     }
 }
 
 impl FieldColumn {
+    /// Whether the field had this type when the segment was written. After a change of the declaration, readers must not use the column.
+    pub fn has_type(&self, kind: Option<FieldType>) -> bool {
+        Some(self.kind) == kind
+    }
+
     /// Whether the column lacks values of the row, so that callers must read its payload.
     pub fn is_unindexed(&self, row: u32) -> bool {
         self.unindexed_rows.contains(row)

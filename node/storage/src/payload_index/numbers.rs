@@ -69,6 +69,7 @@ impl AcceptedValues<i64> {
             | Predicate::Match { .. }
             | Predicate::Phrase(_)
             | Predicate::Exists
+            | Predicate::NoneOf(_)
             | Predicate::Within(_) => None,
         }
     }
@@ -100,6 +101,7 @@ impl AcceptedValues<f64> {
             | Predicate::Phrase(_)
             | Predicate::Exists
             | Predicate::OtherGroup(_)
+            | Predicate::NoneOf(_)
             | Predicate::Within(_) => None,
         }
     }
@@ -118,6 +120,7 @@ impl AcceptedValues<bool> {
             | Predicate::Match { .. }
             | Predicate::Phrase(_)
             | Predicate::Exists
+            | Predicate::NoneOf(_)
             | Predicate::Within(_) => None,
         }
     }

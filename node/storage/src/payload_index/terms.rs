@@ -191,7 +191,7 @@ impl KeywordTerms {
                     }
                 }
             }
-            Predicate::Exists | Predicate::Within(_) => return Ok(false),
+            Predicate::Exists | Predicate::NoneOf(_) | Predicate::Within(_) => return Ok(false),
         }
         Ok(true)
     }

@@ -373,6 +373,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 impl<'a> ValueReader<'a> {
     fn of(source: &'a Source, ordinal: usize, shape: &'a VectorShape) -> Result<ValueReader<'a>, Fault> {
         match source {
+            _ if shape.is_dropped => Ok(ValueReader::Absent),
             Source::Frozen(chunks) => Ok(ValueReader::Frozen(chunks, ordinal, shape)),
             Source::Sealed(sealed) if sealed.column(ordinal).is_none_or(|column| column.rows.is_empty()) => {
                 Ok(ValueReader::Absent)

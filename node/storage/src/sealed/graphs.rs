@@ -106,7 +106,8 @@ impl SealedSegment {
     /// used.
     pub fn link_graphs(&self, source: &SealedSegment) -> Result<Vec<GraphEntry>, Fault> {
         let (from, to) = (&source.files.dir, &self.files.dir);
-        let graphs = source.graphs();
+        let mut graphs = source.graphs();
+        graphs.retain(|graph| !self.files.header.shapes[usize::from(graph.ordinal)].is_dropped);
         for GraphEntry { file, .. } in &graphs {
             fs::hard_link(&from.join(&file.name), &to.join(&file.name))
                 .map_err(|error| Fault::io(to, &error))?;

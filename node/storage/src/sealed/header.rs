@@ -14,7 +14,7 @@ use crate::stamped_file::FileFormat;
 pub(crate) const HEADER: &str = "SEGMENT";
 
 /// The format version applies to all files in the folder.
-pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 6 };
+pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 7 };
 
 pub(super) const VERSIONS: &str = "versions";
 

@@ -17,11 +17,12 @@ use rustc_hash::FxHashMap;
 use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
 use crate::column::{RowVisibility, VectorColumn, stored_vectors};
+use crate::evaluate::RowLookup;
 use crate::payload_index::{AcceptedRows, TextIndex};
 use crate::shape::ordinal;
 use crate::{
-    Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, SegmentView, StoredRow,
-    TermCounts, TermOccurrences, TermQuery, TermStats, TextField, TopWords, text, vectors,
+    Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, SegmentView, SparseStats,
+    StoredRow, TermCounts, TermOccurrences, TermQuery, TermStats, TextField, TopWords, text, vectors,
 };
 
 /// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list size, whichever is
@@ -339,7 +340,15 @@ impl SegmentView for SealedView {
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
         let row_of = |key: &Key| self.sealed.files.keys.find(&key.to_bytes());
-        let evaluate = || self.sealed.files.payloads.matching(filter, &row_of);
+        let rows_with_vector = |name: &str| {
+            Some(
+                self.sealed
+                    .column(ordinal(&self.sealed.files.header.shapes, name)?)?
+                    .row_set(self.rows() as usize),
+            )
+        };
+        let lookup = RowLookup { row_of: &row_of, rows_with_vector: &rows_with_vector };
+        let evaluate = || self.sealed.files.payloads.matching_rows(filter, lookup);
         Ok(FilterMatches::live(self.sealed.filters.get(filter, evaluate)?, self.dead()))
     }
 
@@ -423,6 +432,22 @@ impl SegmentView for SealedView {
 
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
         self.search_graph_batch(requests).map_or_else(|| crate::nearest_each(self, requests), Ok)
+    }
+
+    fn add_sparse_stats(&self, vector: &str, stats: &mut SparseStats) -> Result<(), Fault> {
+        let Some(ordinal) = ordinal(&self.sealed.files.header.shapes, vector) else { return Ok(()) };
+        let Some((column, inverted)) = self.sealed.column(ordinal).zip(self.sealed.inverted(ordinal)) else {
+            return Ok(());
+        };
+        if self.live == self.rows() {
+            stats.add_counts(column.len(), |index| inverted.lists_with(index).len());
+            return Ok(());
+        }
+        let visibility = self.visibility(None);
+        let is_live = |slot: &u32| visibility.accepts(column.row_of(*slot));
+        let records = column.accepted_slots(&visibility).count();
+        stats.add_counts(records, |index| inverted.lists_with(index).filter(is_live).count());
+        Ok(())
     }
 
     fn identity(&self) -> Option<u64> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::record::Key;
+use flotilla_proto::schema::VectorSlot;
 use serde::{Deserialize, Serialize};
 
 use super::{Fault, FrozenState, State, Store};
@@ -78,6 +79,25 @@ impl Store {
         state.growing.append(index, &rows, &shapes);
         state.last_applied = state.last_applied.max(index);
         Ok(WriteCount { affected: rows.len() as u64, inserted })
+    }
+
+    /// Adds and drops vectors, as part of the next command. Ignores changes that the store already contains.
+    pub fn declare_vectors(&self, slots: &[VectorSlot]) {
+        let mut state = self.state.lock();
+        if let Some(shapes) = crate::shape::extended(&state.shapes, slots) {
+            state.shapes = shapes;
+        }
+    }
+
+    /// Returns the vectors after all commands so far, by ordinal.
+    pub fn vector_slots(&self) -> Vec<VectorSlot> {
+        let shapes = Arc::clone(&self.state.lock().shapes);
+        let slot = |shape: &crate::shape::VectorShape| VectorSlot {
+            column: shape.name.clone(),
+            spec: shape.spec,
+            is_dropped: shape.is_dropped,
+        };
+        shapes.iter().map(slot).collect()
     }
 
     /// Returns the number of live records after all commands so far, published or not.
@@ -210,7 +230,8 @@ impl Store {
         let rows: GrowingSegment = std::mem::take(&mut state.growing);
         let number = state.growing_number;
         state.growing_number = state.take_number();
-        state.frozen.push_back(FrozenState { applied, machine: Arc::new(machine), number, rows });
+        let shapes = Arc::clone(&state.shapes);
+        state.frozen.push_back(FrozenState { applied, machine: Arc::new(machine), shapes, number, rows });
         self.publish_locked(&state);
         true
     }

@@ -18,6 +18,7 @@ use crate::manifest::{Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
 use crate::plan::{self, PlanLimits, SegmentState, Step};
 use crate::sealed::{BaseSegment, Draft, DraftOptions, SealedSegment, Source};
+use crate::shape::Shapes;
 use crate::view::{ViewSegment, ViewState};
 
 /// A merge keeps 1/40 of the disk free, but at most 64 MiB.
@@ -40,7 +41,7 @@ impl Store {
     /// stop.
     pub fn seal(&self) -> Result<Option<LogIndex>, Fault> {
         let _seal_guard = self.sealing.lock();
-        let Some((applied, machine, number, draft)) = self.oldest_frozen() else { return Ok(None) };
+        let Some((next, number, draft)) = self.oldest_frozen() else { return Ok(None) };
         if !self.has_manifest.load(Ordering::Relaxed) {
             Manifest::first().write(&self.dir)?;
             self.has_manifest.store(true, Ordering::Relaxed);
@@ -48,29 +49,31 @@ impl Store {
         let added = match draft.rows() {
             0 => None,
             _ => {
-                let sealed = self.clean_up_if_failed(number, self.write(number, &draft, &Progress::new()))?;
+                let sealed = self
+                    .clean_up_if_failed(number, self.write(number, &draft, &next.shapes, &Progress::new()))?;
                 Some((Arc::new(sealed), Some(draft)))
             }
         };
-        let mut commit = self.commit.lock();
-        let result = self.commit_and_swap(
-            &mut commit,
-            DurableMachine { applied, machine },
-            SegmentChange { removed: vec![number], added },
-        );
+        let (applied, mut commit) = (next.applied, self.commit.lock());
+        let result = self.commit_and_swap(&mut commit, next, SegmentChange { removed: vec![number], added });
         self.clean_up_if_failed(number, result)?;
         drop(commit);
         self.remove_retired();
         Ok(Some(applied))
     }
 
-    fn oldest_frozen(&self) -> Option<(LogIndex, Arc<Vec<u8>>, u64, Draft)> {
+    fn oldest_frozen(&self) -> Option<(DurableMachine, u64, Draft)> {
         let state = self.state.lock();
         let frozen = state.frozen.front()?;
         let (applied, chunks) = (frozen.applied, frozen.rows.chunks());
-        let (machine, number) = (Arc::clone(&frozen.machine), frozen.number);
+        let (machine, shapes, number) =
+            (Arc::clone(&frozen.machine), Arc::clone(&frozen.shapes), frozen.number);
         drop(state);
-        Some((applied, machine, number, Draft::new(vec![Source::Frozen(chunks)], applied)))
+        Some((
+            DurableMachine { applied, machine, shapes },
+            number,
+            Draft::new(vec![Source::Frozen(chunks)], applied),
+        ))
     }
 
     /// Builds missing graphs, in place or by merging several segments into one. Returns false if no graph is missing.
@@ -190,7 +193,8 @@ impl Store {
     }
 
     fn write_indexed(&self, number: u64, draft: &Draft, progress: &Progress) -> Result<SealedSegment, Fault> {
-        let mut merged = self.write(number, draft, progress)?;
+        let shapes = Arc::clone(&self.state.lock().durable_shapes);
+        let mut merged = self.write(number, draft, &shapes, progress)?;
         if let Some(source) = draft.complete_source() {
             merged = merged.with_graphs(&merged.link_graphs(source)?);
         }
@@ -201,15 +205,17 @@ impl Store {
         Ok(merged.with_graphs(&graphs))
     }
 
-    fn write(&self, number: u64, draft: &Draft, progress: &Progress) -> Result<SealedSegment, Fault> {
-        let dir = segment_dir(&self.dir, number);
-        let (spec, shapes) = {
-            let state = self.state.lock();
-            (Arc::clone(&state.spec), Arc::clone(&state.shapes))
-        };
+    fn write(
+        &self,
+        number: u64,
+        draft: &Draft,
+        shapes: &Shapes,
+        progress: &Progress,
+    ) -> Result<SealedSegment, Fault> {
+        let (dir, spec) = (segment_dir(&self.dir, number), self.spec());
         let (fields, compression) = (&spec.fields, self.options.compression);
-        draft.write(&DraftOptions { dir: &dir, number, shapes: &shapes, fields, compression, progress })?;
-        SealedSegment::open(&dir, &shapes, &[], VerifyMode::OnOpen)
+        draft.write(&DraftOptions { dir: &dir, number, shapes, fields, compression, progress })?;
+        SealedSegment::open(&dir, shapes, &[], VerifyMode::OnOpen)
     }
 
     /// Chooses the next step and claims its segments.
@@ -233,7 +239,7 @@ impl Store {
 
     fn commit_change(&self, change: SegmentChange) -> Result<(), Fault> {
         let mut commit = self.commit.lock();
-        let current = DurableMachine { applied: commit.applied, machine: Arc::clone(&commit.machine) };
+        let current = commit.clone();
         self.commit_and_swap(&mut commit, current, change)
     }
 
@@ -256,14 +262,15 @@ impl Store {
         let segments = sealed.iter().map(|segment| SegmentEntry::of(segment, next.applied));
         let segments = segments.collect::<Result<_, _>>()?;
         let (applied, machine) = (next.applied, next.machine.to_vec());
-        Manifest { applied, machine, next_number, segments }.write(&self.dir)?;
+        Manifest { applied, machine, next_number, segments, shapes: next.shapes.to_vec() }
+            .write(&self.dir)?;
         *commit = next;
-        self.swap(sealed, applied, &change);
+        self.swap(sealed, commit, &change);
         Ok(())
     }
 
     /// Replaces the set of segments for the writer, and for new views at the published index.
-    fn swap(&self, sealed: Vec<Arc<SealedSegment>>, durable: LogIndex, change: &SegmentChange) {
+    fn swap(&self, sealed: Vec<Arc<SealedSegment>>, durable: &DurableMachine, change: &SegmentChange) {
         let mut state = self.state.lock();
         if let Some((segment, draft)) = &change.added {
             copy_deletions_unless_planted(segment, draft.as_ref());
@@ -274,7 +281,7 @@ impl Store {
         let retired: Vec<Arc<SealedSegment>> = old.into_iter().filter(is_dropped).collect();
         state.retired.extend(retired);
         state.frozen.retain(|frozen| !change.removed.contains(&frozen.number));
-        state.durable = durable;
+        (state.durable, state.durable_shapes) = (durable.applied, Arc::clone(&durable.shapes));
         let published = self.published.load();
         let at = published.at;
         let added = change.added.as_ref().map(|(segment, _)| view_segment(segment, at));
@@ -359,7 +366,8 @@ impl State {
                 bytes: live_bytes(segment),
                 is_extensible: segment.has_extensible_graphs(kept),
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
-                is_stale: *segment.fields() != self.spec.fields,
+                is_stale: *segment.fields() != self.spec.fields
+                    || segment.has_dropped_values(&self.durable_shapes),
             }
         };
         idle.map(segment_state).collect()

@@ -15,7 +15,7 @@ use crate::growing::GrowingSegment;
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
 use crate::sealed::{SealedSegment, is_graph_file};
-use crate::shape::{Shapes, shapes};
+use crate::shape::{Shapes, VectorShape};
 use crate::{Digest, Fault};
 
 impl Store {
@@ -31,14 +31,20 @@ impl Store {
         options: Options,
     ) -> Result<(Store, RestoredState), Fault> {
         let (manifest, has_manifest) = find_manifest(dir)?;
-        let shapes = shapes(&spec);
+        let initial: Shapes = spec.initial_vectors().iter().map(VectorShape::of).collect();
+        let shapes =
+            if manifest.shapes.is_empty() { initial.clone() } else { manifest.shapes.as_slice().into() };
+        if shapes.len() < initial.len() || shapes.iter().zip(&*initial).any(|(a, b)| !a.has_same_layout(b)) {
+            return Err(Fault::damaged(dir.join(MANIFEST), 0, "its vectors differ from the collection's"));
+        }
         let sealed = manifest.segments.iter().map(|entry| open_segment(dir, entry, &shapes));
         let sealed: Vec<Arc<SealedSegment>> = sealed.collect::<Result<_, _>>()?;
         remove_orphans(dir, &manifest)?;
         let applied = manifest.applied;
         let state = State {
             spec,
-            shapes,
+            shapes: shapes.clone(),
+            durable_shapes: shapes.clone(),
             sealed,
             frozen: VecDeque::new(),
             growing: GrowingSegment::default(),
@@ -57,7 +63,7 @@ impl Store {
             options,
             published: ArcSwap::from_pointee(state.published(applied)),
             sealing: Mutex::new(()),
-            commit: Mutex::new(DurableMachine { applied, machine }),
+            commit: Mutex::new(DurableMachine { applied, machine, shapes }),
             state: Mutex::new(state),
             graph_builds: Default::default(),
             has_manifest: AtomicBool::new(has_manifest),

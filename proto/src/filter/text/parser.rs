@@ -4,6 +4,8 @@
 //! compares a datetime field with many dates without a time, which are a condition each. The recursion depth equals the nesting
 //! of brackets and `not`s, which is limited, too.
 
+mod functions;
+
 use std::mem;
 
 use super::lexer::{FilterToken, Keyword, Lexer, Symbol, TokenKind, shorten};
@@ -198,12 +200,13 @@ impl<'a> Parser<'a> {
             TokenKind::Path(ref name) if starts_fulltext(name) => {
                 self.parse_fulltext(start, false, field, name)
             }
-            TokenKind::Symbol(Symbol::Open) if field.eq_ignore_ascii_case("within") => {
-                self.parse_region(start, WITHIN)
-            }
-            TokenKind::Symbol(Symbol::Open) if field.eq_ignore_ascii_case("within_box") => {
-                self.parse_region(start, WITHIN_BOX)
-            }
+            TokenKind::Symbol(Symbol::Open) => match field.to_ascii_lowercase().as_str() {
+                "within" => self.parse_region(start, WITHIN),
+                "within_box" => self.parse_region(start, WITHIN_BOX),
+                name => {
+                    self.parse_function(start, name)?.ok_or_else(|| unexpected_after_field(&field, &operator))
+                }
+            },
             _ => Err(unexpected_after_field(&field, &operator)),
         }
     }

@@ -57,6 +57,40 @@ fn write(text: &mut String, filter: &Filter, parent: Parent) -> fmt::Result {
             [key] => write!(text, "key = {}", key_text(key)),
             keys => write!(text, "key in {}", list(keys, key_text)),
         },
+        Filter::WithinPolygon(field, rings) => {
+            write!(text, "within_polygon({}", path_text(field))?;
+            for ring in rings {
+                write!(text, ", {}", list(ring.as_flattened(), |degrees| format!("{degrees:?}")))?;
+            }
+            text.write_str(")")
+        }
+        Filter::Except(field, values) => {
+            write!(text, "except({}, {})", path_text(field), list(values, value_text))
+        }
+        Filter::HasNull(field) => write!(text, "has_null({})", path_text(field)),
+        Filter::HasVector(name) => write!(text, "has_vector({})", quoted(name)),
+        Filter::ValueCount { field, min, max: None } => {
+            write!(text, "value_count({}, {min})", path_text(field))
+        }
+        Filter::ValueCount { field, min, max: Some(max) } => {
+            write!(text, "value_count({}, {min}, {max})", path_text(field))
+        }
+        Filter::Element { field, index: None, filter } => {
+            write!(text, "element({}, {})", path_text(field), print(filter))
+        }
+        Filter::Element { field, index: Some(index), filter } => {
+            write!(text, "element_at({}, {index}, {})", path_text(field), print(filter))
+        }
+        Filter::AtLeast(count, parts) => {
+            write!(text, "at_least({count}")?;
+            parts.iter().try_for_each(|part| write!(text, ", {}", print(part)))?;
+            text.write_str(")")
+        }
+        Filter::DatetimeRange(field, bounds) => {
+            text.push_str("as_datetime(");
+            write_range(text, &path_text(field), bounds)?;
+            text.write_str(")")
+        }
     }
 }
 
@@ -76,12 +110,7 @@ fn write_negated(text: &mut String, part: &Filter) -> fmt::Result {
             [key] => write!(text, "key != {}", key_text(key)),
             keys => write!(text, "key not in {}", list(keys, key_text)),
         },
-        Filter::All(_)
-        | Filter::Any(_)
-        | Filter::Not(_)
-        | Filter::Range(..)
-        | Filter::Within { .. }
-        | Filter::WithinBox { .. } => {
+        _ => {
             text.push_str("not ");
             write(text, part, Parent::Not)
         }

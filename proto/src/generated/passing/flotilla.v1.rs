@@ -140,6 +140,31 @@ pub mod search_client {
                 .insert(GrpcMethod::new("flotilla.v1.Search", "SearchBatch"));
             self.inner.unary(req, path, codec).await
         }
+        /// Runs several searches, and merges their hits by fusion or by a formula.
+        pub async fn combine(
+            &mut self,
+            request: impl tonic::IntoRequest<crate::v1::CombineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::passed::SearchResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Search/Combine",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Search", "Combine"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -169,6 +194,14 @@ pub mod search_server {
             request: tonic::Request<crate::v1::SearchBatchRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::passed::SearchBatchResponse>,
+            tonic::Status,
+        >;
+        /// Runs several searches, and merges their hits by fusion or by a formula.
+        async fn combine(
+            &self,
+            request: tonic::Request<crate::v1::CombineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::passed::SearchResponse>,
             tonic::Status,
         >;
     }
@@ -322,6 +355,51 @@ pub mod search_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SearchBatchSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Search/Combine" => {
+                    #[allow(non_camel_case_types)]
+                    struct CombineSvc<T: Search>(pub Arc<T>);
+                    impl<
+                        T: Search,
+                    > tonic::server::UnaryService<crate::v1::CombineRequest>
+                    for CombineSvc<T> {
+                        type Response = crate::passed::SearchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::CombineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Search>::combine(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CombineSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,5 +1,6 @@
 //! Tests of the values of a field.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use flotilla_proto::convert::value_to_wire;
@@ -7,19 +8,16 @@ use flotilla_proto::filter::Scalar;
 use flotilla_proto::fulltext;
 use flotilla_proto::limits::FILTER_VALUES_MAX;
 use flotilla_proto::record::Value;
-use flotilla_proto::schema::{CollectionSpec, FieldType, datetime_text_micros, uuid_of, uuid_text};
+use flotilla_proto::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::{OneOrMany, any, filter, has_several, lacking, not};
+use super::{ConditionScope, OneOrMany, all, any, filter, has_several, not, within_elements};
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
-
-/// Maximum number of values in `except`. Each becomes a condition.
-const EXCEPT_VALUES_MAX: usize = 512;
 
 /// The tests of a field. One of them holds.
 #[derive(Debug, Default)]
@@ -28,6 +26,7 @@ pub(super) struct FieldTests {
     pub(super) range: Option<Range>,
     pub(super) geo_bounding_box: Option<GeoBox>,
     pub(super) geo_radius: Option<GeoRadius>,
+    pub(super) geo_polygon: Option<GeoPolygon>,
     pub(super) values_count: Option<ValuesCount>,
     pub(super) is_empty: Option<Flag>,
     pub(super) is_null: Option<Flag>,
@@ -87,14 +86,28 @@ pub(super) struct GeoRadius {
     radius: f64,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GeoPolygon {
+    exterior: GeoLine,
+    interiors: Option<OneOrMany<GeoLine>>,
+}
+
+/// A closed line.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GeoLine {
+    points: OneOrMany<GeoPoint>,
+}
+
 /// Bounds for the number of values.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ValuesCount {
-    gt: Option<usize>,
-    gte: Option<usize>,
-    lt: Option<usize>,
-    lte: Option<usize>,
+    gt: Option<u64>,
+    gte: Option<u64>,
+    lt: Option<u64>,
+    lte: Option<u64>,
 }
 
 /// `{"key": "a", "is_empty": true}` or `{"is_empty": {"key": "a"}}`.
@@ -104,49 +117,64 @@ pub(super) enum Flag {
     Of(JsonPath),
 }
 
-/// A field with its declared type.
+/// A field in a condition.
 struct TestedField {
     path: String,
+    /// The type of all values. `None` for undeclared and lenient fields.
     kind: Option<FieldType>,
 }
 
 impl FieldTests {
     pub(super) fn is_empty(&self) -> bool {
-        let FieldTests { r#match, range, geo_bounding_box, geo_radius, values_count, is_empty, is_null } =
-            self;
+        let FieldTests {
+            r#match,
+            range,
+            geo_bounding_box,
+            geo_radius,
+            geo_polygon,
+            values_count,
+            is_empty,
+            is_null,
+        } = self;
         r#match.is_none()
             && range.is_none()
             && geo_bounding_box.is_none()
             && geo_radius.is_none()
+            && geo_polygon.is_none()
             && values_count.is_none()
             && is_empty.is_none()
             && is_null.is_none()
     }
 
     /// Converts the tests of the field `key`.
-    pub(super) fn convert(self, key: Option<JsonPath>, spec: &CollectionSpec) -> Result<v1::Filter, Failure> {
-        if self.is_null.is_some() {
-            return Err(Failure::bad_input(
-                "Flotilla does not support the condition `is_null` yet; use `is_empty`, which also matches missing values".to_owned(),
-            ));
-        }
+    pub(super) fn convert(
+        self,
+        mut key: Option<JsonPath>,
+        scope: ConditionScope<'_>,
+    ) -> Result<v1::Filter, Failure> {
         if self.is_empty() {
             return Err(Failure::invalid("filter", "At least one field condition must be specified"));
         }
-        let (key, is_empty) = match self.is_empty {
-            Some(Flag::Of(key)) => (Some(key), Some(true)),
-            Some(Flag::Is(is_empty)) => (key, Some(is_empty)),
-            None => (key, None),
-        };
+        let [is_empty, is_null] = [self.is_empty, self.is_null].map(|flag| match flag? {
+            Flag::Is(is) => Some(is),
+            Flag::Of(path) => {
+                key = Some(path);
+                Some(true)
+            }
+        });
         let key = key.ok_or_else(|| Failure::invalid("filter", "a condition lacks the member `key`"))?;
-        let path = key.dotted().ok_or_else(|| lacking(&format!("on one element of a list (`{key}`)")))?;
-        let field = TestedField { kind: spec.fields.get(&path).copied(), path };
+        let (path, elements) = scope.resolve(&key)?;
+        let kind =
+            scope.spec.fields.get(&path).copied().filter(|_| !scope.spec.lenient_fields.contains(&path));
+        let field = TestedField { kind, path };
         let mut tests = Vec::new();
         if let Some(test) = self.r#match {
             tests.push(test.convert(&field)?);
         }
         if let Some(range) = self.range {
-            tests.push(range.convert(&field)?);
+            tests.push(
+                range.convert(&field, scope.spec.fields.get(&field.path) == Some(&FieldType::Datetime)),
+            );
         }
         if let Some(GeoRadius { center: GeoPoint { lat, lon }, radius: radius_m }) = self.geo_radius {
             let within = v1::filter::Within { field: field.path.clone(), lat, lon, radius_m };
@@ -162,13 +190,56 @@ impl FieldTests {
             };
             tests.push(field.test_points(Kind::WithinBox(within)));
         }
-        if let Some(count) = self.values_count {
-            tests.push(count.convert(&field)?);
+        if let Some(GeoPolygon { exterior, interiors }) = self.geo_polygon {
+            let holes = interiors
+                .into_iter()
+                .flat_map(|lines| lines.0)
+                .map(GeoLine::convert)
+                .collect::<Result<_, _>>()?;
+            let within = v1::filter::WithinPolygon {
+                field: field.path.clone(),
+                exterior: Some(exterior.convert()?),
+                holes,
+            };
+            tests.push(field.test_points(Kind::WithinPolygon(within)));
         }
-        if let Some(is_empty) = is_empty {
-            tests.push(if is_empty { not(field.exists()) } else { field.exists() });
+        let counts = self.values_count.and_then(ValuesCount::range);
+        if let Some((min, max)) = counts {
+            tests.push(filter(Kind::ValueCount(v1::filter::ValueCount {
+                field: field.path.clone(),
+                min,
+                max,
+            })));
         }
-        Ok(any(tests))
+        let has_null = filter(Kind::HasNull(v1::filter::HasNull { field: field.path.clone() }));
+        // The negated tests also hold if an element on the path is missing.
+        let mut negated = Vec::new();
+        for (test, is_wanted) in [(field.exists(), is_empty.map(|is_empty| !is_empty)), (has_null, is_null)] {
+            match is_wanted {
+                Some(true) => tests.push(test),
+                Some(false) => negated.push(test),
+                None => {}
+            }
+        }
+        if matches!(counts, Some((0, _))) && !elements.is_empty() {
+            negated.push(all(Vec::new()));
+        }
+        let has_value = (!tests.is_empty()).then(|| within_elements(&elements, any(tests)));
+        let lacks_value = negated.into_iter().map(|test| not(within_elements(&elements, test)));
+        Ok(any(has_value.into_iter().chain(lacks_value).collect()))
+    }
+}
+
+impl GeoLine {
+    fn convert(self) -> Result<v1::filter::Ring, Failure> {
+        let degrees: Vec<f64> = self.points.0.iter().flat_map(|point| [point.lat, point.lon]).collect();
+        if degrees.len() < 8 || degrees[..2] != degrees[degrees.len() - 2..] {
+            return Err(Failure::invalid(
+                "geo_polygon",
+                "a line needs at least 4 points, and the last one must equal the first one",
+            ));
+        }
+        Ok(v1::filter::Ring { degrees })
     }
 }
 
@@ -202,7 +273,7 @@ impl TestedField {
         }
     }
 
-    fn range(&self, from: Option<Bounded>, to: Option<Bounded>) -> v1::Filter {
+    fn range(&self, from: Option<Bounded>, to: Option<Bounded>) -> v1::filter::Range {
         let wire = |value: &Value| Some(value_to_wire(value));
         let mut range = v1::filter::Range { field: self.path.clone(), ..Default::default() };
         match from {
@@ -215,58 +286,27 @@ impl TestedField {
             Some((value, false)) => range.lt = wire(&value),
             None => {}
         }
-        filter(Kind::Range(range))
+        range
     }
 
-    /// Any number.
-    fn number(&self) -> v1::Filter {
-        self.range(None, Some((Value::Float(f64::MAX), true)))
+    /// Converts the values that the field can contain.
+    fn fitting(&self, values: &[Literal]) -> Vec<v1::Value> {
+        values.iter().filter(|value| self.fits(value)).map(|Literal(value)| value_to_wire(value)).collect()
     }
 
     fn one_of(&self, values: &[Literal]) -> v1::Filter {
-        let fitting: Vec<v1::Value> = values
-            .iter()
-            .filter(|value| self.fits(value))
-            .map(|Literal(value)| value_to_wire(value))
-            .collect();
         let test = |values: &[v1::Value]| {
             filter(Kind::In(v1::filter::In { field: self.path.clone(), values: values.to_vec() }))
         };
-        any(fitting.chunks(FILTER_VALUES_MAX).map(test).collect())
+        any(self.fitting(values).chunks(FILTER_VALUES_MAX).map(test).collect())
     }
 
-    /// The field has a value other than these. The ranges between them contain the others.
-    fn except(&self, values: &[Literal]) -> Result<v1::Filter, Failure> {
-        let mut excluded: Vec<Value> =
-            values.iter().filter(|value| self.fits(value)).map(|Literal(value)| value.clone()).collect();
-        if excluded.is_empty() {
-            return Ok(self.exists());
+    /// The field has a value other than these.
+    fn except(&self, values: &[Literal]) -> v1::Filter {
+        match self.fitting(values) {
+            values if values.is_empty() => self.exists(),
+            values => filter(Kind::Except(v1::filter::Except { field: self.path.clone(), values })),
         }
-        if excluded.len() > EXCEPT_VALUES_MAX {
-            return Err(lacking(&format!("`except` with more than {EXCEPT_VALUES_MAX} values")));
-        }
-        if self.kind == Some(FieldType::Datetime) {
-            return Ok(super::all(vec![self.exists(), not(self.one_of(values))]));
-        }
-        if self.kind == Some(FieldType::Uuid) {
-            excluded = excluded.iter().filter_map(uuid_of).map(|id| Value::Text(uuid_text(id))).collect();
-        }
-        let has_texts = excluded.iter().any(|value| matches!(value, Value::Text(_)));
-        excluded.sort_by(|a, b| match (a, b) {
-            (Value::Text(a), Value::Text(b)) => a.cmp(b),
-            (a, b) => a.integer().cmp(&b.integer()),
-        });
-        excluded.dedup();
-        let bound = |value: &Value| Some((value.clone(), false));
-        let mut others = vec![self.range(None, excluded.first().and_then(bound))];
-        others.extend(excluded.windows(2).map(|pair| self.range(bound(&pair[0]), bound(&pair[1]))));
-        others.push(self.range(excluded.last().and_then(bound), None));
-        if self.kind.is_none() {
-            let any_text = || self.range(Some((Value::Text(String::new()), true)), None);
-            others.push(if has_texts { self.number() } else { any_text() });
-            others.push(self.one_of(&[Literal(true.into()), Literal(false.into())]));
-        }
-        Ok(any(others))
     }
 }
 
@@ -302,7 +342,7 @@ impl Match {
         Ok(match self {
             Match { value: Some(value), .. } => field.one_of(&[value]),
             Match { any: Some(values), .. } => field.one_of(&values.0),
-            Match { except: Some(values), .. } => field.except(&values.0)?,
+            Match { except: Some(values), .. } => field.except(&values.0),
             Match { text: Some(query), .. } => words(query, false),
             Match { text_any: Some(query), .. } => words(query, true),
             Match { phrase: Some(query), .. } if fulltext::words(&query).next().is_none() => never(),
@@ -328,41 +368,60 @@ impl Match {
 }
 
 impl Range {
-    fn convert(self, field: &TestedField) -> Result<v1::Filter, Failure> {
+    /// `has_datetimes`: whether the field has an index of datetimes.
+    fn convert(self, field: &TestedField, has_datetimes: bool) -> v1::Filter {
         let Range { gt, gte, lt, lte } = self;
-        if gt.is_some() && gte.is_some() || lt.is_some() && lte.is_some() {
-            return Err(lacking("`range` with two lower or two upper bounds"));
-        }
-        let bounded = |open: Option<Bound>, closed: Option<Bound>| {
-            open.map(|bound| (bound.0, false)).or(closed.map(|bound| (bound.0, true)))
-        };
-        let (from, to) = (bounded(gt, gte), bounded(lt, lte));
+        let (from, to) = (stricter(gt, gte, Ordering::Greater), stricter(lt, lte, Ordering::Less));
         let is_text = |bound: &Option<Bounded>| matches!(bound, Some((Value::Text(_), _)));
         match (is_text(&from) || is_text(&to), field.kind) {
-            (false, _) if !field.has_numbers() => Ok(never()),
-            (false, _) if from.is_none() && to.is_none() => Ok(field.number()),
-            (false, _) | (true, Some(FieldType::Datetime)) => Ok(field.range(from, to)),
-            (true, None) => Err(Failure::bad_input(format!(
-                "a range of datetimes needs a payload index with the type `datetime` for `{}`",
-                field.path
-            ))),
-            (true, Some(_)) => Ok(never()),
+            (false, _) if !field.has_numbers() => never(),
+            (false, _) if from.is_none() && to.is_none() => {
+                filter(Kind::Range(field.range(None, Some((Value::Float(f64::MAX), true)))))
+            }
+            (false, _) => filter(Kind::Range(field.range(from, to))),
+            (true, _) if has_datetimes => filter(Kind::DatetimeRange(field.range(from, to))),
+            // Flotilla also reads integers as datetimes.
+            (true, _) => {
+                let has_text = field.test_texts(Kind::Prefix(v1::filter::Prefix {
+                    field: field.path.clone(),
+                    prefix: String::new(),
+                }));
+                all(vec![has_text, filter(Kind::DatetimeRange(field.range(from, to)))])
+            }
+        }
+    }
+}
+
+/// Returns the stricter one of an exclusive and an inclusive bound. `inwards` is the order of a stricter bound to the other one.
+fn stricter(exclusive: Option<Bound>, inclusive: Option<Bound>, inwards: Ordering) -> Option<Bounded> {
+    match (exclusive, inclusive) {
+        (Some(exclusive), Some(inclusive))
+            if inclusive.position().total_cmp(&exclusive.position()) == inwards =>
+        {
+            Some((inclusive.0, true))
+        }
+        (Some(exclusive), _) => Some((exclusive.0, false)),
+        (None, inclusive) => inclusive.map(|bound| (bound.0, true)),
+    }
+}
+
+impl Bound {
+    /// Returns the number, or the microseconds since 1970.
+    fn position(&self) -> f64 {
+        match &self.0 {
+            Value::Float(number) => *number,
+            Value::Text(datetime) => datetime_text_micros(datetime).unwrap_or(0) as f64,
+            other => other.integer().unwrap_or(0) as f64,
         }
     }
 }
 
 impl ValuesCount {
-    /// Flotilla only distinguishes fields with and without values.
-    fn convert(self, field: &TestedField) -> Result<v1::Filter, Failure> {
+    /// Returns the minimum and the maximum. Returns `None` if no number lies between the bounds.
+    fn range(self) -> Option<(u64, Option<u64>)> {
         let min = self.gte.unwrap_or(0).max(self.gt.map_or(0, |gt| gt.saturating_add(1)));
-        let max = self.lte.unwrap_or(usize::MAX).min(self.lt.map_or(usize::MAX, |lt| lt.saturating_sub(1)));
-        match (min, max) {
-            _ if min > max || self.lt == Some(0) => Ok(never()),
-            (0, usize::MAX) => Ok(super::all(Vec::new())),
-            (1, usize::MAX) => Ok(field.exists()),
-            (0, 0) => Ok(not(field.exists())),
-            _ => Err(lacking("`values_count`, except to find fields with or without values")),
-        }
+        let max = self.lte.into_iter().chain(self.lt.map(|lt| lt.saturating_sub(1))).min();
+        (self.lt != Some(0) && max.is_none_or(|max| min <= max)).then_some((min, max))
     }
 }
 

@@ -44,6 +44,12 @@ fn matches(json: &Value, spec: &CollectionSpec) -> Vec<u64> {
     matching.map(|(key, _)| if let Key::Number(id) = key { id } else { 0 }).collect()
 }
 
+/// Returns a closed line, from its south-western corner and the length of its sides in degrees.
+fn square(lon: f64, lat: f64, side: f64) -> Value {
+    let corners = [(0.0, 0.0), (side, 0.0), (side, side), (0.0, side), (0.0, 0.0)];
+    json!({"points": corners.map(|(east, north)| json!({"lon": lon + east, "lat": lat + north}))})
+}
+
 #[test]
 fn conditions_match_the_same_points_as_in_qdrant() {
     let is = |key: &str, value: Value| json!({"key": key, "match": {"value": value}});
@@ -96,6 +102,28 @@ fn conditions_match_the_same_points_as_in_qdrant() {
         ),
         (json!({"must": [{"has_id": [1, 99, "x"]}]}), &[1]),
         (json!({"must": [{"has_id": []}]}), &[]),
+        (json!({"must": {"is_null": {"key": "c"}}}), &[3]),
+        (json!({"must": {"key": "o.x", "is_null": false}}), &[1, 3, 4, 5, 6, 7]),
+        (json!({"must": {"key": "tags", "values_count": {"gt": 1, "lte": 2}}}), &[1]),
+        (json!({"must": {"key": "tags", "values_count": {"lt": 0}}}), &[]),
+        (json!({"must": {"key": "n", "range": {"gt": 1, "gte": 6, "lt": 9, "lte": 9}}}), &[7]),
+        (json!({"must": {"key": "d", "range": {"gt": "2024-01-02"}}}), &[5]),
+        (json!({"must": {"key": "n", "range": {"lt": "2024-01-02"}}}), &[]),
+        (json!({"must": is("offers[1].s", "B".into())}), &[5]),
+        (json!({"must": is("tags[0]", "b".into())}), &[3]),
+        (json!({"must": {"is_empty": {"key": "tags[1]"}}}), &[2, 3, 4, 5, 6, 7]),
+        (json!({"must": {"key": "offers[1].s", "values_count": {"lt": 1}}}), &[1, 2, 3, 4, 6, 7]),
+        (
+            json!({"must": {"nested": {"key": "offers", "filter": {"must": [is("s", "A".into()), is("p", 9.into())]}}}}),
+            &[6],
+        ),
+        (json!({"must": {"nested": {"key": "offers[]", "filter": {"must_not": is("s", "A".into())}}}}), &[5]),
+        (json!({"must": {"key": "geo", "geo_polygon": {"exterior": square(13.0, 52.0, 1.0)}}}), &[1]),
+        (
+            json!({"must": {"key": "geo", "geo_polygon": {"exterior": square(12.0, 51.0, 3.0), "interiors": [square(13.0, 52.0, 1.0)]}}}),
+            &[],
+        ),
+        (json!({"must": {"has_vector": "unknown"}}), &[]),
         // One of several tests of a field is sufficient.
         (json!({"must": [{"key": "n", "match": {"value": 1}, "range": {"gt": 7}}]}), &[3, 7]),
     ] {
@@ -168,26 +196,11 @@ fn invalid_and_missing_conditions_are_named() {
         (json!({"must": [{"key": "a", "match": {"value": 1.5}}]}), 400, "not a float"),
         (json!({"must": [{"key": "a..b", "match": {"value": 1}}]}), 400, "invalid JSON path"),
         (json!({"must": [{"key": "a", "range": {"gt": "soon"}}]}), 400, "not a datetime"),
-        (
-            json!({"must": [{"key": "a", "range": {"gt": "2024-01-02"}}]}),
-            400,
-            "index with the type `datetime`",
-        ),
-        (json!({"must": [{"key": "a[0]", "match": {"value": 1}}]}), 400, "one element of a list"),
-        (json!({"must": [{"is_null": {"key": "a"}}]}), 400, "`is_null`"),
-        (json!({"must": [{"key": "a", "values_count": {"gt": 3}}]}), 400, "`values_count`"),
-        (json!({"must": [{"has_vector": "a"}]}), 400, "`has_vector`"),
         (json!({"must": [{"slice": {"total": 2, "index": 0}}]}), 400, "`slice`"),
-        (json!({"must": [{"key": "a", "geo_polygon": {"exterior": {"points": []}}}]}), 400, "`geo_polygon`"),
         (
-            json!({"must": [{"nested": {"key": "a", "filter": {"must_not": [{"key": "b", "match": {"value": 1}}]}}}]}),
-            400,
-            "`nested`",
-        ),
-        (
-            json!({"min_should": {"conditions": vec![json!({"has_id": [1]}); 40], "min_count": 20}}),
-            400,
-            "`min_should`",
+            json!({"must": [{"key": "a", "geo_polygon": {"exterior": {"points": []}}}]}),
+            422,
+            "at least 4 points",
         ),
     ] {
         let failure = convert(&filter, &spec(&[])).unwrap_err();
@@ -214,14 +227,10 @@ fn filters_with_very_many_conditions_are_rejected_while_they_are_read() {
 }
 
 #[test]
-fn copies_of_conditions_are_limited() {
-    let mut conditions = vec![json!({"has_id": [1]}); 9];
-    conditions[0] = json!({"has_id": (1_000_000..1_200_000).collect::<Vec<u64>>()});
-    for (min_count, is_valid) in [(1, true), (5, false), (9, true)] {
-        let filter = json!({"min_should": {"conditions": conditions, "min_count": min_count}});
-        let failure = convert(&filter, &spec(&[])).err();
-        assert_eq!(failure.is_none(), is_valid, "{min_count}: {failure:?}");
-    }
+fn copies_of_the_path_of_a_list_are_limited() {
+    let conditions = vec![json!({"is_null": {"key": "a"}}); 1_000];
+    let filter = json!({"must": {"nested": {"key": "a".repeat(100_000), "filter": {"must": conditions}}}});
+    assert!(convert(&filter, &spec(&[])).unwrap_err().text.contains("too long"));
 }
 
 #[test]

@@ -202,6 +202,8 @@ pub struct UpdateCollection {
     pub collection_name: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "3")]
     pub timeout: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "8")]
+    pub sparse_vectors_config: ::core::option::Option<SparseVectorConfig>,
     #[prost(btree_map = "string, message", tag = "10")]
     pub metadata: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -254,6 +256,50 @@ pub struct ListCollectionsResponse {
     pub collections: ::prost::alloc::vec::Vec<CollectionDescription>,
     #[prost(double, tag = "2")]
     pub time: f64,
+}
+/// The server applies all actions together.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAliases {
+    #[prost(message, repeated, tag = "1")]
+    pub actions: ::prost::alloc::vec::Vec<AliasOperations>,
+    #[prost(uint64, optional, tag = "2")]
+    pub timeout: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AliasOperations {
+    #[prost(oneof = "alias_operations::Action", tags = "1, 2, 3")]
+    pub action: ::core::option::Option<alias_operations::Action>,
+}
+/// Nested message and enum types in `AliasOperations`.
+pub mod alias_operations {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "1")]
+        CreateAlias(super::CreateAlias),
+        #[prost(message, tag = "2")]
+        RenameAlias(super::RenameAlias),
+        #[prost(message, tag = "3")]
+        DeleteAlias(super::DeleteAlias),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateAlias {
+    #[prost(string, tag = "1")]
+    pub collection_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub alias_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenameAlias {
+    #[prost(string, tag = "1")]
+    pub old_alias_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub new_alias_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteAlias {
+    #[prost(string, tag = "1")]
+    pub alias_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAliasesRequest {}
@@ -397,6 +443,10 @@ pub mod payload_index_params {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TextIndexParams {
+    #[prost(enumeration = "TokenizerType", tag = "1")]
+    pub tokenizer: i32,
+    #[prost(bool, optional, tag = "2")]
+    pub lowercase: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "8")]
     pub stemmer: ::core::option::Option<StemmingAlgorithm>,
 }
@@ -645,6 +695,41 @@ impl PayloadSchemaType {
             "Bool" => Some(Self::Bool),
             "Datetime" => Some(Self::Datetime),
             "Uuid" => Some(Self::Uuid),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TokenizerType {
+    Unknown = 0,
+    Prefix = 1,
+    Whitespace = 2,
+    Word = 3,
+    Multilingual = 4,
+}
+impl TokenizerType {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "Unknown",
+            Self::Prefix => "Prefix",
+            Self::Whitespace => "Whitespace",
+            Self::Word => "Word",
+            Self::Multilingual => "Multilingual",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "Unknown" => Some(Self::Unknown),
+            "Prefix" => Some(Self::Prefix),
+            "Whitespace" => Some(Self::Whitespace),
+            "Word" => Some(Self::Word),
+            "Multilingual" => Some(Self::Multilingual),
             _ => None,
         }
     }
@@ -2517,6 +2602,58 @@ pub struct SearchMatrixOffsetsResponse {
     pub result: ::core::option::Option<SearchMatrixOffsets>,
     #[prost(double, tag = "2")]
     pub time: f64,
+}
+/// Adds a vector to a collection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateVectorNameRequest {
+    #[prost(string, tag = "1")]
+    pub collection_name: ::prost::alloc::string::String,
+    #[prost(bool, optional, tag = "2")]
+    pub wait: ::core::option::Option<bool>,
+    #[prost(string, tag = "3")]
+    pub vector_name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "6")]
+    pub timeout: ::core::option::Option<u64>,
+    #[prost(oneof = "create_vector_name_request::VectorConfig", tags = "4, 5")]
+    pub vector_config: ::core::option::Option<create_vector_name_request::VectorConfig>,
+}
+/// Nested message and enum types in `CreateVectorNameRequest`.
+pub mod create_vector_name_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum VectorConfig {
+        #[prost(message, tag = "4")]
+        DenseConfig(super::DenseVectorCreationConfig),
+        #[prost(message, tag = "5")]
+        SparseConfig(super::SparseVectorCreationConfig),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DenseVectorCreationConfig {
+    #[prost(uint64, tag = "1")]
+    pub size: u64,
+    #[prost(enumeration = "Distance", tag = "2")]
+    pub distance: i32,
+    #[prost(message, optional, tag = "3")]
+    pub multivector_config: ::core::option::Option<MultiVectorConfig>,
+    #[prost(enumeration = "Datatype", optional, tag = "4")]
+    pub datatype: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SparseVectorCreationConfig {
+    #[prost(enumeration = "Modifier", optional, tag = "1")]
+    pub modifier: ::core::option::Option<i32>,
+}
+/// Removes a vector from a collection and from all its points.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteVectorNameRequest {
+    #[prost(string, tag = "1")]
+    pub collection_name: ::prost::alloc::string::String,
+    #[prost(bool, optional, tag = "2")]
+    pub wait: ::core::option::Option<bool>,
+    #[prost(string, tag = "3")]
+    pub vector_name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "4")]
+    pub timeout: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -1,4 +1,4 @@
-//! Collections and payload indexes.
+//! Collections, their vectors, aliases and payload indexes.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,23 @@ use super::request::{EndpointRequest, RequestMessage, enum_name};
 use super::response::{ResponseMessage, enum_number};
 use super::values::payload;
 use crate::body_value::BodyValue;
+use crate::call::Parameters;
+use crate::messages::alias_operations::Action;
+use crate::messages::create_vector_name_request::VectorConfig as NewVectorConfig;
 use crate::messages::payload_index_params::IndexParams;
 use crate::messages::quantization_config::Quantization;
 use crate::messages::stemming_algorithm::StemmingParams;
 use crate::messages::vectors_config::Config;
 use crate::messages::{
-    AliasDescription, CollectionConfig, CollectionDescription, CollectionExists, CollectionExistsRequest,
-    CollectionExistsResponse, CollectionInfo, CollectionOperationResponse, CollectionParams,
-    CreateCollection, CreateFieldIndexCollection, DeleteCollection, DeleteFieldIndexCollection,
+    AliasDescription, ChangeAliases, CollectionConfig, CollectionDescription, CollectionExists,
+    CollectionExistsRequest, CollectionExistsResponse, CollectionInfo, CollectionOperationResponse,
+    CollectionParams, CreateCollection, CreateFieldIndexCollection, CreateVectorNameRequest,
+    DeleteCollection, DeleteFieldIndexCollection, DeleteVectorNameRequest, DenseVectorCreationConfig,
     GetCollectionInfoRequest, GetCollectionInfoResponse, HnswConfigDiff, ListAliasesRequest,
     ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest, ListCollectionsResponse,
     MultiVectorConfig, OptimizerStatus, OptimizersConfigDiff, PayloadIndexParams, PayloadSchemaInfo,
-    QuantizationConfig, SparseVectorConfig, SparseVectorParams, UpdateCollection, VectorParams,
-    VectorParamsMap, VectorsConfig, WalConfigDiff,
+    QuantizationConfig, SparseVectorConfig, SparseVectorParams, TokenizerType, UpdateCollection,
+    VectorParams, VectorParamsMap, VectorsConfig, WalConfigDiff,
 };
 
 /// The names of the enums' values, by number.
@@ -37,12 +41,7 @@ impl RequestMessage for CreateCollection {
             Config::Params(params) => vector_params(params),
             Config::ParamsMap(params) => BodyValue::map(params.map, vector_params),
         });
-        let sparse_vectors = self.sparse_vectors_config.map(|config| {
-            BodyValue::map(config.map, |params| {
-                let modifier = params.modifier.map(|modifier| enum_name(modifier, MODIFIERS));
-                BodyValue::object([("modifier", modifier)])
-            })
-        });
+        let sparse_vectors = self.sparse_vectors_config.map(sparse_vectors);
         let sharding_method = self.sharding_method.map(|method| enum_name(method, &["auto", "custom"]));
         let body = BodyValue::object([
             ("vectors", vectors),
@@ -56,6 +55,14 @@ impl RequestMessage for CreateCollection {
         ]);
         EndpointRequest::new(self.collection_name, self.timeout, body)
     }
+}
+
+fn sparse_vectors(config: SparseVectorConfig) -> BodyValue {
+    BodyValue::map(config.map, |params| sparse_params(params.modifier))
+}
+
+fn sparse_params(modifier: Option<i32>) -> BodyValue {
+    BodyValue::object([("modifier", modifier.map(|modifier| enum_name(modifier, MODIFIERS)))])
 }
 
 fn vector_params(params: VectorParams) -> BodyValue {
@@ -87,8 +94,76 @@ fn quantization_config(config: QuantizationConfig) -> BodyValue {
 
 impl RequestMessage for UpdateCollection {
     fn into_request(self) -> EndpointRequest {
-        let body = BodyValue::member("metadata", payload(self.metadata));
+        let body = BodyValue::object([
+            ("sparse_vectors", self.sparse_vectors_config.map(sparse_vectors)),
+            ("metadata", Some(payload(self.metadata))),
+        ]);
         EndpointRequest::new(self.collection_name, self.timeout, body)
+    }
+}
+
+impl RequestMessage for CreateVectorNameRequest {
+    fn into_request(self) -> EndpointRequest {
+        let body = match self.vector_config {
+            Some(NewVectorConfig::DenseConfig(DenseVectorCreationConfig {
+                size,
+                distance,
+                multivector_config,
+                datatype,
+            })) => BodyValue::member(
+                "dense",
+                vector_params(VectorParams {
+                    size,
+                    distance,
+                    multivector_config,
+                    datatype,
+                    ..Default::default()
+                }),
+            ),
+            Some(NewVectorConfig::SparseConfig(config)) => {
+                BodyValue::member("sparse", sparse_params(config.modifier))
+            }
+            None => BodyValue::Null,
+        };
+        EndpointRequest::new(self.collection_name, self.timeout, body)
+            .waiting(self.wait)
+            .for_part(self.vector_name)
+    }
+}
+
+impl RequestMessage for DeleteVectorNameRequest {
+    fn into_request(self) -> EndpointRequest {
+        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null)
+            .waiting(self.wait)
+            .for_part(self.vector_name)
+    }
+}
+
+impl RequestMessage for ChangeAliases {
+    fn into_request(self) -> EndpointRequest {
+        fn name(member: &'static str, name: String) -> (&'static str, Option<BodyValue>) {
+            (member, Some(name.into()))
+        }
+        let actions = BodyValue::list(self.actions, |operation| match operation.action {
+            Some(Action::CreateAlias(create)) => {
+                let names =
+                    [name("collection_name", create.collection_name), name("alias_name", create.alias_name)];
+                BodyValue::member("create_alias", BodyValue::object(names))
+            }
+            Some(Action::RenameAlias(rename)) => {
+                let names = [
+                    name("old_alias_name", rename.old_alias_name),
+                    name("new_alias_name", rename.new_alias_name),
+                ];
+                BodyValue::member("rename_alias", BodyValue::object(names))
+            }
+            Some(Action::DeleteAlias(delete)) => {
+                BodyValue::member("delete_alias", BodyValue::member("alias_name", delete.alias_name))
+            }
+            None => BodyValue::Null,
+        });
+        let parameters = Parameters { waits: false, timeout: self.timeout };
+        EndpointRequest { path: Vec::new(), parameters, body: BodyValue::member("actions", actions) }
     }
 }
 
@@ -145,10 +220,16 @@ fn index_schema(params: PayloadIndexParams) -> Option<BodyValue> {
         IndexParams::DatetimeIndexParams(_) => "datetime",
         IndexParams::UuidIndexParams(_) => "uuid",
         IndexParams::TextIndexParams(text) => {
+            let tokenizer = (text.tokenizer() == TokenizerType::Prefix).then(|| "prefix".into());
             let stemmer = text.stemmer.and_then(|stemmer| stemmer.stemming_params);
             let stemmer = stemmer
                 .map(|StemmingParams::Snowball(stemmer)| BodyValue::member("language", stemmer.language));
-            return Some(BodyValue::object([("type", Some("text".into())), ("stemmer", stemmer)]));
+            return Some(BodyValue::object([
+                ("type", Some("text".into())),
+                ("stemmer", stemmer),
+                ("tokenizer", tokenizer),
+                ("lowercase", text.lowercase.map(BodyValue::from)),
+            ]));
         }
     };
     Some(kind.into())
@@ -156,10 +237,9 @@ fn index_schema(params: PayloadIndexParams) -> Option<BodyValue> {
 
 impl RequestMessage for DeleteFieldIndexCollection {
     fn into_request(self) -> EndpointRequest {
-        let mut request =
-            EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null).waiting(self.wait);
-        request.path.push(self.field_name);
-        request
+        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null)
+            .waiting(self.wait)
+            .for_part(self.field_name)
     }
 }
 
@@ -390,7 +470,10 @@ mod tests {
         let plain = CreateFieldIndexCollection { field_name, field_type, ..Default::default() };
         assert_eq!(body(plain.clone()), json!({"field_name": "a", "field_schema": "uuid"}));
         let snowball = StemmingParams::Snowball(SnowballParams { language: "english".to_owned() });
-        let text = TextIndexParams { stemmer: Some(StemmingAlgorithm { stemming_params: Some(snowball) }) };
+        let text = TextIndexParams {
+            stemmer: Some(StemmingAlgorithm { stemming_params: Some(snowball) }),
+            ..Default::default()
+        };
         let params = PayloadIndexParams { index_params: Some(IndexParams::TextIndexParams(text)) };
         let schema = json!({"type": "text", "stemmer": {"language": "english"}});
         assert_eq!(

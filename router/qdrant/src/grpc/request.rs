@@ -30,6 +30,12 @@ impl EndpointRequest {
         EndpointRequest { path: Vec::new(), parameters: Parameters::default(), body: BodyValue::Null }
     }
 
+    /// Adds the name of a field or of a vector to the path.
+    pub(super) fn for_part(mut self, name: String) -> EndpointRequest {
+        self.path.push(name);
+        self
+    }
+
     /// Sets whether the client waits until a write is completed.
     pub(super) fn waiting(mut self, waits: Option<bool>) -> EndpointRequest {
         self.parameters.waits = waits.unwrap_or(false);

@@ -23,9 +23,6 @@ const VECTOR_VALUES_MAX: usize = 16 << 20;
 /// Maximum size of the vectors that one call reads, in bytes.
 const VECTOR_BYTES_PER_CALL: usize = 32 << 20;
 
-/// Maximum number of points from which a random sample is taken.
-const SAMPLED_POINTS_MAX: u64 = 100_000;
-
 /// A point that a part of a query found.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Candidate {
@@ -70,21 +67,20 @@ impl RecordReader<'_> {
         Ok(found)
     }
 
-    /// Returns `count` random records of a scan. Reads the keys of all its records, so their number is limited.
-    pub(super) async fn sample(self, scan: v1::ScanRequest, count: usize) -> Result<Vec<Candidate>, Failure> {
-        let (collection, filter) = (self.collection.name.clone(), scan.filter.clone());
-        let matching = self.backend.count(v1::CountRequest { collection, filter, read: None }).await?.count;
-        if matching > SAMPLED_POINTS_MAX {
-            return Err(Failure::bad_input(format!(
-                "a random sample of {matching} points, must be at most {SAMPLED_POINTS_MAX}: add a filter"
-            )));
-        }
-        let mut found = self.scan(scan, usize::MAX, 1.0).await?;
-        // Each sample has another random hash function.
-        let hasher = RandomState::new();
-        found.sort_by_cached_key(|candidate| hasher.hash_one(&candidate.key));
-        found.truncate(count);
-        Ok(found)
+    /// Returns `count` random records that match the filter.
+    pub(super) async fn sample(
+        self,
+        filter: Option<v1::Filter>,
+        count: usize,
+    ) -> Result<Vec<Candidate>, Failure> {
+        let request = v1::SearchRequest {
+            collection: self.collection.name.clone(),
+            filter,
+            limit: Some(u32::try_from(count).unwrap_or(u32::MAX)),
+            sample_seed: Some(RandomState::new().hash_one(count)),
+            ..Default::default()
+        };
+        self.backend.search(request).await?.hits.iter().map(|hit| Candidate::new(&hit.record, 1.0)).collect()
     }
 
     /// Returns the records with these keys that exist, in the same order. `parts` selects their parts.

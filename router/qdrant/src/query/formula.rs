@@ -5,13 +5,14 @@ mod expression;
 use std::collections::BTreeMap;
 
 use flotilla_proto::convert::record_from_encoded;
+use flotilla_proto::formula::{Expression, ScoredRecord};
 use flotilla_proto::limits::{BATCH_MAX, PROJECTION_MAX};
 use flotilla_proto::record::{Key, Payload, Record};
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1;
 use serde_json::Value;
 
-use self::expression::{Expression, ExpressionParser, ScoredRecord};
+use self::expression::ExpressionParser;
 use super::candidate::{Candidate, RecordReader};
 use super::fusion::RankedList;
 use crate::failure::Failure;

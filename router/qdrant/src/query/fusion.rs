@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use flotilla_proto::fusion::{rank_scores, scaled_scores};
 use flotilla_proto::record::Key;
 
 use super::candidate::Candidate;
@@ -56,10 +57,15 @@ impl Fusion {
         let mut combined: BTreeMap<Key, Candidate> = BTreeMap::new();
         for (index, list) in lists.into_iter().enumerate() {
             let scores = match self {
-                Fusion::ReciprocalRank { k, weights } => {
-                    rank_scores(list.points.len(), *k, weights.get(index).copied().unwrap_or(1.0))
+                Fusion::ReciprocalRank { k, weights } => rank_scores(
+                    list.points.len(),
+                    *k as f32 - 1.0,
+                    weights.get(index).copied().unwrap_or(1.0),
+                ),
+                Fusion::DistributionBased => {
+                    let sign = if list.has_distances { -1.0 } else { 1.0 };
+                    scaled_scores(list.points.iter().map(|point| sign * point.score))
                 }
-                Fusion::DistributionBased => scaled_scores(&list),
             };
             for (point, score) in list.points.into_iter().zip(scores) {
                 match combined.entry(point.key.clone()) {
@@ -76,29 +82,6 @@ impl Fusion {
             }
         }
         combined.into_values().collect()
-    }
-}
-
-fn rank_scores(count: usize, k: u32, weight: f32) -> Vec<f32> {
-    let score = |rank: usize| match weight > 0.0 {
-        true => 1.0 / (rank as f32 / weight + k as f32 - 1.0),
-        false => 0.0,
-    };
-    (1..=count).map(score).collect()
-}
-
-fn scaled_scores(list: &RankedList) -> Vec<f32> {
-    let sign = if list.has_distances { -1.0 } else { 1.0 };
-    let scores: Vec<f64> = list.points.iter().map(|point| sign * f64::from(point.score)).collect();
-    let count = scores.len() as f64;
-    let mean = scores.iter().sum::<f64>() / count;
-    let variance = scores.iter().map(|score| (score - mean).powi(2)).sum::<f64>() / (count - 1.0);
-    // The variance of a single score is not a number.
-    if variance > 0.0 {
-        let deviation = variance.sqrt();
-        scores.iter().map(|score| ((score - mean) / (6.0 * deviation) + 0.5) as f32).collect()
-    } else {
-        vec![0.5; scores.len()]
     }
 }
 

@@ -84,13 +84,8 @@ pub(super) async fn answer(
     let grouping = Grouping { field, size };
     let groups = if stage.limit == 0 {
         Vec::new()
-    } else if let Scoring::Nearest(search) = &stage.scoring {
-        let request = with_selected_parts(stage.search_request(backend, search).await?, &selection)?;
-        let request = v1::SearchRequest { group_by: grouping.field, group_size: size, ..request };
-        let mut groups = backend.search(request).await?.groups;
-        let hits = groups.iter_mut().flat_map(|group| &mut group.hits);
-        hits.for_each(|hit| hit.score = search.field.convert_score(hit.score));
-        groups.into_iter().map(PointGroup::new).collect::<Result<_, Failure>>()?
+    } else if let Some(groups) = grouping.search_groups(backend, &stage, &selection).await? {
+        groups
     } else {
         grouping.group_points(backend, stage, &selection).await?
     };
@@ -153,7 +148,29 @@ impl WithLookup {
     }
 }
 
+/// Whether points with this value form a group. Clients reject groups of other values.
+fn is_group_value(value: &Value) -> bool {
+    matches!(value, Value::Int(_) | Value::Unsigned(_) | Value::Text(_))
+}
+
 impl Grouping {
+    /// Lets Flotilla's search form the groups. Returns `None` if the query is no such search, or if a group has an invalid value.
+    async fn search_groups(
+        &self,
+        backend: &Backend,
+        stage: &Stage<'_>,
+        selection: &Selection,
+    ) -> Result<Option<Vec<PointGroup<passed::Hit>>>, Failure> {
+        let Scoring::Nearest(search) = &stage.scoring else { return Ok(None) };
+        let request = with_selected_parts(stage.search_request(backend, search).await?, selection)?;
+        let request = v1::SearchRequest { group_by: self.field.clone(), group_size: self.size, ..request };
+        let mut groups = backend.search(request).await?.groups;
+        let hits = groups.iter_mut().flat_map(|group| &mut group.hits);
+        hits.for_each(|hit| hit.score = search.field.convert_score(hit.score));
+        let groups: Vec<_> = groups.into_iter().map(PointGroup::new).collect::<Result<_, Failure>>()?;
+        Ok(groups.iter().all(|group| is_group_value(&group.value)).then_some(groups))
+    }
+
     /// Forms groups of the best points of a query. Its limit is the number of groups.
     async fn group_points(
         &self,
@@ -214,7 +231,7 @@ impl GroupCollector {
 
     /// Adds a point to all of its groups.
     fn add(&mut self, point: &Candidate, values: BTreeMap<GroupKey, Value>) {
-        for (key, value) in values {
+        for (key, value) in values.into_iter().filter(|(_, value)| is_group_value(value)) {
             match self.positions.get(&key) {
                 Some(position) => {
                     let points = &mut self.groups[*position].points;

@@ -10,7 +10,7 @@ use super::vector_search::VectorSearch;
 use crate::answer::Answer;
 use crate::call::{NoShardKey, RestCall};
 use crate::failure::Failure;
-use crate::filter::FilterJson;
+use crate::filter::{FilterJson, has_vector, restricted};
 use crate::ids::ShownId;
 
 const SAMPLE_DEFAULT: usize = 10;
@@ -85,8 +85,8 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let using = request.using.unwrap_or_default();
     let search = VectorSearch::new(&collection, &using, None, None, None, None)?;
     let reader = RecordReader { backend: &call.backend, collection: &collection };
-    let scan = v1::ScanRequest { collection: collection.name.clone(), filter, ..Default::default() };
-    let sampled: Vec<Key> = reader.sample(scan, sample).await?.into_iter().map(|point| point.key).collect();
+    let filter = restricted(filter, has_vector(search.field.stored.to_owned()));
+    let sampled: Vec<Key> = reader.sample(filter, sample).await?.into_iter().map(|point| point.key).collect();
     let vectors = reader.vectors(search.field.stored, &sampled).await?;
     let (sample, vectors): (Vec<Key>, Vec<Vector>) = vectors.into_iter().unzip();
     let limit = limit.min(sample.len());

@@ -144,7 +144,7 @@ impl QueryRequest {
                 field.check_dimensions(&vector)?;
                 if field.is_left_out(&vector) {
                     // All points have the score 0 for a vector without direction. An empty sparse vector finds no points.
-                    let is_excluded = threshold.is_some_and(|threshold| threshold > 0.0);
+                    let is_excluded = threshold.is_some_and(|threshold| threshold >= 0.0);
                     limit = if is_excluded || matches!(vector, Vector::Sparse(_)) { 0 } else { limit };
                     Scoring::List(Box::new(scan_request(collection, filter, selection)?), 0.0)
                 } else {

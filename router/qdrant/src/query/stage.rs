@@ -21,7 +21,7 @@ use super::vector_search::VectorSearch;
 use super::with_selected_parts;
 use crate::backend::Backend;
 use crate::failure::Failure;
-use crate::filter::{all, any, keys, restricted};
+use crate::filter::{all, any, has_vector, keys, restricted};
 use crate::selection::Selection;
 use crate::target::TargetCollection;
 
@@ -101,7 +101,7 @@ impl Stage<'_> {
                     reader.scan(self.scan_request(backend, scan).await?, wanted, *score).await?
                 }
                 Scoring::Sample(scan) => {
-                    reader.sample(self.scan_request(backend, scan).await?, wanted).await?
+                    reader.sample(self.scan_request(backend, scan).await?.filter, wanted).await?
                 }
                 Scoring::Nearest(search) => {
                     let request = self.search_request(backend, search).await?;
@@ -111,7 +111,10 @@ impl Stage<'_> {
                     self.diverse_points(reader, search, *diversity, wanted).await?
                 }
                 Scoring::Examples(search, query) => {
-                    self.sorted(self.compared_points(reader, search, query, wanted).await?)
+                    let mut points = self.compared_points(reader, search, query, wanted).await?;
+                    // Only fusions and formulas keep points with exactly this score, as in Qdrant.
+                    points.retain(|point| Some(point.score) != self.threshold);
+                    self.sorted(points)
                 }
                 Scoring::Fusion(fusion) => self.sorted(fusion.combine(self.lists(backend).await?)),
                 Scoring::Formula(formula) => {
@@ -195,31 +198,40 @@ impl Stage<'_> {
             is_listed = points.is_some();
             request.filter = restricted(request.filter, filter);
         }
+        let with_vector = |request: &v1::SearchRequest| {
+            let filter = restricted(request.filter.clone(), has_vector(search.field.stored.to_owned()));
+            v1::ScanRequest { collection: request.collection.clone(), filter, ..Default::default() }
+        };
+        // A search in a sparse vector only finds the points that have an index in common with the query.
+        let is_sparse = spec.form == VectorForm::Sparse;
         if !is_listed {
             let sources = query.sources(spec, &examples);
-            let candidates = if sources.is_empty() {
-                if spec.form == VectorForm::Sparse {
-                    let reason = "a recommendation in a sparse vector needs positive examples";
-                    return Err(Failure::bad_input(reason));
-                }
-                // The index does not find distant points. All points are equally probable.
-                let (collection, filter) = (request.collection.clone(), request.filter.clone());
-                let scan = v1::ScanRequest { collection, filter, ..Default::default() };
-                vec![reader.scan(scan, LIMIT_MAX as usize, 0.0).await?]
-            } else {
-                let limit_max = LIMIT_MAX as usize / sources.len();
-                let limit = wanted.saturating_mul(CANDIDATES_PER_POINT).max(CANDIDATES_MIN);
-                let limit = if request.exact { limit_max } else { limit.min(limit_max) };
+            let limit_max = LIMIT_MAX as usize / (sources.len() + usize::from(is_sparse)).max(1);
+            let limit = wanted.saturating_mul(CANDIDATES_PER_POINT).max(CANDIDATES_MIN);
+            let limit = if request.exact || sources.is_empty() { limit_max } else { limit.min(limit_max) };
+            let mut candidates = Vec::new();
+            if !sources.is_empty() {
                 let limit = Some(u32::try_from(limit).unwrap_or(LIMIT_MAX));
-                search.run_each(backend, &v1::SearchRequest { limit, ..request.clone() }, &sources).await?
-            };
+                candidates = search
+                    .run_each(backend, &v1::SearchRequest { limit, ..request.clone() }, &sources)
+                    .await?;
+            }
+            // The index does not find distant points. All points are equally probable.
+            if sources.is_empty() || is_sparse {
+                candidates.push(reader.scan(with_vector(&request), limit, 0.0).await?);
+            }
             let candidates: BTreeSet<Key> =
                 candidates.into_iter().flatten().map(|candidate| candidate.key).collect();
             request.filter = restricted(request.filter, is_one_of(&candidates));
         }
         let request =
             v1::SearchRequest { limit: Some(LIMIT_MAX), exact: true, oversampling: None, ..request };
-        Ok(query.score(spec, search.run_each(backend, &request, &examples).await?))
+        let mut lists = search.run_each(backend, &request, &examples).await?;
+        if let Some(first) = lists.first_mut().filter(|_| is_sparse) {
+            // The results of the search follow, so they replace these scores.
+            first.splice(..0, reader.scan(with_vector(&request), LIMIT_MAX as usize, 0.0).await?);
+        }
+        Ok(query.score(spec, lists))
     }
 
     /// Returns the points of each prefetch, except those that only filter.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_proto::convert::{key_to_wire, vector_to_wire};
 use flotilla_proto::limits::EXAMPLES_MAX;
 use flotilla_proto::record::{Key, Vector};
-use flotilla_proto::schema::{Datatype, VectorForm};
+use flotilla_proto::schema::{Datatype, Distance, VectorForm};
 use flotilla_proto::v1;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
@@ -14,6 +14,7 @@ use serde::Deserialize;
 use super::SearchParams;
 use super::candidate::{Candidate, RecordReader};
 use super::input::Example;
+use super::similarity::normalize;
 use crate::backend::Backend;
 use crate::call::NoShardKey;
 use crate::failure::Failure;
@@ -62,14 +63,13 @@ impl<'a> VectorSearch<'a> {
         lookup: Option<LookupLocation>,
     ) -> Result<VectorSearch<'a>, Failure> {
         let field = collection.vector(using)?;
-        if field.has_idf {
-            return Err(Failure::unsupported("Searches in a sparse vector with the modifier `idf` are"));
-        }
         let mut request = v1::SearchRequest {
             collection: collection.name.clone(),
             vector_name: field.stored.to_owned(),
             filter,
-            score_threshold: score_threshold.map(|threshold| field.convert_score(threshold)),
+            // Qdrant leaves out points with exactly this score.
+            score_threshold: score_threshold
+                .map(|threshold| field.convert_score(threshold).next_up().min(f32::MAX)),
             ..Default::default()
         };
         params.unwrap_or_default().apply(field, &mut request)?;
@@ -102,7 +102,10 @@ impl<'a> VectorSearch<'a> {
             matches!(self.field.spec.form, VectorForm::Dense(datatype) if datatype != Datatype::Bit);
         // The router finds a point only by its stored key.
         let has_other_keys = positive.iter().chain(&negative).any(Example::has_several_keys);
-        if is_numeric && self.lookup.is_none() && !has_other_keys {
+        // The router scales all examples to unit length. In Qdrant, only those of points have it.
+        let has_lengths = self.field.spec.distance == Distance::Cosine
+            && positive.iter().chain(&negative).any(|example| matches!(example, Example::Vector(_)));
+        if is_numeric && self.lookup.is_none() && !has_other_keys && !has_lengths {
             let to_wire = |examples: Vec<Example>| -> Vec<v1::Example> {
                 examples.into_iter().map(Example::into_wire).collect()
             };
@@ -155,16 +158,10 @@ impl<'a> VectorSearch<'a> {
                 request.vector = Some(vector_to_wire(sparse_mean(&positive, &negative)));
             }
             (_, VectorForm::Dense(_)) => {
-                let to_wire = |vectors: Vec<Vector>| -> Vec<v1::Example> {
-                    vectors.into_iter().map(|vector| Example::Vector(vector).into_wire()).collect()
-                };
-                let (positive, negative) = (to_wire(positive), to_wire(negative));
-                request.recommend = Some(v1::Recommend { positive, negative, ..Default::default() });
+                request.vector = Some(vector_to_wire(dense_mean(&positive, &negative)))
             }
             (_, VectorForm::Multi(_)) => {
-                return Err(Failure::bad_input(
-                    "the strategy `average_vector` does not support multivectors: use `best_score` or `sum_scores`",
-                ));
+                request.vector = Some(vector_to_wire(joined_members(&positive, &negative)))
             }
         }
         Ok(request)
@@ -195,8 +192,9 @@ impl<'a> VectorSearch<'a> {
     ) -> Result<Vec<Vector>, Failure> {
         let points: BTreeSet<Key> = examples.iter().flat_map(Example::keys).cloned().collect();
         let points: Vec<Key> = points.into_iter().collect();
-        let found =
+        let mut found =
             if points.is_empty() { BTreeMap::new() } else { self.point_vectors(backend, &points).await? };
+        found.values_mut().for_each(|vector| normalize(self.field.spec.distance, vector));
         let vector = |example: &Example| match example {
             Example::Vector(vector) => Ok(vector.clone()),
             Example::Point(given) => given.keys().find_map(|key| found.get(key)).cloned().ok_or_else(|| {
@@ -269,9 +267,44 @@ fn sparse_mean(positive: &[Vector], negative: &[Vector]) -> Vector {
     Vector::Sparse(sums.into_iter().collect())
 }
 
+/// Like [`sparse_mean`], for dense vectors of the same dimensions.
+fn dense_mean(positive: &[Vector], negative: &[Vector]) -> Vector {
+    let weight = if negative.is_empty() { 1.0 } else { 2.0 };
+    let mut sums = vec![0.0; positive.first().map_or(0, Vector::value_count)];
+    for (vectors, weight) in [(positive, weight), (negative, -1.0)] {
+        for values in vectors.iter().filter_map(Vector::dense) {
+            sums.iter_mut()
+                .zip(values)
+                .for_each(|(sum, value)| *sum += value * weight / vectors.len() as f32);
+        }
+    }
+    sums.into()
+}
+
+/// Returns a multivector with the members of the positive vectors, and the negated members of the negative ones.
+fn joined_members(positive: &[Vector], negative: &[Vector]) -> Vector {
+    let mut joined = Vec::new();
+    for (vectors, sign) in [(positive, 1.0), (negative, -1.0)] {
+        for vector in vectors {
+            if let Vector::Multi(members) = vector {
+                joined.extend(members.iter().map(|member| member.iter().map(|value| sign * value).collect()));
+            }
+        }
+    }
+    Vector::Multi(joined)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dense_examples_are_averaged_and_multivectors_joined() {
+        let positive = [vec![10.0, 0.0].into(), vec![0.0, 1.0].into()];
+        assert_eq!(dense_mean(&positive, &[vec![1.0, 1.0].into()]), vec![9.0, 0.0].into());
+        let multi = |members: &[f32]| Vector::Multi(members.iter().map(|value| vec![*value]).collect());
+        assert_eq!(joined_members(&[multi(&[1.0, 2.0])], &[multi(&[3.0])]), multi(&[1.0, 2.0, -3.0]));
+    }
 
     #[test]
     fn sparse_examples_are_averaged() {

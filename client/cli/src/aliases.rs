@@ -1,0 +1,98 @@
+//! `flotilla aliases`: further names of collections.
+
+use clap::{Args, Subcommand};
+use flotilla_client::AliasChange;
+use serde_json::json;
+
+use crate::output::{self, OutputFormat};
+use crate::target::{self, Target};
+
+/// Arguments of `flotilla aliases`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  flotilla aliases set docs docs-v2
+  flotilla aliases list
+  flotilla aliases delete docs")]
+pub struct AliasesArgs {
+    #[command(subcommand)]
+    action: AliasesCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum AliasesCommand {
+    /// Lists all aliases with their collections
+    #[command(after_help = "Examples:\n  flotilla aliases list")]
+    List {
+        #[command(flatten)]
+        common: AliasOptions,
+    },
+    /// Creates an alias, or switches it to another collection atomically
+    #[command(after_help = "Examples:\n  flotilla aliases set docs docs-v2")]
+    Set {
+        /// Name of the alias
+        alias: String,
+        /// Name of the collection
+        collection: String,
+        #[command(flatten)]
+        common: AliasOptions,
+    },
+    /// Deletes an alias. Its collection remains
+    #[command(after_help = "Examples:\n  flotilla aliases delete docs")]
+    Delete {
+        /// Name of the alias
+        alias: String,
+        #[command(flatten)]
+        common: AliasOptions,
+    },
+}
+
+#[derive(Args, Debug)]
+struct AliasOptions {
+    #[command(flatten)]
+    target: Target,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    output: OutputFormat,
+}
+
+impl AliasesArgs {
+    /// Runs the command.
+    pub fn run(self) -> anyhow::Result<()> {
+        target::run(0, async {
+            match self.action {
+                AliasesCommand::List { common } => {
+                    let aliases = common.target.client().await?.list_aliases().await?;
+                    let lines: Vec<String> = aliases
+                        .iter()
+                        .map(|(alias, collection)| format!("{alias} -> {collection}"))
+                        .collect();
+                    let text = if lines.is_empty() { "no aliases".to_owned() } else { lines.join("\n") };
+                    output::print(common.output, &text, &json!(aliases))
+                }
+                AliasesCommand::Set { alias, collection, common } => {
+                    let (text, json) = (format!("{alias} -> {collection}"), json!({&alias: &collection}));
+                    common
+                        .target
+                        .client()
+                        .await?
+                        .update_aliases([AliasChange::Set { alias, collection }])
+                        .await?;
+                    output::print(common.output, &text, &json)
+                }
+                AliasesCommand::Delete { alias, common } => {
+                    let client = common.target.client().await?;
+                    anyhow::ensure!(
+                        client.list_aliases().await?.contains_key(&alias),
+                        "alias `{alias}` does not exist"
+                    );
+                    client.update_aliases([AliasChange::Remove { alias: alias.clone() }]).await?;
+                    output::print(
+                        common.output,
+                        &format!("deleted alias `{alias}`"),
+                        &json!({"deleted": alias}),
+                    )
+                }
+            }
+        })
+    }
+}

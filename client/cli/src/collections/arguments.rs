@@ -1,0 +1,75 @@
+//! Parses the definitions of vectors and fields on the command line.
+
+use super::*;
+
+pub(super) fn parse_ef_search(word: &str) -> Result<(String, u32), String> {
+    let (name, ef) = word.rsplit_once(':').ok_or("expected VECTOR:N")?;
+    Ok((name.to_owned(), ef.parse().map_err(|_| format!("`{ef}` is not an integer"))?))
+}
+
+pub(super) fn parse_vector(word: &str) -> Result<(String, VectorSpec), String> {
+    let parts: Vec<&str> = word.split(':').collect();
+    let (name, dims) = match parts.as_slice() {
+        [name, dims, ..] if parts.len() <= 4 => (*name, *dims),
+        _ => return Err("expected NAME:DIMS[:DISTANCE[:INDEX]], such as default:384".to_owned()),
+    };
+    let (dims, form) = parse_vector_form(dims)?;
+    let distance = match parts.get(2) {
+        None => form.distance(),
+        Some(word) => parse_option::<DistanceArg>("distance", word)?.into(),
+    };
+    let index = match (parts.get(3), form) {
+        (Some(word), _) => index_kind(word).map_err(|error| error.to_string())?,
+        (None, VectorForm::Dense(_)) => IndexKind::SERVER_DEFAULT,
+        (None, _) => IndexKind::Flat,
+    };
+    Ok((name.to_owned(), VectorSpec { dims, distance, index, form }))
+}
+
+/// Parses the size of a vector: dimensions, datatype and kind.
+fn parse_vector_form(word: &str) -> Result<(u32, VectorForm), String> {
+    if word == VectorForm::Sparse.name() {
+        return Ok((0, VectorForm::Sparse));
+    }
+    let (word, is_multi) = word.strip_suffix("/multi").map_or((word, false), |word| (word, true));
+    let (dims, datatype) = word.split_once('/').unwrap_or((word, Datatype::F32.name()));
+    let datatype = parse_option::<DatatypeArg>("datatype", datatype)?.into();
+    let dims = dims
+        .parse()
+        .map_err(|_| format!("the number of dimensions must be a positive integer, got `{dims}`"))?;
+    Ok((dims, if is_multi { VectorForm::Multi(datatype) } else { VectorForm::Dense(datatype) }))
+}
+
+/// Parses a word with the names of an option of `flotilla import`.
+fn parse_option<T: ValueEnum>(kind: &str, word: &str) -> Result<T, String> {
+    T::from_str(word, false).map_err(|_| {
+        let names = T::value_variants().iter().filter_map(T::to_possible_value);
+        let names: Vec<String> = names.map(|value| value.get_name().to_owned()).collect();
+        format!("unknown {kind} `{word}`; use {}", names.join(", "))
+    })
+}
+
+pub(super) fn parse_field(word: &str) -> Result<(String, FieldType), String> {
+    let (_, last) = word.rsplit_once(':').ok_or("expected PATH:TYPE")?;
+    // A type contains at most one colon, but a path may contain several.
+    let parse = |(colon, _): (usize, &str)| {
+        let (path, kind) = (word.get(..colon)?, word.get(colon + 1..)?);
+        Some((path, FieldType::from_name(kind)?))
+    };
+    let (path, kind) = word.rmatch_indices(':').take(2).find_map(parse).ok_or_else(|| {
+        let names: Vec<&str> =
+            FieldType::all().map(FieldType::name).filter(|name| !name.contains('/')).collect();
+        format!(
+            "unknown field type `{last}`; use {}; text types accept the option /ignore_accents",
+            names.join(", ")
+        )
+    })?;
+    Ok((field_arg::parse(path)?, kind))
+}
+
+pub(super) fn parse_delimiter(word: &str) -> Result<u8, String> {
+    match word.as_bytes() {
+        [byte] if byte.is_ascii() && !byte.is_ascii_control() => Ok(*byte),
+        _ => Err("expected one ASCII character".to_owned()),
+    }
+}

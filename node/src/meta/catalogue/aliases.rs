@@ -1,0 +1,40 @@
+//! Aliases: further names of collections. Routers resolve them when a call starts, so a change does not affect the partitions.
+
+use std::collections::BTreeMap;
+
+use flotilla_proto::limits::ALIASES_MAX;
+use flotilla_proto::placement::AliasChange;
+
+use super::{Catalogue, ChangeError, Outcome};
+
+impl Catalogue {
+    pub(super) fn update_aliases(&mut self, changes: Vec<AliasChange>) -> Result<Outcome, ChangeError> {
+        let mut aliases = self.map.aliases.clone();
+        for change in changes {
+            let (alias, collection) = match change {
+                AliasChange::Set { alias, collection } => (alias, collection),
+                AliasChange::Rename { alias, to } => {
+                    (to, aliases.remove(&alias).ok_or(ChangeError::NoAlias(alias))?)
+                }
+                AliasChange::Remove { alias } => {
+                    aliases.remove(&alias);
+                    continue;
+                }
+            };
+            self.position(&collection)?;
+            if self.map.collection(&alias).is_some() {
+                return Err(ChangeError::Exists(alias));
+            }
+            aliases.insert(alias, collection);
+        }
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        aliases.values().for_each(|collection| *counts.entry(collection).or_default() += 1);
+        if let Some((name, count)) = counts.into_iter().find(|(_, count)| *count > ALIASES_MAX) {
+            let reason =
+                format!("collection `{name}` would have {count} aliases, the limit is {ALIASES_MAX}");
+            return Err(ChangeError::Invalid("changes".to_owned(), reason));
+        }
+        self.map.aliases = aliases;
+        Ok(Outcome::Epoch(self.next_epoch()))
+    }
+}

@@ -1,0 +1,78 @@
+//! Changes of collections and of aliases.
+
+use super::collection::{fields_from_wire, fields_to_wire, vector_from_wire, vector_to_wire};
+use crate::api_error::Violation;
+use crate::limits::BATCH_MAX;
+use crate::placement::AliasChange;
+use crate::schema::{CollectionChange, check_max};
+use crate::tenant::check_collection;
+use crate::v1;
+use crate::v1::alias_change::Action;
+
+/// Converts the change of a collection.
+pub fn collection_change_from_wire(
+    request: v1::UpdateCollectionRequest,
+) -> Result<CollectionChange, Violation> {
+    let (mut idf, mut add_vectors) = (request.idf, std::collections::BTreeMap::new());
+    for (name, params) in request.add_vectors {
+        idf.extend(params.idf.then(|| (name.clone(), true)));
+        add_vectors.insert(name.clone(), vector_from_wire(&name, params)?);
+    }
+    Ok(CollectionChange {
+        add_fields: fields_from_wire("add_fields", request.add_fields, "languages", request.languages)?,
+        is_lenient: request.lenient,
+        drop_fields: request.drop_fields,
+        add_vectors,
+        drop_vectors: request.drop_vectors,
+        idf,
+        ef_search: request.ef_search,
+    })
+}
+
+/// Converts the change of the collection `name` to a message.
+pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::UpdateCollectionRequest {
+    let (add_fields, languages) = fields_to_wire(&change.add_fields);
+    let add_vectors =
+        change.add_vectors.iter().map(|(name, spec)| (name.clone(), vector_to_wire(spec, false)));
+    v1::UpdateCollectionRequest {
+        name: name.to_owned(),
+        add_fields,
+        languages,
+        lenient: change.is_lenient,
+        drop_fields: change.drop_fields.clone(),
+        add_vectors: add_vectors.collect(),
+        drop_vectors: change.drop_vectors.clone(),
+        idf: change.idf.clone(),
+        ef_search: change.ef_search.clone(),
+    }
+}
+
+/// Converts changes of aliases, and checks the new names.
+pub fn alias_changes_from_wire(changes: Vec<v1::AliasChange>) -> Result<Vec<AliasChange>, Violation> {
+    check_max("changes", "changes", BATCH_MAX, changes.len())?;
+    let convert = |(n, v1::AliasChange { alias, action }): (usize, v1::AliasChange)| match action {
+        Some(Action::Collection(collection)) => {
+            check_collection(&format!("changes[{n}].alias"), &alias)?;
+            Ok(AliasChange::Set { alias, collection })
+        }
+        Some(Action::RenameTo(to)) => {
+            check_collection(&format!("changes[{n}].rename_to"), &to)?;
+            Ok(AliasChange::Rename { alias, to })
+        }
+        Some(Action::Remove(true)) => Ok(AliasChange::Remove { alias }),
+        Some(Action::Remove(false)) | None => {
+            Err(Violation::new(format!("changes[{n}]"), "has no action: set collection, remove or rename_to"))
+        }
+    };
+    changes.into_iter().enumerate().map(convert).collect()
+}
+
+/// Converts the change of an alias to a message.
+pub fn alias_change_to_wire(change: AliasChange) -> v1::AliasChange {
+    let (alias, action) = match change {
+        AliasChange::Set { alias, collection } => (alias, Action::Collection(collection)),
+        AliasChange::Rename { alias, to } => (alias, Action::RenameTo(to)),
+        AliasChange::Remove { alias } => (alias, Action::Remove(true)),
+    };
+    v1::AliasChange { alias, action: Some(action) }
+}

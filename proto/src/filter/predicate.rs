@@ -1,0 +1,158 @@
+//! Tests of the values of a field.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use super::glob::Glob;
+use crate::fulltext::{self, Analyzer, PhrasePositions, count_phrases};
+use crate::geo::{Region, visit_points};
+use crate::limits::TEXT_WORDS_MAX;
+use crate::record::{Payload, Value, visit_values};
+use crate::scalar::{GroupKey, Scalar};
+use crate::schema::{FieldType, uuid_of, uuid_text};
+
+/// A test for the values of a field, with the declared type of the field.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FieldCondition {
+    /// The path as given in the request.
+    pub field: String,
+    /// The steps of the path.
+    pub path: Vec<String>,
+    /// The declared type; `None`: undeclared.
+    pub kind: Option<FieldType>,
+    /// The test for values at the path.
+    pub test: Predicate,
+}
+
+/// A test for a single value.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Predicate {
+    /// The value equals one of these.
+    In(Vec<Scalar>),
+    /// The value lies within the bounds. Each bound has a flag that includes the bound itself.
+    Range {
+        /// The lower bound.
+        from: Option<(Scalar, bool)>,
+        /// The upper bound.
+        to: Option<(Scalar, bool)>,
+    },
+    /// The value is a text that starts with this prefix.
+    Prefix(String),
+    /// The value is a text that matches the pattern.
+    Glob(Glob),
+    /// The value is a text that contains these words.
+    Match {
+        /// The words: sorted, distinct, at most 64.
+        words: Vec<String>,
+        /// One of the words is sufficient.
+        any: bool,
+    },
+    /// The value is a text that contains these words as a phrase. At most 64.
+    Phrase(Vec<String>),
+    /// Any value passes.
+    Exists,
+    /// The value forms a group other than these: see [`crate::group`]. Only grouped searches use this test.
+    OtherGroup(BTreeSet<GroupKey>),
+    /// The value is a point in this region. [`FieldCondition::matches`] evaluates it, because a list can be one point.
+    Within(Region),
+    /// The value passes none of these tests.
+    NoneOf(Vec<Predicate>),
+}
+
+impl Predicate {
+    /// Returns whether `value`, of a field declared as `kind`, passes the test.
+    pub fn matches(&self, value: &Value, kind: Option<FieldType>) -> bool {
+        match self {
+            Predicate::Exists => true,
+            Predicate::NoneOf(tests) => !tests.iter().any(|test| test.matches(value, kind)),
+            Predicate::OtherGroup(groups) => {
+                GroupKey::of(value, kind).is_some_and(|key| !groups.contains(&key))
+            }
+            Predicate::Prefix(_) | Predicate::Glob(_) if kind == Some(FieldType::Uuid) => {
+                uuid_of(value).is_some_and(|id| self.matches_text(&uuid_text(id), kind))
+            }
+            Predicate::Prefix(_) | Predicate::Glob(_) | Predicate::Match { .. } | Predicate::Phrase(_) => {
+                matches!(value, Value::Text(text) if self.matches_text(text, kind))
+            }
+            Predicate::Within(_) => false,
+            Predicate::In(expected_values) => Scalar::of(value, kind).is_some_and(|actual| {
+                expected_values.iter().any(|expected| actual.compare(expected) == Some(Ordering::Equal))
+            }),
+            Predicate::Range { from, to } => Scalar::of(value, kind).is_some_and(|actual| {
+                let above = |(bound, inclusive): &(Scalar, bool)| match actual.compare(bound) {
+                    Some(Ordering::Greater) => true,
+                    Some(Ordering::Equal) => *inclusive,
+                    _ => false,
+                };
+                let below = |(bound, inclusive): &(Scalar, bool)| match actual.compare(bound) {
+                    Some(Ordering::Less) => true,
+                    Some(Ordering::Equal) => *inclusive,
+                    _ => false,
+                };
+                from.as_ref().is_none_or(above) && to.as_ref().is_none_or(below)
+            }),
+        }
+    }
+
+    /// Returns whether a text, of a field declared as `kind`, passes the test. Returns false for tests that also apply to other
+    /// types.
+    pub fn matches_text(&self, text: &str, kind: Option<FieldType>) -> bool {
+        let analyzer = analyzer_of(kind);
+        match self {
+            Predicate::Prefix(prefix) => text.starts_with(prefix.as_str()),
+            Predicate::Glob(glob) => glob.matches(text),
+            Predicate::Match { words, any } => has_words(text, analyzer, words, *any),
+            Predicate::Phrase(phrase) => {
+                let mut found = Vec::new();
+                PhrasePositions::default().for_each_word(text, analyzer, |position, word| match phrase_bits(
+                    phrase, word,
+                ) {
+                    0 => {}
+                    bits => found.push((position, bits)),
+                });
+                count_phrases(&found, phrase.len()) > 0
+            }
+            Predicate::In(_)
+            | Predicate::Range { .. }
+            | Predicate::Exists
+            | Predicate::NoneOf(_)
+            | Predicate::OtherGroup(_)
+            | Predicate::Within(_) => false,
+        }
+    }
+}
+
+/// Returns the positions of `word` in the phrase, as a bit set.
+fn phrase_bits(phrase: &[String], word: &str) -> u64 {
+    let matching = phrase.iter().take(TEXT_WORDS_MAX).enumerate().filter(|(_, other)| *other == word);
+    matching.map(|(position, _)| 1 << position).sum()
+}
+
+/// Returns whether the text contains all words, or any of them. `words` is sorted.
+fn has_words(text: &str, analyzer: Analyzer, words: &[String], any: bool) -> bool {
+    let mut missing: BTreeSet<&str> = words.iter().map(String::as_str).collect();
+    let mut buffer = String::new();
+    for word in fulltext::words(text) {
+        analyzer.term_into(word.text, &mut buffer);
+        if missing.remove(buffer.as_str()) && (any || missing.is_empty()) {
+            return true;
+        }
+    }
+    false
+}
+
+impl FieldCondition {
+    /// Returns whether any value at the path passes the test.
+    pub fn matches(&self, payload: &Payload) -> bool {
+        if let Predicate::Within(region) = &self.test {
+            return visit_points(payload, &self.path, &mut |point| {
+                point.is_ok_and(|point| region.contains(point))
+            });
+        }
+        visit_values(payload, &self.path, &mut |value| self.test.matches(value, self.kind))
+    }
+}
+
+pub(super) fn analyzer_of(kind: Option<FieldType>) -> Analyzer {
+    kind.map(FieldType::analyzer).unwrap_or_default()
+}

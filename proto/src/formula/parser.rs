@@ -1,0 +1,295 @@
+//! The text form of formulas.
+//!
+//! ```text
+//! sum      = product { ( "+" | "-" ) product }
+//! product  = factor { ( "*" | "/" ) factor }
+//! factor   = "-" factor | operand [ "^" factor ]
+//! operand  = number | "(" sum ")" | "$score" [ "[" integer "]" ] | "$" name | path | function
+//! function = ( "abs" | "sqrt" | "exp" | "ln" | "log10" | "acosh" ) "(" sum ")"
+//!          | ( "min" | "max" ) "(" sum { "," sum } ")"
+//!          | "datetime" "(" ( path | "'" text "'" ) ")"
+//!          | "distance" "(" path "," number "," number ")"
+//!          | ( "lin_decay" | "exp_decay" | "gauss_decay" ) "(" sum "," sum "," number [ "," number ] ")"
+//! path     = ( letter | "_" ) { letter | digit | "_" | "." } | "`" { any character but "`" } "`"
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{DecayKind, Expression, FieldPath};
+use crate::api_error::Violation;
+use crate::filter::CompiledFilter;
+use crate::geo::Point;
+use crate::limits::{FORMULA_BYTES_MAX, NESTING_MAX};
+use crate::schema::check_max;
+
+const LOCATION: &str = "formula.expression";
+
+/// The result of [`parse`].
+#[derive(Debug)]
+pub struct ParsedFormula {
+    /// The formula.
+    pub expression: Expression,
+    /// Whether it reads fields or conditions.
+    pub needs_payload: bool,
+}
+
+/// Parses a formula over the scores of this number of searches. `$name` refers to one of `conditions`.
+///
+/// # Errors
+/// The text is too long or invalid; the description contains the position.
+pub fn parse(
+    text: &str,
+    searches: usize,
+    conditions: &BTreeMap<String, Arc<CompiledFilter>>,
+) -> Result<ParsedFormula, Violation> {
+    check_max(LOCATION, "bytes", FORMULA_BYTES_MAX, text.len())?;
+    let mut parser = FormulaParser { rest: text, searches, conditions, depth: 0, needs_payload: false };
+    let parsed = parser.sum().and_then(|expression| match parser.rest.trim_start() {
+        "" => Ok(expression),
+        _ => Err("expected an operator or the end".to_owned()),
+    });
+    let column = text.chars().count() - parser.rest.trim_start().chars().count() + 1;
+    let expression =
+        parsed.map_err(|reason| Violation::new(LOCATION, format!("character {column}: {reason}")))?;
+    Ok(ParsedFormula { expression, needs_payload: parser.needs_payload })
+}
+
+struct FormulaParser<'a> {
+    rest: &'a str,
+    searches: usize,
+    conditions: &'a BTreeMap<String, Arc<CompiledFilter>>,
+    depth: usize,
+    needs_payload: bool,
+}
+
+fn negated(operand: Expression) -> Expression {
+    Expression::Product(vec![Expression::Constant(-1.0), operand])
+}
+
+impl<'a> FormulaParser<'a> {
+    fn sum(&mut self) -> Result<Expression, String> {
+        let mut terms = vec![self.product()?];
+        while let Some(sign) = self.accept(&['+', '-']) {
+            terms.push(if sign == '+' { self.product()? } else { negated(self.product()?) });
+        }
+        Ok(if terms.len() == 1 { terms.remove(0) } else { Expression::Sum(terms) })
+    }
+
+    fn product(&mut self) -> Result<Expression, String> {
+        let mut factors = vec![self.factor()?];
+        while let Some(operator) = self.accept(&['*', '/']) {
+            let factor = self.factor()?;
+            let (dividend, by_zero) = (Box::new(Expression::Constant(1.0)), None);
+            factors.push(match operator {
+                '*' => factor,
+                _ => Expression::Quotient { dividend, divisor: Box::new(factor), by_zero },
+            });
+        }
+        Ok(if factors.len() == 1 { factors.remove(0) } else { Expression::Product(factors) })
+    }
+
+    fn factor(&mut self) -> Result<Expression, String> {
+        self.depth += 1;
+        if self.depth > NESTING_MAX {
+            return Err(format!("more than {NESTING_MAX} nested expressions"));
+        }
+        let mut factor =
+            if self.accept(&['-']).is_some() { negated(self.factor()?) } else { self.operand()? };
+        if self.accept(&['^']).is_some() {
+            factor = Expression::Power(Box::new(factor), Box::new(self.factor()?));
+        }
+        self.depth -= 1;
+        Ok(factor)
+    }
+
+    fn operand(&mut self) -> Result<Expression, String> {
+        if self.accept(&['(']).is_some() {
+            let inner = self.sum()?;
+            return self.require(')').map(|()| inner);
+        }
+        if self.accept(&['$']).is_some() {
+            return self.variable();
+        }
+        if self.rest.starts_with(|c: char| c.is_ascii_digit()) {
+            return self.number().map(Expression::Constant);
+        }
+        let name = self.path()?;
+        if self.accept(&['(']).is_none() {
+            return Ok(Expression::Number(self.field(name)));
+        }
+        let function = self.function(name)?;
+        self.require(')').map(|()| function)
+    }
+
+    fn variable(&mut self) -> Result<Expression, String> {
+        let name = self.take_while(|c| c.is_alphanumeric() || c == '_');
+        if name != "score" {
+            self.needs_payload = true;
+            let condition = self.conditions.get(name).cloned().map(Expression::Condition);
+            return condition.ok_or_else(|| format!("formula.conditions does not contain `{name}`"));
+        }
+        if self.accept(&['[']).is_none() {
+            return Ok(Expression::Score(0));
+        }
+        let index =
+            self.take_while(|c| c.is_ascii_digit()).parse().ok().filter(|index| *index < self.searches);
+        let index =
+            index.ok_or_else(|| format!("expected the index of a search, below {}", self.searches))?;
+        self.require(']').map(|()| Expression::Score(index))
+    }
+
+    /// Parses the arguments of a function.
+    fn function(&mut self, name: &str) -> Result<Expression, String> {
+        if let Some(function) = Expression::function(name) {
+            return self.sum().map(function);
+        }
+        let kind = match name {
+            "lin_decay" => DecayKind::Linear,
+            "exp_decay" => DecayKind::Exponential,
+            "gauss_decay" => DecayKind::Gaussian,
+            "min" => return self.list().map(Expression::Minimum),
+            "max" => return self.list().map(Expression::Maximum),
+            "datetime" if self.accept(&['\'']).is_some() => {
+                let text = self.take_while(|c| c != '\'');
+                self.require('\'')?;
+                return Expression::datetime(text).ok_or_else(|| format!("`{text}` is not a datetime"));
+            }
+            "datetime" => return self.path().map(|path| Expression::Datetime(self.field(path))),
+            "distance" => {
+                let path = self.path()?;
+                let origin = Point::new(self.next_number()?, self.next_number()?)?;
+                return Ok(Expression::Distance(origin, self.field(path)));
+            }
+            _ => return Err(format!("unknown function `{name}`")),
+        };
+        let x = self.sum()?;
+        self.require(',')?;
+        let (target, scale) = (self.sum()?, self.next_number()?);
+        let midpoint = if self.accept(&[',']).is_some() { self.number()? } else { 0.5 };
+        Expression::decay(kind, x, target, scale, midpoint)
+    }
+
+    fn list(&mut self) -> Result<Vec<Expression>, String> {
+        let mut operands = vec![self.sum()?];
+        while self.accept(&[',']).is_some() {
+            operands.push(self.sum()?);
+        }
+        Ok(operands)
+    }
+
+    fn field(&mut self, path: &str) -> FieldPath {
+        self.needs_payload = true;
+        FieldPath::new(path)
+    }
+
+    fn path(&mut self) -> Result<&'a str, String> {
+        let path = if self.accept(&['`']).is_some() {
+            let path = self.take_while(|c| c != '`');
+            self.require('`')?;
+            path
+        } else {
+            self.take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '.'))
+        };
+        if path.is_empty() {
+            Err("expected a number, a field, a variable or a function".to_owned())
+        } else {
+            Ok(path)
+        }
+    }
+
+    /// Parses a comma and a number.
+    fn next_number(&mut self) -> Result<f64, String> {
+        self.require(',')?;
+        self.number()
+    }
+
+    fn number(&mut self) -> Result<f64, String> {
+        let sign = if self.accept(&['-']).is_some() { -1.0 } else { 1.0 };
+        let mut previous = ' ';
+        let digits = self.take_while(|c| {
+            let is_in_exponent = std::mem::replace(&mut previous, c) == 'e' && matches!(c, '+' | '-');
+            c.is_ascii_digit() || matches!(c, '.' | 'e') || is_in_exponent
+        });
+        let number = digits.parse().ok().filter(|number: &f64| number.is_finite());
+        number.map(|number| sign * number).ok_or_else(|| "expected a number".to_owned())
+    }
+
+    fn take_while(&mut self, mut is_included: impl FnMut(char) -> bool) -> &'a str {
+        let (taken, rest) =
+            self.rest.split_at(self.rest.find(|c| !is_included(c)).unwrap_or(self.rest.len()));
+        self.rest = rest;
+        taken
+    }
+
+    /// Skips white space. Consumes and returns the next character if it is one of `symbols`.
+    fn accept(&mut self, symbols: &[char]) -> Option<char> {
+        self.rest = self.rest.trim_start();
+        let symbol = self.rest.chars().next()?;
+        self.rest = self.rest.strip_prefix(symbols)?;
+        Some(symbol)
+    }
+
+    fn require(&mut self, symbol: char) -> Result<(), String> {
+        self.accept(&[symbol]).map(drop).ok_or_else(|| format!("expected `{symbol}`"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::ScoredRecord;
+    use super::*;
+    use crate::filter::text;
+    use crate::record::{Record, Value};
+    use crate::schema::CollectionSpec;
+
+    fn value(formula: &str) -> Result<f64, String> {
+        let cheap =
+            CompiledFilter::new(&text::parse("price < 10").unwrap(), &CollectionSpec::default()).unwrap();
+        let parsed = parse(formula, 2, &[("cheap".to_owned(), Arc::new(cheap))].into())
+            .map_err(|error| error.description)?;
+        let place = Value::List(vec![13.0.into(), 52.0.into()]);
+        let record = Record::new(1).field("price", 4).field("at", "2026-01-02").field("my place", place);
+        let defaults = [("stars".to_owned(), 3.into())].into();
+        parsed.expression.value(&ScoredRecord { record: &record, scores: &[(0, 0.5)], defaults: &defaults })
+    }
+
+    #[test]
+    fn operators_and_functions_have_their_usual_meaning() {
+        for (formula, expected) in [
+            ("1 + 2 * 3 - 8 / 4 / 2", 6.0),
+            ("-2 ^ 2 + 2 ^ 3 ^ 2 + (1 - 3) * -1", 510.0),
+            ("$score + $score[1] + 1e-1*10", 1.5),
+            ("sqrt(price) + stars + 10 * $cheap", 15.0),
+            ("max(1, min(price, 9), 2)", 4.0),
+            ("exp_decay(datetime(at), datetime('2026-01-04'), 86400)", 0.25),
+            ("lin_decay(price, 0, 4, 0.75) + gauss_decay(distance(`my place`, 52, 13), 0, 1)", 1.75),
+        ] {
+            assert_eq!(value(formula), Ok(expected), "{formula}");
+        }
+    }
+
+    #[test]
+    fn errors_contain_the_position() {
+        for (formula, expected) in [
+            ("1 +", "character 4: expected a number, a field, a variable or a function"),
+            ("price 2", "character 7: expected an operator or the end"),
+            ("$score[2]", "character 9: expected the index of a search, below 2"),
+            ("$other", "character 7: formula.conditions does not contain `other`"),
+            ("sin(1)", "character 5: unknown function `sin`"),
+            ("1 / (price - 4)", "`div` has no finite result"),
+        ] {
+            assert_eq!(value(formula), Err(expected.to_owned()), "{formula}");
+        }
+        assert!(value(&"(".repeat(4_000)).unwrap_err().contains("nested expressions"));
+    }
+
+    proptest! {
+        #[test]
+        fn parser_never_panics(text in "([-+*/^(),'`$\\[\\] .eé0-9]|score|max|datetime|distance|exp_decay|price){0,20}") {
+            let _ = value(&text);
+        }
+    }
+}

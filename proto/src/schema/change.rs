@@ -1,0 +1,240 @@
+//! Changes of an existing collection: its fields, its vectors and its search defaults.
+//!
+//! Log entries and segments identify a vector by an ordinal, which must never change its meaning. The initial vectors have the
+//! ordinals of their sorted names. Each added vector gets the next ordinal, and a dropped vector keeps its own ([`VectorSlot`]).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{CollectionSpec, FieldType, VectorSpec};
+use crate::api_error::Violation;
+use crate::limits::VECTOR_SLOTS_MAX;
+
+/// Separates the name of an added vector from its ordinal, in its column name. Names cannot contain it.
+const ORDINAL_SEPARATOR: char = '#';
+
+/// A vector that a collection has or had.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VectorSlot {
+    /// The name in segments, unique among all slots: the name of an initial vector, or `name#ordinal`.
+    pub column: String,
+    /// The description at the time when the slot was created.
+    pub spec: VectorSpec,
+    /// Whether the vector was dropped. Segments then omit its values.
+    pub is_dropped: bool,
+}
+
+impl VectorSlot {
+    /// Returns the name of the vector with this column name.
+    pub fn vector_name(column: &str) -> &str {
+        column.split_once(ORDINAL_SEPARATOR).map_or(column, |(name, _)| name)
+    }
+
+    fn stores(&self, name: &str) -> bool {
+        !self.is_dropped && VectorSlot::vector_name(&self.column) == name
+    }
+}
+
+/// A change of a collection. Removals apply first. All other settings remain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectionChange {
+    /// Fields to declare, by dotted path.
+    pub add_fields: BTreeMap<String, FieldType>,
+    /// Whether the new fields accept values of any type.
+    pub is_lenient: bool,
+    /// Declarations to remove. The values remain in the records.
+    pub drop_fields: Vec<String>,
+    /// New vectors, by name.
+    pub add_vectors: BTreeMap<String, VectorSpec>,
+    /// Vectors to remove from all records.
+    pub drop_vectors: Vec<String>,
+    /// Whether searches use inverse document frequencies, by the name of a sparse vector.
+    pub idf: BTreeMap<String, bool>,
+    /// New default `ef` of searches, by vector name.
+    pub ef_search: BTreeMap<String, u32>,
+}
+
+impl CollectionSpec {
+    /// Returns the slots by ordinal.
+    pub fn stored_vectors(&self) -> Vec<VectorSlot> {
+        if !self.vector_slots.is_empty() {
+            return self.vector_slots.clone();
+        }
+        let slot = |(name, spec): (&String, &VectorSpec)| VectorSlot {
+            column: name.clone(),
+            spec: *spec,
+            is_dropped: false,
+        };
+        self.vectors.iter().map(slot).collect()
+    }
+
+    /// Returns the slots that the collection had when it was created.
+    pub fn initial_vectors(&self) -> Vec<VectorSlot> {
+        let initial =
+            self.stored_vectors().into_iter().filter(|slot| !slot.column.contains(ORDINAL_SEPARATOR));
+        initial.map(|slot| VectorSlot { is_dropped: false, ..slot }).collect()
+    }
+
+    /// Returns the ordinal of the vector with this name, or `None` if it does not exist.
+    pub fn vector_ordinal(&self, name: &str) -> Option<usize> {
+        match self.vector_slots.is_empty() {
+            true => self.vectors.keys().position(|other| other == name),
+            false => self.vector_slots.iter().position(|slot| slot.stores(name)),
+        }
+    }
+
+    /// Returns the name that segments use for the vector with this name.
+    pub fn column_name<'a>(&'a self, name: &'a str) -> &'a str {
+        self.vector_slots.iter().find(|slot| slot.stores(name)).map_or(name, |slot| &slot.column)
+    }
+
+    /// Returns the description after a change.
+    ///
+    /// # Errors
+    /// The change refers to a missing field or vector, contradicts an existing one, or exceeds a limit.
+    pub fn changed(&self, change: CollectionChange) -> Result<CollectionSpec, Violation> {
+        let mut spec = self.clone();
+        spec.change_fields(&change)?;
+        spec.change_vectors(&change)?;
+        for (vector, ef) in change.ef_search {
+            let Some(hnsw) = spec.vectors.get_mut(&vector).and_then(|vector| vector.index.hnsw_mut()) else {
+                let reason =
+                    format!("collection `{}` has no vector of this name with an HNSW index", self.name);
+                return Err(Violation::new(format!("ef_search[{vector}]"), reason));
+            };
+            hnsw.ef_search = ef;
+        }
+        for (vector, has_idf) in change.idf {
+            if !spec.vectors.contains_key(&vector) {
+                return Err(self.missing_vector(format!("idf[{vector}]")));
+            }
+            if has_idf {
+                spec.idf_vectors.insert(vector)
+            } else {
+                spec.idf_vectors.remove(&vector)
+            };
+        }
+        spec.check()?;
+        Ok(spec)
+    }
+
+    fn missing_vector(&self, location: String) -> Violation {
+        Violation::new(location, format!("collection `{}` has no vector of this name", self.name))
+    }
+
+    fn change_fields(&mut self, change: &CollectionChange) -> Result<(), Violation> {
+        for path in &change.drop_fields {
+            if self.fields.remove(path).is_none() {
+                let reason = format!("collection `{}` declares no field of this name", self.name);
+                return Err(Violation::new(format!("drop_fields[{path}]"), reason));
+            }
+            self.lenient_fields.remove(path);
+        }
+        for (path, kind) in &change.add_fields {
+            match self.fields.insert(path.clone(), *kind) {
+                Some(declared) if declared != *kind => {
+                    let (declared, kind) = (declared.name(), kind.name());
+                    let reason = format!(
+                        "is declared as {declared} and cannot become {kind}; drop the field in the same request"
+                    );
+                    return Err(Violation::new(format!("add_fields[{path}]"), reason));
+                }
+                _ if change.is_lenient => drop(self.lenient_fields.insert(path.clone())),
+                _ => drop(self.lenient_fields.remove(path)),
+            }
+        }
+        Ok(())
+    }
+
+    fn change_vectors(&mut self, change: &CollectionChange) -> Result<(), Violation> {
+        if change.drop_vectors.is_empty() && change.add_vectors.is_empty() {
+            return Ok(());
+        }
+        let mut slots = self.stored_vectors();
+        for name in &change.drop_vectors {
+            let slot = slots.iter_mut().find(|slot| slot.stores(name));
+            slot.ok_or_else(|| self.missing_vector(format!("drop_vectors[{name}]")))?.is_dropped = true;
+            self.vectors.remove(name);
+            self.idf_vectors.remove(name);
+        }
+        for (name, spec) in &change.add_vectors {
+            let invalid = |reason: String| Err(Violation::new(format!("add_vectors[{name}]"), reason));
+            if self.vectors.insert(name.clone(), *spec).is_some() {
+                return invalid(format!(
+                    "a vector of this name already exists in collection `{}`",
+                    self.name
+                ));
+            }
+            if slots.len() >= VECTOR_SLOTS_MAX {
+                return invalid(format!(
+                    "a collection can have {VECTOR_SLOTS_MAX} vectors, including the dropped ones"
+                ));
+            }
+            let column = format!("{name}{ORDINAL_SEPARATOR}{}", slots.len());
+            slots.push(VectorSlot { column, spec: *spec, is_dropped: false });
+        }
+        self.vector_slots = slots;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Distance, IndexKind};
+    use super::*;
+
+    fn vectors<const N: usize>(names: [&str; N]) -> BTreeMap<String, VectorSpec> {
+        names.map(|name| (name.to_owned(), VectorSpec::new(2, Distance::Dot, IndexKind::Flat))).into()
+    }
+
+    fn spec() -> CollectionSpec {
+        CollectionSpec { name: "c".into(), partitions: 1, vectors: vectors(["m", "z"]), ..Default::default() }
+    }
+
+    #[test]
+    fn vectors_keep_their_ordinals() {
+        let change = CollectionChange {
+            add_vectors: vectors(["a", "m"]),
+            drop_vectors: vec!["m".into()],
+            ..Default::default()
+        };
+        let changed = spec().changed(change.clone()).unwrap();
+        assert_eq!(
+            ["a", "m", "z", "x"].map(|name| changed.vector_ordinal(name)),
+            [Some(2), Some(3), Some(1), None]
+        );
+        assert_eq!(["a", "m", "z"].map(|name| changed.column_name(name)), ["a#2", "m#3", "z"]);
+        assert_eq!(changed.initial_vectors(), spec().stored_vectors());
+        assert_eq!(changed.changed(change).unwrap_err().field, "add_vectors[a]");
+    }
+
+    #[test]
+    fn invalid_changes_name_their_part() {
+        let none = CollectionChange::default;
+        for (change, field) in [
+            (CollectionChange { drop_fields: vec!["f".into()], ..none() }, "drop_fields[f]"),
+            (CollectionChange { drop_vectors: vec!["x".into()], ..none() }, "drop_vectors[x]"),
+            (CollectionChange { add_vectors: vectors(["a#1"]), ..none() }, "spec.vectors"),
+            (CollectionChange { idf: [("m".into(), true)].into(), ..none() }, "spec.vectors[m].idf"),
+            (CollectionChange { idf: [("x".into(), false)].into(), ..none() }, "idf[x]"),
+        ] {
+            assert_eq!(spec().changed(change).unwrap_err().field, field);
+        }
+    }
+
+    #[test]
+    fn dropped_field_can_get_another_type() {
+        let add =
+            |kind| CollectionChange { add_fields: [("f".to_owned(), kind)].into(), ..Default::default() };
+        let lenient =
+            spec().changed(CollectionChange { is_lenient: true, ..add(FieldType::Integer) }).unwrap();
+        assert_eq!(lenient.checked_fields().count(), 0);
+        assert!(lenient.changed(add(FieldType::Text)).is_err());
+        assert_eq!(lenient.changed(add(FieldType::Integer)).unwrap().checked_fields().count(), 1);
+        let checked = lenient
+            .changed(CollectionChange { drop_fields: vec!["f".into()], ..add(FieldType::Text) })
+            .unwrap();
+        assert_eq!(checked.checked_fields().map(|(_, kind)| *kind).collect::<Vec<_>>(), [FieldType::Text]);
+    }
+}
