@@ -179,7 +179,6 @@ class RandomRequests(RandomData):
             stage = self.stage(self.choice(["rescore", "rrf", "dbsf", "formula"]), depth)
         else:
             stage = self.stage(self.choice(["nearest"] * 5 + ["best_score", "discover"] + ["none"] * (parent_kind == "rescore")))
-        # Difference: `should` in the filters of a query and of its prefetch.
         return {**stage, "limit": self.randint(2, 12), **self.members(0.25, filter=lambda: {"must": [self.filter(1)]})}
 
     def formula_condition(self):

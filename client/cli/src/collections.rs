@@ -285,7 +285,12 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
     let mut row = |name: &str, value: String| table.row([name.to_owned(), value]);
     row("collection", spec.name.clone());
     let partitions = spec.partitions;
-    row("partitions", format!("{partitions} (by default one per shard node; `flotilla grow` adds more)"));
+    row(
+        "partitions",
+        format!(
+            "{partitions} (by default one per shard node; `flotilla grow` adds more, as does a single node for large collections)"
+        ),
+    );
     row("replicas", format_replicas(replicas));
     row("slots", format_slots(&spec.strategy));
     row("undeclared fields", if spec.strict { "rejected" } else { "accepted" }.to_owned());

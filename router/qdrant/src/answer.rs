@@ -33,6 +33,8 @@ pub(crate) enum Answer {
     Text(&'static str),
     /// A JSON text that is the whole response.
     Document(&'static str),
+    /// The encoded points of a response to a gRPC call.
+    Encoded(Vec<u8>),
 }
 
 impl Answer {
@@ -85,6 +87,7 @@ impl Answer {
                 }
             }
             Answer::Document(json) => result = json.into(),
+            Answer::Encoded(_) => return Err(Failure::internal("the result is not in JSON")),
             Answer::Text(text) => result = serde_json::to_vec(text).map_err(Failure::internal)?,
         }
         Ok(result)
@@ -104,6 +107,7 @@ impl Answer {
                 let parts = parts.map(|part| part.map_err(|failure| std::io::Error::other(failure.text)));
                 ("application/json", Body::from_stream(parts))
             }
+            Answer::Encoded(points) => ("application/protobuf", Body::from(points)),
             Answer::Document(json) => ("application/json", Body::from(json)),
             Answer::Text(text) => ("text/plain; charset=utf-8", Body::from(text)),
         };

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_proto::passed;
 use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -12,6 +13,7 @@ use crate::backend::Backend;
 use crate::body::{BodyReader, parse_blocking, parse_in_place};
 use crate::body_value::BodyValue;
 use crate::failure::Failure;
+use crate::selection::Selection;
 use crate::target::TargetCollection;
 
 /// A call of an identified caller that may use the endpoint.
@@ -24,7 +26,12 @@ pub(crate) struct RestCall {
     /// In a mutex, because other threads must not share a body. Nothing waits for it.
     pub(crate) body: Mutex<CallBody>,
     pub(crate) reader: BodyReader,
+    /// For a gRPC call: encodes the hits of a simple search, which is faster than converting their JSON.
+    pub(crate) encode_hits: Option<HitsEncoder>,
 }
+
+/// Encodes the field `result` of a response with points.
+pub(crate) type HitsEncoder = fn(&[passed::Hit], &Selection) -> Result<Vec<u8>, Failure>;
 
 /// The body of a call.
 pub(crate) enum CallBody {

@@ -27,6 +27,7 @@ pub(crate) struct NewCollection {
     replication_factor: Option<u32>,
     hnsw_config: Option<HnswConfig>,
     quantization_config: Option<Value>,
+    strict_mode_config: Option<StrictMode>,
     metadata: Option<Value>,
 }
 
@@ -76,6 +77,11 @@ enum Modifier {
     Idf,
 }
 
+#[derive(Clone, Copy, Debug, Deserialize)]
+struct StrictMode {
+    enabled: Option<bool>,
+}
+
 /// The settings of a graph that Flotilla also has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 struct HnswConfig {
@@ -120,11 +126,12 @@ pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
     #[derive(Deserialize)]
     struct SettingsChange {
         sparse_vectors: Option<BTreeMap<String, SparseVectorConfig>>,
+        strict_mode_config: Option<StrictMode>,
         metadata: Option<Value>,
     }
     let collection = call.collection().await?;
-    let SettingsChange { sparse_vectors, metadata } = call.json().await?;
-    check_metadata(metadata.as_ref())?;
+    let SettingsChange { sparse_vectors, strict_mode_config, metadata } = call.json().await?;
+    check_supported(strict_mode_config, metadata.as_ref())?;
     let mut idf = BTreeMap::new();
     for (name, SparseVectorConfig { modifier }) in sparse_vectors.unwrap_or_default() {
         let stored = collection.vector(&name)?.stored.to_owned();
@@ -205,7 +212,11 @@ pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
     }
 }
 
-fn check_metadata(metadata: Option<&Value>) -> Result<(), Failure> {
+/// Rejects the settings of a collection that Flotilla does not have.
+fn check_supported(strict_mode: Option<StrictMode>, metadata: Option<&Value>) -> Result<(), Failure> {
+    if strict_mode.is_some_and(|mode| mode.enabled == Some(true)) {
+        return Err(Failure::unsupported("The strict mode of collections is"));
+    }
     match metadata {
         None | Some(Value::Null) => Ok(()),
         Some(Value::Object(members)) if members.is_empty() => Ok(()),
@@ -215,7 +226,7 @@ fn check_metadata(metadata: Option<&Value>) -> Result<(), Failure> {
 
 impl NewCollection {
     fn into_spec(self, name: String) -> Result<v1::CollectionSpec, Failure> {
-        check_metadata(self.metadata.as_ref())?;
+        check_supported(self.strict_mode_config, self.metadata.as_ref())?;
         if self.sharding_method.is_some_and(|method| method != "auto") {
             return Err(Failure::unsupported("Shard keys (`sharding_method`) are"));
         }
@@ -477,6 +488,7 @@ mod tests {
                 "hnsw_config.ef_construct",
             ),
             (json!({"vectors": vectors, "sharding_method": "custom"}), 501, "Shard keys"),
+            (json!({"vectors": vectors, "strict_mode_config": {"enabled": true}}), 501, "strict mode"),
             (json!({"vectors": vectors, "metadata": {"a": 1}}), 501, "metadata"),
             (json!({"vectors": vectors, "quantization_config": {"turbo": {}}}), 501, "quantization"),
             (json!({"vectors": {"a": vectors}, "sparse_vectors": {"a": {}}}), 400, "two vectors"),

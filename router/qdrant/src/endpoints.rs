@@ -135,6 +135,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("* /snapshots*", "Snapshots are"),
     ("* /cluster*", "Changes of the cluster through this API are"),
     ("* /telemetry", "Telemetry in Qdrant's format is"),
+    ("* /collections/{name}/optimizations", "Reports of optimizations are"),
     ("* /issues", "Reports of issues are"),
     ("* /quotas*", "Quotas are"),
 ];
@@ -197,6 +198,7 @@ impl RestServer {
             headers: head.headers,
             body: Mutex::new(CallBody::Json(body)),
             reader: self.reader.clone(),
+            encode_hits: None,
         };
         (endpoint.answer)(call).await
     }

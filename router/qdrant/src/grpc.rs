@@ -7,6 +7,7 @@ mod codec;
 mod collections;
 mod filter;
 mod health;
+mod hits;
 mod older_queries;
 mod queries;
 mod reads;
@@ -37,7 +38,7 @@ use tower::service_fn;
 use self::codec::EncodedCodec;
 use self::request::{EndpointRequest, RequestMessage};
 use self::response::ResponseMessage;
-use crate::answer::COVERAGE;
+use crate::answer::{Answer, COVERAGE};
 use crate::backend::{Identity, LastCoverage};
 use crate::body::parse_blocking;
 use crate::call::{CallBody, RestCall};
@@ -208,8 +209,14 @@ impl MethodCall {
             headers: HeaderMap::new(),
             body: Mutex::new(CallBody::Message(body, bytes)),
             reader: server.reader.clone(),
+            encode_hits: Some(hits::encode),
         };
-        let result = (endpoint.answer)(call).await?.into_result().await?;
+        let result = match (endpoint.answer)(call).await? {
+            Answer::Encoded(points) => {
+                return Ok(tonic::Response::new(hits::with_time(points, started.elapsed())));
+            }
+            answer => answer.into_result().await?,
+        };
         let bytes = result.len();
         let write = move || (method.write)(&result, started.elapsed().as_secs_f64());
         Ok(tonic::Response::new(parse_blocking(bytes, write).await?))

@@ -34,6 +34,7 @@ use self::stage::Stage;
 use self::vector_search::LookupLocation;
 use crate::answer::{Answer, ResultWriter};
 use crate::backend::Backend;
+use crate::body::parse_in_place;
 use crate::call::{NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, OneOrMany};
@@ -146,7 +147,7 @@ enum ResultForm {
 pub(crate) async fn query(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: QueryRequest = call.json().await?;
-    run(&call.backend, request.plan(&collection)?, ResultForm::Object).await?.answer().await
+    answer(&call, request.plan(&collection)?, ResultForm::Object).await
 }
 
 pub(crate) async fn query_batch(mut call: RestCall) -> Result<Answer, Failure> {
@@ -205,7 +206,7 @@ async fn older_query<T: DeserializeOwned + Into<QueryRequest>>(
 ) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: QueryRequest = call.json::<T>().await?.into();
-    run(&call.backend, request.plan(&collection)?, ResultForm::List).await?.answer().await
+    answer(&call, request.plan(&collection)?, ResultForm::List).await
 }
 
 async fn older_batch<T: DeserializeOwned + Into<QueryRequest>>(
@@ -305,6 +306,19 @@ impl QueryResult {
             QueryResult::Text(json) => writer.write(json.into()).await,
             QueryResult::List(points) => points.write(writer).await,
         }
+    }
+}
+
+/// Answers a call with one query.
+async fn answer(call: &RestCall, plan: QueryPlan<'_>, form: ResultForm) -> Result<Answer, Failure> {
+    match (plan, call.encode_hits) {
+        (QueryPlan::Search(request, field, selection), Some(encode)) => {
+            let mut hits = call.backend.search(*request).await?.hits;
+            hits.iter_mut().for_each(|hit| hit.score = field.convert_score(hit.score));
+            let bytes = hits.iter().map(|hit| hit.record.len()).sum();
+            parse_in_place(bytes, || encode(&hits, &selection)).map(Answer::Encoded)
+        }
+        (plan, _) => run(&call.backend, plan, form).await?.answer().await,
     }
 }
 
@@ -452,145 +466,4 @@ impl ResultForm {
 }
 
 #[cfg(test)]
-mod tests {
-    use flotilla_proto::schema::{Distance, IndexKind, VectorSpec};
-
-    use super::examples::Objective;
-    use super::fusion::Fusion;
-    use super::input::Example;
-    use super::*;
-
-    fn request(json: &str) -> QueryRequest {
-        serde_json::from_str(json).unwrap()
-    }
-
-    #[test]
-    fn all_forms_of_a_query_are_read() {
-        for json in [
-            r#"{"query": [1, 0], "using": ""}"#,
-            r#"{"query": {"nearest": [1.0, 0.0]}}"#,
-            r#"{"query": {"nearest": {"indices": [7], "values": [1]}}}"#,
-            r#"{"query": {"indices": [7], "values": [1]}}"#,
-        ] {
-            assert!(matches!(request(json).query, Some(QueryInput::Vector(_))), "{json}");
-        }
-        for json in [r#"{"query": 7}"#, r#"{"query": {"nearest": "file-17"}}"#] {
-            assert!(matches!(request(json).query, Some(QueryInput::Point(_))), "{json}");
-        }
-        assert!(matches!(request(r#"{"query": {"order_by": "n"}}"#).query, Some(QueryInput::OrderBy(_))));
-        let diverse = request(r#"{"query": {"nearest": 7, "mmr": {"diversity": 0.5}}}"#).query;
-        assert!(matches!(diverse, Some(QueryInput::Diverse(Example::Point(_), _))));
-        for (json, k, weights) in [
-            (r#"{"query": {"fusion": "rrf"}}"#, 2, &[][..]),
-            (r#"{"query": {"rrf": {}}}"#, 2, &[]),
-            (r#"{"query": {"rrf": {"k": 60, "weights": [1, 0.5]}}}"#, 60, &[1.0, 0.5]),
-        ] {
-            let expected = Fusion::ReciprocalRank { k, weights: weights.to_vec() };
-            assert!(
-                matches!(request(json).query, Some(QueryInput::Fusion(fusion)) if fusion == expected),
-                "{json}"
-            );
-        }
-        for (json, objective, examples) in [
-            (
-                r#"{"recommend": {"positive": [7], "strategy": "best_score"}}"#,
-                Objective::BestScore { positive: 1 },
-                1,
-            ),
-            (
-                r#"{"recommend": {"positive": [7], "negative": [[1, 0]], "strategy": "sum_scores"}}"#,
-                Objective::SumScores { positive: 1 },
-                2,
-            ),
-            (
-                r#"{"discover": {"target": 7, "context": [{"positive": 8, "negative": 9}]}}"#,
-                Objective::Discovery,
-                3,
-            ),
-            (r#"{"context": {"positive": "a", "negative": [1, 0]}}"#, Objective::Context, 2),
-        ] {
-            let query = request(&format!("{{\"query\": {json}}}")).query;
-            let Some(QueryInput::Examples(query)) = query else { panic!("{json}") };
-            assert_eq!((query.objective, query.examples.len()), (objective, examples), "{json}");
-        }
-        let mean = request(r#"{"query": {"recommend": {"positive": [7]}}}"#).query;
-        assert!(matches!(mean, Some(QueryInput::Mean { positive, .. }) if positive.len() == 1));
-        let boost = request(r#"{"query": {"formula": {"sum": ["$score", 1]}, "defaults": {"a": 1}}}"#).query;
-        assert!(matches!(boost, Some(QueryInput::Formula { defaults: Some(_), .. })));
-        assert!(matches!(request(r#"{"query": {"sample": "random"}}"#).query, Some(QueryInput::Sample)));
-        for kind in ["relevance_feedback", "text"] {
-            let query = request(&format!(r#"{{"query": {{"{kind}": {{"x": 1}}}}}}"#)).query;
-            assert!(
-                matches!(query, Some(QueryInput::Unsupported(feature)) if feature.contains(kind)),
-                "{kind}"
-            );
-        }
-        assert!(request("{}").query.is_none());
-        for json in [
-            r#"{"query": {}}"#,
-            r#"{"query": true}"#,
-            r#"{"query": {"indices": [1]}}"#,
-            r#"{"query": {"fusion": "sum"}}"#,
-            r#"{"query": {"nearest": {"order_by": "n"}}}"#,
-            r#"{"prefetch": [7]}"#,
-        ] {
-            assert!(serde_json::from_str::<QueryRequest>(json).is_err(), "{json}");
-        }
-    }
-
-    #[test]
-    fn prefetches_are_queries() {
-        let query =
-            request(r#"{"prefetch": {"prefetch": [{"limit": 3}, {"query": 7}], "limit": 2}, "limit": 1}"#);
-        let outer = &query.prefetch.unwrap().0[0];
-        let inner = &outer.prefetch.as_ref().unwrap().0;
-        assert_eq!((outer.limit, inner.len(), inner[0].limit), (Some(2), 2, Some(3)));
-    }
-
-    #[test]
-    fn results_have_the_requested_form() {
-        assert_eq!(ResultForm::Object.wrap(b"[1,2]".to_vec()), br#"{"points":[1,2]}"#);
-        assert_eq!(ResultForm::List.wrap(Vec::new()), b"[]");
-    }
-
-    #[test]
-    fn older_searches_become_queries() {
-        for (json, name) in [
-            (r#"{"vector": [1, 0], "limit": 3}"#, ""),
-            (r#"{"vector": {"name": "image", "vector": [1, 0]}, "limit": 3}"#, "image"),
-        ] {
-            let query = QueryRequest::from(serde_json::from_str::<SearchRequest>(json).unwrap());
-            assert_eq!((query.using.as_deref(), query.limit), (Some(name), Some(3)));
-        }
-        let recommend =
-            r#"{"positive": [7, [1, 0.5]], "limit": 3, "using": "image", "filter": {"must": []}}"#;
-        let query = QueryRequest::from(serde_json::from_str::<RecommendRequest>(recommend).unwrap());
-        assert!(matches!(query.query, Some(QueryInput::Mean { positive, .. }) if positive.len() == 2));
-        assert_eq!((query.using.as_deref(), query.limit), (Some("image"), Some(3)));
-        let discover = r#"{"context": [{"positive": 7, "negative": 8}], "limit": 3, "shard_key": null}"#;
-        let query = QueryRequest::from(serde_json::from_str::<DiscoverRequest>(discover).unwrap());
-        assert!(
-            matches!(query.query, Some(QueryInput::Examples(query)) if query.objective == Objective::Context)
-        );
-        let error = serde_json::from_str::<SearchRequest>(r#"{"vector": [1]}"#).unwrap_err().to_string();
-        assert!(error.contains("missing field `limit`"), "{error}");
-    }
-
-    #[test]
-    fn searches_are_split_by_count_and_hits() {
-        let spec = VectorSpec::new(2, Distance::Dot, IndexKind::Flat);
-        let search = |limit| {
-            let request = v1::SearchRequest { limit: Some(limit), ..Default::default() };
-            let field = VectorField { stored: "default", spec: &spec };
-            QueryPlan::Search(Box::new(request), field, Selection::new(None, None, false))
-        };
-        let sizes = |limits: &[u32]| -> Vec<usize> {
-            split_queries(limits.iter().map(|limit| search(*limit)).collect()).iter().map(Vec::len).collect()
-        };
-        assert_eq!(sizes(&[]), Vec::<usize>::new());
-        assert_eq!(sizes(&[5_000, 5_000, 1, 9_999, 2]), [2, 2, 1]);
-        assert_eq!(sizes(&[1; 1_001]), [1_000, 1]);
-        let mixed = vec![search(1), search(1), QueryPlan::Empty, QueryPlan::Empty, search(1)];
-        assert_eq!(split_queries(mixed).iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 1, 1]);
-    }
-}
+mod tests;

@@ -111,7 +111,17 @@ pub(crate) fn ordered_scan(
     let path = key
         .dotted()
         .ok_or_else(|| Failure::bad_input(format!("`order_by` does not support the path `{key}`")))?;
-    let has_datetimes = collection.fields.get(&path) == Some(&FieldType::Datetime);
+    let has_datetimes = match collection.fields.get(&path) {
+        None | Some(FieldType::Integer | FieldType::Float) => false,
+        Some(FieldType::Datetime) => true,
+        Some(kind) => {
+            let reason = format!(
+                "`order_by` needs numbers or datetimes, but the index of `{key}` has the type `{}`",
+                kind.name()
+            );
+            return Err(Failure::bad_input(reason));
+        }
+    };
     let in_range = |range| json!({"key": key.to_string(), "range": range});
     let (number, datetime) = (in_range(json!({})), in_range(json!({"gte": "0001-01-01T00:00:00Z"})));
     let mut conditions = vec![if has_datetimes { datetime } else { json!({"should": [number, datetime]}) }];

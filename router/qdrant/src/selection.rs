@@ -16,8 +16,9 @@ use crate::filter::OneOrMany;
 use crate::ids::ShownId;
 use crate::json_path::{JsonPath, keep_only};
 use crate::list_memory::read_elements;
+use crate::names::shown_vector;
 use crate::payload::ShownPayload;
-use crate::vectors::ShownVectors;
+use crate::vectors::{NamedVectors, ShownVectors};
 
 /// The requested part of the payload.
 #[derive(Clone, Debug, PartialEq)]
@@ -225,6 +226,21 @@ pub(crate) struct ShownPoint<'a> {
     /// Only in results of a query.
     pub(crate) score: Option<f32>,
     order_value: Option<OrderValue>,
+}
+
+impl ShownPoint<'_> {
+    /// Returns the record with only the requested parts. Its vectors have their names in Qdrant; `None`: they were not requested.
+    pub(crate) fn into_parts(mut self) -> (Record, Option<NamedVectors>) {
+        let is_selected = |name: &String| match &self.selection.vectors {
+            WithVectors::All(all) => *all,
+            WithVectors::Named(names) => names.contains(name),
+        };
+        let vectors = std::mem::take(&mut self.record.vectors)
+            .into_iter()
+            .map(|(stored, vector)| (shown_vector(&stored).into_owned(), vector));
+        let vectors = NamedVectors(vectors.filter(|(name, _)| is_selected(name)).collect());
+        (self.record, self.selection.needs_vectors().then_some(vectors))
+    }
 }
 
 /// A number by which points are sorted, or a datetime in microseconds since 1970.

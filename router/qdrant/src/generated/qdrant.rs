@@ -190,11 +190,18 @@ pub struct CreateCollection {
     pub sharding_method: ::core::option::Option<i32>,
     #[prost(message, optional, tag = "16")]
     pub sparse_vectors_config: ::core::option::Option<SparseVectorConfig>,
+    #[prost(message, optional, tag = "17")]
+    pub strict_mode_config: ::core::option::Option<StrictModeConfig>,
     #[prost(btree_map = "string, message", tag = "18")]
     pub metadata: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         Value,
     >,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StrictModeConfig {
+    #[prost(bool, optional, tag = "1")]
+    pub enabled: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollection {
@@ -204,6 +211,8 @@ pub struct UpdateCollection {
     pub timeout: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "8")]
     pub sparse_vectors_config: ::core::option::Option<SparseVectorConfig>,
+    #[prost(message, optional, tag = "9")]
+    pub strict_mode_config: ::core::option::Option<StrictModeConfig>,
     #[prost(btree_map = "string, message", tag = "10")]
     pub metadata: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,

@@ -24,8 +24,8 @@ use crate::messages::{
     GetCollectionInfoRequest, GetCollectionInfoResponse, HnswConfigDiff, ListAliasesRequest,
     ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest, ListCollectionsResponse,
     MultiVectorConfig, OptimizerStatus, OptimizersConfigDiff, PayloadIndexParams, PayloadSchemaInfo,
-    QuantizationConfig, SparseVectorConfig, SparseVectorParams, TokenizerType, UpdateCollection,
-    VectorParams, VectorParamsMap, VectorsConfig, WalConfigDiff,
+    QuantizationConfig, SparseVectorConfig, SparseVectorParams, StrictModeConfig, TokenizerType,
+    UpdateCollection, VectorParams, VectorParamsMap, VectorsConfig, WalConfigDiff,
 };
 
 /// The names of the enums' values, by number.
@@ -51,10 +51,15 @@ impl RequestMessage for CreateCollection {
             ("replication_factor", self.replication_factor.map(BodyValue::from)),
             ("hnsw_config", self.hnsw_config.map(hnsw_config)),
             ("quantization_config", self.quantization_config.map(quantization_config)),
+            ("strict_mode_config", self.strict_mode_config.map(strict_mode)),
             ("metadata", Some(payload(self.metadata))),
         ]);
         EndpointRequest::new(self.collection_name, self.timeout, body)
     }
+}
+
+fn strict_mode(config: StrictModeConfig) -> BodyValue {
+    BodyValue::member("enabled", config.enabled())
 }
 
 fn sparse_vectors(config: SparseVectorConfig) -> BodyValue {
@@ -96,6 +101,7 @@ impl RequestMessage for UpdateCollection {
     fn into_request(self) -> EndpointRequest {
         let body = BodyValue::object([
             ("sparse_vectors", self.sparse_vectors_config.map(sparse_vectors)),
+            ("strict_mode_config", self.strict_mode_config.map(strict_mode)),
             ("metadata", Some(payload(self.metadata))),
         ]);
         EndpointRequest::new(self.collection_name, self.timeout, body)

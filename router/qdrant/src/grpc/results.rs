@@ -100,7 +100,7 @@ fn value_message(value: Value) -> messages::Value {
 }
 
 /// Converts the vectors of a point. One without a name is alone, or has an empty name beside the others.
-fn vectors_message(NamedVectors(mut vectors): NamedVectors) -> VectorsOutput {
+pub(super) fn vectors_message(NamedVectors(mut vectors): NamedVectors) -> VectorsOutput {
     let unnamed = if vectors.len() == 1 { vectors.remove("") } else { None };
     let options = match unnamed {
         Some(vector) => VectorsOptions::Vector(vector_message(vector)),

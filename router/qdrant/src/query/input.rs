@@ -46,6 +46,21 @@ pub(super) enum QueryInput {
     Unsupported(&'static str),
 }
 
+impl QueryInput {
+    /// Returns the keys that the points in the query can have.
+    pub(super) fn example_keys(&self) -> Vec<&Key> {
+        match self {
+            QueryInput::Point(given) => given.keys().collect(),
+            QueryInput::Diverse(example, _) => example.keys().collect(),
+            QueryInput::Mean { positive, negative } => {
+                positive.iter().chain(negative).flat_map(Example::keys).collect()
+            }
+            QueryInput::Examples(query) => query.examples.iter().flat_map(Example::keys).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
 /// A vector, or the vector of a point.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Example {

@@ -1,5 +1,6 @@
 //! Converts a query to its parts, and checks it as far as possible without a search.
 
+use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::limits::LIMIT_MAX;
 use flotilla_proto::record::Vector;
 use flotilla_proto::v1;
@@ -11,7 +12,7 @@ use super::stage::{Scoring, Stage};
 use super::vector_search::VectorSearch;
 use super::{QueryPlan, QueryRequest, with_selected_parts};
 use crate::failure::Failure;
-use crate::filter::all;
+use crate::filter::{all, keys, not, restricted};
 use crate::list_memory::{ListMemory, take_memory};
 use crate::pages::ListOptions;
 use crate::scroll::{LIMIT_DEFAULT, ordered_scan, scan_request};
@@ -109,7 +110,17 @@ impl QueryRequest {
         let (mut limit, offset) = (self.limit.unwrap_or(LIMIT_DEFAULT), self.offset.unwrap_or(0));
         let own_filter = self.filter.unwrap_or_default().convert(collection)?;
         let filters: Vec<v1::Filter> = outer_filter.cloned().into_iter().chain(own_filter).collect();
-        let filter = if filters.is_empty() { None } else { Some(all(filters)) };
+        let mut filter = if filters.is_empty() { None } else { Some(all(filters)) };
+        // The points of the query must not take places in its prefetches.
+        if self.prefetch.is_some()
+            && !self.lookup_from.as_ref().is_some_and(|lookup| lookup.is_outside(collection))
+        {
+            let examples: Vec<v1::Key> =
+                self.query.iter().flat_map(QueryInput::example_keys).map(key_to_wire).collect();
+            if !examples.is_empty() {
+                filter = restricted(filter, not(keys(examples)));
+            }
+        }
         let mut prefetches = Vec::new();
         for prefetch in self.prefetch.map_or_else(Vec::new, |prefetches| prefetches.0) {
             // Each prefetch contains a copy of the filter.

@@ -52,6 +52,13 @@ struct ExampleMean {
     negative: Vec<Example>,
 }
 
+impl LookupLocation {
+    /// Whether the points belong to another collection. They can then have the same ids as points of the result.
+    pub(super) fn is_outside(&self, searched: &TargetCollection) -> bool {
+        collection_name(&self.collection).is_ok_and(|name| name != searched.name)
+    }
+}
+
 impl<'a> VectorSearch<'a> {
     /// Creates a search without a query vector.
     pub(super) fn new(
@@ -173,12 +180,10 @@ impl<'a> VectorSearch<'a> {
         examples: impl Iterator<Item = &'b Example>,
     ) -> v1::SearchRequest {
         let mut request = self.request.clone();
-        // Points of another collection can have the same ids.
-        let is_elsewhere = |lookup: &LookupLocation| {
-            collection_name(&lookup.collection).is_ok_and(|name| name != self.collection.name)
-        };
         let excluded: Vec<v1::Key> = examples.flat_map(Example::keys).map(key_to_wire).collect();
-        if !excluded.is_empty() && !self.lookup.as_ref().is_some_and(is_elsewhere) {
+        if !excluded.is_empty()
+            && !self.lookup.as_ref().is_some_and(|lookup| lookup.is_outside(self.collection))
+        {
             request.filter = restricted(request.filter, not(keys(excluded)));
         }
         request
