@@ -5,14 +5,45 @@ use std::time::Duration;
 
 use flotilla_proto::passed;
 use flotilla_proto::record::{Key, Payload, Value};
-use prost::Message as _;
+use prost::Message;
 
 use super::results::vectors_message;
 use crate::failure::Failure;
 use crate::messages::point_id::PointIdOptions;
 use crate::messages::value::Kind;
-use crate::messages::{self, ListValue, PointId, QueryResponse, ScoredPoint, Struct};
+use crate::messages::{self, ListValue, PointId, QueryResponse, Struct, VectorsOutput};
 use crate::selection::Selection;
+
+/// Has the encoding of [`QueryResponse`].
+#[derive(Message)]
+struct ListedResponse {
+    #[prost(message, repeated, tag = "1")]
+    result: Vec<ListedPoint>,
+}
+
+/// Has the encoding of [`messages::ScoredPoint`]. Its payload is a list, which costs less than a map.
+#[derive(Message)]
+struct ListedPoint {
+    #[prost(message, optional, tag = "1")]
+    id: Option<PointId>,
+    #[prost(message, repeated, tag = "2")]
+    payload: Vec<ListedField>,
+    #[prost(float, tag = "3")]
+    score: f32,
+    #[prost(uint64, tag = "5")]
+    version: u64,
+    #[prost(message, optional, tag = "6")]
+    vectors: Option<VectorsOutput>,
+}
+
+/// Has the encoding of an entry of a map.
+#[derive(Message)]
+struct ListedField {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(message, required, tag = "2")]
+    value: messages::Value,
+}
 
 /// Returns a response with the selected parts of the hits, but without the time.
 pub(super) fn encode(hits: &[passed::Hit], selection: &Selection) -> Result<Vec<u8>, Failure> {
@@ -22,17 +53,20 @@ pub(super) fn encode(hits: &[passed::Hit], selection: &Selection) -> Result<Vec<
             Key::Number(number) => PointIdOptions::Num(number),
             Key::Text(text) => PointIdOptions::Uuid(text),
         };
-        Ok(ScoredPoint {
+        Ok(ListedPoint {
             id: Some(PointId { point_id_options: Some(id) }),
-            payload: payload_fields(record.payload),
+            payload: record
+                .payload
+                .into_iter()
+                .map(|(name, value)| ListedField { name, value: payload_value(value) })
+                .collect(),
             score: hit.score,
             version: record.version,
             vectors: vectors.map(vectors_message),
-            order_value: None,
         })
     };
     let result = hits.iter().map(point).collect::<Result<_, Failure>>()?;
-    Ok(QueryResponse { result, time: 0.0 }.encode_to_vec())
+    Ok(ListedResponse { result }.encode_to_vec())
 }
 
 /// Adds the processing time to an encoded response. Protobuf merges messages that follow each other.
