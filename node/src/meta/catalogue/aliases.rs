@@ -34,6 +34,9 @@ impl Catalogue {
                 format!("collection `{name}` would have {count} aliases, the limit is {ALIASES_MAX}");
             return Err(ChangeError::Invalid("changes".to_owned(), reason));
         }
+        if aliases == self.map.aliases {
+            return Ok(Outcome::Epoch(self.map.epoch));
+        }
         self.map.aliases = aliases;
         Ok(Outcome::Epoch(self.next_epoch()))
     }
