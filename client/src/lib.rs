@@ -43,6 +43,7 @@
 pub mod filter;
 
 mod aggregate;
+mod backups;
 mod client;
 mod cluster;
 mod collections;

@@ -23,3 +23,4 @@ mod tests;
 pub use digests::{DIGEST_VIEW_AGE_MAX, Digests};
 pub use flotilla_raft::machine::{Machine, RejectedRecord, Rejection, Reply};
 pub use partition::{PartitionMachine, WorkerSignals};
+pub use persisted_state::restored_state;

@@ -11,6 +11,7 @@
 
 mod admit;
 mod aggregate;
+pub mod cuts;
 pub mod divergence;
 #[cfg(test)]
 mod fault_tests;
@@ -31,6 +32,7 @@ pub mod registry;
 mod replace;
 mod scan;
 mod search;
+pub mod staging;
 #[cfg(test)]
 mod test_node;
 mod unknown_fields;

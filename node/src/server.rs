@@ -29,6 +29,7 @@ use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer::peer_server::PeerServer;
 use flotilla_proto::peer::raft_server::RaftServer;
 use flotilla_proto::placement::{Node as Member, NodeKind, PlacementMap};
+use flotilla_proto::shard::backups_server::BackupsServer;
 use flotilla_proto::shard::meta_server::MetaServer;
 use flotilla_proto::shard::shard_server::ShardServer;
 use flotilla_proto::shard::writes_server::WritesServer;
@@ -69,7 +70,9 @@ use crate::partition::query_cache::{self, QueryCache};
 use crate::partition::recall::RecallSampling;
 use crate::partition::registry::Registry;
 use crate::resources::ResourceLimits;
-use crate::service::{MetaService, MovePlanner, PeerService, RaftService, ShardService, WriteStreamService};
+use crate::service::{
+    BackupService, MetaService, MovePlanner, PeerService, RaftService, ShardService, WriteStreamService,
+};
 use crate::{resources, worker};
 
 pub use crate::service::CollectionDefaults;
@@ -386,6 +389,7 @@ impl Node {
         );
         let meta = MetaServer::new(meta);
         let writes = WritesServer::new(WriteStreamService::new(self.shard(), self.meta.clone()));
+        let backups = BackupService::new(self.shard(), self.registry.clone(), self.meta.clone());
         Routes::new(
             shard.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
@@ -395,6 +399,7 @@ impl Node {
         .add_service(
             writes.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
+        .add_service(BackupsServer::new(backups).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Services for other nodes, without access control: wrap them with [`guarded`].
@@ -438,6 +443,11 @@ impl Node {
             .filter(|replica| replica.group().is_confirmed_leader())
             .map(|replica| replica.id());
         led.chain(self.meta.group().is_confirmed_leader().then_some(META_GROUP)).collect()
+    }
+
+    /// Whether this node leads the meta group.
+    pub fn leads_cluster(&self) -> bool {
+        self.meta.group().is_leader()
     }
 
     /// Number of hibernating replicas on this node.

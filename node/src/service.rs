@@ -1,6 +1,7 @@
 //! gRPC services of the node: they convert requests, check their target and epoch, and call the layer below.
 
 mod appends;
+mod backups;
 pub mod digests;
 pub mod former_process;
 mod fulltext;
@@ -25,6 +26,7 @@ use flotilla_proto::call_timeout;
 use futures::FutureExt as _;
 use tonic::{Request, Status};
 
+pub use self::backups::BackupService;
 pub use self::joining::JoiningPeerService;
 pub use self::meta::{CollectionDefaults, MetaService};
 pub use self::moves::MovePlanner;

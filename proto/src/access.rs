@@ -30,11 +30,13 @@ pub enum Right {
     Write,
     /// Change collections and the cluster, and run expensive checks.
     Admin,
+    /// Copy all data, and create collections from backups.
+    Backup,
     /// Internal calls between nodes.
     Peer,
 }
 
-use Right::{Admin, Monitor, Open, Peer, Read, Write};
+use Right::{Admin, Backup, Monitor, Open, Peer, Read, Write};
 
 /// Each method and the right that it requires, sorted by name.
 pub const RULES: &[(&str, Right)] = &[
@@ -51,6 +53,13 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.peer.v1.Raft/Send", Peer),
     ("flotilla.peer.v1.Raft/Transfer", Peer),
     ("flotilla.peer.v1.Raft/Vote", Peer),
+    ("flotilla.shard.v1.Backups/Commit", Backup),
+    ("flotilla.shard.v1.Backups/Confirm", Backup),
+    ("flotilla.shard.v1.Backups/Describe", Backup),
+    ("flotilla.shard.v1.Backups/Keep", Backup),
+    ("flotilla.shard.v1.Backups/Pin", Backup),
+    ("flotilla.shard.v1.Backups/Read", Backup),
+    ("flotilla.shard.v1.Backups/Stage", Backup),
     ("flotilla.shard.v1.Meta/Apply", Admin),
     ("flotilla.shard.v1.Meta/Control", Admin),
     ("flotilla.shard.v1.Meta/Create", Admin),
@@ -79,6 +88,12 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Shard/UnknownFields", Read),
     ("flotilla.shard.v1.Shard/Write", Write),
     ("flotilla.shard.v1.Writes/Apply", Write),
+    ("flotilla.v1.Backups/Commit", Backup),
+    ("flotilla.v1.Backups/Cut", Backup),
+    ("flotilla.v1.Backups/Describe", Backup),
+    ("flotilla.v1.Backups/Keep", Backup),
+    ("flotilla.v1.Backups/Read", Backup),
+    ("flotilla.v1.Backups/Stage", Backup),
     ("flotilla.v1.Cluster/Apply", Admin),
     ("flotilla.v1.Cluster/Control", Admin),
     ("flotilla.v1.Cluster/Describe", Read),
@@ -123,11 +138,11 @@ pub struct Rights(&'static [Right]);
 
 impl Rights {
     /// All rights that a data port grants.
-    pub const DATA: Rights = Rights(&[Monitor, Read, Write, Admin]);
+    pub const DATA: Rights = Rights(&[Monitor, Read, Write, Admin, Backup]);
     /// All rights that a peer port grants.
     pub const PEER: Rights = Rights(&[Peer]);
     /// The rights of nodes and routers among each other.
-    pub const CLUSTER: Rights = Rights(&[Monitor, Read, Write, Admin, Peer]);
+    pub const CLUSTER: Rights = Rights(&[Monitor, Read, Write, Admin, Backup, Peer]);
 
     /// Returns whether the set contains `right`. Always true for [`Right::Open`].
     pub fn include(self, right: Right) -> bool {

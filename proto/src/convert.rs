@@ -2,6 +2,7 @@
 //! messages. [`crate::schema`] and [`crate::filter`] perform the checks that depend on the collection.
 
 mod aggregate;
+mod backup;
 mod collection;
 mod collection_change;
 mod encoded;
@@ -18,6 +19,7 @@ mod search;
 mod tenant;
 
 pub use aggregate::{aggregate_response_to_wire, aggregations_from_wire};
+pub use backup::{columns_to_wire, schema_from_wire, schema_to_wire};
 pub use collection::{
     collection_from_wire, collection_to_wire, fields_from_wire, fields_to_wire, spec_from_wire, spec_to_wire,
 };

@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::copy_on_write::CopyOnWrite;
 use crate::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use crate::key_set::KeySet;
+use crate::limits::SLOTS;
 use crate::record::Key;
-use crate::schema::CollectionSpec;
+use crate::ring;
+use crate::schema::{CollectionSpec, Strategy};
 use crate::tenant::Tenancy;
 
 /// A member of the cluster.
@@ -353,6 +355,27 @@ impl PlacementMap {
     pub fn partitions(&self) -> impl Iterator<Item = (&CollectionPlacement, &Partition)> {
         self.collections.iter().flat_map(|c| c.partitions.iter().map(move |p| (&**c, p)))
     }
+}
+
+/// Returns the first owner of each slot, as the ordinal of a partition. The ring uses ordinals, not ids, so all collections
+/// with the same number of partitions have the same layout. With strategy `range`, each partition gets an equal share of
+/// adjacent ranges.
+pub fn initial_slots(spec: &CollectionSpec) -> Vec<u16> {
+    match &spec.strategy {
+        Strategy::ConsistentHash | Strategy::ShardKey { .. } => ring_slots(spec.partitions),
+        Strategy::Range { splits } => {
+            let (ranges, partitions) = (splits.len() + 1, spec.partitions as usize);
+            (0..ranges).map(|n| u16::try_from(n * partitions / ranges).unwrap_or(u16::MAX)).collect()
+        }
+    }
+}
+
+/// Returns the slot owners for this number of equal partitions.
+pub fn ring_slots(partitions: u32) -> Vec<u16> {
+    let members: Vec<(u64, f64)> = (0..u64::from(partitions)).map(|n| (n, 1.0)).collect();
+    let slots = ring::assign_slots(&members);
+    debug_assert_eq!(slots.len(), SLOTS);
+    slots
 }
 
 #[cfg(test)]

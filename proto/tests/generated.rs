@@ -12,20 +12,21 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "flotilla/v1/record.proto",
     "flotilla/v1/collections.proto",
     "flotilla/v1/aggregate.proto",
     "flotilla/v1/records.proto",
     "flotilla/v1/search.proto",
     "flotilla/v1/cluster.proto",
+    "flotilla/v1/backups.proto",
     "flotilla/shard/v1/shard.proto",
     "flotilla/peer/v1/peer.proto",
 ];
 /// Files with the messages of Qdrant's gRPC API. They import the others of their folder.
 const QDRANT_FILES: [&str; 2] = ["qdrant/points.proto", "qdrant/health.proto"];
 /// Fields and packages with `Bytes` instead of `Vec<u8>`, to share buffers.
-const SHARED: [&str; 7] = [
+const SHARED: [&str; 10] = [
     ".flotilla.peer.v1",
     ".flotilla.shard.v1.GetResponse.records",
     ".flotilla.shard.v1.ScanResponse.records",
@@ -33,6 +34,9 @@ const SHARED: [&str; 7] = [
     ".flotilla.shard.v1.Records.records",
     ".flotilla.shard.v1.RecordsIf.records",
     ".flotilla.shard.v1.ReplacePart.records",
+    ".flotilla.v1.FilePiece.data",
+    ".flotilla.v1.ReadCutResponse.data",
+    ".flotilla.v1.StagedChanges.page",
 ];
 /// Messages that `src/passed.rs` defines by hand, with encoded records.
 const PASSED: [&str; 7] = [

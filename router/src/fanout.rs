@@ -35,6 +35,7 @@ use flotilla_proto::call_timeout;
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::placement::Partition;
 use flotilla_proto::shard;
+use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::v1::Consistency;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -51,6 +52,7 @@ use crate::coverage::PartitionResponse;
 use crate::health::Health;
 use crate::hedge::Hedges;
 use crate::metrics::Metrics;
+use crate::node_channel::NodeChannel;
 use crate::node_client::NodeClient;
 use crate::node_monitor::NodeMonitor;
 use crate::node_wait::NodeCall;
@@ -283,6 +285,11 @@ impl Fanout {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         self.send(&call, node, call.target(), &send).await
+    }
+
+    /// Returns a client for the backup service of the node at `address`.
+    pub(crate) fn backups(&self, address: &str) -> Result<BackupsClient<NodeChannel>, Status> {
+        self.pool.backups(address)
     }
 
     /// Makes one attempt.

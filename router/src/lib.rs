@@ -14,7 +14,7 @@
 //! pipeline                                 many reads on one stream
 //! combine, search_batch                    several searches in one call, with one list of hits or one for each
 //! search, aggregate, patch, usage          operations built on others
-//! read, write, replace, collections, cluster
+//! read, write, replace, collections, cluster, backups
 //! router                                   the parts of a router, and the steps that every request passes
 //! slow_queries                             log lines of slow requests
 //! scope, tenant                            access rights and limits of callers
@@ -26,7 +26,7 @@
 //! admission, health, hedge, backoff        request limits, replica order, timing of retries
 //! pool, node_client, node_channel          connections to nodes
 //! write_queue                              small writes that share a message
-//! metrics, coverage, merge, random, inproc, node_wait, task
+//! metrics, coverage, merge, random, inproc, node_wait, server_files, task
 //! ```
 //!
 //! Invariants:
@@ -63,6 +63,7 @@ pub mod server;
 pub mod write;
 
 mod backoff;
+mod backups;
 mod cluster;
 mod cluster_identity;
 mod collections;
@@ -78,6 +79,7 @@ mod request_ids;
 mod router;
 mod scope;
 mod search_batch;
+mod server_files;
 mod service;
 mod slow_queries;
 mod task;
@@ -87,6 +89,7 @@ mod usage;
 mod write_queue;
 
 pub use router::{Options, Router};
+pub use server_files::ServerFiles;
 pub use service::PublicApi;
 pub use tenant::TenantSettings;
 

@@ -88,6 +88,16 @@ impl CollectionView {
         map.resolve(name).map(|index| CollectionView { map, index })
     }
 
+    /// Returns the aliases of the collection.
+    pub(crate) fn aliases(&self) -> Vec<String> {
+        self.map
+            .aliases
+            .iter()
+            .filter(|(_, name)| **name == self.spec.name)
+            .map(|(alias, _)| alias.clone())
+            .collect()
+    }
+
     /// Returns the target of a call to `partition`. The caller adds the required freshness.
     pub fn target(&self, partition: PartitionId) -> shard::Target {
         // Faster than `to_string`.

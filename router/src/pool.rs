@@ -9,6 +9,7 @@ use std::time::Duration;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::placement::PlacementMap;
+use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_security::{AuthenticatedChannel, ClusterTrust};
 use parking_lot::{Mutex, RwLock};
@@ -114,6 +115,14 @@ impl Pool {
     pub fn meta(&self, address: &str) -> Result<MetaClient<NodeChannel>, Status> {
         let client = MetaClient::new(self.channel(address)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns a client for the backup service at `address`. Has the errors of [`Pool::shard`].
+    pub(crate) fn backups(&self, address: &str) -> Result<BackupsClient<NodeChannel>, Status> {
+        if self.is_foreign(address) {
+            return Err(foreign_node(address));
+        }
+        Ok(BackupsClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Describes why a call to the node at `address` failed with `status`.

@@ -27,6 +27,7 @@ use crate::random::RandomSource;
 use crate::read_options::ReadOptions;
 use crate::request_ids::RequestIds;
 use crate::scope::{RequestTarget, Scope, ScopedRequest, ScopedResponse};
+use crate::server_files::ServerFiles;
 use crate::slow_queries::SlowQueries;
 use crate::tenant::tenant_metrics::TenantMetrics;
 use crate::tenant::{TenantPermit, TenantSettings, Tenants};
@@ -49,6 +50,11 @@ impl Operation {
     /// An operation that changes the cluster or its collections.
     pub(crate) fn change(name: &'static str) -> Operation {
         Operation { class: Class::System, name, is_write: true }
+    }
+
+    /// An operation that moves the data of a backup.
+    pub(crate) fn background(name: &'static str) -> Operation {
+        Operation { class: Class::Background, name, is_write: false }
     }
 
     /// An operation that reads records.
@@ -88,6 +94,8 @@ pub struct Options {
     pub hub: Option<TenantSettings>,
     /// Time after which a read, or a write with a filter, is logged with its filter. Default 0: disabled.
     pub slow_query: Duration,
+    /// The configuration that backups contain. Default: none.
+    pub server_files: ServerFiles,
 }
 
 impl Default for Options {
@@ -103,6 +111,7 @@ impl Default for Options {
             trust: ClusterTrust::default(),
             hub: None,
             slow_query: Duration::ZERO,
+            server_files: ServerFiles::default(),
         }
     }
 }
@@ -117,6 +126,8 @@ pub struct Router {
     pub(crate) metrics: Metrics,
     tenants: Tenants,
     pub(crate) ids: RequestIds,
+    pub(crate) random: Arc<RandomSource>,
+    pub(crate) server_files: ServerFiles,
     pub(crate) fields: FieldChecker,
     pub(crate) slow_queries: SlowQueries,
     deadline_default: Duration,
@@ -160,7 +171,9 @@ impl Router {
                 random.clone(),
                 attempt_timeout,
             ),
-            ids: RequestIds::new(random),
+            ids: RequestIds::new(random.clone()),
+            random,
+            server_files: options.server_files,
             fields: FieldChecker::default(),
             slow_queries: SlowQueries::new(options.slow_query),
             map_task: tokio::spawn(placement.clone().follow()),

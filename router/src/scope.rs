@@ -87,6 +87,7 @@ macro_rules! impl_scoped_response {
 }
 
 impl_scoped_response!(
+    CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
     StatusResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
@@ -197,6 +198,7 @@ impl_scoped_request!(
 );
 impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
 impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, PlanRequest, ScaleRequest);
+impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
 impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
 
 impl_scoped_request!(
@@ -376,7 +378,7 @@ impl Scope {
 
     /// The collection name for the audit log, if the call is one that the log contains.
     pub(crate) fn audited_collection(&self, message: &impl ScopedRequest) -> Option<String> {
-        let is_audited = self.call.as_ref().is_some_and(|call| call.right == Right::Admin);
+        let is_audited = self.call.as_ref().is_some_and(AuthorizedCall::is_audited);
         match message.target() {
             RequestTarget::Collection(name) if is_audited => Some(name.to_owned()),
             _ => None,

@@ -20,6 +20,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::passed::records_server::RecordsServer;
 use flotilla_proto::passed::search_server::SearchServer;
+use flotilla_proto::v1::backups_server::BackupsServer;
 use flotilla_proto::v1::cluster_server::ClusterServer;
 use flotilla_proto::v1::collections_server::CollectionsServer;
 use flotilla_security::tls::TlsServer;
@@ -229,6 +230,7 @@ fn routes(
         .route_service("/flotilla.v1.Records/{*rest}", service!(RecordsServer))
         .route_service("/flotilla.v1.Search/{*rest}", service!(SearchServer))
         .route_service("/flotilla.v1.Cluster/{*rest}", service!(ClusterServer))
+        .route_service("/flotilla.v1.Backups/{*rest}", service!(BackupsServer))
         .route_service("/grpc.health.v1.Health/{*rest}", health)
         .route_service("/grpc.reflection.v1.ServerReflection/{*rest}", reflection)
         .route_service("/grpc.reflection.v1alpha.ServerReflection/{*rest}", reflection_alpha)

@@ -1,5 +1,6 @@
 //! The public gRPC services, one file each. Every method passes its request on to the module of its operation.
 
+mod backups;
 mod cluster;
 mod collections;
 mod records;

@@ -74,7 +74,8 @@ impl TenantIdentity {
                 let (tenant, class, isolation) = (tenant.clone(), caller.class, settings.isolation);
                 Ok(Some(TenantIdentity { tenant, class, isolation }))
             }
-            None if caller.has_right_on_all(Right::Admin) => Ok(None),
+            // Administrators also have this right.
+            None if caller.has_right_on_all(Right::Backup) => Ok(None),
             None => Err(ApiError::PermissionDenied(format!(
                 "{name}: has no tenant; only administrators of all collections work without one"
             ))

@@ -80,6 +80,16 @@ impl Progress {
         self.show_if_due();
     }
 
+    /// Sets the number of all items.
+    pub fn set_total(&self, total: u64) {
+        self.bar.set_length(total);
+    }
+
+    /// Ends the display without a final line.
+    pub fn clear(&self) {
+        self.bar.finish_and_clear();
+    }
+
     /// Returns the number of finished items.
     pub fn done(&self) -> u64 {
         self.bar.position()

@@ -10,7 +10,7 @@ use flotilla_client::{Client, Credentials, Hosts, ReadPreference, Secret};
 /// Environment variable that contains an API key.
 const API_KEY_VARIABLE: &str = "FLOTILLA_API_KEY";
 /// Address of a local `flotilla up`.
-const DEFAULT_URL: &str = "http://127.0.0.1:15002";
+pub const DEFAULT_URL: &str = "http://127.0.0.1:15002";
 
 /// Authentication and TLS options.
 #[derive(Args, Clone, Debug, Default)]
@@ -45,9 +45,14 @@ impl AccessArgs {
 
     /// Connects to the server at this address.
     pub async fn client(&self, url: &str) -> anyhow::Result<Client> {
+        self.client_of("--to", url).await
+    }
+
+    /// Like [`AccessArgs::client`], for the value of the option `flag`.
+    pub async fn client_of(&self, flag: &str, url: &str) -> anyhow::Result<Client> {
         let hosts = Hosts { master: vec![url.to_owned()], replicas: Vec::new() };
         let client = Client::connect_with(&hosts, ReadPreference::Master, &self.credentials()?).await;
-        client.context("cannot connect; check --to and whether `flotilla up` is running")
+        client.with_context(|| format!("cannot connect; check {flag} and whether `flotilla up` is running"))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{config, demo, node, router, up};
+use crate::{backup, config, demo, node, router, up};
 
 mod reference;
 
@@ -45,6 +45,10 @@ enum Command {
     /// The user commands.
     #[command(flatten)]
     User(Box<flotilla_cli::Command>),
+    /// Creates, lists, verifies and deletes backups in a folder or in object storage
+    Backup(backup::BackupArgs),
+    /// Restores collections from a backup, also to a point in time
+    Restore(backup::restore::RestoreArgs),
     /// Checks and shows the configuration
     Config(config::ConfigArgs),
     /// Prints the completion script of a shell
@@ -73,6 +77,8 @@ impl Cli {
             Command::Replica(args) => args.run(true),
             Command::Router(args) => args.run(),
             Command::User(command) => command.run(),
+            Command::Backup(args) => args.run(),
+            Command::Restore(args) => args.run(),
             Command::Config(args) => args.run(),
             Command::Completions(args) => args.run(Cli::command()),
             Command::Man(args) => args.run(Cli::command()),

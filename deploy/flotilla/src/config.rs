@@ -9,9 +9,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flotilla_backup::{Retention, Schedule};
 use flotilla_node::meta::autoscale;
 use flotilla_proto::tenant::{self, ClassLimits, Isolation, TenantClass};
-use flotilla_router::TenantSettings;
+use flotilla_router::{ServerFiles, TenantSettings};
 
 use crate::{security, telemetry};
 
@@ -311,6 +312,31 @@ impl Settings {
             nodes_min: narrow("nodes_min"),
             nodes_max: narrow("nodes_max"),
         }
+    }
+
+    fn backup(&self) -> Option<Schedule> {
+        let count = |name: &str| usize::try_from(self.number(name)).unwrap_or(usize::MAX);
+        let retention = Retention {
+            last: count("backup.keep_last"),
+            daily: count("backup.keep_daily"),
+            weekly: count("backup.keep_weekly"),
+            markers: Duration::from_secs(self.number("backup.keep_marker_hours") * 3_600),
+        };
+        Some(Schedule {
+            to: Some(self.text("backup.to")).filter(|to| !to.is_empty())?,
+            interval: Duration::from_secs(self.number("backup.interval_seconds")),
+            is_continuous: self.flag("backup.continuous"),
+            bytes_per_second: self.number("backup.bytes_per_second"),
+            key_file: self.path("backup.key_file"),
+            retention,
+        })
+    }
+
+    /// Secrets are always in separate files, so the settings contain none.
+    fn server_files(&self) -> ServerFiles {
+        let settings =
+            self.0.iter().map(|(name, (setting, _))| format!("{}={setting}\n", keys::variable(name)));
+        ServerFiles { settings: settings.collect(), api_keys_file: self.path("security.api_keys_file") }
     }
 
     fn telemetry(&self) -> telemetry::Options {

@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::backup;
 use crate::config::Config;
 use crate::security::Security;
 use crate::telemetry::Telemetry;
@@ -39,6 +40,8 @@ pub struct Options {
     pub security: Option<Security>,
     /// Trace export; `None` leaves tracing to the program that uses the library.
     pub telemetry: Option<Telemetry>,
+    /// Automatic backups; `None` disables them.
+    pub backup: Option<flotilla_backup::Schedule>,
 }
 
 impl Options {
@@ -52,6 +55,7 @@ impl Options {
             server: front::Options::default(),
             security: None,
             telemetry: None,
+            backup: None,
         }
     }
 
@@ -69,6 +73,8 @@ impl Options {
         options.router.bounds = config.server.bounds();
         options.router.hub = config.hub.clone();
         options.router.slow_query = config.log.slow_query;
+        options.router.server_files = config.server_files.clone();
+        options.backup = config.backup.clone();
         options.security = Some(Security::open(&config.security, None)?);
         options.telemetry = Some(Telemetry::open(&config.telemetry, "flotilla")?);
         Ok(options)
@@ -186,6 +192,14 @@ impl Embedded {
         if let Some(telemetry) = &options.telemetry {
             telemetry.register(page.registry())?;
         }
+        let router = flotilla_router::Options {
+            server_files: options.router.server_files.clone(),
+            ..Default::default()
+        };
+        let backups = options
+            .backup
+            .map(|schedule| backup::schedule::start(schedule, node.clone(), router, &page))
+            .transpose()?;
         let node_channel = NodeChannel::local(node.guarded_routes(), node.shard(), node.maps());
         let router = Router::start(options.router, Some(node_channel), page)?;
         let weak_router = Arc::downgrade(&router);
@@ -202,6 +216,7 @@ impl Embedded {
         let running = tokio::spawn(async move {
             ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
             in_process.await?;
+            backups.iter().for_each(JoinHandle::abort);
             node.stop().await;
             drop(options.security);
             if let Some(telemetry) = options.telemetry {

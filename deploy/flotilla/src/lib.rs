@@ -34,6 +34,7 @@
 //! [`embedded`] runs a whole database in this process on one folder; [`config`] contains its settings. The other modules
 //! contain the commands that run a server process, and their common parts. `flotilla_cli` contains the user commands.
 
+mod backup;
 pub mod cli;
 pub mod config;
 pub mod demo;

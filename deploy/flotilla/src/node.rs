@@ -31,7 +31,7 @@ use crate::config::member::{self, BOOTSTRAP_AFTER, Member};
 use crate::config::reload::WatchedConfig;
 use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
-use crate::{embedded, up};
+use crate::{backup, embedded, up};
 
 /// Timeout for joining the cluster and opening the replicas.
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -311,6 +311,11 @@ async fn serve(
     let closed_signal = wait_until_closed(closed.clone());
     let peer_server = tokio::spawn(async move { peer_port.listen(peers, routes, closed_signal).await });
     let port = port::DataPort::new(&node, &ports, &security, &telemetry)?;
+    let (trust, server_files) = (security.trust.clone(), config.server_files.clone());
+    let router = flotilla_router::Options { trust, server_files, ..Default::default() };
+    let start_backups =
+        |schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page());
+    let backups = config.backup.clone().map(start_backups).transpose()?;
     let config_watcher = tokio::spawn(watched.follow(move |config| ports.set(config.server.bounds())));
     let data_server =
         tokio::spawn(port.clone().serve(data_port, data, node.clone(), wait_until_closed(closed)));
@@ -347,7 +352,7 @@ async fn serve(
     }
     tracing::info!("draining");
     config_watcher.abort();
-    policy_updater.iter().for_each(tokio::task::JoinHandle::abort);
+    policy_updater.iter().chain(&backups).for_each(tokio::task::JoinHandle::abort);
     port.set_readiness(Readiness::Draining).await;
     node.transfer_leaderships(LEADERSHIP_TRANSFER_TIMEOUT).await;
     closing.send_replace(true);

@@ -113,8 +113,17 @@ impl RouterArgs {
         let trust = security.trust.clone();
         let hub = config.hub.clone();
         let slow_query = config.log.slow_query;
-        let options =
-            flotilla_router::Options { nodes, limits, bounds, trust, hub, slow_query, ..Default::default() };
+        let server_files = config.server_files.clone();
+        let options = flotilla_router::Options {
+            nodes,
+            limits,
+            bounds,
+            trust,
+            hub,
+            slow_query,
+            server_files,
+            ..Default::default()
+        };
         let registry = Registry::new();
         security.register(&registry)?;
         telemetry.register(&registry)?;

@@ -39,6 +39,7 @@ pub mod log_store;
 pub mod machine;
 mod members;
 pub mod network;
+mod pause;
 pub mod peers;
 #[cfg(feature = "sim")]
 mod planted;
@@ -67,6 +68,8 @@ use self::hibernation::TimerState;
 use self::log_store::LogStore;
 pub use self::members::Members;
 use self::network::Network;
+use self::pause::ProposalGate;
+pub use self::pause::ProposalPause;
 use self::proposals::ProposalQueue;
 use self::snapshot_sender::Throttle;
 use self::state_machine::StateMachine;
@@ -167,6 +170,7 @@ pub struct Group {
     raft: openraft::Raft<Types, StateMachine>,
     log: GroupLog,
     proposals: ProposalQueue,
+    proposal_gate: ProposalGate,
     gate: BootGate,
     /// The last log index when the group was opened.
     boot_index: LogIndex,
@@ -263,6 +267,7 @@ impl Group {
             raft,
             log,
             proposals,
+            proposal_gate: ProposalGate::default(),
             gate: BootGate::new(boot_index, quiet),
             boot_index,
             heartbeat,
@@ -302,7 +307,13 @@ impl Group {
         if self.may_lack_lease.load(Ordering::SeqCst) {
             self.resume().await;
         }
+        let _running = self.proposal_gate.enter().await;
         self.proposals.propose(command).await
+    }
+
+    /// Waits for the running proposals, and delays new ones until the result is dropped.
+    pub async fn pause_proposals(&self) -> ProposalPause {
+        self.proposal_gate.pause().await
     }
 
     /// Waits up to `timeout` until this group has a leader and has applied all entries from before its start.

@@ -48,6 +48,12 @@ impl LogStore {
     /// Adapts the log to a machine state that ends with `applied`, after a snapshot replaced that state. If the log has a
     /// different entry at this index, removes all its entries.
     pub async fn align_with_state(&self, applied: LogId) -> io::Result<()> {
+        let leader = *applied.committed_leader_id();
+        if leader.term() == 0 && self.log.vote().map_err(io::Error::other)?.is_none() {
+            // A restored state has no log yet, and the vote must not be older than the state.
+            let vote = encode_mark(&Vote::from_leader_id(leader, true))?;
+            self.log.save_vote(vote).await.map_err(io::Error::other)?;
+        }
         let state = self.log.state().map_err(io::Error::other)?;
         let purged = state.purged.map(|(index, _)| index);
         if state.last_index.is_none_or(|last| last < applied.index) || purged >= Some(applied.index) {

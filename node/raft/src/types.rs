@@ -51,6 +51,17 @@ pub struct Mark {
     pub membership: StoredMembership,
 }
 
+/// Returns the encoded mark of a restored state at `index`, with `node` as the only voter. The state looks like the result of
+/// a log that this node wrote in term 0 and has purged since.
+pub fn restored_mark(node: flotilla_proto::ids::NodeId, index: u64) -> Result<Vec<u8>, postcard::Error> {
+    use openraft::vote::RaftLeaderId as _;
+    let log_id =
+        |index| LogId::new(openraft::alias::LeaderIdOf::<Types>::new(0, node.0).to_committed(), index);
+    let members = Membership::new_with_defaults(vec![[node.0].into()], []);
+    let membership = StoredMembership::new(Some(log_id(0)), members);
+    postcard::to_stdvec(&Mark { applied: Some(log_id(index)), membership })
+}
+
 #[derive(Serialize, Deserialize)]
 enum EntryHeader {
     Blank,

@@ -1,7 +1,8 @@
 //! The part of a partition's manifest that contains the state machine's own state. It depends only on the log up to its mark.
 //! The format version of the manifest covers it.
 
-use flotilla_storage::Digest;
+use flotilla_proto::ids::{LogIndex, NodeId};
+use flotilla_storage::{Digest, Fault};
 use serde::Deserialize;
 
 use crate::machine::dedup::Dedup;
@@ -31,6 +32,14 @@ pub fn encode(
     replaces: &PartitionReplacements,
 ) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))
+}
+
+/// Encodes the state of a restored partition at `index`, with `node` as its only voter.
+pub fn restored_state(node: NodeId, index: LogIndex, digest: Digest) -> Result<Vec<u8>, Fault> {
+    let PersistedState { dedup, moves, touched, replaces, .. } = PersistedState::default();
+    let mark = flotilla_raft::types::restored_mark(node, index);
+    let state = mark.and_then(|mark| encode(&mark, &dedup, digest, &moves, &touched, &replaces));
+    state.map_err(|error| Fault::damaged("the restored state", 0, error.to_string()))
 }
 
 impl PersistedState {

@@ -14,6 +14,7 @@ pub mod moves;
 mod nodes;
 pub mod replacements;
 pub mod replica_placement;
+pub mod restore;
 pub mod scaling;
 mod tenants;
 
@@ -153,6 +154,8 @@ pub enum Change {
     Stay(NodeId),
     /// Changes aliases in order, all or none.
     UpdateAliases(Vec<AliasChange>),
+    /// Creates a collection from staged partitions.
+    Restore(restore::RestoredCollection),
 }
 
 /// The tenant that owns a new collection.
@@ -293,6 +296,7 @@ impl Catalogue {
         match change {
             Change::AddNode(node) => self.add_node(node),
             Change::Create { id, spec, alive, owner } => self.create(id, spec, &alive, owner),
+            Change::Restore(restored) => self.restore(restored),
             Change::Update { name, change } => self.update(&name, change),
             Change::UpdateAliases(changes) => self.update_aliases(changes),
             Change::Delete { name } => self.delete(&name),

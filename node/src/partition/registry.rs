@@ -34,14 +34,19 @@ use tokio::sync::watch;
 
 use self::folders::{ReplicaFolders, removal_name};
 use self::opening::{ClosedReplica, has_single_node};
+use super::cuts::Cuts;
 use super::query_cache::QueryCache;
 use super::quota::StorageQuotas;
+use super::staging::{StagedId, Staging};
 use super::{Replica, ReplicaContext};
 use crate::resources::ResourceLimits;
 
 const CONCURRENT_OPENS_MAX: usize = 4;
 /// Interval between the checks whether replicas that belong to other nodes can be removed.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval between the searches for the data of abandoned restores.
+const STAGING_CLEANUP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone)]
 enum ReplicaEntry {
@@ -66,6 +71,8 @@ pub struct Registry {
     is_map_current: watch::Sender<bool>,
     /// Serializes changes to the set of replicas.
     change_lock: tokio::sync::Mutex<()>,
+    cuts: Arc<Cuts>,
+    staging: Arc<Staging>,
 }
 
 impl Registry {
@@ -76,6 +83,7 @@ impl Registry {
         let (applied_epoch, _) = watch::channel(Epoch(0));
         let (is_map_current, _) = watch::channel(false);
         let change_lock = tokio::sync::Mutex::new(());
+        let staging = Arc::new(Staging::new(node, folder.with_file_name("restores"), shared.store));
         let folders = ReplicaFolders::new(folder);
         Registry {
             node,
@@ -86,6 +94,8 @@ impl Registry {
             applied_epoch,
             is_map_current,
             change_lock,
+            cuts: Arc::default(),
+            staging,
         }
     }
 
@@ -109,6 +119,33 @@ impl Registry {
         &self.shared.quotas
     }
 
+    /// Returns the states that this node keeps for backups.
+    pub fn cuts(&self) -> &Arc<Cuts> {
+        &self.cuts
+    }
+
+    /// Returns the partitions that restores build on this node.
+    pub fn staging(&self) -> &Arc<Staging> {
+        &self.staging
+    }
+
+    /// Moves the staged data of a restored partition to the folder of its replica, if this node is about to create the group. After
+    /// an error, quarantines the replica and returns false, because it would otherwise be empty.
+    fn adopt_restored(&self, collection: &CollectionPlacement, id: PartitionId, folder: &Path) -> bool {
+        let ordinal =
+            collection.partitions.iter().position(|partition| partition.id == id).unwrap_or_default();
+        let staged = StagedId { collection: collection.id, ordinal: ordinal as u32 };
+        let is_new = self.start_mode(collection, id) == GroupStart::Create(vec![self.node])
+            && !self.lanes.has_group(id.0);
+        match is_new.then(|| self.staging.adopt(staged, folder)) {
+            Some(Err(fault)) => {
+                self.replicas.write().insert(id, ReplicaEntry::of(id, Err(fault)));
+                false
+            }
+            Some(Ok(())) | None => true,
+        }
+    }
+
     /// Returns the rate limit for copies to other nodes.
     pub fn throttle(&self) -> &Throttle {
         &self.shared.home.throttle
@@ -117,6 +154,7 @@ impl Registry {
     /// Applies each new placement map until its sender is dropped.
     pub async fn follow_map(self: Arc<Registry>, mut maps: watch::Receiver<Arc<PlacementMap>>) {
         let mut freshness = self.is_map_current.subscribe();
+        let mut cleanups = tokio::time::interval(STAGING_CLEANUP_INTERVAL);
         loop {
             // The order matters: a map that was read before the flag was set may be stale.
             let is_fresh = *freshness.borrow_and_update();
@@ -131,6 +169,7 @@ impl Registry {
                         Err(_) => return,
                     },
                     _ = freshness.changed() => break,
+                    _ = cleanups.tick(), if is_fresh => self.staging.remove_abandoned(&map).await,
                     () = clock::sleep(REMOVAL_INTERVAL), if some_remain => some_remain = !self.remove_departed(&map).await,
                 }
             }
@@ -203,6 +242,9 @@ impl Registry {
                     self.finish_removal(id).await;
                 }
                 let folder = self.folders.assign(id, collection.tenancy.as_ref());
+                if is_fresh && !self.adopt_restored(collection, id, &folder) {
+                    return;
+                }
                 // A stale map may contain a replica that has moved to another node since.
                 let folder_exists = fs::exists(&folder).unwrap_or(true);
                 if folder_exists || is_fresh {

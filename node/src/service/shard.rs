@@ -123,7 +123,7 @@ impl ShardService {
     ///
     /// Also returns the keys that the partition owns at the caller's epoch. All partitions use the same placement for a
     /// request.
-    async fn target(
+    pub(super) async fn target(
         &self,
         target: Option<shard::Target>,
         timeout: Duration,

@@ -17,6 +17,7 @@
 //!
 //! This layer neither interprets commands (the state machine does) nor plans searches (the query layer does).
 
+pub mod backup;
 mod byte_strings;
 mod column;
 mod compression;
@@ -228,6 +229,10 @@ pub trait SegmentView: Send + Sync {
     }
     /// Returns a number that identifies these rows uniquely in the partition; `None` while the segment still grows.
     fn identity(&self) -> Option<u64>;
+    /// Returns the files for a backup; `None` while the rows are only in memory.
+    fn sealed_files(&self) -> Option<backup::SealedFiles> {
+        None
+    }
     /// Whether searches by this vector can use an index instead of a scan.
     fn is_indexed(&self, vector: &str) -> bool;
     /// Returns the candidate list size with which a graph search finds this share of the `limit` nearest rows; `None` if no

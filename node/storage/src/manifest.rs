@@ -54,9 +54,14 @@ impl Manifest {
     /// Replaces the file in `dir`.
     pub fn write(&self, dir: &Path) -> Result<(), Fault> {
         let path = dir.join(MANIFEST);
+        flotilla_env::fs::write_atomic(&path, &self.encode()?).map_err(|error| Fault::io(&path, &error))
+    }
+
+    /// Returns the content of the file.
+    pub fn encode(&self) -> Result<Vec<u8>, Fault> {
         let body =
-            postcard::to_allocvec(self).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
-        FORMAT.write(&path, &body)
+            postcard::to_allocvec(self).map_err(|error| Fault::damaged(MANIFEST, 0, error.to_string()))?;
+        FORMAT.encode(Path::new(MANIFEST), &body)
     }
 
     /// Reads the file in `dir` and checks its consistency.
@@ -90,7 +95,11 @@ impl Manifest {
 impl SegmentEntry {
     /// Returns the entry of a segment in the state at `applied`.
     pub fn of(segment: &SealedSegment, applied: LogIndex) -> Result<SegmentEntry, Fault> {
-        let deleted: RoaringBitmap = segment.deleted_rows_at(applied).collect();
+        SegmentEntry::with_deleted(segment, &segment.deleted_rows_at(applied).collect())
+    }
+
+    /// Returns the entry of a segment without these rows.
+    pub fn with_deleted(segment: &SealedSegment, deleted: &RoaringBitmap) -> Result<SegmentEntry, Fault> {
         let mut tombstones = Vec::with_capacity(deleted.serialized_size());
         deleted.serialize_into(&mut tombstones).map_err(|error| Fault::io(segment.dir(), &error))?;
         Ok(SegmentEntry {

@@ -36,8 +36,8 @@ mod view;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flotilla_proto::ids::LogIndex;
@@ -62,6 +62,7 @@ use keys::Keys;
 use view::SealedView;
 
 use super::Fault;
+use super::backup::ContentDigest;
 use super::column::VectorColumn;
 use super::filter_cache::FilterCache;
 use super::lazy_codes::LazyCodes;
@@ -100,6 +101,8 @@ struct Files {
     expiring: Option<ExpiryTimes>,
     columns: Vec<MappedColumn>,
     payloads: PayloadIndex,
+    /// The digest of all rows, also the deleted ones, after the first backup.
+    content_digest: OnceLock<ContentDigest>,
 }
 
 #[derive(Debug)]
@@ -156,8 +159,9 @@ impl SealedSegment {
         let columns = columns.collect::<Result<_, _>>()?;
         let payloads = PayloadIndex::open(&payload_dir(dir), &header.fields, header.rows, verify_mode)?;
         let deleted_at = (0..header.rows).map(|_| AtomicU64::new(0)).collect();
+        let (dir, content_digest) = (dir.to_owned(), OnceLock::new());
         let files =
-            Arc::new(Files { dir: dir.to_owned(), header, keys, versions, expiring, columns, payloads });
+            Arc::new(Files { dir, header, keys, versions, expiring, columns, payloads, content_digest });
         let shapes = &files.header.shapes.clone();
         let filters = FilterCache::new(files.header.rows, shapes.len());
         let (dead, codes) = (Arc::default(), shapes.iter().map(|_| LazyCodes::default()).collect());
@@ -246,6 +250,21 @@ impl SealedSegment {
     /// Returns the segment's graphs.
     pub fn graphs(&self) -> Vec<GraphEntry> {
         self.graphs.iter().flatten().map(|(entry, _)| entry.clone()).collect()
+    }
+
+    /// Returns all files except the header and the graphs.
+    pub fn files(&self) -> &[FileEntry] {
+        &self.files.header.files
+    }
+
+    /// Whether both have the same rows. Their graphs may differ.
+    pub fn has_same_files(&self, other: &SealedSegment) -> bool {
+        Arc::ptr_eq(&self.files, &other.files)
+    }
+
+    /// Returns the cache for the digest of all rows.
+    pub fn content_digest(&self) -> &OnceLock<ContentDigest> {
+        &self.files.content_digest
     }
 
     /// Number of the segment and its folder.

@@ -24,6 +24,11 @@ pub(super) struct FileFormat {
 impl FileFormat {
     /// Replaces the file at `path` durably.
     pub fn write(&self, path: &Path, body: &[u8]) -> Result<(), Fault> {
+        fs::write_atomic(path, &self.encode(path, body)?).map_err(|error| Fault::io(path, &error))
+    }
+
+    /// Returns the content of a file with this body. `path` is its name in errors.
+    pub fn encode(&self, path: &Path, body: &[u8]) -> Result<Vec<u8>, Fault> {
         let Some(len) = u32::try_from(body.len()).ok().filter(|len| u64::from(*len) <= BODY_MAX) else {
             return Err(Fault::damaged(path, 0, format!("its body of {} bytes exceeds 1 GiB", body.len())));
         };
@@ -33,7 +38,7 @@ impl FileFormat {
         bytes.extend_from_slice(&len.to_le_bytes());
         bytes.extend_from_slice(&checksum(&bytes, body).to_le_bytes());
         bytes.extend_from_slice(body);
-        fs::write_atomic(path, &bytes).map_err(|error| Fault::io(path, &error))
+        Ok(bytes)
     }
 
     /// Returns the body of the file at `path`.

@@ -98,6 +98,10 @@ impl View {
         self.published.digest
     }
 
+    pub(super) fn shapes(&self) -> &Shapes {
+        &self.published.shapes
+    }
+
     /// Iterates over the segments. A segment's ordinal is its position here; it is valid for this view only.
     pub fn segments(&self) -> impl ExactSizeIterator<Item = &dyn SegmentView> {
         self.published.segments.iter().map(|part| &*part.segment)

@@ -95,7 +95,7 @@ pub struct NewKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GrantRow {
-    /// `monitor`, `read`, `write` or `admin`.
+    /// `monitor`, `read`, `backup`, `write` or `admin`.
     pub role: String,
     /// Names of collections, or prefixes followed by `*`; absent: all collections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -123,8 +123,9 @@ impl GrantRow {
     /// The role is unknown, or the collections are invalid.
     pub fn grant(&self) -> Result<Grant, String> {
         let role = Role::from_name(&self.role);
-        let role =
-            role.ok_or_else(|| format!("role: must be monitor | read | write | admin, got `{}`", self.role))?;
+        let role = role.ok_or_else(|| {
+            format!("role: must be monitor | read | backup | write | admin, got `{}`", self.role)
+        })?;
         let collections = match &self.collections {
             None => Collections::All,
             Some(names) => {

@@ -7,14 +7,16 @@ use super::{Right, Rights};
 use crate::api_error::ApiError;
 use crate::tenant::TenantClass;
 
-/// A named set of rights. Each role includes the previous ones.
+/// A named set of rights. Each role includes the previous ones, except that `Write` does not include `Backup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Reads metrics.
     Monitor,
     /// Also reads records and collections.
     Read,
-    /// Also changes records.
+    /// Also creates backups, and restores them as new collections.
+    Backup,
+    /// Reads and changes records.
     Write,
     /// Also changes collections and the cluster.
     Admin,
@@ -22,13 +24,14 @@ pub enum Role {
 
 impl Role {
     /// All roles, from the least to the most rights.
-    pub const ALL: [Role; 4] = [Role::Monitor, Role::Read, Role::Write, Role::Admin];
+    pub const ALL: [Role; 5] = [Role::Monitor, Role::Read, Role::Backup, Role::Write, Role::Admin];
 
     /// Returns the name used in configuration and tokens.
     pub fn name(self) -> &'static str {
         match self {
             Role::Monitor => "monitor",
             Role::Read => "read",
+            Role::Backup => "backup",
             Role::Write => "write",
             Role::Admin => "admin",
         }
@@ -39,11 +42,12 @@ impl Role {
         Role::ALL.into_iter().find(|role| role.name() == name)
     }
 
-    /// Returns the rights of this role, which include those of all lower roles.
+    /// Returns the rights of this role.
     pub fn rights(self) -> Rights {
         match self {
             Role::Monitor => Rights(&[Right::Monitor]),
             Role::Read => Rights(&[Right::Monitor, Right::Read]),
+            Role::Backup => Rights(&[Right::Monitor, Right::Read, Right::Backup]),
             Role::Write => Rights(&[Right::Monitor, Right::Read, Right::Write]),
             Role::Admin => Rights::DATA,
         }

@@ -84,9 +84,15 @@ impl AuthorizedCall {
             .inspect_err(|_| self.record_call(collection, Code::PermissionDenied))
     }
 
+    /// Whether the audit log contains the call even if it is allowed. A backup and a restore each have one such call.
+    pub fn is_audited(&self) -> bool {
+        self.right == Right::Admin
+            || matches!(self.method, "flotilla.v1.Backups/Cut" | "flotilla.v1.Backups/Commit")
+    }
+
     /// Records the outcome of an administrative call. Ignores other calls.
     pub fn record_outcome(&self, collection: Option<&str>, outcome: Code) {
-        if self.right == Right::Admin {
+        if self.is_audited() {
             self.record_call(collection, outcome);
         }
     }

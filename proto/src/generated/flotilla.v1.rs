@@ -6396,3 +6396,953 @@ pub mod cluster_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A vector that a collection has or had. Stored rows refer to it by its position.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VectorColumn {
+    /// the name in segments
+    #[prost(string, tag = "1")]
+    pub column: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub params: ::core::option::Option<VectorParams>,
+    #[prost(bool, tag = "3")]
+    pub is_dropped: bool,
+}
+/// Everything about a collection except its records and nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CollectionSchema {
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<CollectionSpec>,
+    /// empty if no vector was ever added or dropped
+    #[prost(message, repeated, tag = "2")]
+    pub columns: ::prost::alloc::vec::Vec<VectorColumn>,
+    /// as in CollectionPlacement
+    #[prost(uint32, repeated, tag = "3")]
+    pub slots: ::prost::alloc::vec::Vec<u32>,
+    /// absent: the collection does not belong to a tenant
+    #[prost(message, optional, tag = "4")]
+    pub tenancy: ::core::option::Option<Tenancy>,
+    #[prost(string, repeated, tag = "5")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutRequest {
+    /// names or aliases; empty: all collections
+    #[prost(string, repeated, tag = "1")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// also return the settings and the hashes of the API keys
+    #[prost(bool, tag = "2")]
+    pub with_server_files: bool,
+}
+/// The state of collections at one instant. The nodes keep it until 60 s after the last call of Keep.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsistentCut {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// the instant, in milliseconds since 1970, by the clocks of the nodes
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub collections: ::prost::alloc::vec::Vec<CutCollection>,
+    /// `settings.env` and `keys.json` of the router
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub server_files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// version of Flotilla
+    #[prost(string, tag = "5")]
+    pub version: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CutCollection {
+    /// Collection.id
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub schema: ::core::option::Option<CollectionSchema>,
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<CutPartition>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CutPartition {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// the node that keeps the state
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    /// 0: the partition is empty, and the node keeps nothing
+    #[prost(uint64, tag = "3")]
+    pub log_index: u64,
+    /// only in stored backups
+    #[prost(message, optional, tag = "4")]
+    pub content: ::core::option::Option<PartitionContent>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepCutRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub cut: u64,
+    /// drop the cut instead of keeping it
+    #[prost(bool, tag = "3")]
+    pub release: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepCutResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeCutRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub cut: u64,
+    #[prost(uint64, tag = "3")]
+    pub partition: u64,
+    /// describe only the changes since this cut; 0: since the partition was empty
+    #[prost(uint64, optional, tag = "4")]
+    pub base: ::core::option::Option<u64>,
+}
+/// The data of a partition at a cut.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionContent {
+    #[prost(message, repeated, tag = "1")]
+    pub blobs: ::prost::alloc::vec::Vec<Blob>,
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    /// Parts of the content digest, 16 bytes each: one for keys, payloads and expiry times, then one for each vector column.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub digests: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+/// Data that never changes: files of the partition, or a page of changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Blob {
+    #[prost(enumeration = "blob::Kind", tag = "1")]
+    pub kind: i32,
+    /// blobs with equal fingerprints have equal content
+    #[prost(bytes = "vec", tag = "2")]
+    pub fingerprint: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// with FILES: the blob is the concatenation of these files
+    #[prost(message, repeated, tag = "4")]
+    pub files: ::prost::alloc::vec::Vec<BlobFile>,
+}
+/// Nested message and enum types in `Blob`.
+pub mod blob {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Files = 0,
+        DeletedKeys = 1,
+        WrittenRows = 2,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Files => "FILES",
+                Self::DeletedKeys => "DELETED_KEYS",
+                Self::WrittenRows => "WRITTEN_ROWS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FILES" => Some(Self::Files),
+                "DELETED_KEYS" => Some(Self::DeletedKeys),
+                "WRITTEN_ROWS" => Some(Self::WrittenRows),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlobFile {
+    /// relative to the folder of the partition
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadCutRequest {
+    #[prost(message, optional, tag = "1")]
+    pub content: ::core::option::Option<DescribeCutRequest>,
+    /// index into PartitionContent.blobs
+    #[prost(uint32, tag = "2")]
+    pub blob: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    /// at most 32 MiB
+    #[prost(uint32, tag = "4")]
+    pub bytes: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadCutResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
+/// A step that builds a partition of a restored collection on a node. Nothing is visible before Commit. All steps are idempotent.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StageRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// the future Collection.id, chosen by the caller
+    #[prost(string, tag = "2")]
+    pub collection_id: ::prost::alloc::string::String,
+    /// position of the partition in the collection
+    #[prost(uint32, tag = "3")]
+    pub ordinal: u32,
+    #[prost(oneof = "stage_request::Step", tags = "4, 5, 6, 7, 8")]
+    pub step: ::core::option::Option<stage_request::Step>,
+}
+/// Nested message and enum types in `StageRequest`.
+pub mod stage_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        /// starts or resumes; returns the progress
+        #[prost(message, tag = "4")]
+        Begin(super::CollectionSchema),
+        /// only before the first page of changes
+        #[prost(message, tag = "5")]
+        Write(super::StagedFiles),
+        #[prost(message, tag = "6")]
+        Apply(super::StagedChanges),
+        /// checks all data and returns the content digest
+        #[prost(bool, tag = "7")]
+        Finish(bool),
+        #[prost(bool, tag = "8")]
+        Discard(bool),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StagedFiles {
+    #[prost(message, repeated, tag = "1")]
+    pub pieces: ::prost::alloc::vec::Vec<FilePiece>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FilePiece {
+    /// BlobFile.path
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// at most the present length of the file
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StagedChanges {
+    /// number of the page, from 1
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// in the encoding of the blobs DELETED_KEYS and WRITTEN_ROWS
+    #[prost(bytes = "bytes", tag = "2")]
+    pub page: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StageResponse {
+    /// begin: the files so far
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<BlobFile>,
+    /// begin: the node accepts no more files
+    #[prost(bool, tag = "2")]
+    pub has_all_files: bool,
+    /// begin: the last applied page
+    #[prost(uint64, tag = "3")]
+    pub sequence: u64,
+    /// finish: records and digests
+    #[prost(message, optional, tag = "4")]
+    pub content: ::core::option::Option<PartitionContent>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitRestoreRequest {
+    #[prost(string, tag = "1")]
+    pub collection_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub schema: ::core::option::Option<CollectionSchema>,
+    /// the node with the finished data of each partition
+    #[prost(uint64, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitRestoreResponse {
+    /// aliases with a name that is already in use
+    #[prost(string, repeated, tag = "1")]
+    pub skipped_aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Generated client implementations.
+pub mod backups_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// All methods require the role `backup` or `admin` on all collections.
+    #[derive(Debug, Clone)]
+    pub struct BackupsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl BackupsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> BackupsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
+        /// for an unknown collection, UNAVAILABLE if a partition has no leader.
+        pub async fn cut(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CutRequest>,
+        ) -> std::result::Result<tonic::Response<super::ConsistentCut>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Cut");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Cut"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Renews or releases a cut on a node.
+        pub async fn keep(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeepCutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepCutResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Keep");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Keep"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut or its base any more.
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeCutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PartitionContent>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Backups/Describe",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Backups", "Describe"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a part of a blob. Errors: as for Describe.
+        pub async fn read(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadCutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadCutResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Read");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Read"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
+        /// restarted since the step `begin`, RESOURCE_EXHAUSTED if its disk is full.
+        pub async fn stage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StageRequest>,
+        ) -> std::result::Result<tonic::Response<super::StageResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Backups/Stage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Stage"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
+        /// ALREADY_EXISTS if another collection has the name.
+        pub async fn commit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CommitRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Backups/Commit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Backups", "Commit"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod backups_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
+    #[async_trait]
+    pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
+        /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
+        /// for an unknown collection, UNAVAILABLE if a partition has no leader.
+        async fn cut(
+            &self,
+            request: tonic::Request<super::CutRequest>,
+        ) -> std::result::Result<tonic::Response<super::ConsistentCut>, tonic::Status>;
+        /// Renews or releases a cut on a node.
+        async fn keep(
+            &self,
+            request: tonic::Request<super::KeepCutRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeepCutResponse>, tonic::Status>;
+        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut or its base any more.
+        async fn describe(
+            &self,
+            request: tonic::Request<super::DescribeCutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PartitionContent>,
+            tonic::Status,
+        >;
+        /// Returns a part of a blob. Errors: as for Describe.
+        async fn read(
+            &self,
+            request: tonic::Request<super::ReadCutRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReadCutResponse>, tonic::Status>;
+        /// Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
+        /// restarted since the step `begin`, RESOURCE_EXHAUSTED if its disk is full.
+        async fn stage(
+            &self,
+            request: tonic::Request<super::StageRequest>,
+        ) -> std::result::Result<tonic::Response<super::StageResponse>, tonic::Status>;
+        /// Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
+        /// ALREADY_EXISTS if another collection has the name.
+        async fn commit(
+            &self,
+            request: tonic::Request<super::CommitRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CommitRestoreResponse>,
+            tonic::Status,
+        >;
+    }
+    /// All methods require the role `backup` or `admin` on all collections.
+    #[derive(Debug)]
+    pub struct BackupsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BackupsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupsServer<T>
+    where
+        T: Backups,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/flotilla.v1.Backups/Cut" => {
+                    #[allow(non_camel_case_types)]
+                    struct CutSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::CutRequest>
+                    for CutSvc<T> {
+                        type Response = super::ConsistentCut;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::cut(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CutSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Keep" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeepSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::KeepCutRequest>
+                    for KeepSvc<T> {
+                        type Response = super::KeepCutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeepCutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::keep(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeepSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Describe" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::DescribeCutRequest>
+                    for DescribeSvc<T> {
+                        type Response = super::PartitionContent;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeCutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::describe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Read" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::ReadCutRequest>
+                    for ReadSvc<T> {
+                        type Response = super::ReadCutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadCutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::read(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Stage" => {
+                    #[allow(non_camel_case_types)]
+                    struct StageSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::StageRequest>
+                    for StageSvc<T> {
+                        type Response = super::StageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::stage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StageSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Commit" => {
+                    #[allow(non_camel_case_types)]
+                    struct CommitSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::CommitRestoreRequest>
+                    for CommitSvc<T> {
+                        type Response = super::CommitRestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CommitRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::commit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CommitSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BackupsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "flotilla.v1.Backups";
+    impl<T> tonic::server::NamedService for BackupsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}

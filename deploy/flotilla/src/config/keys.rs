@@ -93,6 +93,41 @@ pub struct Key {
     pub is_live: bool,
 }
 
+const fn number(
+    name: &'static str,
+    [default, min, max]: [u64; 3],
+    unit: &'static str,
+    doc: &'static str,
+) -> Key {
+    Key { name, kind: ValueKind::Number { default, min, max }, unit, doc, is_live: false }
+}
+
+/// Marks a key as live: changes take effect without a restart.
+const fn live(key: Key) -> Key {
+    Key { is_live: true, ..key }
+}
+
+const fn path(name: &'static str, doc: &'static str) -> Key {
+    Key { name, kind: ValueKind::Path, unit: "", doc, is_live: false }
+}
+
+const fn text(name: &'static str, doc: &'static str) -> Key {
+    Key { name, kind: ValueKind::Text, unit: "", doc, is_live: false }
+}
+
+const fn flag(name: &'static str, default: bool, doc: &'static str) -> Key {
+    Key { name, kind: ValueKind::Flag { default }, unit: "", doc, is_live: false }
+}
+
+const fn word(
+    name: &'static str,
+    default: &'static str,
+    words: &'static [&'static str],
+    doc: &'static str,
+) -> Key {
+    Key { name, kind: ValueKind::Word { default, words }, unit: "", doc, is_live: false }
+}
+
 /// Returns the key with this full name, such as `cache.enabled`, or `None` if it does not exist.
 pub fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)

@@ -245,6 +245,12 @@ pub struct Config {
     pub hub: Option<TenantSettings>,
     /// Export of traces.
     pub telemetry: telemetry::Options,
+    /// Automatic backups; `None` disables them.
+    pub backup: Option<flotilla_backup::Schedule>,
+    /// Whether `backup.continuous` is set without a repository.
+    pub lacks_repository: bool,
+    /// The configuration that backups contain.
+    pub server_files: flotilla_router::ServerFiles,
 }
 
 impl Default for Config {
@@ -356,6 +362,9 @@ impl From<&Settings> for Config {
             security: settings.security(),
             hub: settings.hub(),
             telemetry: settings.telemetry(),
+            backup: settings.backup(),
+            lacks_repository: settings.flag("backup.continuous") && settings.backup().is_none(),
+            server_files: settings.server_files(),
         }
     }
 }

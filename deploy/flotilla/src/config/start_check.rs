@@ -1,6 +1,7 @@
 //! Checks that concern several keys or the files that they name. The commands that start a server and `flotilla config check` share
 //! them.
 
+use anyhow::Context as _;
 use flotilla_cli::target;
 use flotilla_security::tls::CertificateRole;
 
@@ -20,6 +21,19 @@ impl Config {
         if min > max {
             problems
                 .add(format!("autoscale.nodes_min: must be at most autoscale.nodes_max ({max}), got {min}"));
+        }
+        if self.lacks_repository {
+            problems.add("backup.continuous: requires backup.to".to_owned());
+        }
+        if let Some(schedule) = &self.backup {
+            problems.record(flotilla_backup::check_location(&schedule.to).context("backup.to"));
+            let key_file = schedule
+                .key_file
+                .as_deref()
+                .filter(|_| matches!(role, MemberRole::Standalone | MemberRole::Shard));
+            problems.record(
+                key_file.map(flotilla_backup::EncryptionKey::read).transpose().context("backup.key_file"),
+            );
         }
         let serves_api = matches!(role, MemberRole::Standalone | MemberRole::Router);
         if serves_api {

@@ -76,6 +76,11 @@ impl DataPort {
         Ok(DataPort { page, health, readiness, members, readers, operators })
     }
 
+    /// Returns the page `/metrics`.
+    pub fn metrics_page(&self) -> &MetricsPage {
+        &self.page
+    }
+
     /// Sets the readiness for gRPC health and `/readyz`.
     pub async fn set_readiness(&self, readiness: Readiness) {
         self.readiness.send_replace(readiness);

@@ -1,10 +1,9 @@
 //! Collections, their partitions, and the owners of their slots.
 
 use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
-use flotilla_proto::limits::{COLLECTIONS_MAX, PARTITIONS_MAX, SLOTS};
-use flotilla_proto::placement::{CollectionPlacement, NodeKind, Partition};
+use flotilla_proto::limits::{COLLECTIONS_MAX, PARTITIONS_MAX};
+use flotilla_proto::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
 use flotilla_proto::record::Key;
-use flotilla_proto::ring;
 use flotilla_proto::schema::{CollectionChange, CollectionSpec, Strategy};
 
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
@@ -147,25 +146,4 @@ fn split(spec: &mut CollectionSpec, slots: &mut Vec<u16>, keys: Vec<Key>) {
             slots.insert(index + 1, owner);
         }
     }
-}
-
-/// Returns the first owner of each slot, as the ordinal of a partition. The ring uses ordinals, not ids, so all collections
-/// with the same number of partitions have the same layout. With strategy `range`, each partition gets an equal share of
-/// adjacent ranges.
-fn initial_slots(spec: &CollectionSpec) -> Vec<u16> {
-    match &spec.strategy {
-        Strategy::ConsistentHash | Strategy::ShardKey { .. } => ring_slots(spec.partitions),
-        Strategy::Range { splits } => {
-            let (ranges, partitions) = (splits.len() + 1, spec.partitions as usize);
-            (0..ranges).map(|n| u16::try_from(n * partitions / ranges).unwrap_or(u16::MAX)).collect()
-        }
-    }
-}
-
-/// Returns the slot owners for this number of equal partitions.
-pub(super) fn ring_slots(partitions: u32) -> Vec<u16> {
-    let members: Vec<(u64, f64)> = (0..u64::from(partitions)).map(|n| (n, 1.0)).collect();
-    let slots = ring::assign_slots(&members);
-    debug_assert_eq!(slots.len(), SLOTS);
-    slots
 }

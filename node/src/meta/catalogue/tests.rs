@@ -354,7 +354,7 @@ fn growth_keeps_keys_of_a_shard_key_together() {
         check_colocated(catalogue.map.collection("a").unwrap());
     }
     let grown = catalogue.map.collection("a").unwrap();
-    assert_eq!(grown.slots, super::collections::ring_slots(5));
+    assert_eq!(grown.slots, flotilla_proto::placement::ring_slots(5));
 }
 
 #[test]

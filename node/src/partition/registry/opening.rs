@@ -69,6 +69,9 @@ impl Registry {
                     // The interrupted removal must be completed first.
                     continue;
                 }
+                if !self.replicas.read().contains_key(&id) && !self.adopt_restored(collection, id, &folder) {
+                    continue;
+                }
                 let has_no_files = !fs::exists(&folder).unwrap_or(true) && !self.lanes.has_group(id.0);
                 let placement = collection.share();
                 let mut replicas = self.replicas.write();

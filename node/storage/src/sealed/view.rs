@@ -454,6 +454,10 @@ impl SegmentView for SealedView {
         Some(self.sealed.number())
     }
 
+    fn sealed_files(&self) -> Option<crate::backup::SealedFiles> {
+        Some(crate::backup::SealedFiles(self.sealed.clone()))
+    }
+
     fn is_indexed(&self, vector: &str) -> bool {
         ordinal(&self.sealed.files.header.shapes, vector)
             .is_some_and(|index| self.sealed.graphs[index].is_some() || self.sealed.inverted(index).is_some())

@@ -73,7 +73,7 @@ fn damaged_key_files_are_rejected_without_revealing_content() {
         (key_file(&row("[]", &hash)), "keys[0].grants: must be 1 to 64, got 0"),
         (
             key_file(&row(r#"[{"role":"root"}]"#, &hash)),
-            "keys[0].role: must be monitor | read | write | admin, got `root`",
+            "keys[0].role: must be monitor | read | backup | write | admin, got `root`",
         ),
         (
             key_file(&row(r#"[{"role":"read","collections":[]}]"#, &hash)),

@@ -1,28 +1,6 @@
 //! The table of configuration keys.
 
-use super::{Key, ValueKind};
-
-const fn number(
-    name: &'static str,
-    [default, min, max]: [u64; 3],
-    unit: &'static str,
-    doc: &'static str,
-) -> Key {
-    Key { name, kind: ValueKind::Number { default, min, max }, unit, doc, is_live: false }
-}
-
-/// Marks a key as live: changes take effect without a restart.
-const fn live(key: Key) -> Key {
-    Key { is_live: true, ..key }
-}
-
-const fn path(name: &'static str, doc: &'static str) -> Key {
-    Key { name, kind: ValueKind::Path, unit: "", doc, is_live: false }
-}
-
-const fn text(name: &'static str, doc: &'static str) -> Key {
-    Key { name, kind: ValueKind::Text, unit: "", doc, is_live: false }
-}
+use super::{Key, ValueKind, flag, live, number, path, text, word};
 
 /// All keys, in the order of `config show`.
 pub const KEYS: &[Key] = &[
@@ -121,13 +99,12 @@ pub const KEYS: &[Key] = &[
         "bytes",
         "Memory usage after which a growing segment is sealed.",
     ),
-    Key {
-        name: "storage.compression",
-        kind: ValueKind::Word { default: "lz4", words: &["none", "lz4", "zstd"] },
-        unit: "",
-        is_live: false,
-        doc: "Compression of payloads of 256 bytes or more, each separately. Existing segments keep their compression.",
-    },
+    word(
+        "storage.compression",
+        "lz4",
+        &["none", "lz4", "zstd"],
+        "Compression of payloads of 256 bytes or more, each separately. Existing segments keep their compression.",
+    ),
     number(
         "storage.compression_level",
         [3, 1, 22],
@@ -158,13 +135,12 @@ pub const KEYS: &[Key] = &[
         "bytes",
         "Maximum size of one file of the write-ahead log, reserved on disk when the file is created. The first files are smaller.",
     ),
-    Key {
-        name: "log.format",
-        kind: ValueKind::Word { default: "text", words: &["text", "json"] },
-        unit: "",
-        is_live: false,
-        doc: "Format of the log lines on standard error: text, or one JSON object per line.",
-    },
+    word(
+        "log.format",
+        "text",
+        &["text", "json"],
+        "Format of the log lines on standard error: text, or one JSON object per line.",
+    ),
     live(number(
         "log.slow_ms",
         [1_000, 0, 3_600_000],
@@ -184,20 +160,17 @@ pub const KEYS: &[Key] = &[
         "entries",
         "Log entries per partition that a cluster node keeps for lagging replicas. Replicas further behind receive files.",
     ),
-    Key {
-        name: "replication.enabled",
-        kind: ValueKind::Flag { default: false },
-        unit: "",
-        is_live: false,
-        doc: "Whether `flotilla up` starts a member of a cluster; the same as cluster.enabled.",
-    },
-    Key {
-        name: "replication.role",
-        kind: ValueKind::Word { default: "master", words: &["master", "replica"] },
-        unit: "",
-        is_live: false,
-        doc: "master: the node holds voting replicas. replica: the node only copies data and serves reads.",
-    },
+    flag(
+        "replication.enabled",
+        false,
+        "Whether `flotilla up` starts a member of a cluster; the same as cluster.enabled.",
+    ),
+    word(
+        "replication.role",
+        "master",
+        &["master", "replica"],
+        "master: the node holds voting replicas. replica: the node only copies data and serves reads.",
+    ),
     text(
         "replication.bind_address",
         "Address for connections of other members, as ADDRESS:PORT. Default: server.bind with port 15003.",
@@ -230,21 +203,17 @@ pub const KEYS: &[Key] = &[
         "MiB",
         "Memory limit of the process, without memory-mapped files; 0 uses the limit of the control group or the machine.",
     ),
-    Key {
-        name: "memory.mmap_enabled",
-        kind: ValueKind::Flag { default: true },
-        unit: "",
-        is_live: false,
-        doc: "Whether sealed files are memory-mapped. If false, they are read into memory completely and count as used memory.",
-    },
+    flag(
+        "memory.mmap_enabled",
+        true,
+        "Whether sealed files are memory-mapped. If false, they are read into memory completely and count as used memory.",
+    ),
     number("memory.cache_size_mb", [2_048, 0, 1 << 30], "MiB", "Memory limit of all caches together."),
-    Key {
-        name: "cache.enabled",
-        kind: ValueKind::Flag { default: true },
-        unit: "",
-        is_live: false,
-        doc: "Whether the query cache (results of repeated searches) and the vector cache are enabled.",
-    },
+    flag(
+        "cache.enabled",
+        true,
+        "Whether the query cache (results of repeated searches) and the vector cache are enabled.",
+    ),
     number(
         "cache.query_cache.size_mb",
         [512, 0, 1 << 30],
@@ -258,21 +227,19 @@ pub const KEYS: &[Key] = &[
         "MiB",
         "Size of the cache for vectors from files that do not fit into memory; at most 1/8 of the process's memory limit.",
     ),
-    Key {
-        name: "cache.vector_cache.eviction",
-        kind: ValueKind::Word { default: "lru", words: &["lru", "lfu"] },
-        unit: "",
-        is_live: false,
-        doc: "Eviction policy of the vector cache: least recently used (lru) or least frequently used (lfu).",
-    },
+    word(
+        "cache.vector_cache.eviction",
+        "lru",
+        &["lru", "lfu"],
+        "Eviction policy of the vector cache: least recently used (lru) or least frequently used (lfu).",
+    ),
     number("performance.threads", [0, 0, 1_024], "", "Number of worker threads; 0 uses one per CPU core."),
-    Key {
-        name: "index.type",
-        kind: ValueKind::Word { default: "hnsw", words: &["hnsw", "flat", "lsh"] },
-        unit: "",
-        doc: "Default vector index of new collections: a graph (hnsw), an exact scan (flat) or hash tables (lsh).",
-        is_live: false,
-    },
+    word(
+        "index.type",
+        "hnsw",
+        &["hnsw", "flat", "lsh"],
+        "Default vector index of new collections: a graph (hnsw), an exact scan (flat) or hash tables (lsh).",
+    ),
     number("index.hnsw.m", [16, 2, 256], "links", "Links per vertex above level 0 in new collections."),
     number(
         "index.hnsw.ef_construction",
@@ -298,34 +265,28 @@ pub const KEYS: &[Key] = &[
         "s",
         "Interval at which one search result per replica is compared with an exact scan, at low priority; 0 disables this.",
     ),
-    Key {
-        name: "quantization.enabled",
-        kind: ValueKind::Flag { default: true },
-        unit: "",
-        doc: "Whether graph searches in new collections compare compressed vectors (codes) before they read full vectors.",
-        is_live: false,
-    },
-    Key {
-        name: "quantization.type",
-        kind: ValueKind::Word { default: "scalar", words: &["scalar", "binary", "product"] },
-        unit: "",
-        doc: "scalar: 8 bits per value and 1-bit sketches; binary: only the sketches; product: 1 byte per 8 values.",
-        is_live: false,
-    },
-    Key {
-        name: "cluster.enabled",
-        kind: ValueKind::Flag { default: false },
-        unit: "",
-        is_live: false,
-        doc: "Whether `flotilla up` starts a member of a cluster, with the role in cluster.mode and replication.role.",
-    },
-    Key {
-        name: "cluster.mode",
-        kind: ValueKind::Word { default: "shard", words: &["shard", "router"] },
-        unit: "",
-        is_live: false,
-        doc: "Role of a cluster member: a shard node or a router.",
-    },
+    flag(
+        "quantization.enabled",
+        true,
+        "Whether graph searches in new collections compare compressed vectors (codes) before they read full vectors.",
+    ),
+    word(
+        "quantization.type",
+        "scalar",
+        &["scalar", "binary", "product"],
+        "scalar: 8 bits per value and 1-bit sketches; binary: only the sketches; product: 1 byte per 8 values.",
+    ),
+    flag(
+        "cluster.enabled",
+        false,
+        "Whether `flotilla up` starts a member of a cluster, with the role in cluster.mode and replication.role.",
+    ),
+    word(
+        "cluster.mode",
+        "shard",
+        &["shard", "router"],
+        "Role of a cluster member: a shard node or a router.",
+    ),
     Key {
         name: "cluster.shards",
         kind: ValueKind::Shards,
@@ -338,20 +299,18 @@ pub const KEYS: &[Key] = &[
         "cluster.router_address",
         "Router that returns the members through which a new node can join, as HOST:PORT.",
     ),
-    Key {
-        name: "cluster.sharding.strategy",
-        kind: ValueKind::Word { default: "consistent_hash", words: &["consistent_hash", "range"] },
-        unit: "",
-        is_live: false,
-        doc: "Default partitioning of new collections. With range, a collection without split points starts with one partition.",
-    },
-    Key {
-        name: "cluster.sharding.replication_factor",
-        kind: ValueKind::Word { default: "0", words: &["0", "1", "2", "3", "5"] },
-        unit: "",
-        is_live: false,
-        doc: "Default number of replicas per partition; 0 uses one per node, up to 3, also when the cluster grows to 3 nodes.",
-    },
+    word(
+        "cluster.sharding.strategy",
+        "consistent_hash",
+        &["consistent_hash", "range"],
+        "Default partitioning of new collections. With range, a collection without split points starts with one partition.",
+    ),
+    word(
+        "cluster.sharding.replication_factor",
+        "0",
+        &["0", "1", "2", "3", "5"],
+        "Default number of replicas per partition; 0 uses one per node, up to 3, also when the cluster grows to 3 nodes.",
+    ),
     number(
         "cluster.partitions",
         [0, 0, 256],
@@ -443,20 +402,17 @@ pub const KEYS: &[Key] = &[
         "Minimum recommended number of shard nodes. It is never below the number of replicas of a partition.",
     ),
     number("autoscale.nodes_max", [100, 1, 1_000], "nodes", "Maximum recommended number of shard nodes."),
-    Key {
-        name: "hub.enabled",
-        kind: ValueKind::Flag { default: false },
-        unit: "",
-        is_live: false,
-        doc: "Enables tenants. Every caller then needs a tenant in its credentials, or admin rights on all collections.",
-    },
-    Key {
-        name: "hub.tenant_isolation",
-        kind: ValueKind::Word { default: "collection", words: &["none", "collection", "storage"] },
-        unit: "",
-        is_live: false,
-        doc: "Isolation of new collections: none, a namespace per tenant (collection), or also a folder per tenant (storage).",
-    },
+    flag(
+        "hub.enabled",
+        false,
+        "Enables tenants. Every caller then needs a tenant in its credentials, or admin rights on all collections.",
+    ),
+    word(
+        "hub.tenant_isolation",
+        "collection",
+        &["none", "collection", "storage"],
+        "Isolation of new collections: none, a namespace per tenant (collection), or also a folder per tenant (storage).",
+    ),
     number(
         "hub.tenant_limits.default.max_collections",
         [100, 0, 1 << 60],
@@ -512,20 +468,11 @@ pub const KEYS: &[Key] = &[
     path("security.jwt.hs_secret_file", "Shared secret for tokens with HS256 signature, at least 32 bytes."),
     path("security.jwt.rs_public_key_file", "Public key (PEM) for tokens with RS256 signature."),
     path("security.jwt.es_public_key_file", "Public key (PEM) for tokens with ES256 signature."),
-    Key {
-        name: "security.jwt.audience",
-        kind: ValueKind::Text,
-        unit: "",
-        is_live: false,
-        doc: "Required audience (aud) of tokens. Must be set if tokens are used.",
-    },
-    Key {
-        name: "security.jwt.issuer",
-        kind: ValueKind::Text,
-        unit: "",
-        is_live: false,
-        doc: "Required issuer (iss) of tokens. Without it, any issuer with the key is accepted.",
-    },
+    text("security.jwt.audience", "Required audience (aud) of tokens. Must be set if tokens are used."),
+    text(
+        "security.jwt.issuer",
+        "Required issuer (iss) of tokens. Without it, any issuer with the key is accepted.",
+    ),
     path(
         "security.cluster_key_file",
         "File with the shared keys of nodes and routers. They send the first line and accept every line.",
@@ -540,13 +487,11 @@ pub const KEYS: &[Key] = &[
         "bytes",
         "Size at which the audit file is renamed to FILE.1 and a new one is created.",
     ),
-    Key {
-        name: "security.metrics_open",
-        kind: ValueKind::Flag { default: false },
-        unit: "",
-        is_live: false,
-        doc: "Whether /metrics is served without credentials if other calls require them. It names collections, tenants and nodes.",
-    },
+    flag(
+        "security.metrics_open",
+        false,
+        "Whether /metrics is served without credentials if other calls require them. It names collections, tenants and nodes.",
+    ),
     path(
         "security.tls.cert_file",
         "Certificate (PEM) of the public API. Enables TLS. Used by up and router.",
@@ -562,13 +507,10 @@ pub const KEYS: &[Key] = &[
     ),
     path("security.peer_tls.key_file", "Private key (PEM) of this certificate."),
     path("security.peer_tls.ca_file", "Certificate authority (PEM) of the cluster members."),
-    Key {
-        name: "telemetry.otlp_endpoint",
-        kind: ValueKind::Text,
-        unit: "",
-        is_live: false,
-        doc: "Collector for traces (OTLP over gRPC), such as http://127.0.0.1:4317. If it is not set, no traces are exported.",
-    },
+    text(
+        "telemetry.otlp_endpoint",
+        "Collector for traces (OTLP over gRPC), such as http://127.0.0.1:4317. If it is not set, no traces are exported.",
+    ),
     Key {
         name: "telemetry.sample_ratio",
         kind: ValueKind::Ratio { default: "0.01" },
@@ -576,11 +518,22 @@ pub const KEYS: &[Key] = &[
         is_live: false,
         doc: "Fraction of calls that start an exported trace. A sampling decision of the caller overrides it.",
     },
-    Key {
-        name: "telemetry.service_name",
-        kind: ValueKind::Text,
-        unit: "",
-        is_live: false,
-        doc: "Service name in traces. Default: flotilla, flotilla-node, flotilla-replica or flotilla-router.",
-    },
+    text(
+        "telemetry.service_name",
+        "Service name in traces. Default: flotilla, flotilla-node, flotilla-replica or flotilla-router.",
+    ),
+    text("backup.to", "Repository for automatic backups, such as s3://bucket/path. Used by up and node."),
+    number(
+        "backup.interval_seconds",
+        [3_600, 1, 31_622_400],
+        "seconds",
+        "Time between two automatic backups.",
+    ),
+    flag("backup.continuous", false, "Whether to also store all changes every 4 s, for restore --at."),
+    number("backup.bytes_per_second", [0, 0, 1 << 40], "bytes per second", "Limit for uploads; 0: none."),
+    path("backup.key_file", "File with 64 hexadecimal digits: the key that encrypts the repository."),
+    number("backup.keep_last", [24, 1, 100_000], "backups", "Number of the newest backups to keep."),
+    number("backup.keep_daily", [7, 0, 100_000], "days", "Keeps the last backup of this many days."),
+    number("backup.keep_weekly", [4, 0, 100_000], "weeks", "Keeps the last backup of this many weeks."),
+    number("backup.keep_marker_hours", [48, 0, 100_000], "hours", "Time range of restore --at."),
 ];

@@ -1,0 +1,37 @@
+//! The calls behind backups and restores: see `flotilla.v1.Backups`. All are idempotent, so the client retries them. The crate
+//! `flotilla-backup` combines them with an object store.
+
+use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_proto::v1;
+use flotilla_proto::v1::backups_client::BackupsClient;
+
+use crate::{Client, ReadPreference, Result};
+
+macro_rules! calls {
+    ($($(#[$doc:meta])* $name:ident = $method:ident: $request:ident -> $response:ident;)*) => {
+        impl Client {
+            $($(#[$doc])*
+            pub async fn $name(&self, message: v1::$request) -> Result<v1::$response> {
+                let send = |channel, request| async move {
+                    BackupsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).$method(request).await
+                };
+                self.call_with_retries(message, ReadPreference::Master, send).await
+            })*
+        }
+    };
+}
+
+calls! {
+    /// Takes a consistent cut over collections. The nodes keep it for 60 s.
+    take_cut = cut: CutRequest -> ConsistentCut;
+    /// Keeps a cut on a node for another 60 s, or releases it.
+    keep_cut = keep: KeepCutRequest -> KeepCutResponse;
+    /// Lists the blobs of a partition in a cut.
+    describe_cut = describe: DescribeCutRequest -> PartitionContent;
+    /// Returns a part of a blob.
+    read_cut = read: ReadCutRequest -> ReadCutResponse;
+    /// Applies a step of a restore on a node.
+    stage_restore = stage: StageRequest -> StageResponse;
+    /// Creates a collection from staged partitions.
+    commit_restore = commit: CommitRestoreRequest -> CommitRestoreResponse;
+}

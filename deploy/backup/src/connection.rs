@@ -1,0 +1,135 @@
+//! Calls to the server, and cuts that its nodes keep.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flotilla_client::{Client, ErrorKind, Options};
+use flotilla_env::{clock, task};
+use flotilla_proto::v1;
+use futures::future::{join_all, try_join_all};
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::sync::watch;
+
+use crate::manifest::Manifest;
+
+/// Timeout of calls that read a whole partition.
+const LONG_TIMEOUT: Duration = Duration::from_secs(600);
+/// Interval at which cuts are renewed, and nodes with long calls are checked.
+const KEEP_INTERVAL: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const DESCRIPTIONS_AT_ONCE: usize = 8;
+/// Number of attempts of an operation if nodes restart or leaders change.
+pub(crate) const ATTEMPTS_MAX: usize = 3;
+
+/// A connection to a server, with the timeouts for backups.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    pub(crate) short: Client,
+    /// For calls that read a whole partition. Short calls detect a lost node meanwhile.
+    pub(crate) long: Client,
+}
+
+impl Connection {
+    /// `timeout` is the time after which a server or a node that does not respond counts as lost.
+    pub fn new(client: Client, timeout: Duration) -> Connection {
+        let with = |timeout| {
+            client.clone().with_options(Options { timeout, try_timeout: timeout, ..Options::default() })
+        };
+        Connection { short: with(timeout), long: with(LONG_TIMEOUT) }
+    }
+
+    /// Renews a cut on the nodes until one of them fails. With the cut 0, only checks that they respond.
+    pub(crate) async fn watch_nodes(&self, nodes: &BTreeSet<u64>, cut: u64) -> flotilla_client::Error {
+        loop {
+            clock::sleep(KEEP_INTERVAL).await;
+            let keep =
+                |node: &u64| self.short.keep_cut(v1::KeepCutRequest { node: *node, cut, release: cut == 0 });
+            if let Err(error) = try_join_all(nodes.iter().map(keep)).await {
+                return error;
+            }
+        }
+    }
+}
+
+/// Whether another attempt can succeed, because the error concerns a node and not the request or the store.
+pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<flotilla_client::Error>().is_some_and(|error| *error.kind() == ErrorKind::Retry)
+}
+
+/// A cut that the nodes keep until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct HeldCut {
+    pub server: Connection,
+    pub cut: v1::ConsistentCut,
+    pub taken_at: clock::Instant,
+    /// Receives the error if a node loses the cut. When all receivers are dropped, a task releases the cut.
+    failure: watch::Receiver<Option<flotilla_client::Error>>,
+}
+
+impl HeldCut {
+    pub async fn take(server: &Connection, request: v1::CutRequest) -> anyhow::Result<HeldCut> {
+        let cut = server.short.take_cut(request).await?;
+        let (report, failure) = watch::channel(None);
+        let held = HeldCut { server: server.clone(), cut, taken_at: clock::now(), failure };
+        let (server, nodes, id) = (server.clone(), held.nodes(), held.cut.id);
+        drop(task::spawn(async move {
+            tokio::select! {
+                error = server.watch_nodes(&nodes, id) => drop(report.send(Some(error))),
+                () = report.closed() => {}
+            }
+            release(&server, &nodes, id).await;
+        }));
+        Ok(held)
+    }
+
+    fn nodes(&self) -> BTreeSet<u64> {
+        let partitions = self.cut.collections.iter().flat_map(|collection| &collection.partitions);
+        partitions.filter(|partition| partition.log_index != 0).map(|partition| partition.node).collect()
+    }
+
+    /// Releases the cut now. A process that exits next would not run the task for it.
+    pub async fn release(&self) {
+        release(&self.server, &self.nodes(), self.cut.id).await;
+    }
+
+    /// Runs `work` until it ends or a node loses the cut.
+    pub async fn while_held<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let mut failure = self.failure.clone();
+        let lost =
+            async move { failure.wait_for(Option::is_some).await.ok().and_then(|error| error.clone()) };
+        tokio::select! {
+            biased;
+            result = work => result,
+            Some(error) = lost => Err(error.into()),
+        }
+    }
+
+    /// Returns the request for the content of a partition. For `base`, see `DescribeCutRequest`.
+    pub fn request(&self, partition: &v1::CutPartition, base: Option<u64>) -> v1::DescribeCutRequest {
+        v1::DescribeCutRequest { node: partition.node, cut: self.cut.id, partition: partition.id, base }
+    }
+
+    /// Returns a manifest with the content of all partitions. `base_of` returns the base of a partition.
+    pub async fn describe(
+        &self,
+        base_of: impl Fn(&v1::CutPartition) -> Option<u64>,
+    ) -> anyhow::Result<Manifest> {
+        let mut cut = self.cut.clone();
+        let partitions = cut.collections.iter_mut().flat_map(|collection| &mut collection.partitions);
+        let used: Vec<&mut v1::CutPartition> =
+            partitions.filter(|partition| partition.log_index != 0).collect();
+        let requests: Vec<_> =
+            used.iter().map(|partition| self.request(partition, base_of(partition))).collect();
+        let calls = futures::stream::iter(requests).map(|request| self.server.long.describe_cut(request));
+        let contents: Vec<_> =
+            self.while_held(calls.buffered(DESCRIPTIONS_AT_ONCE).err_into().try_collect()).await?;
+        used.into_iter().zip(contents).for_each(|(partition, content)| partition.content = Some(content));
+        Ok(Manifest { cut, ..Manifest::default() })
+    }
+}
+
+/// A node that does not respond drops the cut later.
+async fn release(server: &Connection, nodes: &BTreeSet<u64>, cut: u64) {
+    let release = |node: &u64| server.short.keep_cut(v1::KeepCutRequest { node: *node, cut, release: true });
+    let _ = tokio::time::timeout(RELEASE_TIMEOUT, join_all(nodes.iter().map(release))).await;
+}

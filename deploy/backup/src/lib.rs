@@ -1,0 +1,40 @@
+//! Backups in object storage. This crate moves the data between a [`Repository`] and a server, which it calls through a client.
+//!
+//! ```text
+//! create:      cut ──> describe partitions ──> upload missing blobs ──> write the manifest
+//! continuous:  cut ──> describe the changes since the last cut ──> upload pages ──> write a marker
+//! restore:     manifest, markers ──> stage partitions on nodes ──> compare the content digest ──> commit
+//! ```
+//!
+//! **Invariants.** A manifest or a marker is written after all objects that it needs, so an interrupted run leaves no incomplete
+//! backup. An object never changes its content, and each read checks it. Only a holder of the exclusive lock deletes data.
+//!
+//! Each operation can be repeated after a crash, and then skips the work that is done.
+
+mod connection;
+mod create;
+mod envelope;
+mod location;
+mod lock;
+mod manifest;
+mod prune;
+mod repository;
+mod restore;
+mod schedule;
+mod timeline;
+mod transfer;
+mod verify;
+
+pub use connection::Connection;
+pub use create::{CreateOptions, MarkerChain, create};
+pub use envelope::EncryptionKey;
+pub use location::check_location;
+pub use manifest::{BackupSummary, Manifest, collection_totals};
+pub use object_store;
+pub use prune::{Deleted, Retention, delete, prune};
+pub use repository::{Repository, RepositoryOptions};
+pub use restore::{RestoreOptions, Restored, restore, wait_for_replicas};
+pub use schedule::{Schedule, ScheduleMetrics};
+pub use timeline::{RestorePoint, Timeline};
+pub use transfer::TransferProgress;
+pub use verify::{Verified, verify};

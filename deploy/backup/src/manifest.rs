@@ -1,0 +1,219 @@
+//! Manifests of backups and markers, and the objects that they need. A manifest is a protobuf message, compressed with zstd, so
+//! that later versions can add fields.
+
+use std::io::Read as _;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use flotilla_proto::convert::schema_from_wire;
+use flotilla_proto::v1;
+use flotilla_storage::backup::ContentDigest;
+use futures::{Stream, StreamExt as _};
+use prost::Message as _;
+
+use crate::Repository;
+use crate::repository::OBJECT_BYTES_MAX;
+
+/// Maximum size of the part of a blob in one object, in bytes. It is part of the format.
+const CHUNK_BYTES: u64 = 8 << 20;
+
+/// Describes a backup or a marker.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Manifest {
+    /// The collections, with the content of each partition.
+    #[prost(message, required, tag = "1")]
+    pub cut: v1::ConsistentCut,
+    /// Whether the caller selected the collections. Otherwise the manifest contains all of them.
+    #[prost(bool, tag = "2")]
+    pub is_partial: bool,
+    /// Size of the objects that the repository did not have yet, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub sent_bytes: u64,
+    /// Time from the cut to the last upload, in milliseconds.
+    #[prost(uint64, tag = "4")]
+    pub duration_ms: u64,
+    /// For a marker: the id of the cut that its changes refer to. 0 for a backup.
+    #[prost(uint64, tag = "5")]
+    pub parent: u64,
+}
+
+/// The main facts of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSummary {
+    /// Such as `20261221T100000.123Z-5f3a`. The order of ids is that of the times.
+    pub id: String,
+    /// Id of the cut.
+    pub cut: u64,
+    /// Time of the cut, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Names of the collections.
+    pub collections: Vec<String>,
+    /// See [`Manifest::is_partial`].
+    pub is_partial: bool,
+    /// Number of records in all collections.
+    pub records: u64,
+    /// Size of all data, in bytes. Other backups may share it.
+    pub bytes: u64,
+    /// See [`Manifest::sent_bytes`].
+    pub sent_bytes: u64,
+    /// See [`Manifest::duration_ms`].
+    pub duration_ms: u64,
+}
+
+/// The part of a blob in one object.
+#[derive(Clone, Debug)]
+pub(crate) struct Chunk {
+    pub name: String,
+    /// Index of the blob in its partition.
+    pub blob: usize,
+    pub offset: u64,
+    pub bytes: u64,
+}
+
+/// A partition in a manifest.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredPartition<'a> {
+    pub manifest: &'a Manifest,
+    pub collection: &'a v1::CutCollection,
+    pub partition: &'a v1::CutPartition,
+}
+
+impl<'a> StoredPartition<'a> {
+    pub fn blobs(self) -> &'a [v1::Blob] {
+        self.partition.content.as_ref().map_or(&[], |content| &content.blobs)
+    }
+
+    /// Returns the objects of the selected blobs, in their order.
+    pub fn chunks(self, repository: &Repository, is_selected: impl Fn(&v1::Blob) -> bool) -> Vec<Chunk> {
+        let is_marker = self.manifest.parent != 0;
+        let folder =
+            if is_marker { format!("pages/{:016x}", self.manifest.cut.id) } else { "data".to_owned() };
+        let mut chunks = Vec::new();
+        for (index, blob) in self.blobs().iter().enumerate().filter(|(_, blob)| is_selected(blob)) {
+            for offset in (0..blob.bytes).step_by(CHUNK_BYTES as usize) {
+                let place = format!("{} {} {offset} ", self.collection.id, self.partition.id);
+                let name = format!(
+                    "{folder}/{}",
+                    repository.envelope.hash(&[place.as_bytes(), &blob.fingerprint].concat())
+                );
+                chunks.push(Chunk { name, blob: index, offset, bytes: CHUNK_BYTES.min(blob.bytes - offset) });
+            }
+        }
+        chunks
+    }
+}
+
+impl Manifest {
+    pub(crate) fn partitions_of<'a>(&'a self, collection: &'a v1::CutCollection) -> Vec<StoredPartition<'a>> {
+        collection
+            .partitions
+            .iter()
+            .map(|partition| StoredPartition { manifest: self, collection, partition })
+            .collect()
+    }
+
+    pub(crate) fn partitions(&self) -> Vec<StoredPartition<'_>> {
+        self.cut.collections.iter().flat_map(|collection| self.partitions_of(collection)).collect()
+    }
+
+    /// Returns all objects that the manifest needs.
+    pub(crate) fn chunks(&self, repository: &Repository) -> Vec<Chunk> {
+        self.partitions().into_iter().flat_map(|partition| partition.chunks(repository, |_| true)).collect()
+    }
+
+    /// Returns the main facts.
+    pub fn summary(&self) -> BackupSummary {
+        let contents = || self.cut.collections.iter().flat_map(|c| &c.partitions).flat_map(|p| &p.content);
+        let time = time::OffsetDateTime::UNIX_EPOCH
+            .saturating_add(time::Duration::milliseconds(self.cut.time_ms as i64));
+        let (year, month, day) = time.to_calendar_date();
+        let (month, (hour, minute, second, milli)) = (u8::from(month), time.to_hms_milli());
+        BackupSummary {
+            id: format!(
+                "{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}.{milli:03}Z-{:04x}",
+                self.cut.id as u16
+            ),
+            cut: self.cut.id,
+            time_ms: self.cut.time_ms,
+            collections: self
+                .cut
+                .collections
+                .iter()
+                .map(|collection| name_of(collection).to_owned())
+                .collect(),
+            is_partial: self.is_partial,
+            records: contents().map(|content| content.records).sum(),
+            bytes: contents().flat_map(|content| &content.blobs).map(|blob| blob.bytes).sum(),
+            sent_bytes: self.sent_bytes,
+            duration_ms: self.duration_ms,
+        }
+    }
+}
+
+pub(crate) fn name_of(collection: &v1::CutCollection) -> &str {
+    collection.schema.as_ref().and_then(|schema| schema.spec.as_ref()).map_or("", |spec| &spec.name)
+}
+
+/// Returns the number of records of a collection, and their content digest as 32 hexadecimal digits.
+pub fn collection_totals(collection: &v1::CutCollection) -> anyhow::Result<(u64, String)> {
+    totals(collection.schema.as_ref(), collection.partitions.iter().flat_map(|partition| &partition.content))
+}
+
+pub(crate) fn totals<'a>(
+    schema: Option<&v1::CollectionSchema>,
+    contents: impl IntoIterator<Item = &'a v1::PartitionContent>,
+) -> anyhow::Result<(u64, String)> {
+    let (spec, _) = schema_from_wire(schema.context("a collection has no schema")?)?;
+    let (mut records, mut digest) = (0, ContentDigest::default());
+    for content in contents {
+        records += content.records;
+        digest.merge(&ContentDigest::from_wire(&content.digests));
+    }
+    Ok((records, digest.total(&spec)))
+}
+
+impl Repository {
+    pub(crate) async fn write_manifest(&self, name: &str, manifest: &Manifest) -> anyhow::Result<()> {
+        self.write(name, zstd::encode_all(&manifest.encode_to_vec()[..], 0)?.into()).await
+    }
+
+    pub(crate) async fn read_manifest(&self, name: &str) -> anyhow::Result<Manifest> {
+        let (compressed, mut encoded) = (self.read(name).await?, Vec::new());
+        zstd::Decoder::new(&compressed[..])?.take(OBJECT_BYTES_MAX).read_to_end(&mut encoded)?;
+        Manifest::decode(&encoded[..]).with_context(|| format!("{}/{name} is damaged", self.url()))
+    }
+
+    /// Returns the manifest of a backup.
+    pub async fn backup(&self, id: &str) -> anyhow::Result<Manifest> {
+        self.read_manifest(&self.backup_name(id).await?).await
+    }
+
+    /// Returns the name of an existing backup's manifest. So an id from a user never becomes a path unchecked.
+    pub(crate) async fn backup_name(&self, id: &str) -> anyhow::Result<String> {
+        let name = format!("backups/{id}");
+        let exists = self.list("backups").await?.iter().any(|object| object.name == name);
+        ensure!(exists, "{} has no backup `{id}`; see `flotilla backup list`", self.url());
+        Ok(name)
+    }
+
+    pub(crate) async fn read_chunk(&self, chunk: &Chunk) -> anyhow::Result<Bytes> {
+        self.throttle.wait(chunk.bytes).await;
+        let data = self.read(&chunk.name).await?;
+        ensure!(
+            data.len() as u64 == chunk.bytes,
+            "{}/{} is damaged: it has the wrong size",
+            self.url(),
+            chunk.name
+        );
+        Ok(data)
+    }
+
+    /// Reads objects in parallel, and returns them in their order.
+    pub(crate) fn read_chunks(
+        &self,
+        chunks: Vec<Chunk>,
+    ) -> impl Stream<Item = anyhow::Result<(Chunk, Bytes)>> + Send + Unpin {
+        let read = |chunk: Chunk| async move { self.read_chunk(&chunk).await.map(|data| (chunk, data)) };
+        futures::stream::iter(chunks).map(read).buffered(self.parallelism).boxed()
+    }
+}

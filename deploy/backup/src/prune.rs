@@ -1,0 +1,214 @@
+//! Deletes backups, and then the objects that no remaining backup or marker needs.
+//!
+//! Manifests are deleted before their objects, so an interruption leaves only unused objects, which the next run deletes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+
+use crate::lock::{Lock, LockKind};
+use crate::repository::ListedObject;
+use crate::{Repository, Timeline};
+
+const DAY_MS: u64 = 86_400_000;
+/// Markers and their pages stay at least this long, in milliseconds. Their writer holds no lock, so a listing can contain a new
+/// marker without its parent, or pages without their marker.
+const MARKER_AGE_MS_MIN: i64 = 3_600_000;
+/// Number of objects that are deleted between two checks of the lock.
+const DELETIONS_AT_ONCE: usize = 1_000;
+
+/// Selects the backups to keep. Backups of selected collections form a separate series for each selection. The newest backup of each
+/// series always stays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// Number of the newest backups to keep.
+    pub last: usize,
+    /// Keeps the last backup of this many days (UTC) with backups.
+    pub daily: usize,
+    /// Keeps the last backup of this many weeks (from Monday, UTC) with backups.
+    pub weekly: usize,
+    /// Keeps the markers of this time before the newest one, and the backups that they need.
+    pub markers: Duration,
+}
+
+/// The result of a deletion.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deleted {
+    /// Ids of the deleted backups.
+    pub backups: Vec<String>,
+    /// Number of the remaining backups.
+    pub kept: usize,
+    /// Size of the deleted objects, in bytes; 0 in a dry run.
+    pub bytes: u64,
+}
+
+impl Retention {
+    /// Returns the indexes of the backups to keep, and the cuts of the markers to keep.
+    fn select(&self, timeline: &Timeline) -> (BTreeSet<usize>, BTreeSet<u64>) {
+        let mut series: BTreeMap<Option<&[String]>, Vec<usize>> = BTreeMap::new();
+        for (n, backup) in timeline.backups.iter().enumerate().rev() {
+            series.entry(backup.is_partial.then_some(&backup.collections)).or_default().push(n);
+        }
+        let mut backups = BTreeSet::new();
+        for newest_first in series.values() {
+            backups.extend(newest_first.iter().take(self.last.max(1)));
+            // 1970-01-01 was a Thursday.
+            for (count, days, shift) in [(self.daily, 1, 0), (self.weekly, 7, 3)] {
+                let mut last_of_periods = newest_first.clone();
+                last_of_periods.dedup_by_key(|n| (timeline.backups[*n].time_ms / DAY_MS + shift) / days);
+                backups.extend(last_of_periods.into_iter().take(count));
+            }
+        }
+        let usable = || {
+            timeline.markers.values().filter_map(|marker| Some((marker, *timeline.bases.get(&marker.cut)?)))
+        };
+        let newest = usable().map(|(marker, _)| marker.time_ms).max().unwrap_or(0);
+        let since = newest.saturating_sub(u64::try_from(self.markers.as_millis()).unwrap_or(u64::MAX));
+        let mut markers = BTreeSet::new();
+        for (marker, base) in usable().filter(|(marker, _)| marker.time_ms >= since) {
+            backups.insert(base);
+            let mut cut = marker.cut;
+            while cut != timeline.backups[base].cut && markers.insert(cut) {
+                cut = timeline.markers.get(&cut).map_or(cut, |marker| marker.parent);
+            }
+        }
+        (backups, markers)
+    }
+}
+
+/// Deletes the backups and markers that `retention` does not keep. A dry run only returns their ids.
+///
+/// # Errors
+/// If a backup runs for longer than 70 s after the call, or if a manifest cannot be read. Nothing is deleted then.
+pub async fn prune(
+    repository: &Repository,
+    retention: Retention,
+    is_dry_run: bool,
+) -> anyhow::Result<Deleted> {
+    let plan = async || {
+        let timeline = read_intact(repository).await?;
+        let (kept, markers) = retention.select(&timeline);
+        let others = timeline.backups.iter().enumerate().filter(|(n, _)| !kept.contains(n));
+        let backups = others.map(|(_, backup)| backup.id.clone()).collect();
+        anyhow::Ok((Deleted { backups, kept: kept.len(), bytes: 0 }, markers))
+    };
+    if is_dry_run {
+        return Ok(plan().await?.0);
+    }
+    let lock = Lock::take(repository, LockKind::Exclusive).await?;
+    lock.hold(async {
+        let (deleted, markers) = plan().await?;
+        lock.check()?;
+        repository.remove(deleted.backups.iter().map(|id| format!("backups/{id}")).collect()).await?;
+        let bytes = remove_unused(repository, &lock, &read_intact(repository).await?, &markers).await?;
+        Ok(Deleted { bytes, ..deleted })
+    })
+    .await
+}
+
+/// Deletes the backups with these ids, also damaged ones. Markers stay if an earlier backup of their chain exists.
+///
+/// # Errors
+/// If an id does not exist, or as for [`prune`].
+pub async fn delete(repository: &Repository, ids: &[String]) -> anyhow::Result<Deleted> {
+    ensure!(!ids.is_empty(), "no backup is selected");
+    let mut names = Vec::new();
+    for id in ids {
+        names.push(repository.backup_name(id).await?);
+    }
+    let lock = Lock::take(repository, LockKind::Exclusive).await?;
+    lock.hold(async {
+        repository.remove(names).await?;
+        let timeline = read_intact(repository)
+            .await
+            .map_err(|error| error.context("the backups are deleted, but not their data"))?;
+        let bytes =
+            remove_unused(repository, &lock, &timeline, &timeline.bases.keys().copied().collect()).await?;
+        Ok(Deleted { backups: ids.to_vec(), kept: timeline.backups.len(), bytes })
+    })
+    .await
+}
+
+/// Without a manifest, the objects that its backup needs are unknown.
+async fn read_intact(repository: &Repository) -> anyhow::Result<Timeline> {
+    let timeline = Timeline::read(repository).await?;
+    match timeline.unreadable.first() {
+        Some((id, error)) => bail!("{error}; if the error persists, run `flotilla backup delete {id}`"),
+        None => Ok(timeline),
+    }
+}
+
+/// Deletes the objects that neither a backup of `timeline` nor a marker of these cuts needs. Returns their size.
+async fn remove_unused(
+    repository: &Repository,
+    lock: &Lock<'_>,
+    timeline: &Timeline,
+    markers: &BTreeSet<u64>,
+) -> anyhow::Result<u64> {
+    let mut needed = BTreeSet::new();
+    for backup in &timeline.backups {
+        let manifest = repository.read_manifest(&format!("backups/{}", backup.id)).await?;
+        needed.extend(manifest.chunks(repository).into_iter().map(|chunk| chunk.name));
+    }
+    let listed = repository.list("markers").await?;
+    let is_old = |object: &ListedObject| lock.taken_ms - object.modified_ms >= MARKER_AGE_MS_MIN;
+    let cut_in =
+        |object: &ListedObject, separator| u64::from_str_radix(object.name.split(separator).nth(1)?, 16).ok();
+    let (mut unused, kept): (Vec<_>, Vec<_>) = listed
+        .into_iter()
+        .partition(|object| is_old(object) && cut_in(object, '-').is_some_and(|cut| !markers.contains(&cut)));
+    let kept: BTreeSet<u64> = kept.iter().filter_map(|object| cut_in(object, '-')).collect();
+    let pages = repository.list("pages").await?.into_iter();
+    unused.extend(
+        pages.filter(|object| is_old(object) && cut_in(object, '/').is_some_and(|cut| !kept.contains(&cut))),
+    );
+    // The folder can also contain files of the user.
+    let is_own = |name: &str| {
+        name.strip_prefix("data/")
+            .is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
+    };
+    unused.extend(
+        repository
+            .list("data")
+            .await?
+            .into_iter()
+            .filter(|object| is_own(&object.name) && !needed.contains(&object.name)),
+    );
+    for objects in unused.chunks(DELETIONS_AT_ONCE) {
+        lock.check()?;
+        repository.remove(objects.iter().map(|object| object.name.clone()).collect()).await?;
+    }
+    Ok(unused.iter().map(|object| object.bytes).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timeline::tests::timeline;
+
+    #[test]
+    fn last_backups_of_days_and_weeks_stay() {
+        // Two backups per day. Day 4 is a Monday.
+        let times: Vec<u64> = (0..40).map(|n| n * DAY_MS / 2 + 1).collect();
+        let mut timeline = timeline(&times, &[]);
+        let kept = |timeline: &Timeline, retention: Retention| Vec::from_iter(retention.select(timeline).0);
+        assert_eq!(kept(&timeline, Retention::default()), [39]);
+        assert_eq!(
+            kept(&timeline, Retention { last: 2, daily: 3, ..Retention::default() }),
+            [35, 37, 38, 39]
+        );
+        assert_eq!(kept(&timeline, Retention { weekly: 3, ..Retention::default() }), [21, 35, 39]);
+        timeline.backups[39].is_partial = true;
+        assert_eq!(kept(&timeline, Retention::default()), [38, 39], "each selection is a series");
+    }
+
+    #[test]
+    fn recent_markers_keep_their_parents_and_backups() {
+        let timeline = timeline(&[10, 30, 55], &[(10, 20), (20, 30), (30, 40), (40, 50), (50, 60), (70, 80)]);
+        let kept =
+            |ms| Retention { markers: Duration::from_millis(ms), ..Retention::default() }.select(&timeline);
+        assert_eq!(kept(0), ([1, 2].into(), [40, 50, 60].into()));
+        assert_eq!(kept(40), ([0, 1, 2].into(), [20, 40, 50, 60].into()));
+    }
+}

@@ -1,0 +1,345 @@
+//! Restores collections. Each one appears whole, after its content digest has been checked.
+//!
+//! If the partitions stay the same, their files are copied with the indexes. Otherwise this process opens each stored partition in a
+//! temporary folder, and sends its records to their new partitions, which build their indexes afterwards. In both cases, the pages of
+//! the backup and of the markers follow.
+
+pub(crate) mod download;
+mod staged_collection;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_env::clock;
+use flotilla_proto::convert::{schema_from_wire, schema_to_wire};
+use flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT;
+use flotilla_proto::placement::{PlacementMap, initial_slots};
+use flotilla_proto::tenant::{qualified_name, split_qualified_name};
+use flotilla_proto::v1::{self, blob::Kind};
+use futures::{StreamExt as _, TryStreamExt as _};
+use xxhash_rust::xxh3::xxh3_128;
+
+use self::download::{LocalPartition, read_pages};
+use self::staged_collection::{RestoreTarget, StagedCollection};
+use crate::connection::{ATTEMPTS_MAX, is_transient};
+use crate::manifest::name_of;
+use crate::{Connection, Manifest, Repository, RestorePoint, TransferProgress, collection_totals};
+
+/// Collections are restored in groups with this many partitions, and each group reads the markers once.
+const GROUP_PARTITIONS: usize = 32;
+const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time without a new replica after which the wait for replicas fails.
+const REPLICA_STALL_MAX: Duration = Duration::from_secs(3_600);
+
+/// Settings of a restore.
+#[derive(Clone, Debug, Default)]
+pub struct RestoreOptions {
+    /// Names of the collections. Empty: all.
+    pub collections: Vec<String>,
+    /// Another name for the collection, which then has no aliases. Requires a single collection.
+    pub name: Option<String>,
+    /// Number of partitions of each collection. `None`: as in the backup.
+    pub partitions: Option<u32>,
+    /// Number of replicas of each partition. `None`: as in the backup, or the default if the cluster has too few nodes for it.
+    pub replication_factor: Option<u32>,
+    /// A private folder with space for the largest partition. Only required if the partitions change.
+    pub scratch: Option<PathBuf>,
+}
+
+/// A restored collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// Its name in the cluster.
+    pub name: String,
+    /// Number of records.
+    pub records: u64,
+    /// The content digest of the records, as 32 hexadecimal digits.
+    pub digest: String,
+    /// Number of partitions.
+    pub partitions: u32,
+    /// Whether an earlier run of the same restore has created the collection. It may have changed since.
+    pub has_existed: bool,
+    /// Differences from the backup, as sentences.
+    pub warnings: Vec<String>,
+}
+
+/// Restores the collections of `point`. Call it again with the same arguments to continue after an interruption.
+///
+/// # Errors
+/// Before any change, if a name is in use or an option is invalid. Later, if an object is damaged or the server fails. Collections
+/// that were complete by then stay.
+pub async fn restore(
+    server: &Connection,
+    repository: &Repository,
+    point: &RestorePoint,
+    options: &RestoreOptions,
+    progress: &TransferProgress,
+) -> anyhow::Result<Vec<Restored>> {
+    let (base, last) = (
+        repository.read_manifest(&format!("backups/{}", point.backup)).await?,
+        point.manifest(repository).await?,
+    );
+    let sources = select(&last, options)?;
+    let run = RestoreRun { server, repository, point, base: &base, options, progress };
+    let (mut results, mut attempts) = (BTreeMap::new(), 0);
+    loop {
+        let ((map, _), nodes) = (server.short.describe().await?, server.short.nodes().await?.nodes);
+        let responding: BTreeSet<u64> =
+            nodes.iter().filter(|node| node.responds).map(|node| node.node).collect();
+        let mut targets = Vec::new();
+        for source in &sources {
+            let (target, restored) = plan(source, last.cut.id, options, &map, &responding)?;
+            if !restored.has_existed {
+                targets.push(target);
+            }
+            results.entry(restored.name.clone()).or_insert(restored);
+        }
+        attempts += 1;
+        match run.restore_all(&targets, &mut results).await {
+            Err(error) if is_transient(&error) && attempts < ATTEMPTS_MAX => {
+                tracing::warn!("continuing the restore: {error:#}")
+            }
+            result => return result.map(|()| results.into_values().collect()),
+        }
+    }
+}
+
+fn select<'a>(
+    manifest: &'a Manifest,
+    options: &RestoreOptions,
+) -> anyhow::Result<Vec<&'a v1::CutCollection>> {
+    let all = &manifest.cut.collections;
+    if let Some(name) = options.collections.iter().find(|name| all.iter().all(|c| name_of(c) != *name)) {
+        let names: Vec<&str> = all.iter().map(name_of).take(20).collect();
+        bail!("the backup has no collection `{name}` at this time; it has: {}", names.join(", "));
+    }
+    let is_selected = |c: &&v1::CutCollection| {
+        options.collections.is_empty() || options.collections.iter().any(|name| name == name_of(c))
+    };
+    let selected: Vec<_> = all.iter().filter(is_selected).collect();
+    ensure!(
+        options.name.is_none() || selected.len() == 1,
+        "--as requires one collection, got {}: select it with --collection",
+        selected.len()
+    );
+    Ok(selected)
+}
+
+/// Decides the name, the partitions and the nodes of a collection.
+fn plan(
+    source: &v1::CutCollection,
+    cut: u64,
+    options: &RestoreOptions,
+    map: &PlacementMap,
+    responding: &BTreeSet<u64>,
+) -> anyhow::Result<(RestoreTarget, Restored)> {
+    let stored = source.schema.clone().unwrap_or_default();
+    let (mut spec, mut slots) = schema_from_wire(&stored)?;
+    if let Some(name) = &options.name {
+        // A collection of a tenant stays in the tenant's namespace.
+        let tenant = split_qualified_name(&spec.name).0.filter(|_| split_qualified_name(name).0.is_none());
+        spec.name = tenant.map_or_else(|| name.clone(), |tenant| qualified_name(tenant, name));
+    }
+    let shard_nodes: Vec<u64> =
+        map.nodes.iter().filter(|node| node.accepts_replicas()).map(|node| node.id.0).collect();
+    let (count, mut warnings) = (shard_nodes.len(), Vec::new());
+    if let Some(factor) = options.replication_factor {
+        ensure!(
+            factor as usize <= count,
+            "--replication-factor: must be at most {count}, the number of shard nodes, got {factor}"
+        );
+        spec.replication_factor = factor;
+    } else if spec.replication_factor as usize > count {
+        let factor = std::mem::take(&mut spec.replication_factor);
+        warnings.push(format!("the cluster has too few nodes for the replication factor {factor}, so the collection has the default"));
+    }
+    let partitions = options.partitions.filter(|partitions| *partitions != spec.partitions);
+    spec.partitions = partitions.unwrap_or(spec.partitions);
+    spec.check()?;
+    if partitions.is_some() {
+        slots = initial_slots(&spec);
+    }
+    let identity = format!("{cut} {} {} {}", source.id, spec.name, spec.partitions);
+    let id = uuid::Uuid::from_u128(xxh3_128(identity.as_bytes()));
+    let existing = map.resolve(&spec.name).map(|index| map.collections[index].id);
+    ensure!(
+        existing.is_none_or(|other| other == id),
+        "`{}` already exists: restore it under another name with --as, or delete it first",
+        spec.name
+    );
+    let available: Vec<u64> = shard_nodes.into_iter().filter(|node| responding.contains(node)).collect();
+    ensure!(!available.is_empty(), "no shard node responds");
+    let first = (id.as_u128() % available.len() as u128) as usize;
+    let nodes = available.iter().cycle().skip(first).take(spec.partitions as usize).copied().collect();
+    let aliases = if spec.name == name_of(source) { stored.aliases } else { Vec::new() };
+    let schema = v1::CollectionSchema { tenancy: stored.tenancy, aliases, ..schema_to_wire(&spec, &slots) };
+    let (records, digest) = collection_totals(source)?;
+    let (name, partitions, has_existed) = (spec.name.clone(), spec.partitions, existing.is_some());
+    let restored = Restored { name, records, digest: digest.clone(), partitions, has_existed, warnings };
+    Ok((
+        RestoreTarget { id, source_id: source.id.clone(), schema, spec, nodes, expected: (records, digest) },
+        restored,
+    ))
+}
+
+struct RestoreRun<'a> {
+    server: &'a Connection,
+    repository: &'a Repository,
+    point: &'a RestorePoint,
+    base: &'a Manifest,
+    options: &'a RestoreOptions,
+    progress: &'a TransferProgress,
+}
+
+impl RestoreRun<'_> {
+    async fn restore_all(
+        &self,
+        targets: &[RestoreTarget],
+        results: &mut BTreeMap<String, Restored>,
+    ) -> anyhow::Result<()> {
+        let stored = targets
+            .iter()
+            .flat_map(|target| source_in(self.base, target))
+            .flat_map(|c| self.base.partitions_of(c));
+        self.progress.expect_more(stored.flat_map(|stored| stored.blobs()).map(|blob| blob.bytes).sum());
+        // Without markers, each collection is available as early as possible.
+        let group_partitions = if self.point.markers.is_empty() { 0 } else { GROUP_PARTITIONS };
+        let mut rest = targets;
+        while !rest.is_empty() {
+            let mut partitions = 0;
+            let fits = |target: &&RestoreTarget| {
+                partitions += target.nodes.len();
+                partitions <= group_partitions
+            };
+            let group;
+            (group, rest) = rest.split_at(rest.iter().take_while(fits).count().max(1));
+            let nodes = group.iter().flat_map(|target| target.nodes.iter().copied()).collect();
+            tokio::select! {
+                biased;
+                result = self.restore_group(group, results) => result?,
+                error = self.server.watch_nodes(&nodes, 0) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_group(
+        &self,
+        group: &[RestoreTarget],
+        results: &mut BTreeMap<String, Restored>,
+    ) -> anyhow::Result<()> {
+        let failed = |target: &RestoreTarget| format!("cannot restore `{}`", target.spec.name);
+        let mut staged = Vec::new();
+        for target in group {
+            staged.push(self.stage_backup(target).await.with_context(|| failed(target))?);
+        }
+        let names: Vec<String> = self.point.markers.iter().map(|marker| marker.object()).collect();
+        let read = |name: String| async move { self.repository.read_manifest(&name).await };
+        let mut markers = futures::stream::iter(names).map(read).buffered(self.repository.parallelism);
+        while let Some(marker) = markers.try_next().await? {
+            for collection in &mut staged {
+                self.stage_pages(&marker, collection).await.with_context(|| failed(collection.target))?;
+            }
+        }
+        for collection in staged {
+            let target = collection.target;
+            let skipped = collection.commit().await.with_context(|| failed(target))?;
+            let warnings = skipped
+                .iter()
+                .map(|alias| format!("the alias `{alias}` was not restored, because its name is in use"));
+            results.entry(target.spec.name.clone()).and_modify(|restored| restored.warnings.extend(warnings));
+        }
+        Ok(())
+    }
+
+    async fn stage_backup<'a>(&'a self, target: &'a RestoreTarget) -> anyhow::Result<StagedCollection<'a>> {
+        let mut staged = StagedCollection::begin(self.server, target).await?;
+        // A collection that was created after the backup consists only of changes.
+        let Some(source) = source_in(self.base, target) else { return Ok(staged) };
+        let layout = |schema: &v1::CollectionSchema| {
+            let spec = schema.spec.clone().unwrap_or_default();
+            (schema.slots.clone(), spec.partitions, spec.split_points)
+        };
+        let has_same_partitions = source.schema.as_ref().map(layout) == Some(layout(&target.schema));
+        for (ordinal, stored) in self.base.partitions_of(source).into_iter().enumerate() {
+            if has_same_partitions {
+                staged.copy_files(ordinal, self.repository, stored, self.progress).await?;
+                continue;
+            }
+            let scratch = self
+                .options
+                .scratch
+                .as_deref()
+                .context("other partitions require a temporary folder: set TMPDIR")?;
+            let mut local = LocalPartition::download(self.repository, stored, scratch, self.progress).await?;
+            while let Some(page) = local.next_page().await? {
+                staged.apply(page).await?;
+            }
+        }
+        self.stage_pages(self.base, &mut staged).await?;
+        staged.flush().await?;
+        Ok(staged)
+    }
+
+    /// Applies the deletions of all partitions first: a key that has moved is deleted in one partition and written in another.
+    async fn stage_pages(
+        &self,
+        manifest: &Manifest,
+        staged: &mut StagedCollection<'_>,
+    ) -> anyhow::Result<()> {
+        let Some(source) = source_in(manifest, staged.target) else { return Ok(()) };
+        for kind in [Kind::DeletedKeys, Kind::WrittenRows] {
+            for stored in manifest.partitions_of(source) {
+                let mut pages = read_pages(self.repository, stored, kind, self.progress);
+                while let Some(page) = pages.try_next().await? {
+                    staged.apply(page).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn source_in<'a>(manifest: &'a Manifest, target: &RestoreTarget) -> Option<&'a v1::CutCollection> {
+    manifest.cut.collections.iter().find(|collection| collection.id == target.source_id)
+}
+
+/// Waits until the partitions of the restored collections have all replicas that the cluster has nodes for. Passes the present and
+/// the final number of replicas to `report` while some are missing.
+pub async fn wait_for_replicas(
+    server: &Connection,
+    restored: &[Restored],
+    report: impl Fn(u64, u64),
+) -> anyhow::Result<()> {
+    let (mut last, mut changed_at) = (0, clock::now());
+    loop {
+        let (map, _) = server.short.describe().await?;
+        let nodes = map.nodes.iter().filter(|node| node.accepts_replicas()).count() as u64;
+        let (mut present, mut wanted) = (0, 0);
+        for collection in restored.iter().filter_map(|restored| map.collection(&restored.name)) {
+            let factor = u64::from(
+                Some(collection.spec.replication_factor)
+                    .filter(|f| *f > 0)
+                    .unwrap_or(REPLICATION_FACTOR_DEFAULT),
+            );
+            for partition in collection.partitions.iter().filter(|_| factor <= nodes) {
+                (present, wanted) = (present + factor.min(partition.replicas.len() as u64), wanted + factor);
+            }
+        }
+        if present == wanted {
+            return Ok(());
+        }
+        if present != last {
+            (last, changed_at) = (present, clock::now());
+        }
+        ensure!(
+            changed_at.elapsed() < REPLICA_STALL_MAX,
+            "the data is restored, but {} replicas are missing; see `flotilla ctl moves`",
+            wanted - present
+        );
+        report(present, wanted);
+        clock::sleep(REPLICA_POLL_INTERVAL).await;
+    }
+}

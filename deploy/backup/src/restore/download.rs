@@ -1,0 +1,143 @@
+//! Reads the blobs of a stored partition: as pieces of files, as pages of changes, or into a local folder.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use flotilla_env::{fs, task};
+use flotilla_proto::convert::schema_from_wire;
+use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_storage::backup::{ChangePage, PAGE_BYTES, StagedFolder};
+use flotilla_storage::{Fault, View};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use crate::manifest::{Chunk, StoredPartition};
+use crate::{Repository, TransferProgress};
+
+/// The part of a file in a chunk.
+pub(crate) struct FileSpan<'a> {
+    pub path: &'a str,
+    /// The range in the file.
+    pub start: u64,
+    pub end: u64,
+    /// The offset in the chunk.
+    position: u64,
+}
+
+/// Returns the parts of files in a chunk. An empty file belongs to the chunks that touch it.
+pub(crate) fn file_spans<'a>(stored: StoredPartition<'a>, chunk: &Chunk) -> Vec<FileSpan<'a>> {
+    let (mut spans, mut file_start) = (Vec::new(), 0_u64);
+    for file in stored.blobs().get(chunk.blob).into_iter().flat_map(|blob| &blob.files) {
+        let file_end = file_start.saturating_add(file.bytes);
+        let (start, end) = (file_start.max(chunk.offset), file_end.min(chunk.offset + chunk.bytes));
+        if start < end || start == end && file.bytes == 0 {
+            spans.push(FileSpan {
+                path: &file.path,
+                start: start - file_start,
+                end: end - file_start,
+                position: start - chunk.offset,
+            });
+        }
+        file_start = file_end;
+    }
+    spans
+}
+
+pub(crate) fn file_pieces(stored: StoredPartition<'_>, chunk: &Chunk, data: &Bytes) -> Vec<v1::FilePiece> {
+    let piece = |span: FileSpan<'_>| v1::FilePiece {
+        path: span.path.to_owned(),
+        offset: span.start,
+        data: data.slice(span.position as usize..(span.position + span.end - span.start) as usize),
+    };
+    file_spans(stored, chunk).into_iter().map(piece).collect()
+}
+
+/// Returns the pages of this kind, in their order.
+pub(crate) fn read_pages<'a>(
+    repository: &'a Repository,
+    stored: StoredPartition<'a>,
+    kind: Kind,
+    progress: &'a TransferProgress,
+) -> BoxStream<'a, anyhow::Result<ChangePage>> {
+    let mut encoded = Vec::new();
+    let collect = move |(chunk, data): (Chunk, Bytes)| {
+        progress.advance(chunk.bytes);
+        encoded.extend_from_slice(&data);
+        let is_complete =
+            stored.blobs().get(chunk.blob).is_some_and(|blob| blob.bytes == chunk.offset + chunk.bytes);
+        let page = is_complete.then(|| ChangePage::decode(&std::mem::take(&mut encoded)));
+        std::future::ready(page.transpose().map_err(anyhow::Error::from))
+    };
+    repository
+        .read_chunks(stored.chunks(repository, |blob| blob.kind() == kind))
+        .try_filter_map(collect)
+        .boxed()
+}
+
+/// Deletes a folder when it is dropped.
+struct ScratchFolder(PathBuf);
+
+impl Drop for ScratchFolder {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.0) {
+            tracing::warn!(%error, "cannot delete a temporary folder");
+        }
+    }
+}
+
+/// The sealed segments of a stored partition, in a temporary folder.
+pub(crate) struct LocalPartition {
+    pub view: View,
+    /// The next row to read: segment ordinal and row.
+    next: (usize, u32),
+    _folder: ScratchFolder,
+}
+
+impl LocalPartition {
+    pub async fn download(
+        repository: &Repository,
+        stored: StoredPartition<'_>,
+        scratch: &Path,
+        progress: &TransferProgress,
+    ) -> anyhow::Result<LocalPartition> {
+        let (spec, _) =
+            schema_from_wire(stored.collection.schema.as_ref().context("a collection has no schema")?)?;
+        let dir = scratch.join(format!("{:016x}", flotilla_env::random::u64()));
+        let mut folder = StagedFolder::open(&dir, Arc::new(spec), Default::default())?;
+        let dir = ScratchFolder(dir);
+        let mut chunks = repository.read_chunks(stored.chunks(repository, |blob| blob.kind() == Kind::Files));
+        while let Some((chunk, data)) = chunks.try_next().await? {
+            let pieces = file_pieces(stored, &chunk, &data);
+            let write = move || pieces.iter().try_for_each(|piece| folder.write(piece)).map(|()| folder);
+            folder = task::spawn_cpu(write).await??;
+            progress.advance(chunk.bytes);
+        }
+        Ok(LocalPartition {
+            view: task::spawn_cpu(move || folder.view()).await??,
+            next: (0, 0),
+            _folder: dir,
+        })
+    }
+
+    /// Returns the next records, or `None` after the last one.
+    pub async fn next_page(&mut self) -> anyhow::Result<Option<ChangePage>> {
+        let (view, (mut ordinal, mut row)) = (self.view.clone(), self.next);
+        let read = move || {
+            let (mut page, mut bytes) = (ChangePage::default(), 0);
+            while let Some(segment) = view.segment(ordinal).filter(|_| bytes < PAGE_BYTES) {
+                if segment.is_live(row) {
+                    let stored = view.stored(segment, row)?;
+                    bytes += stored.size();
+                    page.written.push(stored);
+                }
+                (ordinal, row) = if row + 1 < segment.rows() { (ordinal, row + 1) } else { (ordinal + 1, 0) };
+            }
+            Ok::<_, Fault>((page, (ordinal, row)))
+        };
+        let page;
+        (page, self.next) = task::spawn_cpu(read).await??;
+        Ok(Some(page).filter(|page| !page.written.is_empty()))
+    }
+}

@@ -1,0 +1,176 @@
+//! A collection that nodes build from files and pages. The pages depend only on the input, so a repeated restore produces the same
+//! ones, and skips those that the nodes have.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, bail};
+use flotilla_proto::record::Key;
+use flotilla_proto::schema::CollectionSpec;
+use flotilla_proto::v1::{self, blob::Kind, stage_request::Step};
+use flotilla_storage::backup::{ChangePage, PAGE_BYTES};
+use futures::TryStreamExt as _;
+use futures::future::try_join_all;
+
+use super::download::{file_pieces, file_spans};
+use crate::manifest::{StoredPartition, totals};
+use crate::{Connection, Repository, TransferProgress};
+
+/// Memory for the unsent pages of a collection, and the smallest limit of one page, in bytes.
+const BUFFER_BYTES: usize = 16 << 20;
+const PAGE_BYTES_MIN: usize = 64 << 10;
+
+/// The collection that a restore creates.
+#[derive(Clone, Debug)]
+pub(super) struct RestoreTarget {
+    /// The same for each attempt of a restore.
+    pub id: uuid::Uuid,
+    /// The id of the collection in the backup.
+    pub source_id: String,
+    pub schema: v1::CollectionSchema,
+    pub spec: CollectionSpec,
+    /// The node of each partition.
+    pub nodes: Vec<u64>,
+    /// The number of records and their content digest.
+    pub expected: (u64, String),
+}
+
+#[derive(Default)]
+struct PartitionProgress {
+    /// The response to the first step.
+    begun: v1::StageResponse,
+    /// Number of the last complete page.
+    sequence: u64,
+    page: ChangePage,
+    page_bytes: usize,
+}
+
+pub(super) struct StagedCollection<'a> {
+    server: &'a Connection,
+    pub target: &'a RestoreTarget,
+    partitions: Vec<PartitionProgress>,
+}
+
+impl<'a> StagedCollection<'a> {
+    pub async fn begin(
+        server: &'a Connection,
+        target: &'a RestoreTarget,
+    ) -> anyhow::Result<StagedCollection<'a>> {
+        let mut staged = StagedCollection { server, target, partitions: Vec::new() };
+        let begun = staged.step_all(Step::Begin(target.schema.clone())).await?;
+        staged.partitions =
+            begun.into_iter().map(|begun| PartitionProgress { begun, ..Default::default() }).collect();
+        Ok(staged)
+    }
+
+    async fn step(&self, ordinal: usize, step: Step) -> anyhow::Result<v1::StageResponse> {
+        let (node, collection_id) = (self.target.nodes[ordinal], self.target.id.to_string());
+        let request = v1::StageRequest { node, collection_id, ordinal: ordinal as u32, step: Some(step) };
+        Ok(self.server.long.stage_restore(request).await?)
+    }
+
+    async fn step_all(&self, step: Step) -> anyhow::Result<Vec<v1::StageResponse>> {
+        try_join_all((0..self.target.nodes.len()).map(|ordinal| self.step(ordinal, step.clone()))).await
+    }
+
+    /// Sends the files of a stored partition with the same keys as the partition `ordinal`.
+    pub async fn copy_files(
+        &self,
+        ordinal: usize,
+        repository: &Repository,
+        stored: StoredPartition<'_>,
+        progress: &TransferProgress,
+    ) -> anyhow::Result<()> {
+        let begun = &self.partitions.get(ordinal).context("the backup has too many partitions")?.begun;
+        let lengths: BTreeMap<&str, u64> =
+            begun.files.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
+        let (present, missing): (Vec<_>, Vec<_>) =
+            stored.chunks(repository, |blob| blob.kind() == Kind::Files).into_iter().partition(|chunk| {
+                begun.has_all_files
+                    || file_spans(stored, chunk).iter().all(|span| lengths.get(span.path) >= Some(&span.end))
+            });
+        progress.skip(present.iter().map(|chunk| chunk.bytes).sum());
+        let mut chunks = repository.read_chunks(missing);
+        while let Some((chunk, data)) = chunks.try_next().await? {
+            self.step(ordinal, Step::Write(v1::StagedFiles { pieces: file_pieces(stored, &chunk, &data) }))
+                .await?;
+            progress.advance(chunk.bytes);
+        }
+        Ok(())
+    }
+
+    fn ordinal_of(&self, key: &[u8]) -> anyhow::Result<usize> {
+        let key = Key::from_bytes(key).context("the backup contains an invalid key")?;
+        Ok(self.target.schema.slots[self.target.spec.strategy.slot(&key)] as usize)
+    }
+
+    /// Distributes changes to the partitions that own their keys.
+    pub async fn apply(&mut self, changes: ChangePage) -> anyhow::Result<()> {
+        let bytes_max = (BUFFER_BYTES / self.partitions.len()).clamp(PAGE_BYTES_MIN, PAGE_BYTES);
+        for key in changes.deleted {
+            let ordinal = self.ordinal_of(&key)?;
+            // The deletions of a page are applied before its rows.
+            if !self.partitions[ordinal].page.written.is_empty()
+                || self.partitions[ordinal].page_bytes >= bytes_max
+            {
+                self.send_page(ordinal).await?;
+            }
+            self.partitions[ordinal].page_bytes += key.len() + size_of_val(&key);
+            self.partitions[ordinal].page.deleted.push(key);
+        }
+        for row in changes.written {
+            let ordinal = self.ordinal_of(&row.key)?;
+            if self.partitions[ordinal].page_bytes >= bytes_max {
+                self.send_page(ordinal).await?;
+            }
+            self.partitions[ordinal].page_bytes += row.size();
+            self.partitions[ordinal].page.written.push(row);
+        }
+        Ok(())
+    }
+
+    async fn send_page(&mut self, ordinal: usize) -> anyhow::Result<()> {
+        let partition = &mut self.partitions[ordinal];
+        if std::mem::take(&mut partition.page_bytes) == 0 {
+            return Ok(());
+        }
+        partition.sequence += 1;
+        let (page, sequence) = (std::mem::take(&mut partition.page), partition.sequence);
+        if sequence > partition.begun.sequence {
+            self.step(ordinal, Step::Apply(v1::StagedChanges { sequence, page: page.encode()?.into() }))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the unsent changes.
+    pub async fn flush(&mut self) -> anyhow::Result<()> {
+        for ordinal in 0..self.partitions.len() {
+            self.send_page(ordinal).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the collection if its records have the expected digest. Returns the aliases that were not created.
+    pub async fn commit(mut self) -> anyhow::Result<Vec<String>> {
+        self.flush().await?;
+        let RestoreTarget { id, schema, nodes, expected, .. } = self.target;
+        let finished = self.step_all(Step::Finish(true)).await?;
+        let found = totals(Some(schema), finished.iter().flat_map(|response| &response.content))?;
+        if found != *expected {
+            self.step_all(Step::Discard(true)).await?;
+            bail!(
+                "the nodes received {} records with the digest {}, but the backup has {} with {}; the collection was not created",
+                found.0,
+                found.1,
+                expected.0,
+                expected.1
+            );
+        }
+        let request = v1::CommitRestoreRequest {
+            collection_id: id.to_string(),
+            schema: Some(schema.clone()),
+            nodes: nodes.clone(),
+        };
+        Ok(self.server.short.commit_restore(request).await?.skipped_aliases)
+    }
+}

@@ -1,0 +1,274 @@
+//! Scheduled and continuous backups. All nodes run the schedule, but only the leader of the meta group acts.
+//!
+//! The repository contains the state of the schedule: a backup is due when the newest one of all collections is older than the
+//! interval. So a new leader continues where the former one stopped. Two leaders that overlap write two valid backups.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use flotilla_env::clock;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Fuse, FusedFuture as _};
+use parking_lot::Mutex;
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{Gauge, IntCounter};
+
+use crate::{
+    BackupSummary, Connection, CreateOptions, EncryptionKey, MarkerChain, Repository, RepositoryOptions,
+    Retention, Timeline, TransferProgress, create, prune,
+};
+
+/// Interval between markers. A marker is durable within about this time, so less than twice as much of the writes can be lost.
+const MARKER_INTERVAL: Duration = Duration::from_secs(4);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the leader checks that the last backup still exists.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// The configuration of automatic backups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Schedule {
+    /// URL of the repository.
+    pub to: String,
+    /// Time between two backups.
+    pub interval: Duration,
+    /// Whether to write markers between the backups.
+    pub is_continuous: bool,
+    /// See [`RepositoryOptions::bytes_per_second`].
+    pub bytes_per_second: u64,
+    /// See [`EncryptionKey::read`].
+    pub key_file: Option<PathBuf>,
+    /// Applied after each backup.
+    pub retention: Retention,
+}
+
+impl Schedule {
+    /// Runs until the future is dropped. Calls `connect` each time that this process becomes the leader. Logs and counts failures,
+    /// and retries after 10 s.
+    pub async fn run(
+        &self,
+        is_leader: impl Fn() -> bool + Sync,
+        connect: impl Fn() -> anyhow::Result<Connection> + Sync,
+        metrics: &ScheduleMetrics,
+    ) {
+        let wait_until = async |expected: bool| {
+            while is_leader() != expected {
+                clock::sleep(LEADER_POLL_INTERVAL).await;
+            }
+        };
+        loop {
+            wait_until(true).await;
+            *metrics.state.lock() =
+                Some(LeaderState { since_ms: clock::unix_millis(), ..LeaderState::default() });
+            let lead = async {
+                loop {
+                    let Err(error) = async { self.lead(&connect()?, metrics).await }.await;
+                    metrics.fail(&error);
+                    clock::sleep(RETRY_PAUSE).await;
+                }
+            };
+            tokio::select! {
+                () = wait_until(false) => *metrics.state.lock() = None,
+                () = lead => {}
+            }
+        }
+    }
+
+    async fn lead(
+        &self,
+        server: &Connection,
+        metrics: &ScheduleMetrics,
+    ) -> anyhow::Result<std::convert::Infallible> {
+        let key = self.key_file.as_deref().map(EncryptionKey::read).transpose()?;
+        let options = RepositoryOptions {
+            key,
+            bytes_per_second: self.bytes_per_second,
+            may_create: true,
+            ..Default::default()
+        };
+        let repository = Repository::open(&self.to, options).await?;
+        let timeline = Timeline::read(&repository).await?;
+        let mut last = timeline.backups.iter().rfind(|backup| !backup.is_partial).cloned();
+        metrics.update(|state| {
+            state.backup = last.clone();
+            state.marker_ms = timeline.at(u64::MAX, &[]).map_or(0, |point| point.time_ms);
+        });
+        loop {
+            if self.is_continuous {
+                self.write_chain(server, &repository, metrics).await?;
+                continue;
+            }
+            self.wait_until_due(&repository, last.as_ref()).await?;
+            let backup =
+                create(server, &repository, &CreateOptions::default(), &TransferProgress::default()).await?;
+            self.finish(&repository, last.insert(backup), metrics).await;
+        }
+    }
+
+    /// Returns when the interval has passed since `last`, or when that backup was deleted.
+    async fn wait_until_due(
+        &self,
+        repository: &Repository,
+        last: Option<&BackupSummary>,
+    ) -> anyhow::Result<()> {
+        let Some(last) = last else { return Ok(()) };
+        loop {
+            let age = Duration::from_millis(clock::unix_millis().saturating_sub(last.time_ms));
+            let remaining = self.interval.saturating_sub(age);
+            clock::sleep(remaining.min(CHECK_INTERVAL)).await;
+            if remaining <= CHECK_INTERVAL
+                || !repository.list("backups").await?.iter().any(|object| object.name.ends_with(&last.id))
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn finish(&self, repository: &Repository, backup: &BackupSummary, metrics: &ScheduleMetrics) {
+        let BackupSummary { id, records, bytes, sent_bytes, duration_ms, .. } = backup;
+        tracing::info!(id, records, bytes, sent_bytes, duration_ms, "created a backup");
+        metrics.update(|state| state.backup = Some(backup.clone()));
+        if let Err(error) = prune(repository, self.retention, false).await {
+            metrics.fail(&error.context("cannot delete old backups"));
+        }
+    }
+
+    /// Writes markers, and backups of some of their cuts, until the chain cannot continue.
+    async fn write_chain(
+        &self,
+        server: &Connection,
+        repository: &Repository,
+        metrics: &ScheduleMetrics,
+    ) -> anyhow::Result<()> {
+        let mut chain = MarkerChain::start(server, repository).await?;
+        // Markers count only after the first backup of the chain.
+        let has_backup = AtomicBool::new(false);
+        let write_backup = async |backup: BoxFuture<'static, anyhow::Result<BackupSummary>>| {
+            let result = async {
+                let backup = backup.await?;
+                has_backup.store(true, Ordering::Relaxed);
+                metrics.update(|state| state.marker_ms = state.marker_ms.max(backup.time_ms));
+                self.finish(repository, &backup, metrics).await;
+                self.wait_until_due(repository, Some(&backup)).await
+            };
+            if let Err(error) = result.await {
+                metrics.fail(&error);
+                clock::sleep(RETRY_PAUSE).await;
+            }
+        };
+        let mut backup = Box::pin(Fuse::terminated());
+        let mut ticks =
+            tokio::time::interval_at((clock::now() + MARKER_INTERVAL).to_tokio(), MARKER_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            if backup.is_terminated() {
+                backup.set(write_backup(chain.backup().boxed()).fuse());
+            }
+            let mut marker = Box::pin(async {
+                loop {
+                    ticks.tick().await;
+                    match chain.advance().await {
+                        Ok(time_ms) => return time_ms,
+                        Err(error) => metrics.fail(&error.context("cannot write a marker")),
+                    }
+                }
+            });
+            let written = tokio::select! {
+                written = &mut marker => written,
+                () = &mut backup => marker.await,
+            };
+            let Some(time_ms) = written else { return Ok(()) };
+            if has_backup.load(Ordering::Relaxed) {
+                metrics.update(|state| state.marker_ms = time_ms);
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct LeaderState {
+    /// The time at which this process became the leader, in milliseconds since 1970.
+    since_ms: u64,
+    /// The newest backup of all collections.
+    backup: Option<BackupSummary>,
+    /// The time of the last state that can be restored; 0 without one.
+    marker_ms: u64,
+}
+
+/// The metrics of a schedule. Only the leader exports the gauges.
+#[derive(Clone, Debug)]
+pub struct ScheduleMetrics {
+    state: Arc<Mutex<Option<LeaderState>>>,
+    schedule: Schedule,
+    gauges: [Gauge; 6],
+    failures: IntCounter,
+}
+
+impl ScheduleMetrics {
+    /// Creates the collector for this schedule.
+    pub fn new(schedule: &Schedule) -> prometheus::Result<ScheduleMetrics> {
+        let gauge = |name: &str, help: &str| Gauge::new(format!("flotilla_backup_{name}"), help);
+        let gauges = [
+            gauge("interval_seconds", "Configured time between two backups")?,
+            gauge(
+                "age_seconds",
+                "Age of the newest backup of all collections; without one, time since the node leads",
+            )?,
+            gauge("size_bytes", "Size of the newest backup, including the data that it shares with others")?,
+            gauge("sent_bytes", "Size of the data that the newest backup added to the repository")?,
+            gauge("duration_seconds", "Time that the newest backup took")?,
+            gauge(
+                "marker_age_seconds",
+                "Age of the newest state that can be restored, with continuous backups",
+            )?,
+        ];
+        let failures = IntCounter::new(
+            "flotilla_backup_failures_total",
+            "Failed attempts to write a backup or a marker, or to prune",
+        )?;
+        Ok(ScheduleMetrics { state: Arc::default(), schedule: schedule.clone(), gauges, failures })
+    }
+
+    fn update(&self, change: impl FnOnce(&mut LeaderState)) {
+        self.state.lock().as_mut().map(change);
+    }
+
+    fn fail(&self, error: &anyhow::Error) {
+        tracing::error!("the automatic backup failed: {error:#}");
+        self.failures.inc();
+    }
+}
+
+impl Collector for ScheduleMetrics {
+    fn desc(&self) -> Vec<&Desc> {
+        self.gauges.iter().flat_map(Collector::desc).chain(self.failures.desc()).collect()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let mut families = self.failures.collect();
+        let Some(state) = self.state.lock().clone() else { return families };
+        let age = |time_ms: u64| {
+            clock::unix_millis().saturating_sub(if time_ms == 0 { state.since_ms } else { time_ms }) as f64
+                / 1e3
+        };
+        let backup = state.backup.clone().unwrap_or_default();
+        let values = [
+            Some(self.schedule.interval.as_secs_f64()),
+            Some(age(backup.time_ms)),
+            Some(backup.bytes as f64),
+            Some(backup.sent_bytes as f64),
+            Some(backup.duration_ms as f64 / 1e3),
+            self.schedule.is_continuous.then(|| age(state.marker_ms)),
+        ];
+        for (gauge, value) in
+            self.gauges.iter().zip(values).filter_map(|(gauge, value)| Some((gauge, value?)))
+        {
+            gauge.set(value);
+            families.extend(gauge.collect());
+        }
+        families
+    }
+}

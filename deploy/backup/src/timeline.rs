@@ -1,0 +1,220 @@
+//! The points in time that a repository can restore: its backups, and the markers that follow them without a gap.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, bail};
+use futures::StreamExt as _;
+
+use crate::{BackupSummary, Manifest, Repository};
+
+/// The name of a marker's manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MarkerName {
+    pub time_ms: u64,
+    pub cut: u64,
+    pub parent: u64,
+}
+
+impl MarkerName {
+    pub fn object(self) -> String {
+        format!("markers/{:013}-{:016x}-{:016x}", self.time_ms, self.cut, self.parent)
+    }
+
+    fn parse(object: &str) -> Option<MarkerName> {
+        let mut parts = object.strip_prefix("markers/")?.split('-');
+        let mut number = |radix| u64::from_str_radix(parts.next()?, radix).ok();
+        Some(MarkerName { time_ms: number(10)?, cut: number(16)?, parent: number(16)? })
+    }
+}
+
+/// A state that can be restored: a backup, and the markers to apply to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestorePoint {
+    /// Id of the backup.
+    pub backup: String,
+    /// Time of the state, in milliseconds since 1970.
+    pub time_ms: u64,
+    pub(crate) markers: Vec<MarkerName>,
+}
+
+impl RestorePoint {
+    /// Returns the number of markers.
+    pub fn marker_count(&self) -> usize {
+        self.markers.len()
+    }
+
+    /// Returns the manifest of the last marker, or else of the backup.
+    pub async fn manifest(&self, repository: &Repository) -> anyhow::Result<Manifest> {
+        let name =
+            self.markers.last().map_or_else(|| format!("backups/{}", self.backup), |marker| marker.object());
+        repository.read_manifest(&name).await
+    }
+}
+
+/// The content of a repository.
+#[derive(Debug, Default)]
+pub struct Timeline {
+    /// The backups, oldest first.
+    pub backups: Vec<BackupSummary>,
+    /// Id and error of each backup with a manifest that cannot be read.
+    pub unreadable: Vec<(String, String)>,
+    /// All markers, by cut.
+    pub(crate) markers: BTreeMap<u64, MarkerName>,
+    /// For each cut that can be restored: the index of the last backup in its chain.
+    pub(crate) bases: BTreeMap<u64, usize>,
+}
+
+impl Timeline {
+    /// Reads the manifests of all backups, and lists the markers.
+    pub async fn read(repository: &Repository) -> anyhow::Result<Timeline> {
+        let names: Vec<String> =
+            repository.list("backups").await?.into_iter().map(|object| object.name).collect();
+        let read =
+            |name: String| async move { (repository.read_manifest(&name).await.map(|m| m.summary()), name) };
+        let results: Vec<_> =
+            futures::stream::iter(names).map(read).buffered(repository.parallelism).collect().await;
+        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
+        for (result, name) in results {
+            match result {
+                Ok(backup) => backups.push(backup),
+                Err(error) => {
+                    unreadable.push((name.trim_start_matches("backups/").to_owned(), format!("{error:#}")))
+                }
+            }
+        }
+        let markers = repository
+            .list("markers")
+            .await?
+            .into_iter()
+            .filter_map(|object| MarkerName::parse(&object.name));
+        Ok(Timeline { unreadable, ..Timeline::new(backups, markers.collect()) })
+    }
+
+    pub(crate) fn new(backups: Vec<BackupSummary>, markers: Vec<MarkerName>) -> Timeline {
+        let mut children: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+        markers.iter().for_each(|marker| children.entry(marker.parent).or_default().push(marker.cut));
+        let mut bases: BTreeMap<u64, usize> =
+            backups.iter().enumerate().map(|(n, backup)| (backup.cut, n)).collect();
+        let mut open: Vec<(u64, usize)> = bases.clone().into_iter().collect();
+        while let Some((cut, base)) = open.pop() {
+            for child in children.remove(&cut).unwrap_or_default() {
+                if *bases.entry(child).or_insert(base) == base {
+                    open.push((child, base));
+                }
+            }
+        }
+        Timeline {
+            backups,
+            unreadable: Vec::new(),
+            markers: markers.into_iter().map(|m| (m.cut, m)).collect(),
+            bases,
+        }
+    }
+
+    /// Returns the markers that need the backup with this index, in any order.
+    pub(crate) fn markers_of(&self, backup: usize) -> impl Iterator<Item = MarkerName> {
+        let cut = self.backups.get(backup).map(|backup| backup.cut);
+        self.markers
+            .values()
+            .copied()
+            .filter(move |marker| self.bases.get(&marker.cut) == Some(&backup) && Some(marker.cut) != cut)
+    }
+
+    /// Returns the time of the last marker that needs the backup with this index, in milliseconds since 1970.
+    pub fn continued_until(&self, backup: usize) -> Option<u64> {
+        self.markers_of(backup).map(|marker| marker.time_ms).max()
+    }
+
+    /// Returns the state of the backup with this id.
+    pub fn backup(&self, id: &str) -> anyhow::Result<RestorePoint> {
+        if let Some((_, error)) = self.unreadable.iter().find(|(other, _)| other == id) {
+            bail!("{error}");
+        }
+        let backup = self.backups.iter().find(|backup| backup.id == id);
+        let backup = backup
+            .with_context(|| format!("the repository has no backup `{id}`; see `flotilla backup list`"))?;
+        Ok(RestorePoint { backup: backup.id.clone(), time_ms: backup.time_ms, markers: Vec::new() })
+    }
+
+    /// Returns the last state at or before `time_ms`. A backup of selected collections counts only if it contains `collections`, or
+    /// if `collections` is empty and no other backup exists.
+    ///
+    /// # Errors
+    /// If there is none, or if a manifest cannot be read: the result could then be older than the caller expects.
+    pub fn at(&self, time_ms: u64, collections: &[String]) -> anyhow::Result<RestorePoint> {
+        if let Some((_, error)) = self.unreadable.first() {
+            bail!("{error}; select another backup with --backup, or delete this one");
+        }
+        let has_complete = self.backups.iter().any(|backup| !backup.is_partial);
+        let is_suitable = |backup: &&BackupSummary| match collections {
+            _ if !backup.is_partial => true,
+            [] => !has_complete,
+            names => names.iter().all(|name| backup.collections.contains(name)),
+        };
+        let backups = self.backups.iter().filter(is_suitable).map(|backup| (backup.time_ms, backup.cut));
+        let markers = self.markers.values().map(|marker| (marker.time_ms, marker.cut));
+        let states = backups.chain(markers).filter(|(time, _)| *time <= time_ms);
+        let found = states.filter_map(|(time, cut)| Some((time, cut, *self.bases.get(&cut)?))).max();
+        let (time_ms, mut cut, base) = found.context(
+            "the repository has no suitable backup from this time or earlier; see `flotilla backup list`",
+        )?;
+        let mut markers = Vec::new();
+        while let Some(marker) = self.markers.get(&cut).filter(|_| cut != self.backups[base].cut) {
+            markers.push(*marker);
+            cut = marker.parent;
+        }
+        markers.reverse();
+        Ok(RestorePoint { backup: self.backups[base].id.clone(), time_ms, markers })
+    }
+
+    /// Returns the number of markers after `point` and up to `time_ms`. They lack their backup or an earlier marker.
+    pub fn unusable_markers(&self, point: &RestorePoint, time_ms: u64) -> usize {
+        self.markers
+            .values()
+            .filter(|marker| marker.time_ms > point.time_ms && marker.time_ms <= time_ms)
+            .count()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// The id of each cut is its time.
+    pub fn timeline(backups: &[u64], markers: &[(u64, u64)]) -> Timeline {
+        let backup = |time: &u64| BackupSummary {
+            id: time.to_string(),
+            cut: *time,
+            time_ms: *time,
+            ..Default::default()
+        };
+        let marker = |(parent, cut): &(u64, u64)| MarkerName { time_ms: *cut, cut: *cut, parent: *parent };
+        Timeline::new(backups.iter().map(backup).collect(), markers.iter().map(marker).collect())
+    }
+
+    #[test]
+    fn restore_point_is_the_last_state_without_a_gap() {
+        // The writer of 21 received an error and wrote 22 instead. 35 is a manual backup. The backup of 60 has failed.
+        let timeline =
+            timeline(&[10, 30, 35], &[(10, 20), (20, 21), (20, 22), (22, 30), (30, 40), (40, 50), (60, 70)]);
+        let at = |time| {
+            let point = timeline.at(time, &[]).unwrap();
+            (point.backup.parse().unwrap(), point.markers.iter().map(|marker| marker.cut).collect::<Vec<_>>())
+        };
+        assert!(timeline.at(9, &[]).is_err());
+        assert_eq!([19, 21, 29].map(at), [(10, vec![]), (10, vec![20, 21]), (10, vec![20, 22])]);
+        assert_eq!([30, 39, 99].map(at), [(30, vec![]), (35, vec![]), (30, vec![40, 50])]);
+        assert_eq!(timeline.unusable_markers(&timeline.at(99, &[]).unwrap(), 99), 1);
+        assert_eq!([0, 1, 2].map(|backup| timeline.continued_until(backup)), [Some(22), Some(50), None]);
+    }
+
+    #[test]
+    fn backup_of_selected_collections_does_not_replace_a_complete_one() {
+        let mut timeline = timeline(&[10, 20], &[]);
+        (timeline.backups[1].is_partial, timeline.backups[1].collections) = (true, vec!["a".into()]);
+        let at = |names: &[&str]| {
+            timeline.at(99, &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap().time_ms
+        };
+        assert_eq!([at(&[]), at(&["a"]), at(&["a", "b"])], [10, 20, 10]);
+    }
+}

@@ -1,0 +1,347 @@
+//! `flotilla backup`: creates, lists, verifies and deletes backups. [`restore`] contains `flotilla restore`, and [`schedule`] the
+//! automatic backups of servers.
+
+mod arguments;
+pub mod restore;
+pub mod schedule;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use clap::{Args, Subcommand};
+use flotilla_backup::{
+    BackupSummary, CreateOptions, Deleted, Repository, Retention, Timeline, collection_totals,
+};
+use flotilla_cli::output::{self, counted};
+use flotilla_cli::table::{Align, Table};
+use flotilla_cli::{datetime, target};
+use serde_json::json;
+
+use self::arguments::{RepositoryArgs, ServerArgs, size_text, time_text, with_progress};
+
+/// Arguments of `flotilla backup`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  flotilla backup create --to file:///var/backups/flotilla
+  flotilla backup list --from s3://acme-backups/prod
+  flotilla backup prune --from s3://acme-backups/prod --keep-daily 7 --keep-weekly 4
+
+A repository is file:///FOLDER, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. This process accesses it, with the
+standard environment variables of its provider, such as AWS_ACCESS_KEY_ID. `flotilla restore` restores a backup.")]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    action: BackupAction,
+}
+
+#[derive(Subcommand, Debug)]
+enum BackupAction {
+    /// Copies all or some collections at one instant, while the server runs. Sends only data that the repository lacks
+    #[command(after_help = "Examples:
+  flotilla backup create --to file:///var/backups/flotilla
+  flotilla backup create --to s3://acme-backups/prod --server http://router:15010 --key-file backup.key
+  flotilla backup create --to gs://acme-backups/prod --collection docs --bytes-per-second 50000000
+
+After an interruption, run it again: it reuses the data that it has sent.")]
+    Create {
+        /// The repository; created if it does not exist
+        #[arg(long, value_name = "URL", env = "FLOTILLA_BACKUP_TO")]
+        to: String,
+        /// Collection or alias; can be repeated [default: all]
+        #[arg(long, value_name = "NAME")]
+        collection: Vec<String>,
+        /// Also send the data that the repository has. This replaces damaged objects
+        #[arg(long)]
+        resend: bool,
+        #[command(flatten)]
+        server: ServerArgs,
+        #[command(flatten)]
+        repository: RepositoryArgs,
+    },
+    /// Lists the backups, and the times to which they can be restored
+    #[command(after_help = "Examples:\n  flotilla backup list --from file:///var/backups/flotilla")]
+    List(SourceArgs),
+    /// Shows the collections of a backup, with their content digests
+    #[command(after_help = "Examples:
+  flotilla backup show --from file:///var/backups/flotilla
+  flotilla backup show 20261221T100000.123Z-5f3a --from file:///var/backups/flotilla --file keys.json")]
+    Show {
+        /// Id of the backup [default: the newest]
+        id: Option<String>,
+        /// Print this file of the server instead: settings.env or keys.json
+        #[arg(long, value_name = "NAME")]
+        file: Option<String>,
+        #[command(flatten)]
+        source: SourceArgs,
+    },
+    /// Reads and checks all data of a backup and of the markers after it. Exits with 1 if any is damaged
+    #[command(after_help = "Examples:\n  flotilla backup verify --from file:///var/backups/flotilla --deep")]
+    Verify {
+        /// Id of the backup [default: the newest]
+        id: Option<String>,
+        /// Also open each partition in a temporary folder (TMPDIR), and compare its content digest
+        #[arg(long)]
+        deep: bool,
+        #[command(flatten)]
+        source: SourceArgs,
+    },
+    /// Deletes backups, and the data that no other backup needs
+    #[command(
+        after_help = "Examples:\n  flotilla backup delete 20261221T100000.123Z-5f3a --from file:///var/backups/flotilla"
+    )]
+    Delete {
+        /// Ids of the backups
+        #[arg(required = true)]
+        id: Vec<String>,
+        #[command(flatten)]
+        source: SourceArgs,
+    },
+    /// Deletes all backups that no --keep option selects. The newest backup always stays
+    #[command(after_help = "Examples:
+  flotilla backup prune --from file:///var/backups/flotilla --keep-daily 7 --keep-weekly 4 --dry-run")]
+    Prune {
+        #[command(flatten)]
+        keep: KeepArgs,
+        /// Keep the markers of this time before the newest one, and the backups that they need
+        #[arg(long, value_name = "TIME", default_value = "48h", value_parser = datetime::span)]
+        keep_markers: Duration,
+        /// Only list the backups to delete
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        source: SourceArgs,
+    },
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = true)]
+struct KeepArgs {
+    /// Keep this many of the newest backups
+    #[arg(long, value_name = "NUMBER")]
+    keep_last: Option<usize>,
+    /// Keep the last backup of this many days (UTC) with backups
+    #[arg(long, value_name = "NUMBER")]
+    keep_daily: Option<usize>,
+    /// Keep the last backup of this many weeks with backups
+    #[arg(long, value_name = "NUMBER")]
+    keep_weekly: Option<usize>,
+}
+
+/// An existing repository.
+#[derive(Args, Debug)]
+struct SourceArgs {
+    /// The repository
+    #[arg(long, value_name = "URL", env = "FLOTILLA_BACKUP_TO")]
+    from: String,
+    #[command(flatten)]
+    repository: RepositoryArgs,
+}
+
+impl SourceArgs {
+    async fn open(&self) -> anyhow::Result<Repository> {
+        self.repository.open("--from", &self.from, false).await
+    }
+
+    fn print(&self, text: &str, document: &serde_json::Value) -> anyhow::Result<()> {
+        output::print(self.repository.output, text, document)
+    }
+}
+
+impl BackupArgs {
+    /// Runs the command.
+    pub fn run(self) -> anyhow::Result<()> {
+        target::run(0, self.action.run())
+    }
+}
+
+impl BackupAction {
+    async fn run(self) -> anyhow::Result<()> {
+        match self {
+            BackupAction::Create { to, collection, resend, server, repository: args } => {
+                flotilla_backup::check_location(&to)
+                    .context("--to is the repository, and --server the server")?;
+                let (server, repository) =
+                    (server.connect(args.timeout).await?, args.open("--to", &to, true).await?);
+                let options = CreateOptions { collections: collection, sends_all: resend };
+                let create = async |progress: &_| {
+                    flotilla_backup::create(&server, &repository, &options, progress).await
+                };
+                let backup = with_progress("backup", create).await?;
+                let text = format!(
+                    "created backup {}: {}, {}, {}; sent {} in {:.1} s\n",
+                    backup.id,
+                    counted(backup.collections.len() as u64, "collection"),
+                    counted(backup.records, "record"),
+                    size_text(backup.bytes),
+                    size_text(backup.sent_bytes),
+                    backup.duration_ms as f64 / 1e3
+                );
+                output::print(args.output, &text, &backup_json(&backup))
+            }
+            BackupAction::List(source) => list(&source).await,
+            BackupAction::Show { id, file, source } => show(&source, id, file).await,
+            BackupAction::Verify { id, deep, source } => verify(&source, id, deep).await,
+            BackupAction::Delete { id, source } => {
+                print_deleted(&source, "deleted", &flotilla_backup::delete(&source.open().await?, &id).await?)
+            }
+            BackupAction::Prune { keep, keep_markers: markers, dry_run, source } => {
+                let [last, daily, weekly] =
+                    [keep.keep_last, keep.keep_daily, keep.keep_weekly].map(Option::unwrap_or_default);
+                let deleted = flotilla_backup::prune(
+                    &source.open().await?,
+                    Retention { last, daily, weekly, markers },
+                    dry_run,
+                )
+                .await?;
+                print_deleted(&source, if dry_run { "would delete" } else { "deleted" }, &deleted)
+            }
+        }
+    }
+}
+
+fn backup_json(backup: &BackupSummary) -> serde_json::Value {
+    json!({
+        "id": backup.id,
+        "time": time_text(backup.time_ms),
+        "collections": backup.collections,
+        "is_partial": backup.is_partial,
+        "records": backup.records,
+        "bytes": backup.bytes,
+        "sent_bytes": backup.sent_bytes,
+        "duration_ms": backup.duration_ms,
+    })
+}
+
+async fn list(source: &SourceArgs) -> anyhow::Result<()> {
+    let timeline = Timeline::read(&source.open().await?).await?;
+    let mut table = Table::new(&[
+        ("id", Align::Left, 40),
+        ("collections", Align::Left, 24),
+        ("records", Align::Right, 20),
+        ("size", Align::Right, 12),
+        ("sent", Align::Right, 12),
+        ("markers until", Align::Left, 30),
+    ]);
+    let mut documents = Vec::new();
+    for (index, backup) in timeline.backups.iter().enumerate() {
+        let until = timeline.continued_until(index).map(time_text);
+        let collections = if backup.is_partial {
+            backup.collections.join(", ")
+        } else {
+            format!("all ({})", backup.collections.len())
+        };
+        let sizes = [backup.bytes, backup.sent_bytes].map(size_text);
+        let first = [backup.id.clone(), collections, backup.records.to_string()];
+        table.row(first.into_iter().chain(sizes).chain([until.clone().unwrap_or_else(|| "-".to_owned())]));
+        let mut document = backup_json(backup);
+        document["markers_until"] = json!(until);
+        documents.push(document);
+    }
+    source.print(&table.render(), &json!({ "backups": documents }))?;
+    let errors: Vec<&str> = timeline.unreadable.iter().map(|(_, error)| error.as_str()).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
+    Ok(())
+}
+
+/// Returns `id`, or else the id of the newest backup, even if it is damaged.
+fn id_or_newest(timeline: &Timeline, id: Option<String>) -> anyhow::Result<String> {
+    let ids =
+        timeline.backups.iter().map(|backup| &backup.id).chain(timeline.unreadable.iter().map(|(id, _)| id));
+    id.or_else(|| ids.max().cloned()).context("the repository contains no backups")
+}
+
+async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> anyhow::Result<()> {
+    let repository = source.open().await?;
+    let id = id_or_newest(&Timeline::read(&repository).await?, id)?;
+    let manifest = repository.backup(&id).await?;
+    let files: Vec<&str> = manifest.cut.server_files.keys().map(String::as_str).collect();
+    if let Some(name) = file {
+        let content = manifest.cut.server_files.get(&name);
+        let content = content.with_context(|| {
+            format!("--file: the backup has no file `{name}`; it has: {}", files.join(", "))
+        })?;
+        return source.print(content, &json!({ "name": name, "content": content }));
+    }
+    let mut table = Table::new(&[
+        ("collection", Align::Left, 64),
+        ("partitions", Align::Right, 10),
+        ("records", Align::Right, 20),
+        ("content digest", Align::Left, 32),
+        ("aliases", Align::Left, 40),
+    ]);
+    let (backup, mut collections) = (manifest.summary(), Vec::new());
+    for (name, collection) in backup.collections.iter().zip(&manifest.cut.collections) {
+        let ((records, digest), partitions) = (collection_totals(collection)?, collection.partitions.len());
+        let schema = collection.schema.clone().unwrap_or_default();
+        table.row([
+            name.clone(),
+            partitions.to_string(),
+            records.to_string(),
+            digest.clone(),
+            schema.aliases.join(", "),
+        ]);
+        collections.push(json!({
+            "name": name,
+            "partitions": partitions,
+            "records": records,
+            "digest": digest,
+            "aliases": schema.aliases,
+            "tenant": schema.tenancy.map(|tenancy| tenancy.tenant),
+        }));
+    }
+    let (time, size, version) = (time_text(backup.time_ms), size_text(backup.bytes), &manifest.cut.version);
+    let mut text =
+        format!("backup {id}: state at {time}, {size}, written by version {version}\n{}", table.render());
+    if !files.is_empty() {
+        text += &format!("server files: {}\n", files.join(", "));
+    }
+    let mut document = backup_json(&backup);
+    (document["collections"], document["files"], document["version"]) =
+        (json!(collections), json!(files), json!(version));
+    source.print(&text, &document)
+}
+
+async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyhow::Result<()> {
+    let repository = source.open().await?;
+    let timeline = Timeline::read(&repository).await?;
+    let id = id_or_newest(&timeline, id)?;
+    let scratch = is_deep.then(scratch_folder).transpose()?;
+    let folder: Option<PathBuf> = scratch.as_ref().map(|folder| folder.path().to_owned());
+    let verify = async |progress: &_| {
+        flotilla_backup::verify(&repository, &timeline, &id, folder.as_deref(), progress).await
+    };
+    let verified = with_progress("verify", verify).await?;
+    let text = match verified.problems.is_empty() {
+        true => format!(
+            "backup {id} is intact: {}, {}\n",
+            counted(verified.objects, "object"),
+            counted(verified.markers, "marker")
+        ),
+        false => verified.problems.join("\n") + "\n",
+    };
+    source.print(&text, &json!({ "id": id, "objects": verified.objects, "markers": verified.markers, "problems": verified.problems }))?;
+    ensure!(
+        verified.problems.is_empty(),
+        "backup {id} is damaged or cannot be read; `flotilla backup create --resend` replaces damaged objects"
+    );
+    Ok(())
+}
+
+/// Creates a temporary folder that only this user can read, because it contains decrypted data.
+fn scratch_folder() -> anyhow::Result<tempfile::TempDir> {
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    tempfile::Builder::new()
+        .prefix("flotilla-backup-")
+        .permissions(private)
+        .tempdir()
+        .context("cannot create a folder in TMPDIR")
+}
+
+fn print_deleted(source: &SourceArgs, verb: &str, deleted: &Deleted) -> anyhow::Result<()> {
+    let mut text: String = deleted.backups.iter().map(|id| format!("{verb} {id}\n")).collect();
+    text += &format!("kept {}, freed {}\n", counted(deleted.kept as u64, "backup"), size_text(deleted.bytes));
+    source.print(
+        &text,
+        &json!({ "deleted": deleted.backups, "kept": deleted.kept, "freed_bytes": deleted.bytes }),
+    )
+}

@@ -1,0 +1,100 @@
+//! The options and the output that the commands for backups share.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use flotilla_backup::{Connection, EncryptionKey, Repository, RepositoryOptions, TransferProgress};
+use flotilla_cli::datetime;
+use flotilla_cli::output::OutputFormat;
+use flotilla_cli::progress::Progress;
+use flotilla_cli::target::{AccessArgs, DEFAULT_URL};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Settings for the access to a repository.
+#[derive(Args, Debug)]
+pub struct RepositoryArgs {
+    /// File with the key of an encrypted repository: 64 hexadecimal digits, as from `openssl rand -hex 32`
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_BACKUP_KEY_FILE")]
+    key_file: Option<PathBuf>,
+    /// Limit for the transfer of data; 0: none
+    #[arg(long, value_name = "BYTES", env = "FLOTILLA_BACKUP_BYTES_PER_SECOND", default_value_t = 0)]
+    bytes_per_second: u64,
+    /// Number of objects in transit at once
+    #[arg(long, value_name = "NUMBER", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
+    parallel: u8,
+    /// Time for which calls to a failing store, server or node are retried
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = datetime::span)]
+    pub timeout: Duration,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    pub output: OutputFormat,
+}
+
+impl RepositoryArgs {
+    /// Opens the repository at `url`, the value of the option `flag`.
+    pub async fn open(&self, flag: &'static str, url: &str, may_create: bool) -> anyhow::Result<Repository> {
+        flotilla_backup::check_location(url).context(flag)?;
+        let options = RepositoryOptions {
+            key: self.key_file.as_deref().map(EncryptionKey::read).transpose().context("--key-file")?,
+            bytes_per_second: self.bytes_per_second,
+            parallelism: self.parallel.into(),
+            retry_time: self.timeout,
+            may_create,
+        };
+        Repository::open(url, options).await
+    }
+}
+
+/// The server, in commands that use `--to` for the repository.
+#[derive(Args, Debug)]
+pub struct ServerArgs {
+    /// Address of the server
+    #[arg(long, value_name = "URL", env = "FLOTILLA_URL", default_value = DEFAULT_URL)]
+    server: String,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+impl ServerArgs {
+    /// Connects to the server. For `timeout`, see [`Connection::new`].
+    pub async fn connect(&self, timeout: Duration) -> anyhow::Result<Connection> {
+        let url = if self.server.is_empty() { DEFAULT_URL } else { &self.server };
+        Ok(Connection::new(self.access.client_of("--server", url).await?, timeout))
+    }
+}
+
+/// Runs `work`, and shows its progress with the remaining time on standard error.
+pub async fn with_progress<T>(label: &str, work: impl AsyncFnOnce(&TransferProgress) -> T) -> T {
+    let (transfer, display) = (TransferProgress::default(), Progress::new(label, 0).with_noun("MB"));
+    let show = async {
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            if let (done, total @ 1..) = transfer.bytes() {
+                display.set_total(total.div_ceil(1_000_000));
+                display.set(done / 1_000_000);
+            }
+        }
+    };
+    let result = tokio::select! {
+        result = work(&transfer) => result,
+        never = show => never,
+    };
+    display.clear();
+    result
+}
+
+/// Formats milliseconds since 1970 in UTC.
+pub fn time_text(time_ms: u64) -> String {
+    i64::try_from(time_ms).ok().and_then(|ms| datetime::rfc3339(ms.checked_mul(1_000)?)).unwrap_or_default()
+}
+
+/// Formats a size with a decimal unit.
+pub fn size_text(bytes: u64) -> String {
+    let unit = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")]
+        .into_iter()
+        .find(|(size, _)| bytes as f64 >= *size);
+    unit.map_or_else(|| format!("{bytes} B"), |(size, unit)| format!("{:.1} {unit}", bytes as f64 / size))
+}

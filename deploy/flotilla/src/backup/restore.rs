@@ -1,0 +1,160 @@
+//! `flotilla restore`: restores collections into a running server or into a data folder.
+
+use std::cell::OnceCell;
+use std::path::PathBuf;
+
+use clap::Args;
+use flotilla_backup::{
+    Connection, Repository, RestoreOptions, RestorePoint, Restored, Timeline, wait_for_replicas,
+};
+use flotilla_cli::output::counted;
+use flotilla_cli::progress::Progress;
+use flotilla_cli::target::{self, Target};
+use flotilla_proto::schema::datetime_text_micros;
+use serde_json::json;
+
+use super::arguments::{time_text, with_progress};
+use super::{SourceArgs, scratch_folder};
+
+/// Arguments of `flotilla restore`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  flotilla restore --from file:///var/backups/flotilla                      the newest state of all collections
+  flotilla restore --from s3://acme-backups/prod --at 2026-12-21T10:00:00Z --to http://router:15010
+  flotilla restore --from s3://acme-backups/prod --collection docs --as docs_old --partitions 8
+  flotilla restore --from s3://acme-backups/prod --data ./data              into a folder, without a server
+
+A restore never changes an existing collection. Each collection appears whole, after its content digest has been checked. After an
+interruption, run the same command with the printed time as --at: it continues.")]
+pub struct RestoreArgs {
+    /// Id of the backup [default: the newest state]
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    backup: Option<String>,
+    /// Restore the last backup or marker at or before this time, such as 2026-12-21T10:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<u64>,
+    /// Collection; can be repeated [default: all]
+    #[arg(long, value_name = "NAME")]
+    collection: Vec<String>,
+    /// Restore a single collection under this name, without its aliases
+    #[arg(long = "as", value_name = "NAME")]
+    name: Option<String>,
+    /// Number of partitions. With another number than in the backup, the indexes are built again [default: as in the backup]
+    #[arg(long, value_name = "NUMBER")]
+    partitions: Option<u32>,
+    /// Number of replicas of each partition [default: as in the backup]
+    #[arg(long, value_name = "NUMBER")]
+    replication_factor: Option<u32>,
+    /// Restore into this data folder instead of a server; created if it does not exist
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Return as soon as each partition has one replica
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    target: Target,
+}
+
+fn parse_time(text: &str) -> Result<u64, String> {
+    let micros = datetime_text_micros(text).and_then(|micros| u64::try_from(micros).ok());
+    micros
+        .map(|micros| micros / 1_000)
+        .ok_or_else(|| "must be a time after 1970, such as 2026-12-21T10:00:00Z".to_owned())
+}
+
+impl RestoreArgs {
+    /// Runs the command.
+    pub fn run(self) -> anyhow::Result<()> {
+        target::run(0, async {
+            let repository = self.source.open().await?;
+            let point = self.select_point(&repository).await?;
+            let client = match &self.data {
+                Some(folder) => crate::open(folder).await?,
+                None => self.target.client().await?,
+            };
+            let restored = self
+                .restore(
+                    &Connection::new(client.clone(), self.source.repository.timeout),
+                    &repository,
+                    &point,
+                )
+                .await;
+            client.close().await?;
+            self.print(&point, &restored?)
+        })
+    }
+
+    async fn select_point(&self, repository: &Repository) -> anyhow::Result<RestorePoint> {
+        let (timeline, at) = (Timeline::read(repository).await?, self.at.unwrap_or(u64::MAX));
+        let point = match &self.backup {
+            Some(id) => timeline.backup(id)?,
+            None => timeline.at(at, &self.collection)?,
+        };
+        let markers = counted(point.marker_count() as u64, "marker");
+        eprintln!(
+            "restoring the state at {}: backup {} and {markers}",
+            time_text(point.time_ms),
+            point.backup
+        );
+        if let (None, unusable @ 1..) = (&self.backup, timeline.unusable_markers(&point, at)) {
+            eprintln!(
+                "warning: {} cannot be restored: a backup or a marker before them is missing",
+                counted(unusable as u64, "later marker")
+            );
+        }
+        Ok(point)
+    }
+
+    async fn restore(
+        &self,
+        server: &Connection,
+        repository: &Repository,
+        point: &RestorePoint,
+    ) -> anyhow::Result<Vec<Restored>> {
+        // Most restores need no temporary folder, and containers often have none.
+        let scratch = scratch_folder();
+        let options = RestoreOptions {
+            collections: self.collection.clone(),
+            name: self.name.clone(),
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            scratch: scratch.as_ref().ok().map(|folder| folder.path().to_owned()),
+        };
+        let restore = async |progress: &_| {
+            flotilla_backup::restore(server, repository, point, &options, progress).await
+        };
+        let restored = with_progress("restore", restore).await?;
+        if !self.no_wait {
+            let display = OnceCell::new();
+            let report = |present, wanted| {
+                display.get_or_init(|| Progress::new("replicate", wanted).with_noun("replicas")).set(present)
+            };
+            wait_for_replicas(server, &restored, report).await?;
+            display.get().inspect(|display| display.clear());
+        }
+        Ok(restored)
+    }
+
+    fn print(&self, point: &RestorePoint, restored: &[Restored]) -> anyhow::Result<()> {
+        let (mut text, mut collections) = (String::new(), Vec::new());
+        for Restored { name, records, digest, partitions, has_existed, warnings } in restored {
+            warnings.iter().for_each(|warning| eprintln!("warning: {name}: {warning}"));
+            text += &match has_existed {
+                true => format!(
+                    "skipped {name}: an earlier run has restored it; delete it first to undo later writes\n"
+                ),
+                false => format!(
+                    "restored {name}: {}, {}, digest {digest}\n",
+                    counted(*records, "record"),
+                    counted((*partitions).into(), "partition")
+                ),
+            };
+            collections.push(json!({ "name": name, "records": records, "partitions": partitions, "digest": digest, "skipped": has_existed }));
+        }
+        let time = time_text(point.time_ms);
+        text += &format!("state at {time}\n");
+        self.source.print(&text, &json!({ "time": time, "backup": point.backup, "markers": point.marker_count(), "collections": collections }))
+    }
+}

@@ -1,0 +1,211 @@
+//! The states of partitions that this node keeps for backups.
+//!
+//! A cut has two phases. First, the leader of each partition *pins* a linearizable view. When all have done so, each one *confirms*
+//! that its partition is still at the same log index. Then all views were current at one instant between the phases, so the cut is
+//! a state that the cluster really had (a double collect: Afek et al., "Atomic snapshots of shared memory", 1993). To let this
+//! succeed under load, a leader can pause its proposals between the phases.
+//!
+//! A cut ends [`IDLE_MAX`] after its last renewal, because its views keep the files of merged segments.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_env::{clock, task};
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::ids::{LogIndex, PartitionId};
+use flotilla_storage::Fault;
+use flotilla_storage::backup::{Export, OwnedRows};
+use parking_lot::Mutex;
+use tokio::sync::{OnceCell, Semaphore, oneshot};
+
+use super::{ReadTerms, Replica};
+
+const IDLE_MAX: Duration = Duration::from_secs(60);
+const CUTS_MAX: usize = 16;
+/// Number of reads for backups that run at once. Searches need the other cores.
+const READS_MAX: usize = 1;
+
+/// Selects a description of a partition: all its data, or the changes since another cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExportKind {
+    /// All data.
+    Complete,
+    /// The changes since this cut, or since the partition was empty.
+    Since(Option<u64>),
+}
+
+struct PinnedPartition {
+    rows: OwnedRows,
+    /// Dropping the sender ends the pause of the proposals.
+    pause: Mutex<Option<oneshot::Sender<()>>>,
+    complete: OnceCell<Arc<Export>>,
+    /// With the cut that the changes refer to.
+    changes: OnceCell<(Option<u64>, Arc<Export>)>,
+}
+
+struct PinnedCut {
+    renewed_at: clock::Instant,
+    partitions: BTreeMap<PartitionId, Arc<PinnedPartition>>,
+}
+
+/// The cuts of this node, by id.
+pub struct Cuts {
+    cuts: Mutex<BTreeMap<u64, PinnedCut>>,
+    /// Separate permits for complete exports and for changes, so that a long backup does not delay the markers.
+    read_permits: [Arc<Semaphore>; 2],
+}
+
+impl Default for Cuts {
+    fn default() -> Cuts {
+        Cuts { cuts: Mutex::default(), read_permits: [(); 2].map(|()| Arc::new(Semaphore::new(READS_MAX))) }
+    }
+}
+
+impl Cuts {
+    /// Keeps the present state of a partition that this node leads, and returns its log index. Pauses new writes until
+    /// [`Cuts::confirm`], but at most for `pause`.
+    pub async fn pin(
+        self: &Arc<Cuts>,
+        cut: u64,
+        replica: &Replica,
+        terms: ReadTerms<'_>,
+        pause: Duration,
+    ) -> Result<LogIndex, ApiError> {
+        // Before the pause, because this can propose the steps of a replacement.
+        let mut read = replica.read_view(terms).await?;
+        let (end_pause, pause_ended) = oneshot::channel();
+        let until = (clock::now() + pause).to_tokio();
+        if !pause.is_zero()
+            && let Ok(paused) = tokio::time::timeout_at(until, replica.group.pause_proposals()).await
+        {
+            drop(task::spawn(async move {
+                let _ = tokio::time::timeout_at(until, pause_ended).await;
+                drop(paused);
+            }));
+            read = replica.read_view(terms).await?;
+        }
+        let log_index = read.view.at;
+        let hidden = read.ownership_filter.map(|mask| mask.hidden().clone()).unwrap_or_default();
+        let pinned = PinnedPartition {
+            rows: OwnedRows { view: read.view, hidden },
+            pause: Mutex::new(Some(end_pause)),
+            complete: OnceCell::new(),
+            changes: OnceCell::new(),
+        };
+        let mut cuts = self.cuts.lock();
+        if cuts.len() >= CUTS_MAX && !cuts.contains_key(&cut) {
+            let what = format!("the node keeps {CUTS_MAX} cuts for other backups");
+            return Err(ApiError::Exhausted { what, retry_after: IDLE_MAX });
+        }
+        let entry = cuts.entry(cut).or_insert_with(|| {
+            drop(task::spawn(expire(Arc::downgrade(self), cut)));
+            PinnedCut { renewed_at: clock::now(), partitions: BTreeMap::new() }
+        });
+        entry.partitions.insert(replica.id(), Arc::new(pinned));
+        Ok(log_index)
+    }
+
+    /// Returns whether the pinned state with this log index is still the present one. Ends the pause.
+    pub async fn confirm(
+        &self,
+        cut: u64,
+        replica: &Replica,
+        terms: ReadTerms<'_>,
+        log_index: LogIndex,
+    ) -> Result<bool, ApiError> {
+        let Ok(pinned) = self.pinned(cut, replica.id()) else { return Ok(false) };
+        let _pause = pinned.pause.lock().take();
+        Ok(pinned.rows.view.at == log_index && replica.view_for(terms).await?.at == log_index)
+    }
+
+    /// Keeps a cut for another [`IDLE_MAX`].
+    pub fn renew(&self, cut: u64) -> Result<(), ApiError> {
+        self.cuts.lock().get_mut(&cut).ok_or_else(missing_cut)?.renewed_at = clock::now();
+        Ok(())
+    }
+
+    /// Drops a cut, if it exists.
+    pub fn release(&self, cut: u64) {
+        let _released = self.cuts.lock().remove(&cut);
+    }
+
+    fn pinned(&self, cut: u64, partition: PartitionId) -> Result<Arc<PinnedPartition>, ApiError> {
+        self.cuts
+            .lock()
+            .get(&cut)
+            .and_then(|cut| cut.partitions.get(&partition))
+            .cloned()
+            .ok_or_else(missing_cut)
+    }
+
+    /// Returns the description of a partition. A base must have been described before.
+    pub async fn export(
+        &self,
+        cut: u64,
+        partition: PartitionId,
+        kind: ExportKind,
+    ) -> Result<Arc<Export>, ApiError> {
+        let pinned = self.pinned(cut, partition)?;
+        let rows = pinned.rows.clone();
+        let ExportKind::Since(base_cut) = kind else {
+            let describe = || self.compute(kind, move || Export::complete(rows.clone()).map(Arc::new));
+            return pinned.complete.get_or_try_init(describe).await.cloned();
+        };
+        let describe = || async {
+            let base = match base_cut {
+                Some(cut) => Some(self.pinned(cut, partition)?.described().ok_or_else(missing_cut)?),
+                None => None,
+            };
+            let export = self.compute(kind, move || Export::changes(rows.clone(), base.as_deref())).await?;
+            Ok::<_, ApiError>((base_cut, Arc::new(export)))
+        };
+        let (described_base, export) = pinned.changes.get_or_try_init(describe).await?;
+        if *described_base == base_cut { Ok(export.clone()) } else { Err(missing_cut()) }
+    }
+
+    /// Runs a read for a backup on a thread with low priority.
+    pub async fn compute<T: Send + 'static>(
+        &self,
+        kind: ExportKind,
+        work: impl Fn() -> Result<T, Fault> + Send + Sync + 'static,
+    ) -> Result<T, ApiError> {
+        let permit =
+            self.read_permits[usize::from(kind == ExportKind::Complete)].clone().acquire_owned().await;
+        let done = task::spawn_cpu(move || {
+            let _permit = permit;
+            // Markers are small and must be on time.
+            if kind == ExportKind::Complete { task::run_with_low_priority(work) } else { work() }
+        });
+        done.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| match fault {
+            Fault::Damaged { .. } => ApiError::Internal(format!("{fault}; run `flotilla verify --deep`")),
+            // A Raft snapshot or a move has replaced the folder.
+            fault => ApiError::Aborted(format!("the data of the cut is not available any more: {fault}")),
+        })
+    }
+}
+
+impl PinnedPartition {
+    fn described(&self) -> Option<Arc<Export>> {
+        self.changes.get().map(|(_, export)| export).or(self.complete.get()).cloned()
+    }
+}
+
+fn missing_cut() -> ApiError {
+    ApiError::Aborted(
+        "the node does not have the cut any more: it has restarted, or the cut has expired".to_owned(),
+    )
+}
+
+async fn expire(cuts: std::sync::Weak<Cuts>, cut: u64) {
+    let mut remaining = IDLE_MAX;
+    loop {
+        clock::sleep(remaining).await;
+        let Some(cuts) = cuts.upgrade() else { return };
+        let idle = cuts.cuts.lock().get(&cut).map_or(IDLE_MAX, |cut| cut.renewed_at.elapsed());
+        remaining = IDLE_MAX.saturating_sub(idle);
+        if remaining.is_zero() {
+            return cuts.release(cut);
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The partitions that restores build on this node, before their collections exist.
+//!
+//! ```text
+//! <data>/restores/<collection id>-<ordinal>          receives files and pages
+//! <data>/restores/<collection id>-<ordinal>.ready    finished: a replica's folder, with this node as the only voter
+//! ```
+//!
+//! When the placement map gets the collection, the registry renames the finished folder to that of the replica. So a restored
+//! collection appears whole or not at all.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_env::{clock, fs, task};
+use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::ids::{CollectionId, NodeId};
+use flotilla_proto::placement::PlacementMap;
+use flotilla_proto::schema::CollectionSpec;
+use flotilla_proto::v1;
+use flotilla_storage::backup::{ChangePage, ContentDigest, StagedFolder};
+use flotilla_storage::{Fault, Options, Store};
+use parking_lot::Mutex;
+
+use crate::machine::restored_state;
+
+/// Time after the last step, or after the start of the node, at which staged data is deleted.
+const IDLE_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Maximum number of partitions that are staged at once.
+const PARTITIONS_MAX: usize = 1_024;
+const READY_SUFFIX: &str = ".ready";
+
+/// Identifies a staged partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StagedId {
+    /// The future id of the collection.
+    pub collection: CollectionId,
+    /// The position of the partition in it.
+    pub ordinal: u32,
+}
+
+impl StagedId {
+    fn name(self) -> String {
+        format!("{}-{}", self.collection, self.ordinal)
+    }
+}
+
+/// A step of a restore: see `StageRequest`.
+pub enum StagingStep {
+    /// Starts or resumes.
+    Begin(Arc<CollectionSpec>),
+    /// Writes pieces of files.
+    Write(Vec<v1::FilePiece>),
+    /// Applies a page of changes.
+    Apply(v1::StagedChanges),
+    /// Makes the data durable, and returns its digest.
+    Finish,
+    /// Deletes the data.
+    Discard,
+}
+
+struct StagedPartition {
+    used_at: clock::Instant,
+    spec: Option<Arc<CollectionSpec>>,
+    /// `None` before `Begin`, and when the folder is finished.
+    folder: Option<StagedFolder>,
+}
+
+/// The staged partitions of this node.
+pub struct Staging {
+    node: NodeId,
+    dir: PathBuf,
+    options: Options,
+    started_at: clock::Instant,
+    partitions: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<StagedPartition>>>>,
+}
+
+impl Staging {
+    /// Uses the folder `dir`, which need not exist yet.
+    pub fn new(node: NodeId, dir: PathBuf, options: Options) -> Staging {
+        Staging { node, dir, options, started_at: clock::now(), partitions: Mutex::default() }
+    }
+
+    fn ready_folder(&self, id: StagedId) -> PathBuf {
+        self.dir.join(id.name() + READY_SUFFIX)
+    }
+
+    /// Whether the partition is finished, and no replica has received it yet.
+    pub fn is_ready(&self, id: StagedId) -> bool {
+        fs::exists(&self.ready_folder(id)).unwrap_or(true)
+    }
+
+    /// Renames the finished partition, if there is one, to the folder of its replica.
+    pub fn adopt(&self, id: StagedId, folder: &Path) -> Result<(), Fault> {
+        let io = |error: std::io::Error| Fault::io(folder, &error);
+        if !self.is_ready(id) || fs::exists(folder).map_err(io)? {
+            return Ok(());
+        }
+        let parent = folder.parent().unwrap_or(folder);
+        fs::make_dir(parent).map_err(io)?;
+        fs::rename(&self.ready_folder(id), folder).map_err(io)?;
+        self.partitions.lock().remove(&id.name());
+        fs::sync_dir(parent).and_then(|()| fs::sync_dir(&self.dir)).map_err(io)
+    }
+
+    /// Applies a step. Deletes the staged data if it is damaged, so that the next attempt starts again.
+    pub async fn step(
+        self: &Arc<Staging>,
+        id: StagedId,
+        step: StagingStep,
+    ) -> Result<v1::StageResponse, ApiError> {
+        let mut staged = self.entry(id)?.lock_owned().await;
+        if staged.spec.is_none() && !matches!(step, StagingStep::Begin(_) | StagingStep::Discard) {
+            return Err(ApiError::Aborted("the node has restarted during the restore".to_owned()));
+        }
+        let staging = self.clone();
+        let done = task::spawn_cpu(move || {
+            staged.used_at = clock::now();
+            let result = staging.apply(id, &mut staged, step);
+            if let Err(fault) = &result {
+                (staged.spec, staged.folder) = (None, None);
+                if !matches!(fault, Fault::Io { .. }) {
+                    Store::destroy(&staging.dir.join(id.name()))?;
+                }
+            }
+            result
+        });
+        done.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| match fault {
+            Fault::Io { is_full: true, .. } => ApiError::Exhausted {
+                what: format!("the disk of node {} is full: {fault}", self.node),
+                retry_after: Duration::from_secs(60),
+            },
+            Fault::Io { .. } | Fault::Cancelled => ApiError::Aborted(fault.to_string()),
+            Fault::Damaged { .. } | Fault::OtherFormat { .. } => {
+                Violation::new("step", fault.to_string()).into()
+            }
+        })
+    }
+
+    fn entry(&self, id: StagedId) -> Result<Arc<tokio::sync::Mutex<StagedPartition>>, ApiError> {
+        let mut partitions = self.partitions.lock();
+        if partitions.len() >= PARTITIONS_MAX {
+            partitions.retain(|_, staged| staged.try_lock().map_or(true, |staged| staged.spec.is_some()));
+        }
+        if partitions.len() >= PARTITIONS_MAX && !partitions.contains_key(&id.name()) {
+            let what = format!("the node already restores {PARTITIONS_MAX} partitions");
+            return Err(ApiError::Exhausted { what, retry_after: IDLE_MAX });
+        }
+        let new = || Arc::new(StagedPartition { used_at: clock::now(), spec: None, folder: None }.into());
+        Ok(partitions.entry(id.name()).or_insert_with(new).clone())
+    }
+
+    fn apply(
+        &self,
+        id: StagedId,
+        staged: &mut StagedPartition,
+        step: StagingStep,
+    ) -> Result<v1::StageResponse, Fault> {
+        let (dir, ready) = (self.dir.join(id.name()), self.ready_folder(id));
+        let mut response = v1::StageResponse::default();
+        match step {
+            StagingStep::Begin(spec) => {
+                if staged.folder.is_none() && !self.is_ready(id) {
+                    fs::make_dir(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
+                    staged.folder = Some(StagedFolder::open(&dir, spec.clone(), self.options)?);
+                }
+                staged.spec = Some(spec);
+                match staged.folder.as_ref().map(|folder| (folder, folder.sequence())) {
+                    Some((folder, None)) => response.files = folder.files()?,
+                    Some((_, Some(sequence))) => {
+                        (response.has_all_files, response.sequence) = (true, sequence)
+                    }
+                    None => (response.has_all_files, response.sequence) = (true, u64::MAX),
+                }
+            }
+            StagingStep::Write(pieces) => {
+                staged
+                    .folder
+                    .iter()
+                    .try_for_each(|folder| pieces.iter().try_for_each(|piece| folder.write(piece)))?;
+            }
+            StagingStep::Apply(changes) => {
+                if let Some(folder) = &mut staged.folder {
+                    folder.apply(changes.sequence, ChangePage::decode(&changes.page)?)?;
+                }
+            }
+            StagingStep::Finish => {
+                if let Some(folder) = staged.folder.take() {
+                    folder.finish(|index, digest| restored_state(self.node, index, digest))?;
+                    let renamed = fs::rename(&dir, &ready).and_then(|()| fs::sync_dir(&self.dir));
+                    renamed.map_err(|error| Fault::io(&ready, &error))?;
+                }
+                // Another attempt can have committed the collection. Opening a store would create the folder again.
+                let spec = staged.spec.clone().filter(|_| self.is_ready(id)).ok_or(Fault::Cancelled)?;
+                // Reads the durable files, so that the digest covers exactly the data that the replica opens.
+                let view = Store::open(&ready, spec, self.options)?.0.view();
+                let digests = ContentDigest::of(&view)?.to_wire();
+                response.content =
+                    Some(v1::PartitionContent { blobs: Vec::new(), records: view.live(), digests });
+            }
+            StagingStep::Discard => {
+                (staged.spec, staged.folder) = (None, None);
+                Store::destroy(&dir)?;
+                // A partial deletion must not look finished.
+                if self.is_ready(id) {
+                    fs::rename(&ready, &dir).map_err(|error| Fault::io(&ready, &error))?;
+                    Store::destroy(&dir)?;
+                }
+            }
+        }
+        Ok(response)
+    }
+
+    /// Deletes the data of abandoned restores. `map` must be current.
+    pub async fn remove_abandoned(self: &Arc<Staging>, map: &PlacementMap) {
+        for name in fs::read_dir(&self.dir).unwrap_or_default() {
+            let name = name.trim_end_matches(READY_SUFFIX);
+            let Some((Ok(collection), Ok(ordinal))) =
+                name.rsplit_once('-').map(|(a, b)| (a.parse(), b.parse()))
+            else {
+                continue;
+            };
+            let staged = self.partitions.lock().get(name).cloned();
+            let used_at = match staged {
+                Some(staged) => staged.lock().await.used_at,
+                None => self.started_at,
+            };
+            let partition = map.collection_by_id(collection).and_then(|c| c.partitions.get(ordinal as usize));
+            let is_needed = partition.is_some_and(|partition| partition.replicas == [self.node]);
+            if used_at.elapsed() >= IDLE_MAX
+                && !is_needed
+                && let Err(error) = self.step(StagedId { collection, ordinal }, StagingStep::Discard).await
+            {
+                tracing::warn!(%error, "could not delete the data of an abandoned restore");
+            }
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! gRPC service for backups and restores: cuts of partitions, and the staging of restored ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_env::clock;
+use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::convert::{
+    alias_change_to_wire, alias_changes_from_wire, columns_to_wire, schema_from_wire, tenancy_from_wire,
+};
+use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_proto::limits::{ALIASES_MAX, PARTITIONS_MAX};
+use flotilla_proto::placement::AliasChange;
+use flotilla_proto::schema::check_max;
+use flotilla_proto::shard::{self, backups_server};
+use flotilla_proto::tenant::Tenancy;
+use flotilla_proto::v1::{self, stage_request::Step};
+use tonic::{Request, Response, Status};
+
+use super::{ShardService, time_left, with_timeout};
+use crate::meta::MetaGroup;
+use crate::meta::catalogue::restore::RestoredCollection;
+use crate::meta::catalogue::{Change, Owner};
+use crate::partition::ReadTerms;
+use crate::partition::cuts::ExportKind;
+use crate::partition::freshness::{Consistency, ReadFreshness};
+use crate::partition::registry::Registry;
+use crate::partition::staging::{StagedId, StagingStep};
+
+/// Longest pause of writes for a cut, in milliseconds.
+const PAUSE_MS_MAX: u64 = 10_000;
+/// Maximum size of one read, in bytes.
+const READ_BYTES_MAX: usize = 32 << 20;
+
+/// The service: see the module.
+pub struct BackupService {
+    shard: ShardService,
+    registry: Arc<Registry>,
+    meta: Arc<MetaGroup>,
+}
+
+impl BackupService {
+    /// Creates the service. `shard` resolves the partitions that calls address.
+    pub fn new(shard: ShardService, registry: Arc<Registry>, meta: Arc<MetaGroup>) -> BackupService {
+        BackupService { shard, registry, meta }
+    }
+
+    /// Rejects a call for another node, which had this node's address before.
+    fn check_node(&self, node: u64) -> Result<(), ApiError> {
+        match self.registry.node() {
+            own if own.0 == node => Ok(()),
+            own => Err(ApiError::Aborted(format!("the call is for node {node}, but this is node {own}"))),
+        }
+    }
+
+    /// Returns the vector columns of the collection if the partition has never had a record, so that a cut need not open it.
+    fn columns_of_unused(&self, target: Option<&shard::Target>) -> Option<Vec<v1::VectorColumn>> {
+        let target = target.filter(|target| self.registry.is_unused(PartitionId(target.partition)))?;
+        let map = self.meta.map();
+        let placement = map.collection_by_id(target.collection_id.parse().ok()?)?;
+        (placement.epoch == Epoch(target.epoch)).then(|| columns_to_wire(&placement.spec.vector_slots))
+    }
+
+    async fn commit_restore(
+        &self,
+        request: v1::CommitRestoreRequest,
+        timeout: Duration,
+    ) -> Result<Vec<String>, ApiError> {
+        let schema = request.schema.unwrap_or_default();
+        let (spec, slots) = schema_from_wire(&schema)?;
+        if request.nodes.len() != spec.partitions as usize {
+            let reason = format!("expected {} nodes, got {}", spec.partitions, request.nodes.len());
+            return Err(Violation::new("nodes", reason).into());
+        }
+        check_max("schema.aliases", "aliases", ALIASES_MAX, schema.aliases.len())?;
+        let name = spec.name.clone();
+        let set = |alias: &String| AliasChange::Set { alias: alias.clone(), collection: name.clone() };
+        // Validates the names.
+        for alias in &schema.aliases {
+            alias_changes_from_wire(vec![alias_change_to_wire(set(alias))])?;
+        }
+        let owner = schema.tenancy.map(tenancy_from_wire).transpose()?;
+        let restored = RestoredCollection {
+            id: collection_id(&request.collection_id)?,
+            spec,
+            slots,
+            nodes: request.nodes.into_iter().map(NodeId).collect(),
+            owner: owner.map(|Tenancy { tenant, class, isolation, .. }| Owner { tenant, class, isolation }),
+            aliases: schema.aliases.clone(),
+        };
+        self.meta.submit(Change::Restore(restored), timeout).await?;
+        let map = self.meta.read_map(timeout).await?;
+        self.registry.wait_for_epoch(map.epoch, timeout).await?;
+        Ok(schema.aliases.into_iter().filter(|alias| map.aliases.get(alias) != Some(&name)).collect())
+    }
+}
+
+fn collection_id(text: &str) -> Result<CollectionId, Violation> {
+    text.parse().map_err(|_| Violation::new("collection_id", format!("`{text}` is not an id")))
+}
+
+fn linearizable(timeout: Duration) -> ReadFreshness {
+    ReadFreshness { consistency: Consistency::Linearizable, log_index_min: 0, timeout }
+}
+
+fn export_kind(request: &v1::DescribeCutRequest) -> ExportKind {
+    request.base.map_or(ExportKind::Complete, |base| ExportKind::Since((base != 0).then_some(base)))
+}
+
+#[tonic::async_trait]
+impl backups_server::Backups for BackupService {
+    async fn pin(&self, request: Request<shard::PinRequest>) -> Result<Response<shard::PinResponse>, Status> {
+        let timeout = time_left(&request);
+        let shard::PinRequest { target, cut, pause_ms } = request.into_inner();
+        if pause_ms > PAUSE_MS_MAX {
+            return Err(Violation::range("pause_ms", 0, PAUSE_MS_MAX, pause_ms).into());
+        }
+        let (log_index, columns) = with_timeout(timeout, async {
+            if let Some(columns) = self.columns_of_unused(target.as_ref()) {
+                return Ok((0, columns));
+            }
+            let (replica, owned) = self.shard.target(target, timeout).await?;
+            let terms = ReadTerms { at: 0, fresh: linearizable(timeout), owned: &owned };
+            let log_index =
+                self.registry.cuts().pin(cut, &replica, terms, Duration::from_millis(pause_ms)).await?;
+            // If the specification is newer than the caller's map, the second phase fails.
+            Ok((log_index, columns_to_wire(&replica.spec().vector_slots)))
+        })
+        .await?;
+        Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns }))
+    }
+
+    async fn confirm(
+        &self,
+        request: Request<shard::ConfirmRequest>,
+    ) -> Result<Response<shard::ConfirmResponse>, Status> {
+        let timeout = time_left(&request);
+        let shard::ConfirmRequest { target, cut, log_index } = request.into_inner();
+        let is_unchanged = with_timeout(timeout, async {
+            if log_index == 0 && self.columns_of_unused(target.as_ref()).is_some() {
+                return Ok(true);
+            }
+            let (replica, owned) = self.shard.target(target, timeout).await?;
+            let terms = ReadTerms { at: 0, fresh: linearizable(timeout), owned: &owned };
+            self.registry.cuts().confirm(cut, &replica, terms, log_index).await
+        })
+        .await?;
+        Ok(Response::new(shard::ConfirmResponse { is_unchanged }))
+    }
+
+    async fn keep(
+        &self,
+        request: Request<v1::KeepCutRequest>,
+    ) -> Result<Response<v1::KeepCutResponse>, Status> {
+        let v1::KeepCutRequest { node, cut, release } = request.into_inner();
+        self.check_node(node)?;
+        match release {
+            true => self.registry.cuts().release(cut),
+            false => self.registry.cuts().renew(cut)?,
+        }
+        Ok(Response::new(v1::KeepCutResponse {}))
+    }
+
+    async fn describe(
+        &self,
+        request: Request<v1::DescribeCutRequest>,
+    ) -> Result<Response<v1::PartitionContent>, Status> {
+        let (timeout, request) = (time_left(&request), request.into_inner());
+        self.check_node(request.node)?;
+        let export =
+            self.registry.cuts().export(request.cut, PartitionId(request.partition), export_kind(&request));
+        Ok(Response::new(with_timeout(timeout, export).await?.content()))
+    }
+
+    async fn read(
+        &self,
+        request: Request<v1::ReadCutRequest>,
+    ) -> Result<Response<v1::ReadCutResponse>, Status> {
+        let timeout = time_left(&request);
+        let v1::ReadCutRequest { content, blob, offset, bytes } = request.into_inner();
+        let content = content.ok_or_else(|| Violation::new("content", "is missing"))?;
+        check_max("bytes", "bytes", READ_BYTES_MAX, bytes as usize)?;
+        self.check_node(content.node)?;
+        let (cuts, kind) = (self.registry.cuts(), export_kind(&content));
+        let data = with_timeout(timeout, async {
+            let export = cuts.export(content.cut, PartitionId(content.partition), kind).await?;
+            cuts.compute(kind, move || export.read(blob as usize, offset, bytes as usize)).await
+        })
+        .await?;
+        let outside =
+            || Violation::new("offset", format!("blob {blob} has no {bytes} bytes at offset {offset}"));
+        Ok(Response::new(v1::ReadCutResponse { data: data.ok_or_else(outside)?.into() }))
+    }
+
+    async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::StageResponse>, Status> {
+        let (timeout, request) = (time_left(&request), request.into_inner());
+        let id = StagedId { collection: collection_id(&request.collection_id)?, ordinal: request.ordinal };
+        if id.ordinal >= PARTITIONS_MAX {
+            return Err(Violation::range("ordinal", 0, PARTITIONS_MAX - 1, id.ordinal).into());
+        }
+        self.check_node(request.node)?;
+        let step = match request.step.ok_or_else(|| Violation::new("step", "is missing"))? {
+            Step::Begin(schema) => StagingStep::Begin(Arc::new(schema_from_wire(&schema)?.0)),
+            Step::Write(files) => StagingStep::Write(files.pieces),
+            Step::Apply(changes) => StagingStep::Apply(changes),
+            Step::Finish(_) => StagingStep::Finish,
+            Step::Discard(_) => StagingStep::Discard,
+        };
+        if matches!(step, StagingStep::Write(_) | StagingStep::Apply(_)) {
+            self.registry.resources().check_write_capacity()?;
+        }
+        let response = with_timeout(timeout, async {
+            // The registry may be about to open the finished folder.
+            if matches!(step, StagingStep::Discard)
+                && self.meta.read_map(timeout).await?.collection_by_id(id.collection).is_some()
+            {
+                return Err(ApiError::AlreadyExists("collection", request.collection_id));
+            }
+            self.registry.staging().step(id, step).await
+        });
+        Ok(Response::new(response.await?))
+    }
+
+    async fn commit(
+        &self,
+        request: Request<v1::CommitRestoreRequest>,
+    ) -> Result<Response<v1::CommitRestoreResponse>, Status> {
+        let timeout = time_left(&request);
+        let skipped_aliases =
+            with_timeout(timeout, self.commit_restore(request.into_inner(), timeout)).await?;
+        Ok(Response::new(v1::CommitRestoreResponse { skipped_aliases }))
+    }
+}

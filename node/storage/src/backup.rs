@@ -1,0 +1,21 @@
+//! Backups of a partition: its state as immutable pieces, and the way back to a partition's folder.
+//!
+//! ```text
+//! view ──Export──> files of sealed segments, MANIFEST ──StagedFolder──> folder ─┐
+//!                  pages of changes: rows in memory, or all since a base ───────┴─> Store
+//! ```
+//!
+//! The files of an export form a valid partition's folder, so the formats of that folder also version them. A [`ContentDigest`]
+//! proves that the restored records equal the exported ones, in whichever partitions they end.
+
+mod content_digest;
+mod export;
+mod page;
+mod staged_folder;
+#[cfg(test)]
+mod tests;
+
+pub use content_digest::ContentDigest;
+pub use export::{Export, OwnedRows, SealedFiles};
+pub use page::{ChangePage, PAGE_BYTES};
+pub use staged_folder::StagedFolder;

@@ -1,0 +1,297 @@
+//! Describes a view as blobs, and reads them.
+//!
+//! A complete export contains the files of the sealed segments, a manifest with their deleted rows, and pages with the rows in
+//! memory. An export of changes compares two views, and contains only pages. So its size depends on the writes between the views,
+//! and not on the merges.
+//!
+//! An export stores only the positions of rows. Its views keep the files and the rows alive.
+
+use std::sync::{Arc, OnceLock};
+
+use flotilla_env::fs;
+use flotilla_proto::key_set::KeySet;
+use flotilla_proto::v1::{self, blob::Kind};
+use roaring::RoaringBitmap;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{ChangePage, ContentDigest, PAGE_BYTES};
+use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
+use crate::sealed::{FileEntry, HEADER, SealedSegment};
+use crate::{Fault, SegmentView, View};
+
+/// The files of a sealed segment. Only this crate can read them.
+#[derive(Clone, Debug)]
+pub struct SealedFiles(pub(crate) Arc<SealedSegment>);
+
+/// The records of a partition: a view without the keys that belong to other partitions.
+#[derive(Clone, Debug)]
+pub struct OwnedRows {
+    /// The state of the partition.
+    pub view: View,
+    /// The keys to ignore.
+    pub hidden: KeySet,
+}
+
+impl OwnedRows {
+    fn contains(&self, segment: &dyn SegmentView, row: u32) -> Result<bool, Fault> {
+        Ok(segment.is_live(row)
+            && (self.hidden.is_empty() || !self.hidden.contains(&segment.key(row)?.to_bytes())))
+    }
+
+    /// Returns the rows without the same key and version in `other`, as (segment ordinal, row).
+    fn missing_in(&self, other: Option<&OwnedRows>) -> Result<Vec<RowPosition>, Fault> {
+        let mut missing = Vec::new();
+        for (ordinal, segment) in (0..).zip(self.view.segments()) {
+            let shared = other.and_then(|other| other.view.segments().find(|s| has_same_files(segment, *s)));
+            for row in 0..segment.rows() {
+                if !self.contains(segment, row)? {
+                    continue;
+                }
+                let is_present = match (other, shared) {
+                    (Some(other), Some(shared)) => other.contains(shared, row)?,
+                    (Some(other), None) => other.version(segment, row)? == Some(segment.version(row)),
+                    (None, _) => false,
+                };
+                if !is_present {
+                    missing.push((ordinal, row));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns the version of the record with the key of a row of another view.
+    fn version(&self, foreign: &dyn SegmentView, row: u32) -> Result<Option<u64>, Fault> {
+        let Some((ordinal, row)) = self.view.find(&foreign.key(row)?)? else { return Ok(None) };
+        let segment = self.segment(ordinal as u32)?;
+        Ok(self.contains(segment, row)?.then(|| segment.version(row)))
+    }
+
+    fn segment(&self, ordinal: u32) -> Result<&dyn SegmentView, Fault> {
+        self.view.segment(ordinal as usize).ok_or(Fault::Cancelled)
+    }
+}
+
+fn has_same_files(a: &dyn SegmentView, b: &dyn SegmentView) -> bool {
+    a.sealed_files().zip(b.sealed_files()).is_some_and(|(a, b)| a.0.has_same_files(&b.0))
+}
+
+/// The ordinal of a segment in its view, and a row of that segment.
+type RowPosition = (u32, u32);
+
+#[derive(Debug)]
+enum BlobSource {
+    /// Files of one segment, and the result of their verification.
+    Files(Arc<SealedSegment>, Vec<FileEntry>, OnceLock<Result<(), Fault>>),
+    Manifest(Vec<u8>),
+    /// Rows of the base.
+    Deleted(Vec<RowPosition>),
+    Written(Vec<RowPosition>),
+}
+
+/// The blobs of a partition: see the module.
+#[derive(Debug)]
+pub struct Export {
+    rows: OwnedRows,
+    base: Option<OwnedRows>,
+    blobs: Vec<(v1::Blob, BlobSource)>,
+    records: u64,
+    digest: ContentDigest,
+}
+
+impl Export {
+    fn new(rows: OwnedRows) -> Export {
+        Export { rows, base: None, blobs: Vec::new(), records: 0, digest: ContentDigest::default() }
+    }
+
+    /// Describes all records. Reads the rows of each sealed segment once per process, and all other rows each time.
+    pub fn complete(rows: OwnedRows) -> Result<Export, Fault> {
+        let mut export = Export::new(rows.clone());
+        let (mut segments, mut in_memory) = (Vec::new(), Vec::new());
+        for (ordinal, segment) in (0..).zip(rows.view.segments()) {
+            match segment.sealed_files() {
+                Some(SealedFiles(sealed)) => segments.push(export.add_sealed(segment, &sealed)?),
+                None => {
+                    for row in 0..segment.rows() {
+                        in_memory.extend(rows.contains(segment, row)?.then_some((ordinal, row)));
+                    }
+                }
+            }
+        }
+        if let Some(last) = segments.iter().map(|entry| entry.number).max() {
+            let (applied, shapes) = (rows.view.at, rows.view.shapes().to_vec());
+            let manifest = Manifest { applied, machine: Vec::new(), next_number: last + 1, segments, shapes };
+            let bytes = manifest.encode()?;
+            let files = vec![v1::BlobFile { path: MANIFEST.to_owned(), bytes: bytes.len() as u64 }];
+            export
+                .blobs
+                .push((v1::Blob { files, ..blob_of(Kind::Files, &bytes) }, BlobSource::Manifest(bytes)));
+        }
+        export.add_written(&in_memory)?;
+        Ok(export)
+    }
+
+    /// Describes the changes since `base`, an export of an earlier state of the same partition. Without a base, all records are
+    /// changes.
+    pub fn changes(rows: OwnedRows, base: Option<&Export>) -> Result<Export, Fault> {
+        let mut export = Export::new(rows.clone());
+        if let Some(base) = base {
+            (export.records, export.digest) = (base.records, base.digest.clone());
+            if (base.rows.view.at, &base.rows.hidden) == (rows.view.at, &rows.hidden) {
+                return Ok(export);
+            }
+            export.base = Some(base.rows.clone());
+            export.add_deleted(&base.rows)?;
+        }
+        export.add_written(&rows.missing_in(base.map(|base| &base.rows))?)?;
+        Ok(export)
+    }
+
+    fn add_sealed(
+        &mut self,
+        segment: &dyn SegmentView,
+        sealed: &Arc<SealedSegment>,
+    ) -> Result<SegmentEntry, Fault> {
+        let digest = sealed.content_digest();
+        if digest.get().is_none() {
+            let mut all_rows = ContentDigest::default();
+            (0..segment.rows()).try_for_each(|row| segment.stored(row).map(|row| all_rows.add(&row)))?;
+            digest.get_or_init(|| all_rows);
+        }
+        digest.get().into_iter().for_each(|digest| self.digest.merge(digest));
+        let mut deleted = RoaringBitmap::new();
+        for row in 0..segment.rows() {
+            if !self.rows.contains(segment, row)? {
+                deleted.insert(row);
+                self.digest.remove(&segment.stored(row)?);
+            }
+        }
+        self.records += u64::from(segment.rows()) - deleted.len();
+        // The header contains the checksums of all files, also those of the keys and versions, which identify the rows.
+        let header = FileEntry::of(sealed.dir(), HEADER)?;
+        let row_files: Vec<FileEntry> = sealed.files().iter().cloned().chain([header]).collect();
+        let identity = describe(&row_files);
+        // A graph is built later than its segment, so it is a separate blob.
+        for files in [row_files].into_iter().chain(sealed.graphs().into_iter().map(|graph| vec![graph.file]))
+        {
+            let listed = files.iter().map(|file| v1::BlobFile {
+                path: format!("seg-{}/{}", sealed.number(), file.name),
+                bytes: file.len,
+            });
+            let blob = v1::Blob {
+                bytes: files.iter().map(|file| file.len).sum(),
+                files: listed.collect(),
+                ..blob_of(Kind::Files, (identity.clone() + &describe(&files)).as_bytes())
+            };
+            self.blobs.push((blob, BlobSource::Files(sealed.clone(), files, OnceLock::new())));
+        }
+        SegmentEntry::with_deleted(sealed, &deleted)
+    }
+
+    /// Subtracts the records of `base` that were deleted or replaced, and adds pages for the former.
+    fn add_deleted(&mut self, base: &OwnedRows) -> Result<(), Fault> {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for (ordinal, row) in base.missing_in(Some(&self.rows))? {
+            let segment = base.segment(ordinal)?;
+            let stored = segment.stored(row)?;
+            self.digest.remove(&stored);
+            self.records = self.records.saturating_sub(1);
+            if self.rows.version(segment, row)?.is_none() {
+                page.push((ordinal, row));
+                bytes += stored.key.len() + size_of::<Vec<u8>>();
+            }
+            if bytes >= PAGE_BYTES {
+                self.add_page(Kind::DeletedKeys, BlobSource::Deleted(std::mem::take(&mut page)))?;
+                bytes = 0;
+            }
+        }
+        if page.is_empty() { Ok(()) } else { self.add_page(Kind::DeletedKeys, BlobSource::Deleted(page)) }
+    }
+
+    fn add_written(&mut self, positions: &[RowPosition]) -> Result<(), Fault> {
+        let (mut start, mut bytes) = (0, 0);
+        for (n, (ordinal, row)) in positions.iter().enumerate() {
+            let stored = self.rows.segment(*ordinal)?.stored(*row)?;
+            self.digest.add(&stored);
+            self.records += 1;
+            bytes += stored.size();
+            if bytes >= PAGE_BYTES || n + 1 == positions.len() {
+                self.add_page(Kind::WrittenRows, BlobSource::Written(positions[start..=n].to_vec()))?;
+                (start, bytes) = (n + 1, 0);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_page(&mut self, kind: Kind, source: BlobSource) -> Result<(), Fault> {
+        let mut blob = blob_of(kind, &self.encode_page(&source)?);
+        if let BlobSource::Written(positions) = &source {
+            // XXH3 does not resist chosen collisions. Writers cannot choose the versions, which identify the rows as well.
+            let version = |(ordinal, row): &RowPosition| Ok(self.rows.segment(*ordinal)?.version(*row));
+            let versions: Vec<u64> = positions.iter().map(version).collect::<Result<_, Fault>>()?;
+            blob.fingerprint.extend(xxh3_128(bytemuck::cast_slice(&versions)).to_le_bytes());
+        }
+        self.blobs.push((blob, source));
+        Ok(())
+    }
+
+    fn encode_page(&self, source: &BlobSource) -> Result<Vec<u8>, Fault> {
+        let mut page = ChangePage::default();
+        match (source, &self.base) {
+            (BlobSource::Deleted(positions), Some(base)) => {
+                for (ordinal, row) in positions {
+                    page.deleted.push(base.segment(*ordinal)?.key(*row)?.to_bytes());
+                }
+            }
+            (BlobSource::Written(positions), _) => {
+                for (ordinal, row) in positions {
+                    page.written.push(self.rows.view.stored(self.rows.segment(*ordinal)?, *row)?);
+                }
+            }
+            _ => {}
+        }
+        page.encode()
+    }
+
+    /// Returns the blobs, and the number and the digest of all records of the view.
+    pub fn content(&self) -> v1::PartitionContent {
+        let blobs = self.blobs.iter().map(|(blob, _)| blob.clone()).collect();
+        v1::PartitionContent { blobs, records: self.records, digests: self.digest.to_wire() }
+    }
+
+    /// Returns `len` bytes of a blob from `offset` on; `None` if the blob or the range does not exist. The first read of a
+    /// segment verifies all its files, so that damage never reaches a backup.
+    pub fn read(&self, blob: usize, offset: u64, len: usize) -> Result<Option<Vec<u8>>, Fault> {
+        let is_inside = |(blob, _): &&(v1::Blob, BlobSource)| offset.saturating_add(len as u64) <= blob.bytes;
+        let Some((_, source)) = self.blobs.get(blob).filter(is_inside) else { return Ok(None) };
+        let part = |bytes: &[u8]| bytes.get(offset as usize..offset as usize + len).map(<[u8]>::to_vec);
+        let (sealed, files, verified) = match source {
+            BlobSource::Files(sealed, files, verified) => (sealed, files, verified),
+            BlobSource::Manifest(bytes) => return Ok(part(bytes)),
+            BlobSource::Deleted(_) | BlobSource::Written(_) => return Ok(part(&self.encode_page(source)?)),
+        };
+        verified.get_or_init(|| files.iter().try_for_each(|file| file.verify(sealed.dir()))).clone()?;
+        let (mut data, mut filled, mut skipped) = (vec![0; len], 0, offset);
+        for file in files {
+            let count = (file.len.saturating_sub(skipped)).min((len - filled) as u64) as usize;
+            if count > 0 {
+                let path = file.path(sealed.dir());
+                let read =
+                    fs::open(&path).and_then(|f| f.read_exact_at(&mut data[filled..filled + count], skipped));
+                read.map_err(|error| Fault::io(&path, &error))?;
+                filled += count;
+            }
+            skipped = skipped.saturating_sub(file.len);
+        }
+        Ok(Some(data))
+    }
+}
+
+fn blob_of(kind: Kind, content: &[u8]) -> v1::Blob {
+    let fingerprint = xxh3_128(content).to_le_bytes().to_vec();
+    v1::Blob { kind: kind.into(), fingerprint, bytes: content.len() as u64, files: Vec::new() }
+}
+
+fn describe(files: &[FileEntry]) -> String {
+    files.iter().map(|FileEntry { name, len, crc }| format!("{name} {len} {crc}\n")).collect()
+}

@@ -1,0 +1,211 @@
+//! A partition's folder that a restore builds: first from files, then from pages of changes.
+//!
+//! All steps can be repeated after a crash. The file `STAGED` marks the end of the first phase. From then on, the state machine's
+//! state in the manifest is the number of the last durable page.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use flotilla_env::fs;
+use flotilla_index::Progress;
+use flotilla_proto::ids::LogIndex;
+use flotilla_proto::record::Key;
+use flotilla_proto::schema::CollectionSpec;
+use flotilla_proto::v1;
+
+use super::page::{self, ChangePage};
+use crate::manifest::{MANIFEST, Manifest};
+use crate::{Digest, Fault, Options, Store, View, digest};
+
+const STAGED: &str = "STAGED";
+/// Size at which staged rows are sealed, in bytes. It is small, because a node can stage hundreds of partitions at once.
+const SEAL_BYTES: usize = 8 << 20;
+
+/// See the module.
+#[derive(Debug)]
+pub struct StagedFolder {
+    dir: PathBuf,
+    spec: Arc<CollectionSpec>,
+    options: Options,
+    /// The store and the number of its last page, after the first phase.
+    opened: Option<(Store, u64)>,
+}
+
+impl StagedFolder {
+    /// Creates the folder, or continues with its content.
+    pub fn open(dir: &Path, spec: Arc<CollectionSpec>, options: Options) -> Result<StagedFolder, Fault> {
+        fs::create_dir_all(dir).map_err(|error| Fault::io(dir, &error))?;
+        // Graphs are built after the restore, while the collection already answers reads.
+        let options = Options { seal_bytes: SEAL_BYTES, graph_rows_min: usize::MAX, ..options };
+        let mut folder = StagedFolder { dir: dir.to_owned(), spec, options, opened: None };
+        if fs::exists(&dir.join(STAGED)).map_err(|error| Fault::io(dir, &error))? {
+            folder.open_store()?;
+        }
+        Ok(folder)
+    }
+
+    /// Returns the number of the last applied page; `None` while the folder accepts files.
+    pub fn sequence(&self) -> Option<u64> {
+        self.opened.as_ref().map(|(_, sequence)| *sequence)
+    }
+
+    /// Returns the files with their present lengths.
+    pub fn files(&self) -> Result<Vec<v1::BlobFile>, Fault> {
+        let mut files = Vec::new();
+        self.visit("", &mut |path, is_folder| {
+            if !is_folder {
+                files.push(v1::BlobFile {
+                    path: path.to_owned(),
+                    bytes: fs::open(&self.dir.join(path))?.len()?,
+                });
+            }
+            Ok(())
+        })
+        .map_err(|error| Fault::io(&self.dir, &error))?;
+        Ok(files)
+    }
+
+    /// Passes each path below `folder` to `each`, and whether it is a folder.
+    fn visit(
+        &self,
+        folder: &str,
+        each: &mut dyn FnMut(&str, bool) -> std::io::Result<()>,
+    ) -> std::io::Result<()> {
+        for name in fs::read_dir(&self.dir.join(folder))? {
+            let path = format!("{folder}{name}");
+            let is_folder = fs::is_dir(&self.dir.join(&path))?;
+            if is_folder {
+                self.visit(&format!("{path}/"), each)?;
+            }
+            each(&path, is_folder)?;
+        }
+        Ok(())
+    }
+
+    /// Writes a piece of a file. Does nothing after the first phase, because the piece then is a repetition.
+    ///
+    /// # Errors
+    /// [`Fault::Damaged`] if no partition's folder contains such a path, or if the piece would leave a gap.
+    pub fn write(&self, piece: &v1::FilePiece) -> Result<(), Fault> {
+        if !is_partition_file(&piece.path) {
+            return Err(Fault::damaged(
+                &self.dir,
+                0,
+                format!("{:?} is not a file of a partition", piece.path),
+            ));
+        }
+        if self.opened.is_some() {
+            return Ok(());
+        }
+        let path = self.dir.join(&piece.path);
+        let io = |error: std::io::Error| Fault::io(&path, &error);
+        path.parent().into_iter().try_for_each(fs::create_dir_all).map_err(io)?;
+        let file = if fs::exists(&path).map_err(io)? { fs::open_write(&path) } else { fs::create(&path) };
+        let file = file.map_err(io)?;
+        match file.len().map_err(io)? {
+            len if len < piece.offset => Err(Fault::damaged(&path, len, "a piece of the file is missing")),
+            _ => file.write_at(&piece.data, piece.offset).map_err(io),
+        }
+    }
+
+    /// Ends the first phase: makes the files durable, verifies them and opens the store.
+    fn store(&mut self) -> Result<&mut (Store, u64), Fault> {
+        if self.opened.is_none() {
+            let io = |error: std::io::Error| Fault::io(&self.dir, &error);
+            let mut sync = |path: &str, is_folder| match is_folder {
+                true => fs::sync_dir(&self.dir.join(path)),
+                false => fs::open_write(&self.dir.join(path))?.sync_all(),
+            };
+            self.visit("", &mut sync).map_err(io)?;
+            if fs::exists(&self.dir.join(MANIFEST)).map_err(io)? {
+                // Opening a store ignores damaged graphs, but a restore must not hide damage.
+                for entry in Manifest::read(&self.dir)?.segments {
+                    let dir = crate::store::segment_dir(&self.dir, entry.number);
+                    entry.graphs.iter().try_for_each(|graph| graph.file.verify(&dir))?;
+                }
+            }
+            Store::open(&self.dir, self.spec.clone(), self.options)?.0.verify()?;
+            fs::write_atomic(&self.dir.join(STAGED), &[]).map_err(io)?;
+            self.open_store()?;
+        }
+        self.opened.as_mut().ok_or(Fault::Cancelled)
+    }
+
+    fn open_store(&mut self) -> Result<(), Fault> {
+        let (store, restored) = Store::open(&self.dir, self.spec.clone(), self.options)?;
+        store.declare_vectors(&self.spec.vector_slots);
+        store.publish(restored.applied);
+        // Any other state is that of `finish`, after which no page follows.
+        let finished = if restored.machine.is_empty() { 0 } else { u64::MAX };
+        let sequence = restored.machine[..].try_into().map_or(finished, u64::from_le_bytes);
+        self.opened = Some((store, sequence));
+        Ok(())
+    }
+
+    /// Applies the page with this number, unless it was applied already.
+    ///
+    /// # Errors
+    /// [`Fault::Damaged`] if an earlier page is missing, or if a row does not fit the collection.
+    pub fn apply(&mut self, sequence: u64, page: ChangePage) -> Result<(), Fault> {
+        let (store, last) = self.store()?;
+        if sequence <= *last {
+            return Ok(());
+        }
+        if sequence != *last + 1 {
+            return Err(page::damaged(format!("page {sequence} cannot follow page {last}")));
+        }
+        let keys: Option<Vec<Key>> = page.deleted.iter().map(|key| Key::from_bytes(key)).collect();
+        let keys = keys.filter(|_| page.written.iter().all(|row| row.decode().is_ok()));
+        let keys = keys.ok_or_else(|| page::damaged("a key or a payload is invalid".to_owned()))?;
+        let index = store.view().at.saturating_add(1);
+        store.delete(index, &keys)?;
+        store.upsert(index, page.written)?;
+        store.publish(index);
+        *last = sequence;
+        if store.needs_seal() {
+            store.freeze(index, sequence.to_le_bytes().to_vec());
+            while store.seal()?.is_some() {}
+            // Each write looks for its key in all segments, so their number must stay small.
+            while store.status().segments > SEGMENTS_MAX && store.compact(&Progress::new())? {}
+        }
+        Ok(())
+    }
+
+    /// Returns the records so far. Ends the first phase.
+    pub fn view(&mut self) -> Result<View, Fault> {
+        Ok(self.store()?.0.view())
+    }
+
+    /// Makes all records durable. `machine` encodes the state machine's state for a log index and a rolling digest.
+    pub fn finish(
+        mut self,
+        machine: impl FnOnce(LogIndex, Digest) -> Result<Vec<u8>, Fault>,
+    ) -> Result<(), Fault> {
+        let (store, _) = self.store()?;
+        while store.seal()?.is_some() {}
+        let view = store.view();
+        let index = view.at.saturating_add(1);
+        if !store.freeze(index, machine(index, digest::recount(&view, &|| false)?)?) {
+            return Err(Fault::damaged(store.manifest_path(), 0, "no log index is left"));
+        }
+        store.seal().map(drop)
+    }
+}
+
+/// Number of staged segments above which they are merged.
+const SEGMENTS_MAX: u64 = 64;
+
+/// Whether the path is `MANIFEST`, `seg-N/NAME` or `seg-N/payload/NAME`. Such a path never leaves the folder.
+fn is_partition_file(path: &str) -> bool {
+    let is_segment =
+        |name: &str| name.strip_prefix("seg-").is_some_and(|number| number.parse::<u64>().is_ok());
+    let is_name = |name: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        name.len() <= 128 && name.bytes().all(is_allowed) && name.bytes().any(|byte| byte != b'.')
+    };
+    match path.split('/').collect::<Vec<_>>()[..] {
+        [name] => name == MANIFEST,
+        [segment, name] | [segment, "payload", name] => is_segment(segment) && is_name(name),
+        _ => false,
+    }
+}

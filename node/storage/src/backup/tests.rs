@@ -1,0 +1,145 @@
+//! Exports of random histories are restored with the same records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_index::Progress;
+use flotilla_proto::key_set::KeySet;
+use flotilla_proto::record::{Key, Record, Vector};
+use flotilla_proto::schema::{CollectionSpec, Distance, IndexKind, Strategy, VectorSpec};
+use flotilla_proto::v1::{self, blob::Kind};
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::*;
+use crate::{Fault, Options, Store, StoredRow, View};
+
+fn spec() -> Arc<CollectionSpec> {
+    let vectors = [("v".to_owned(), VectorSpec::new(4, Distance::Cosine, IndexKind::default()))].into();
+    Arc::new(CollectionSpec { name: "c".into(), vectors, ..CollectionSpec::default() })
+}
+
+fn options() -> Options {
+    Options { graph_rows_min: 10, fan_in: 2, index_threads: 1, ..Options::default() }
+}
+
+fn row(key: u64, value: f32) -> StoredRow {
+    let record = Record {
+        key: Key::Number(key),
+        vectors: [("v".to_owned(), Vector::Dense(vec![value, 1.0, 2.0, 3.0]))].into(),
+        payload: Default::default(),
+        version: 0,
+        expires_at_ms: key.is_multiple_of(3).then_some(key + 1),
+    };
+    StoredRow::from_domain(&record, &spec()).unwrap()
+}
+
+fn records(view: &View, hidden: &KeySet) -> BTreeMap<Vec<u8>, StoredRow> {
+    let rows =
+        view.segments().flat_map(|segment| segment.live_rows().map(|row| segment.stored(row).unwrap()));
+    rows.filter(|row| !hidden.contains(&row.key)).map(|row| (row.key.clone(), row)).collect()
+}
+
+fn restore(export: &Export, folder: &mut StagedFolder) {
+    for (n, blob) in export.content().blobs.iter().enumerate() {
+        let read = |offset, len| export.read(n, offset, len as usize).unwrap().unwrap();
+        let mut start = 0;
+        for file in &blob.files {
+            let piece =
+                v1::FilePiece { path: file.path.clone(), offset: 0, data: read(start, file.bytes).into() };
+            folder.write(&piece).unwrap();
+            start += file.bytes;
+        }
+        if blob.kind() != Kind::Files {
+            let sequence = folder.sequence().unwrap_or(0) + 1;
+            folder.apply(sequence, ChangePage::decode(&read(0, blob.bytes)).unwrap()).unwrap();
+        }
+    }
+}
+
+/// Writes, deletes, seals and merges at random.
+fn change(store: &Store, random: &mut SmallRng) {
+    for _ in 0..random.random_range(1..8) {
+        let index = store.view().at + 1;
+        let keys: Vec<u64> = (0..20).map(|_| random.random_range(0..150)).collect();
+        match random.random_range(0..4) {
+            0 => drop(store.delete(index, &keys.into_iter().map(Key::Number).collect::<Vec<_>>()).unwrap()),
+            _ => drop(store.upsert(index, keys.iter().map(|key| row(*key, index as f32)).collect()).unwrap()),
+        }
+        store.publish(index);
+        if random.random_bool(0.4) {
+            store.freeze(index, Vec::new());
+            store.seal().unwrap();
+            store.build_graph(&Progress::new()).unwrap();
+            store.compact(&Progress::new()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn backup_and_changes_restore_the_owned_records() {
+    for seed in 0..4 {
+        let (dir, mut random) = (tempfile::tempdir().unwrap(), SmallRng::seed_from_u64(seed));
+        let store = Store::open(&dir.path().join("source"), spec(), options()).unwrap().0;
+        let mut folder = StagedFolder::open(&dir.path().join("target"), spec(), options()).unwrap();
+        let mut base: Option<Export> = None;
+        for _ in 0..5 {
+            change(&store, &mut random);
+            let hidden =
+                KeySet::of(&Strategy::ConsistentHash, 0..[0, 0, 300, 600][random.random_range(0..4)]);
+            let rows = OwnedRows { view: store.view(), hidden: hidden.clone() };
+            let export =
+                if base.is_some() { Export::changes(rows, base.as_ref()) } else { Export::complete(rows) };
+            let export = base.insert(export.unwrap());
+            restore(export, &mut folder);
+            let (restored, content) = (folder.view().unwrap(), export.content());
+            assert_eq!(records(&restored, &KeySet::Empty), records(&store.view(), &hidden), "seed {seed}");
+            assert_eq!(restored.live(), content.records);
+            let digest = ContentDigest::from_wire(&content.digests).total(&spec());
+            assert_eq!(ContentDigest::of(&restored).unwrap().total(&spec()), digest);
+        }
+    }
+}
+
+#[test]
+fn digest_covers_key_vector_and_expiry() {
+    let digest = |row: &StoredRow| {
+        let mut digest = ContentDigest::default();
+        digest.add(row);
+        digest.total(&spec())
+    };
+    let longer = StoredRow { payload: row(6, 1.0).payload, ..row(3, 1.0) };
+    for other in [StoredRow { key: row(4, 1.0).key, ..row(3, 1.0) }, row(3, 2.0), longer] {
+        assert_ne!(digest(&row(3, 1.0)), digest(&other));
+    }
+}
+
+#[test]
+fn damaged_segment_is_not_exported() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), spec(), options()).unwrap().0;
+    store.upsert(1, vec![row(1, 1.0)]).unwrap();
+    store.freeze(1, Vec::new());
+    store.seal().unwrap();
+    let export = Export::complete(OwnedRows { view: store.view(), hidden: KeySet::Empty }).unwrap();
+    let path = dir.path().join("seg-1/versions");
+    std::fs::remove_file(&path).unwrap();
+    std::fs::write(&path, [9; 8]).unwrap();
+    assert!(matches!(export.read(0, 0, 1), Err(Fault::Damaged { .. })));
+}
+
+#[test]
+fn staged_files_stay_inside_the_folder() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut folder = StagedFolder::open(dir.path(), spec(), options()).unwrap();
+    let write =
+        |path: &str, offset| folder.write(&v1::FilePiece { path: path.into(), offset, ..Default::default() });
+    for path in
+        ["", "..", "/etc/x", "seg-1/..", "seg-1/../../x", "seg-1/payload/..", "seg-1/", "seg-x/a", "STAGED"]
+    {
+        assert!(write(path, 0).is_err(), "{path}");
+    }
+    assert_eq!(folder.files().unwrap(), []);
+    assert!(write("seg-1/keys", 1).unwrap_err().to_string().contains("a piece of the file is missing"));
+    assert!(folder.view().is_err(), "the manifest is missing");
+}

@@ -1,0 +1,181 @@
+//! Backups and restores: takes a consistent cut over partitions, and forwards all other calls to their nodes.
+//!
+//! A cut first pins a state of each partition, and then confirms that none has changed. The first attempt does not delay writes. It
+//! succeeds if there are none, and otherwise proves that all partitions have a leader. Further attempts pause the writes between both
+//! phases, with a growing limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::call_timeout;
+use flotilla_proto::convert::{map_from_wire, schema_to_wire, tenancy_to_wire};
+use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_proto::shard::backups_client::BackupsClient;
+use flotilla_proto::shard::meta_client::MetaClient;
+use flotilla_proto::{shard, v1};
+use futures::future::BoxFuture;
+use tonic::{Request, Response, Status};
+
+use crate::Router;
+use crate::admission::Deadline;
+use crate::coverage::PartitionResponse;
+use crate::fanout::{CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all, run_all_or_fail};
+use crate::node_channel::NodeChannel;
+use crate::placement::CollectionView;
+
+/// The longest pause of writes in each attempt, in milliseconds.
+const PAUSES_MS: [u64; 7] = [0, 250, 500, 1_000, 2_000, 4_000, 8_000];
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) type NodeBackups = BackupsClient<NodeChannel>;
+
+/// A partition in a cut.
+type CutMember<'a> = (&'a CollectionView, PartitionId);
+
+/// Calls the node with this id once.
+pub(crate) async fn forward<M, T, F>(
+    router: &Router,
+    node: u64,
+    message: M,
+    deadline: Deadline,
+    send: impl FnOnce(NodeBackups, Request<M>) -> F,
+) -> Result<T, Status>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let map = router.placement.wait_for_map(deadline).await?;
+    let member = map.node(NodeId(node)).ok_or_else(|| ApiError::NotFound("node", node.to_string()))?;
+    let request = call_timeout::request(message, deadline.next_hop_timeout());
+    match send(router.fanout.backups(&member.address)?, request).await {
+        Ok(response) => Ok(response.into_inner()),
+        // The caller's own connection is intact, so the error must not look like a failure of it.
+        Err(status) if std::error::Error::source(&status).is_some() => {
+            let reason = flotilla_proto::api_error::status_text(&status);
+            Err(ApiError::Unavailable(format!("node {node} does not respond: {reason}")).into())
+        }
+        Err(status) => Err(status),
+    }
+}
+
+/// Takes a cut: see the module.
+pub(crate) async fn cut(
+    router: &Router,
+    request: v1::CutRequest,
+    deadline: Deadline,
+) -> Result<v1::ConsistentCut, Status> {
+    let server_files = if request.with_server_files { router.server_files.read()? } else { BTreeMap::new() };
+    for pause_ms in PAUSES_MS {
+        let views = current_views(router, &request.collections, deadline).await?;
+        let id = router.random.next_u64().max(1);
+        let attempt = try_cut(router, id, &views, pause_ms, deadline).await;
+        if let Ok(Some(cut)) = attempt {
+            return Ok(v1::ConsistentCut { server_files, ..cut });
+        }
+        release(router, id, &views).await;
+        if let Err(CallError::Failed(status)) = attempt {
+            return Err(status);
+        }
+    }
+    Err(ApiError::Unavailable("the partitions changed during each attempt to take a cut; retry".to_owned())
+        .into())
+}
+
+/// Returns the collections from a map that contains all acknowledged changes.
+async fn current_views(
+    router: &Router,
+    names: &[String],
+    deadline: Deadline,
+) -> Result<Vec<CollectionView>, Status> {
+    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.describe(request).await };
+    let described = router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, send).await?;
+    let map = Arc::new(map_from_wire(described.placement.unwrap_or_default())?);
+    let all = || map.collections.iter().map(|collection| collection.spec.name.clone()).collect();
+    let mut views = BTreeMap::new();
+    for name in if names.is_empty() { all() } else { names.to_vec() } {
+        let view = CollectionView::new(map.clone(), &name).ok_or(ApiError::NotFound("collection", name))?;
+        views.insert(view.spec.name.clone(), view);
+    }
+    Ok(views.into_values().collect())
+}
+
+/// Returns `None` if a partition has changed between the phases.
+async fn try_cut(
+    router: &Router,
+    cut: u64,
+    views: &[CollectionView],
+    pause_ms: u64,
+    deadline: Deadline,
+) -> Result<Option<v1::ConsistentCut>, CallError> {
+    let members: Vec<CutMember<'_>> = views
+        .iter()
+        .flat_map(|view| view.partitions.iter().map(move |partition| (view, partition.id)))
+        .collect();
+    let pins = members
+        .iter()
+        .map(|member| pin(router, *member, shard::PinRequest { target: None, cut, pause_ms }, deadline));
+    let pinned: Vec<_> =
+        run_all_or_fail(pins.collect(), false).await?.into_iter().collect::<Result<_, _>>()?;
+    let confirm = |((view, partition), pinned): (&CutMember<'_>, &PartitionResponse<shard::PinResponse>)| -> BoxFuture<'_, _> {
+        let message = shard::ConfirmRequest { target: Some(view.target(*partition)), cut, log_index: pinned.value.log_index };
+        let send = |mut node: NodeBackups, request| async move { node.confirm(request).await };
+        Box::pin(forward(router, pinned.node.0, message, deadline, send))
+    };
+    // After an error, such as a change of the leader, the next attempt finds the new state or reports the reason.
+    let confirmed = run_all(members.iter().zip(&pinned).map(confirm).collect()).await;
+    if !confirmed.iter().all(|result| result.as_ref().is_ok_and(|response| response.is_unchanged)) {
+        return Ok(None);
+    }
+    let time_ms = pinned.iter().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
+    let mut pinned = pinned.into_iter();
+    let describe = |view: &CollectionView| {
+        let mut schema = schema_to_wire(&view.spec, &view.slots);
+        (schema.tenancy, schema.aliases) = (view.tenancy.as_ref().map(tenancy_to_wire), view.aliases());
+        let mut partitions = Vec::new();
+        for (partition, PartitionResponse { value, node }) in view.partitions.iter().zip(&mut pinned) {
+            schema.columns = value.columns;
+            partitions.push(v1::CutPartition {
+                id: partition.id.0,
+                node: node.0,
+                log_index: value.log_index,
+                content: None,
+            });
+        }
+        v1::CutCollection { id: view.id.to_string(), schema: Some(schema), partitions }
+    };
+    let (collections, version) = (views.iter().map(describe).collect(), env!("CARGO_PKG_VERSION").to_owned());
+    Ok(Some(v1::ConsistentCut { id: cut, time_ms, collections, server_files: BTreeMap::new(), version }))
+}
+
+fn now_ms() -> u64 {
+    let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn pin<'a>(
+    router: &'a Router,
+    (view, partition): CutMember<'a>,
+    message: shard::PinRequest,
+    deadline: Deadline,
+) -> BoxFuture<'a, Result<PartitionResponse<shard::PinResponse>, CallError>> {
+    let call =
+        PartitionCall { operation: "cut", view, partition, replicas: ReplicaSelector::Leader, deadline };
+    Box::pin(router.fanout.call(call, move |_, call| {
+        let request = call.request(shard::PinRequest { target: call.target(), ..message.clone() });
+        async move { router.fanout.backups(view.address(call.node).unwrap_or_default())?.pin(request).await }
+    }))
+}
+
+/// Drops a failed attempt on all nodes, which also ends its pauses. A node that does not respond drops it later.
+async fn release(router: &Router, cut: u64, views: &[CollectionView]) {
+    let partitions = views.iter().flat_map(|view| &view.partitions);
+    let nodes: BTreeSet<NodeId> = partitions.flat_map(|partition| partition.replica_nodes()).collect();
+    let deadline = Deadline::after(RELEASE_TIMEOUT);
+    let release = |node: NodeId| -> BoxFuture<'_, _> {
+        let send = |mut node: NodeBackups, request| async move { node.keep(request).await };
+        let message = v1::KeepCutRequest { node: node.0, cut, release: true };
+        Box::pin(deadline.enforce(forward(router, node.0, message, deadline, send)))
+    };
+    run_all(nodes.into_iter().map(release).collect()).await;
+}

@@ -1,0 +1,73 @@
+//! `flotilla.v1.Backups`.
+
+use flotilla_proto::api_error::Violation;
+use flotilla_proto::v1;
+use flotilla_proto::v1::backups_server::Backups;
+use tonic::{Request, Response, Status};
+
+use super::PublicApi;
+use crate::backups::{self, NodeBackups};
+use crate::router::Operation;
+
+/// Forwards a request to the method of the same name of a node.
+macro_rules! forward {
+    ($api:ident . $method:ident ($request:ident), $name:literal, $node:expr) => {{
+        let node = $node;
+        let send = |mut node: NodeBackups, request| async move { node.$method(request).await };
+        let work = |message, deadline| backups::forward(&$api.0, node, message, deadline, send);
+        $api.0.run(Operation::background($name), $request, work).await
+    }};
+}
+
+#[tonic::async_trait]
+impl Backups for PublicApi {
+    async fn cut(&self, request: Request<v1::CutRequest>) -> Result<Response<v1::ConsistentCut>, Status> {
+        let work = |message, deadline| backups::cut(&self.0, message, deadline);
+        self.0.run(Operation::system("backup_cut"), request, work).await
+    }
+
+    async fn keep(
+        &self,
+        request: Request<v1::KeepCutRequest>,
+    ) -> Result<Response<v1::KeepCutResponse>, Status> {
+        forward!(self.keep(request), "backup_keep", request.get_ref().node)
+    }
+
+    async fn describe(
+        &self,
+        request: Request<v1::DescribeCutRequest>,
+    ) -> Result<Response<v1::PartitionContent>, Status> {
+        forward!(self.describe(request), "backup_describe", request.get_ref().node)
+    }
+
+    async fn read(
+        &self,
+        request: Request<v1::ReadCutRequest>,
+    ) -> Result<Response<v1::ReadCutResponse>, Status> {
+        forward!(
+            self.read(request),
+            "backup_read",
+            request.get_ref().content.map_or(0, |content| content.node)
+        )
+    }
+
+    async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::StageResponse>, Status> {
+        forward!(self.stage(request), "restore_stage", request.get_ref().node)
+    }
+
+    async fn commit(
+        &self,
+        request: Request<v1::CommitRestoreRequest>,
+    ) -> Result<Response<v1::CommitRestoreResponse>, Status> {
+        let node =
+            request.get_ref().nodes.first().copied().ok_or_else(|| Violation::new("nodes", "is empty"))?;
+        let send = |mut node: NodeBackups, request| async move { node.commit(request).await };
+        let work = |message, deadline| async move {
+            let response = backups::forward(&self.0, node, message, deadline, send).await?;
+            // The caller's next request must find the collection.
+            self.0.placement.refresh(deadline).await?;
+            Ok(response)
+        };
+        self.0.run(Operation::change("restore_commit"), request, work).await
+    }
+}
