@@ -15,7 +15,7 @@ mod digests;
 pub mod fuzz;
 pub mod moves;
 mod partition;
-mod persisted_state;
+pub(crate) mod persisted_state;
 pub mod replacements;
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ pub mod leases;
 mod machine;
 pub mod plan;
 pub mod replication;
+pub mod stopped;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

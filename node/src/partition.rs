@@ -31,6 +31,7 @@ pub mod registry;
 mod replace;
 mod scan;
 mod search;
+pub mod stopped;
 #[cfg(test)]
 mod test_node;
 mod unknown_fields;

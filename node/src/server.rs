@@ -13,6 +13,7 @@ mod membership_step;
 mod meta_controller;
 pub mod metrics;
 mod pressure;
+pub mod recovery;
 mod replacements;
 mod slot_movers;
 mod tenant_quotas;
@@ -239,7 +240,9 @@ impl Node {
         let lanes = folder.open_log(options.log.clone()).await?;
         folder.bind(membership)?;
         let trust = options.cluster.as_ref().map(|cluster| cluster.trust.clone()).unwrap_or_default();
-        let peers = Arc::new(Peers::new(node_id, membership.cluster, trust.clone()));
+        let lost = recovery::read_lost_nodes(folder.path())?;
+        let peers = Peers::new(node_id, membership.cluster, trust.clone());
+        let peers = Arc::new(peers.without_lost(lost.clone()));
         peers.update_addresses(&map);
         let context =
             NodeContext { peers: peers.clone(), throttle: Arc::default(), options: options.raft.clone() };
@@ -281,6 +284,7 @@ impl Node {
             tasks.push(registry.start_on_use_task(meta.watch(), options.idle_interval).await);
         } else {
             let seeds = options.cluster.map(|cluster| cluster.seeds).unwrap_or_default();
+            tasks.push(task::spawn(recovery::remove_lost_nodes(meta.clone(), lost)));
             tasks.push(task::spawn(join::announce(
                 meta.clone(),
                 registry.clone(),

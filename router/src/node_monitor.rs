@@ -34,6 +34,8 @@ const CONCURRENT_CALLS_MAX: usize = 64;
 /// Reads that work without a quorum. A node that restarts without a quorum does not serve them.
 pub(crate) const ANY_READS: &str =
     "reads with the consistency `any` still work on nodes that have not restarted";
+/// Ends the errors for a lost quorum.
+const RECOVERY_ADVICE: &str = "if these nodes are lost permanently, see `flotilla ctl recover --help`";
 
 /// Polls the nodes; see the module.
 #[derive(Debug)]
@@ -184,7 +186,8 @@ impl NodeMonitor {
             false => "no other node has a replica",
         };
         let reason = format!(
-            "partition {} of collection `{collection}` has lost its quorum: {} of its {} replicas do not answer ({}); {still_works}",
+            "partition {} of collection `{collection}` has lost its quorum: {} of its {} replicas do not answer ({}); {still_works}; \
+             {RECOVERY_ADVICE}",
             partition.id,
             lost.len(),
             partition.replicas.len(),
@@ -199,7 +202,7 @@ impl NodeMonitor {
         let lost = lost_voters(&map.meta, &self.down_nodes())?;
         let reason = format!(
             "the cluster cannot change collections, nodes and replicas, because the meta group has lost its quorum: {} of its {} \
-             voters do not answer ({}); partitions with a quorum still work",
+             voters do not answer ({}); partitions with a quorum still work; {RECOVERY_ADVICE}",
             lost.len(),
             map.meta.len(),
             node_list(&lost)

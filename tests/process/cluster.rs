@@ -21,6 +21,7 @@ mod moves;
 mod pause;
 mod planted;
 mod power;
+mod recover;
 mod replica;
 mod rolling;
 mod scale;

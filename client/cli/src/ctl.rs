@@ -4,6 +4,7 @@
 //! return when the moves have finished. `flotilla ctl moves` shows the progress.
 
 mod nodes;
+mod recover;
 mod scale;
 
 use clap::{Args, Subcommand};
@@ -13,6 +14,7 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use serde_json::json;
 
+pub use self::recover::RecoverArgs;
 use crate::moves::{self, state_name};
 use crate::output::OutputFormat;
 use crate::table::{Align, Table};
@@ -95,6 +97,8 @@ enum CtlCommand {
         #[command(flatten)]
         options: MoveArgs,
     },
+    /// Continues without nodes that are lost permanently, after a lost quorum; runs on the data folder of a stopped node
+    Recover(RecoverArgs),
     /// Moves one replica
     #[command(after_help = "Examples:\n  flotilla ctl move 17 --from 1 --into 4")]
     Move {
@@ -136,6 +140,11 @@ enum CtlCommand {
 }
 
 impl CtlArgs {
+    /// Returns the arguments of `ctl recover`. The caller must run this command itself, because it needs the code of a node.
+    pub fn recovery(&self) -> Option<(&RecoverArgs, OutputFormat)> {
+        if let CtlCommand::Recover(args) = &self.action { Some((args, self.output)) } else { None }
+    }
+
     /// Runs the command.
     pub fn run(self) -> anyhow::Result<()> {
         target::run(1, async {
@@ -176,6 +185,7 @@ impl CtlArgs {
                 let replace = v1::Replace { node, new_node: by.unwrap_or(0) };
                 self.plan(client, plan(Goal::Replace(replace)), options).await?;
             }
+            CtlCommand::Recover(_) => anyhow::bail!("only the program `flotilla` can recover a data folder"),
             CtlCommand::Move { partition, from, into, options } => {
                 let replica_move = v1::MoveReplica { partition, from, to: into };
                 self.plan(client, plan(Goal::MoveReplica(replica_move)), options).await?;

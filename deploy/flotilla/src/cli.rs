@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{config, demo, node, router, up};
+use crate::{config, demo, node, recover, router, up};
 
 mod reference;
 
@@ -72,12 +72,21 @@ impl Cli {
             Command::Node(args) => args.run(false),
             Command::Replica(args) => args.run(true),
             Command::Router(args) => args.run(),
-            Command::User(command) => command.run(),
+            Command::User(command) => run_user_command(*command),
             Command::Config(args) => args.run(),
             Command::Completions(args) => args.run(Cli::command()),
             Command::Man(args) => args.run(Cli::command()),
         }
     }
+}
+
+fn run_user_command(command: flotilla_cli::Command) -> anyhow::Result<()> {
+    if let flotilla_cli::Command::Ctl(ctl) = &command
+        && let Some((args, format)) = ctl.recovery()
+    {
+        return recover::run(args, format);
+    }
+    command.run()
 }
 
 #[cfg(test)]

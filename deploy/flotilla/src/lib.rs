@@ -40,6 +40,7 @@ pub mod demo;
 pub mod embedded;
 pub mod node;
 pub mod process;
+mod recover;
 pub mod router;
 pub mod security;
 pub mod telemetry;

@@ -28,6 +28,7 @@
 
 mod boot_gate;
 mod failure;
+pub mod forced_membership;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod handler;

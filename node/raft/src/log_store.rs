@@ -46,15 +46,15 @@ impl LogStore {
     }
 
     /// Adapts the log to a machine state that ends with `applied`, after a snapshot replaced that state. If the log has a
-    /// different entry at this index, removes all its entries.
+    /// different entry at this index, or ends before it with an entry of a later term, removes all its entries.
     pub async fn align_with_state(&self, applied: LogId) -> io::Result<()> {
         let state = self.log.state().map_err(io::Error::other)?;
         let purged = state.purged.map(|(index, _)| index);
-        if state.last_index.is_none_or(|last| last < applied.index) || purged >= Some(applied.index) {
-            return Ok(());
-        }
-        let existing = self.read(applied.index, applied.index + 1, u64::MAX)?.pop();
-        if existing.is_some_and(|entry| entry.log_id == applied) {
+        let Some(last) = state.last_index.filter(|_| purged < Some(applied.index)) else { return Ok(()) };
+        let index = last.min(applied.index);
+        let existing = self.read(index, index + 1, u64::MAX)?.pop().map(|entry| entry.log_id);
+        // openraft purges a shorter log itself, but only if its last log id is lower than that of the state.
+        if existing.is_some_and(|id| id == applied || (id.index < applied.index && id < applied)) {
             return Ok(());
         }
         self.log.truncate_after(purged).await.map_err(io::Error::other)

@@ -15,7 +15,7 @@
 pub mod append_queue;
 pub mod connect;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Once;
 use std::time::Duration;
 
@@ -51,6 +51,7 @@ pub struct Peers {
     connections: RwLock<BTreeMap<NodeId, PeerConnections>>,
     announced: Mutex<BTreeMap<NodeId, AnnouncedNode>>,
     foreign_call_logged: Once,
+    lost: BTreeSet<NodeId>,
 }
 
 /// A node with the address that it has announced.
@@ -81,7 +82,18 @@ impl Peers {
             connections: RwLock::default(),
             announced: Mutex::default(),
             foreign_call_logged: Once::new(),
+            lost: BTreeSet::new(),
         }
+    }
+
+    /// Excludes the nodes that a recovery has recorded as lost. This node never connects to them.
+    pub fn without_lost(self, lost: BTreeSet<NodeId>) -> Peers {
+        Peers { lost, ..self }
+    }
+
+    /// Whether a recovery has recorded `node` as lost. Its calls must be rejected.
+    pub fn is_lost(&self, node: NodeId) -> bool {
+        self.lost.contains(&node)
     }
 
     /// Returns the id of this node.
@@ -149,7 +161,7 @@ impl Peers {
         let is_current = connections
             .get(&node.id)
             .is_some_and(|peer| peer.peer_address == node.peer_address && peer.address == node.address);
-        if node.id == self.node || is_current || node.peer_address.is_empty() {
+        if node.id == self.node || is_current || node.peer_address.is_empty() || self.is_lost(node.id) {
             return;
         }
         match (endpoint(&node.peer_address, &self.trust), endpoint(&node.address, &self.trust)) {

@@ -10,6 +10,7 @@
 
 mod aliases;
 mod collections;
+pub mod lost_nodes;
 pub mod moves;
 mod nodes;
 pub mod replacements;
@@ -153,6 +154,8 @@ pub enum Change {
     Stay(NodeId),
     /// Changes aliases in order, all or none.
     UpdateAliases(Vec<AliasChange>),
+    /// Removes nodes that are lost for good, with their replicas: see [`lost_nodes`].
+    RemoveLostNodes(BTreeSet<NodeId>),
 }
 
 /// The tenant that owns a new collection.
@@ -298,6 +301,7 @@ impl Catalogue {
             Change::Delete { name } => self.delete(&name),
             Change::Drain { node, epoch, moves } => self.drain(node, epoch, moves),
             Change::RemoveNode { node } => self.remove_node(node),
+            Change::RemoveLostNodes(lost) => self.remove_lost_nodes(&lost),
             Change::SetVoters(voters) => self.set_voters(voters),
             Change::QueueMoves { epoch, moves } => self.queue(epoch, moves),
             Change::StartMove { id } => self.start_move(id),

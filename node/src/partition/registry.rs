@@ -8,7 +8,7 @@
 //!
 //! A replica that cannot be opened is **quarantined**: requests to it fail with the reason. The other replicas serve.
 
-mod folders;
+pub(super) mod folders;
 mod opening;
 mod removal;
 

@@ -25,7 +25,7 @@ const INCOMING_SNAPSHOTS_MAX: usize = 4;
 /// Maximum time between two pieces of a snapshot.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the group of a call. Returns an error if the call is for another node or cluster.
+/// Returns the group of a call. Returns an error if the call is for another node or cluster, or from a lost node.
 pub(super) fn check_target(peers: &Peers, to: Option<&peer::To>) -> Result<PartitionId, ApiError> {
     let to = to.ok_or_else(|| flotilla_proto::api_error::Violation::new("to", "is missing"))?;
     let is_foreign = to.cluster != peers.cluster().to_string();
@@ -40,6 +40,10 @@ pub(super) fn check_target(peers: &Peers, to: Option<&peer::To>) -> Result<Parti
             to.node,
             to.cluster
         )));
+    }
+    if peers.is_lost(NodeId(to.from)) {
+        let reason = format!("the cluster has recovered without node {}, which cannot rejoin", to.from);
+        return Err(ApiError::Unavailable(reason));
     }
     Ok(PartitionId(to.group))
 }

@@ -59,6 +59,7 @@ pub use compression::Compression;
 pub use digest::Digest;
 pub use filter_cache::FilterMatches;
 pub use flotilla_env::Fault;
+pub use manifest::read_machine_state;
 pub use ownership::{OwnedKeysMissing, OwnershipDiff};
 pub use payload_index::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
 use payload_reader::FieldCallback;

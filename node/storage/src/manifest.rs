@@ -113,6 +113,14 @@ impl SegmentEntry {
     }
 }
 
+/// Returns the state of the state machine in the manifest of a store that is not open. Empty if `dir` has no manifest.
+pub fn read_machine_state(dir: &Path) -> Result<Vec<u8>, Fault> {
+    if !flotilla_env::fs::exists(&dir.join(MANIFEST)).map_err(|error| Fault::io(dir, &error))? {
+        return Ok(Vec::new());
+    }
+    Ok(Manifest::read(dir)?.machine)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

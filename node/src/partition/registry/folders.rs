@@ -33,7 +33,7 @@ fn partition_of_name(name: &str) -> Option<PartitionId> {
     name.split('.').next()?.parse().ok().map(PartitionId)
 }
 
-pub(super) struct ReplicaFolders {
+pub(in crate::partition) struct ReplicaFolders {
     partitions: PathBuf,
     tenants: PathBuf,
     /// Folders of partitions in separate tenant storage. All others are in `partitions`.

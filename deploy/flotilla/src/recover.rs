@@ -1,0 +1,152 @@
+//! `flotilla ctl recover`: lets a cluster continue without nodes that are lost for good, and reports the writes that may be missing.
+//!
+//! The command works on the data folder of a stopped node. Without `--yes`, it prints the report and fails.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use flotilla_cli::ctl::RecoverArgs;
+use flotilla_cli::output::{self, OutputFormat};
+use flotilla_cli::table::{Align, Table};
+use flotilla_cli::target;
+use flotilla_node::server::recovery::{AffectedGroup, Recovery, RecoveryPlan};
+use flotilla_proto::ids::NodeId;
+use flotilla_proto::placement::Node;
+use serde_json::json;
+use tokio::net::TcpStream;
+
+/// A lost node that accepts no connection within this time counts as stopped.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const COLUMN_WIDTH_MAX: usize = 255;
+
+const MISSING_WRITES: &str = "\
+Writes that may be missing: in each group, the writes after the highest last log index of its surviving replicas. Only the lost
+nodes had them, even if they were acknowledged. Deleted records can therefore return. Writes that failed or timed out may appear.";
+const MISSING_CHANGES: &str = "\
+The same applies to the meta group: the latest changes of collections, aliases and nodes may be missing.";
+
+/// Runs the command.
+pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<()> {
+    target::run(1, async {
+        let lost = args.lost.iter().copied().map(NodeId).collect();
+        let context = || format!("cannot recover {}", args.data_dir.display());
+        let recovery = Recovery::prepare(&args.data_dir, &lost).await.with_context(context)?;
+        if let Err(error) = confirm(recovery.plan(), args.yes, format).await {
+            recovery.cancel().await;
+            return Err(error);
+        }
+        let node = recovery.plan().node;
+        recovery.apply().await.with_context(context)?;
+        eprintln!(
+            "node {node} is recovered. Run this command on all other surviving nodes, then start all of them"
+        );
+        Ok(())
+    })
+}
+
+/// Prints the report. Returns an error unless the recovery may proceed.
+async fn confirm(plan: &RecoveryPlan, is_confirmed: bool, format: OutputFormat) -> anyhow::Result<()> {
+    let lost = plan.map.nodes.iter().filter(|node| plan.lost.contains(&node.id));
+    futures::future::try_join_all(lost.map(check_stopped)).await?;
+    // A closed pipe must not look like a successful recovery.
+    if let Err(error) = output::print(format, &report(plan), &report_json(plan)) {
+        bail!("cannot print the report, so nothing was changed: {error}");
+    }
+    if !is_confirmed {
+        bail!("nothing was changed. To accept these losses permanently, repeat the command with --yes");
+    }
+    Ok(())
+}
+
+async fn check_stopped(node: &Node) -> anyhow::Result<()> {
+    let Node { id, peer_address, .. } = node;
+    if let Ok(Ok(_)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(peer_address.as_str())).await
+    {
+        bail!(
+            "node {id} still accepts connections at {peer_address}. If it has its data, it is not lost: remove it from --lost. \
+             Otherwise stop the process at this address"
+        );
+    }
+    Ok(())
+}
+
+fn report(plan: &RecoveryPlan) -> String {
+    let mut sections = vec![
+        format!(
+            "Nodes in the placement map of node {} (epoch {}):\n{}",
+            plan.node,
+            plan.map.epoch,
+            nodes_table(plan)
+        ),
+        format!("Groups that have lost their quorum:\n{}", groups_table(&plan.groups)),
+        MISSING_WRITES.to_owned(),
+    ];
+    for group in &plan.groups {
+        let AffectedGroup { id, survivors, damage, .. } = group;
+        let Some(collection) = &group.collection else {
+            sections.push(MISSING_CHANGES.to_owned());
+            continue;
+        };
+        if survivors.is_empty() {
+            sections.push(format!(
+                "All records of partition {id} of `{collection}` are lost. An empty partition replaces it: restore the \
+                 collection from a backup."
+            ));
+        } else if let Some(damage) = damage {
+            sections.push(format!(
+                "Partition {id} of `{collection}` cannot recover with this node, because its replica is damaged: {damage}"
+            ));
+        }
+    }
+    sections.join("\n")
+}
+
+fn table(columns: &[&str]) -> Table {
+    Table::new(&columns.iter().map(|name| (*name, Align::Left, COLUMN_WIDTH_MAX)).collect::<Vec<_>>())
+}
+
+fn nodes_table(plan: &RecoveryPlan) -> String {
+    let mut table = table(&["node", "peer address", "state"]);
+    for node in &plan.map.nodes {
+        let state = if plan.lost.contains(&node.id) { "lost" } else { "survives" };
+        table.row([node.id.to_string(), node.peer_address.clone(), state.to_owned()]);
+    }
+    table.render()
+}
+
+fn groups_table(groups: &[AffectedGroup]) -> String {
+    let mut table = table(&["group", "collection", "surviving replicas", "last log index here"]);
+    for group in groups {
+        let name =
+            if group.collection.is_some() { format!("partition {}", group.id) } else { "meta".to_owned() };
+        let survivors: Vec<String> = group.survivors.iter().map(NodeId::to_string).collect();
+        table.row([
+            name,
+            group.collection.clone().unwrap_or_else(|| "-".to_owned()),
+            if survivors.is_empty() { "none".to_owned() } else { survivors.join(", ") },
+            group.last_index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
+        ]);
+    }
+    table.render()
+}
+
+fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
+    let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect::<Vec<u64>>();
+    let node_json = |node: &Node| json!({"node": node.id.0, "peer_address": node.peer_address, "is_lost": plan.lost.contains(&node.id)});
+    let group_json = |group: &AffectedGroup| {
+        json!({
+            "group": group.id.0,
+            "collection": group.collection,
+            "survivors": ids(&group.survivors),
+            "last_log_index": group.last_index,
+            "damage": group.damage,
+        })
+    };
+    json!({
+        "node": plan.node.0,
+        "epoch": plan.map.epoch.0,
+        "nodes": plan.map.nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "groups": plan.groups.iter().map(group_json).collect::<Vec<_>>(),
+    })
+}
