@@ -33,6 +33,7 @@ mod replace;
 mod scan;
 mod search;
 pub mod staging;
+pub mod stopped;
 #[cfg(test)]
 mod test_node;
 mod unknown_fields;
