@@ -30,6 +30,8 @@ pub struct Violation {
     pub description: String,
 }
 
+impl std::error::Error for Violation {}
+
 impl Violation {
     /// Creates a violation, which is displayed as `field: description`.
     pub fn new(field: impl Into<String>, description: impl Into<String>) -> Violation {

@@ -213,7 +213,7 @@ impl Repository {
         &self,
         chunks: Vec<Chunk>,
     ) -> impl Stream<Item = anyhow::Result<(Chunk, Bytes)>> + Send + Unpin {
-        let read = |chunk: Chunk| async move { self.read_chunk(&chunk).await.map(|data| (chunk, data)) };
+        let read = move |chunk: Chunk| async move { self.read_chunk(&chunk).await.map(|data| (chunk, data)) };
         futures::stream::iter(chunks).map(read).buffered(self.parallelism).boxed()
     }
 }

@@ -23,7 +23,7 @@ impl Config {
                 .add(format!("autoscale.nodes_min: must be at most autoscale.nodes_max ({max}), got {min}"));
         }
         if self.lacks_repository {
-            problems.add("backup.continuous: requires backup.to".to_owned());
+            problems.add("backup.continuous: requires backup.to");
         }
         if let Some(schedule) = &self.backup {
             problems.record(flotilla_backup::check_location(&schedule.to).context("backup.to"));
