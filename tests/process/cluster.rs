@@ -9,6 +9,7 @@
 //!
 //! Only one cluster runs at a time, so that clusters do not distort each other's measurements.
 
+mod backups;
 mod crash;
 mod damage;
 mod factors;

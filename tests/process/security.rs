@@ -3,6 +3,7 @@
 //! The binary itself creates and revokes API keys. Certificates come from authorities that the tests create. The tests also
 //! search the output of all processes for secrets.
 
+mod backups;
 mod certificates;
 mod cluster;
 mod connections;

@@ -58,6 +58,8 @@ pub struct ClusterOptions {
     pub has_links: bool,
     /// Whether shard nodes have ordinals, which equal their indexes.
     pub has_ordinals: bool,
+    /// Another binary for the first start of the members, such as the previous release.
+    pub first_binary: Option<PathBuf>,
 }
 
 impl ClusterOptions {
@@ -73,6 +75,7 @@ impl ClusterOptions {
             data_folders: BTreeMap::new(),
             has_links: false,
             has_ordinals: false,
+            first_binary: None,
         }
     }
 }
@@ -107,7 +110,7 @@ impl Cluster {
         let dir = tempfile::tempdir().context("cannot create a temporary folder")?;
         let config = dir.path().join("flotilla.yaml");
         std::fs::write(&config, options.settings).context("cannot write the settings")?;
-        let binary = binary.to_owned();
+        let (later_binary, binary) = (binary, options.first_binary.as_deref().unwrap_or(binary).to_owned());
         let (environment, has_links) = (options.environment.clone(), options.has_links);
         let has_ordinals = options.has_ordinals;
         let launch = LaunchOptions { binary, config, environment, network, has_links, has_ordinals };
@@ -123,6 +126,7 @@ impl Cluster {
         if options.routers > 0 {
             cluster.wait_until_complete(options.nodes + options.replicas).await?;
         }
+        cluster.launch.binary = later_binary.to_owned();
         Ok(cluster)
     }
 

@@ -28,7 +28,7 @@ pub struct Retention {
     pub daily: usize,
     /// Keeps the last backup of this many weeks (from Monday, UTC) with backups.
     pub weekly: usize,
-    /// Keeps the markers of this time before the newest one, and the backups that they need.
+    /// Keeps the markers of this time before the newest backup or marker, and the backups that they need.
     pub markers: Duration,
 }
 
@@ -63,7 +63,8 @@ impl Retention {
         let usable = || {
             timeline.markers.values().filter_map(|marker| Some((marker, *timeline.bases.get(&marker.cut)?)))
         };
-        let newest = usable().map(|(marker, _)| marker.time_ms).max().unwrap_or(0);
+        let times = usable().map(|(marker, _)| marker.time_ms);
+        let newest = times.chain(timeline.backups.iter().map(|backup| backup.time_ms)).max().unwrap_or(0);
         let since = newest.saturating_sub(u64::try_from(self.markers.as_millis()).unwrap_or(u64::MAX));
         let mut markers = BTreeSet::new();
         for (marker, base) in usable().filter(|(marker, _)| marker.time_ms >= since) {

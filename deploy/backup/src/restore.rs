@@ -148,7 +148,7 @@ fn plan(
     if let Some(factor) = options.replication_factor {
         ensure!(
             factor as usize <= count,
-            "--replication-factor: must be at most {count}, the number of shard nodes, got {factor}"
+            "--replicas: must be at most {count}, the number of shard nodes, got {factor}"
         );
         spec.replication_factor = factor;
     } else if spec.replication_factor as usize > count {

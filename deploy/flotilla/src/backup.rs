@@ -102,7 +102,7 @@ After an interruption, run it again: it reuses the data that it has sent.")]
     Prune {
         #[command(flatten)]
         keep: KeepArgs,
-        /// Keep the markers of this time before the newest one, and the backups that they need
+        /// Keep the markers of this time before the newest state, and the backups that they need
         #[arg(long, value_name = "TIME", default_value = "48h", value_parser = datetime::span)]
         keep_markers: Duration,
         /// Only list the backups to delete

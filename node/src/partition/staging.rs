@@ -223,7 +223,7 @@ impl Staging {
             };
             let staged = self.partitions.lock().get(name).cloned();
             let used_at = match staged {
-                Some(staged) => staged.lock().await.used_at,
+                Some(staged) => staged.try_lock().map_or_else(|_| clock::now(), |staged| staged.used_at),
                 None => self.started_at,
             };
             let partition = map.collection_by_id(collection).and_then(|c| c.partitions.get(ordinal as usize));

@@ -1,6 +1,5 @@
 //! `flotilla.v1.Backups`.
 
-use flotilla_proto::api_error::Violation;
 use flotilla_proto::v1;
 use flotilla_proto::v1::backups_server::Backups;
 use tonic::{Request, Response, Status};
@@ -59,8 +58,7 @@ impl Backups for PublicApi {
         &self,
         request: Request<v1::CommitRestoreRequest>,
     ) -> Result<Response<v1::CommitRestoreResponse>, Status> {
-        let node =
-            request.get_ref().nodes.first().copied().ok_or_else(|| Violation::new("nodes", "is empty"))?;
+        let node = request.get_ref().nodes.first().copied().unwrap_or_default();
         let send = |mut node: NodeBackups, request| async move { node.commit(request).await };
         let work = |message, deadline| async move {
             let response = backups::forward(&self.0, node, message, deadline, send).await?;

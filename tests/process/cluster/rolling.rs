@@ -1,4 +1,5 @@
-//! Rolling upgrade: each node drains, exits and restarts, one after the other, without a failed call.
+//! Rolling upgrade: each node drains, exits and restarts, one after the other, without a failed call. With
+//! `FLOTILLA_TEST_PREVIOUS`, the cluster starts with that binary.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,9 @@ use super::{COLLECTION, ClusterTest, assert_duration, assert_no_failures};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_fails_no_call() {
-    let mut test = ClusterTest::start("cluster::rolling::", ClusterOptions::with_members(3, 1, 2)).await;
+    let first_binary = std::env::var_os("FLOTILLA_TEST_PREVIOUS").map(Into::into);
+    let options = ClusterOptions { first_binary, ..ClusterOptions::with_members(3, 1, 2) };
+    let mut test = ClusterTest::start("cluster::rolling::", options).await;
     let load = test.load().await;
     for index in 0..4 {
         test.wait_for_calls(&load, 100).await;

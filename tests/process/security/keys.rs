@@ -15,6 +15,12 @@ use super::*;
 
 /// For each public method: whether callers with read, write and admin access to `docs` may call it.
 const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
+    ("flotilla.v1.Backups/Commit", ADMIN),
+    ("flotilla.v1.Backups/Cut", ADMIN),
+    ("flotilla.v1.Backups/Describe", ADMIN),
+    ("flotilla.v1.Backups/Keep", ADMIN),
+    ("flotilla.v1.Backups/Read", ADMIN),
+    ("flotilla.v1.Backups/Stage", ADMIN),
     ("flotilla.v1.Cluster/Apply", ADMIN),
     ("flotilla.v1.Cluster/Control", ADMIN),
     ("flotilla.v1.Cluster/Describe", ALL),
@@ -66,6 +72,12 @@ const FILTERED_METHODS: &[&str] = &[
 ];
 /// Methods that concern the whole cluster. They require the admin role for all collections.
 const CLUSTER_METHODS: &[&str] = &[
+    "flotilla.v1.Backups/Commit",
+    "flotilla.v1.Backups/Cut",
+    "flotilla.v1.Backups/Describe",
+    "flotilla.v1.Backups/Keep",
+    "flotilla.v1.Backups/Read",
+    "flotilla.v1.Backups/Stage",
     "flotilla.v1.Cluster/Apply",
     "flotilla.v1.Cluster/Control",
     "flotilla.v1.Cluster/Plan",

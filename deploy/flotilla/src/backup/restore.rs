@@ -43,7 +43,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "NUMBER")]
     partitions: Option<u32>,
     /// Number of replicas of each partition [default: as in the backup]
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long = "replicas", value_name = "NUMBER")]
     replication_factor: Option<u32>,
     /// Restore into this data folder instead of a server; created if it does not exist
     #[arg(long, value_name = "DIR")]

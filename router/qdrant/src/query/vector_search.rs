@@ -258,15 +258,12 @@ impl<'a> VectorSearch<'a> {
 
 /// Returns twice the mean of the positive vectors minus that of the negative ones, or only the first mean if there are no others.
 fn sparse_mean(positive: &[Vector], negative: &[Vector]) -> Vector {
-    let weight = if negative.is_empty() { 1.0 } else { 2.0 };
     let mut sums: BTreeMap<u32, f32> = BTreeMap::new();
-    for (vectors, weight) in [(positive, weight), (negative, -1.0)] {
-        for vector in vectors {
-            if let Vector::Sparse(pairs) = vector {
-                pairs.iter().for_each(|(index, value)| {
-                    *sums.entry(*index).or_default() += value * weight / vectors.len() as f32;
-                });
-            }
+    for (vector, weight, count) in weighted(positive, negative) {
+        if let Vector::Sparse(pairs) = vector {
+            pairs
+                .iter()
+                .for_each(|(index, value)| *sums.entry(*index).or_default() += value * weight / count);
         }
     }
     Vector::Sparse(sums.into_iter().collect())
@@ -274,16 +271,24 @@ fn sparse_mean(positive: &[Vector], negative: &[Vector]) -> Vector {
 
 /// Like [`sparse_mean`], for dense vectors of the same dimensions.
 fn dense_mean(positive: &[Vector], negative: &[Vector]) -> Vector {
-    let weight = if negative.is_empty() { 1.0 } else { 2.0 };
     let mut sums = vec![0.0; positive.first().map_or(0, Vector::value_count)];
-    for (vectors, weight) in [(positive, weight), (negative, -1.0)] {
-        for values in vectors.iter().filter_map(Vector::dense) {
-            sums.iter_mut()
-                .zip(values)
-                .for_each(|(sum, value)| *sum += value * weight / vectors.len() as f32);
-        }
+    for (vector, weight, count) in weighted(positive, negative) {
+        sums.iter_mut()
+            .zip(vector.dense().unwrap_or_default())
+            .for_each(|(sum, value)| *sum += value * weight / count);
     }
     sums.into()
+}
+
+/// Returns each example with the weight and the size of its group.
+fn weighted<'a>(
+    positive: &'a [Vector],
+    negative: &'a [Vector],
+) -> impl Iterator<Item = (&'a Vector, f32, f32)> {
+    let groups = [(positive, if negative.is_empty() { 1.0 } else { 2.0 }), (negative, -1.0)];
+    groups
+        .into_iter()
+        .flat_map(|(group, weight)| group.iter().map(move |vector| (vector, weight, group.len() as f32)))
 }
 
 /// Returns a multivector with the members of the positive vectors, and the negated members of the negative ones.

@@ -1,0 +1,108 @@
+//! Backups of a cluster under load, restores with replicas, and the schedule across a change of the leader.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use flotilla_client::{Client, CollectionSpec, Record};
+use flotilla_tests::cluster::ClusterOptions;
+use flotilla_tests::wait::eventually;
+
+use super::{COLLECTION, ClusterTest, PROGRESS_TIMEOUT};
+use crate::backups::{TestRepository, records};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cut_keeps_the_order_of_writes_across_partitions() {
+    let mut test = ClusterTest::start("cluster::backups::cut", ClusterOptions::with_members(3, 1, 1)).await;
+    let (dir, url) = (crate::folder(), test.cluster.urls().remove(0));
+    let (repository, client) = (TestRepository::in_folder(dir.path()), Client::connect(&url).await.unwrap());
+    client
+        .create_collection(&CollectionSpec { name: "order".into(), partitions: 4, ..Default::default() })
+        .await
+        .unwrap();
+    let load = test.load().await;
+    // Each key is written after the previous one was acknowledged, so each state of the collection contains the first n keys.
+    let (acknowledged, is_stopped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let writer = tokio::spawn({
+        let (client, acknowledged, is_stopped) = (client.clone(), acknowledged.clone(), is_stopped.clone());
+        async move {
+            while !is_stopped.load(Ordering::SeqCst) {
+                client.upsert("order", vec![Record::new(acknowledged.load(Ordering::SeqCst))]).await.unwrap();
+                acknowledged.fetch_add(1, Ordering::SeqCst);
+            }
+        }
+    });
+    let mut backups = Vec::new();
+    for round in 0..4 {
+        test.wait_for_calls(&load, 30).await;
+        if round == 3 {
+            test.cluster.kill9(1);
+        }
+        let before = acknowledged.load(Ordering::SeqCst);
+        let backup = repository.run(&url, "backup create");
+        backups.push((
+            backup["id"].as_str().unwrap().to_owned(),
+            before..=acknowledged.load(Ordering::SeqCst) + 1,
+        ));
+    }
+    test.cluster.restart(1).await.unwrap();
+    is_stopped.store(true, Ordering::SeqCst);
+    writer.await.unwrap();
+    test.finish(load).await;
+
+    for (n, (id, counts)) in backups.into_iter().enumerate() {
+        repository.run(
+            &url,
+            &format!("restore --backup {id} --collection order --as order{n} --partitions 1 --no-wait"),
+        );
+        let restored = records(&client, &format!("order{n}")).await;
+        assert!(counts.contains(&(restored.len() as u64)), "{} records, expected {counts:?}", restored.len());
+        assert_eq!(restored, (0..restored.len() as u64).map(Record::new).collect::<Vec<_>>());
+    }
+
+    // The restored data reaches the other replicas, and survives the loss of any node.
+    repository.run(&url, &format!("backup create --collection {COLLECTION}"));
+    repository.run(&url, &format!("restore --collection {COLLECTION} --as copy"));
+    assert_eq!(client.get_collection("copy").await.unwrap().0.replicas, 3);
+    test.cluster.wait_until_caught_up("copy").await.unwrap();
+    test.cluster.verify_replicas("copy").await.unwrap();
+    test.cluster.kill9(0);
+    assert_eq!(records(&client, "copy").await, records(&client, COLLECTION).await);
+    assert_eq!(test.cluster.panics(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn schedule_runs_once_per_cluster_on_the_leader() {
+    let dir = crate::folder();
+    let repository = TestRepository::in_folder(dir.path());
+    let mut options = ClusterOptions::with_members(3, 0, 1);
+    options.environment = vec![("FLOTILLA_BACKUP_TO", repository.url())];
+    let mut test = ClusterTest::start("cluster::backups::schedule", options).await;
+    let exporters = |test: &ClusterTest| -> Vec<usize> {
+        let exports_age = |index: &usize| {
+            let page = flotilla_tests::http::get(test.cluster.node(*index).address(), "/metrics");
+            page.is_ok_and(|page| page.body.contains("\nflotilla_backup_age_seconds "))
+        };
+        (0..3).filter(exports_age).collect()
+    };
+    let first =
+        eventually("a backup", PROGRESS_TIMEOUT, async || repository.objects("backups").pop()).await.unwrap();
+    let only_exporter = async |test: &ClusterTest| {
+        let probe = async || <[usize; 1]>::try_from(exporters(test)).ok();
+        eventually("one node exports the age", PROGRESS_TIMEOUT, probe).await.unwrap()[0]
+    };
+    let leader = only_exporter(&test).await;
+    let has_three_voters =
+        async || (test.cluster.client().await.ok()?.placement().await.ok()?.meta.len() == 3).then_some(());
+    eventually("the meta group has three voters", PROGRESS_TIMEOUT, has_three_voters).await.unwrap();
+    assert_eq!(repository.objects("backups"), std::slice::from_ref(&first));
+
+    // The new leader finds no backup, so it creates one.
+    std::fs::remove_file(first).unwrap();
+    test.cluster.kill9(leader);
+    assert_ne!(only_exporter(&test).await, leader);
+    eventually("a backup by the new leader", PROGRESS_TIMEOUT, async || repository.objects("backups").pop())
+        .await
+        .unwrap();
+    assert_eq!(repository.run("", "backup show")["collections"][0]["name"], COLLECTION);
+    assert_eq!(repository.objects("backups").len(), 1);
+}
