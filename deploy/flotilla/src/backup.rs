@@ -143,7 +143,7 @@ impl SourceArgs {
     }
 
     fn print(&self, text: &str, document: &serde_json::Value) -> anyhow::Result<()> {
-        output::print(self.repository.output, text, document)
+        output::print(self.repository.output, text.trim_end(), document)
     }
 }
 
@@ -168,7 +168,7 @@ impl BackupAction {
                 };
                 let backup = with_progress("backup", create).await?;
                 let text = format!(
-                    "created backup {}: {}, {}, {}; sent {} in {:.1} s\n",
+                    "created backup {}: {}, {}, {}; sent {} in {:.1} s",
                     backup.id,
                     counted(backup.collections.len() as u64, "collection"),
                     counted(backup.records, "record"),
