@@ -8,11 +8,13 @@
 //!   exists, no record that cannot exist, and no key twice.
 //! - [`sessions`]: session guarantees per key, checked by value. These also hold when keys move between partitions.
 //! - [`linear`]: the operations of each key are linearizable, including conditional writes.
+//! - [`cuts`]: a restored backup contains the state of one instant. It needs more than the history, so [`check`] omits it.
 //!
 //! Linearizability implies most of the other guarantees. The other checkers run first because they report the cause in one
 //! line. The checkers are sound: they accept every history of a correct system, whatever its timing. They cannot detect a
 //! lost write of unknown outcome that no client read.
 
+pub mod cuts;
 pub mod durable;
 pub mod indexes;
 pub mod linear;

@@ -31,10 +31,12 @@ pub enum Bug {
     TombstonesDropped,
     /// A manifest is committed before the files that it names are durable.
     ManifestFirst,
+    /// A partition confirms a cut for a backup although it has changed since the first phase.
+    CutUnconfirmed,
 }
 
 /// All bugs with their names.
-pub const BUGS: [(Bug, &str); 11] = [
+pub const BUGS: [(Bug, &str); 12] = [
     (Bug::AckBeforeCommit, "ack-before-commit"),
     (Bug::NoSync, "no-sync"),
     (Bug::VoteForgotten, "vote-forgotten"),
@@ -46,6 +48,7 @@ pub const BUGS: [(Bug, &str); 11] = [
     (Bug::EpochUnchecked, "epoch-unchecked"),
     (Bug::TombstonesDropped, "tombstones-dropped"),
     (Bug::ManifestFirst, "manifest-first"),
+    (Bug::CutUnconfirmed, "cut-unconfirmed"),
 ];
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();

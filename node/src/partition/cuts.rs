@@ -116,7 +116,7 @@ impl Cuts {
     ) -> Result<bool, ApiError> {
         let Ok(pinned) = self.pinned(cut, replica.id()) else { return Ok(false) };
         let _pause = pinned.pause.lock().take();
-        Ok(pinned.rows.view.at == log_index && replica.view_for(terms).await?.at == log_index)
+        Ok(pinned.rows.view.at == log_index && replica.is_still_at(log_index, terms).await?)
     }
 
     /// Keeps a cut for another [`IDLE_MAX`].
@@ -182,6 +182,14 @@ impl Cuts {
             // A Raft snapshot or a move has replaced the folder.
             fault => ApiError::Aborted(format!("the data of the cut is not available any more: {fault}")),
         })
+    }
+}
+
+#[cfg(not(feature = "sim"))]
+impl Replica {
+    /// Returns whether the partition is still at this log index.
+    async fn is_still_at(&self, log_index: LogIndex, terms: ReadTerms<'_>) -> Result<bool, ApiError> {
+        Ok(self.view_for(terms).await?.at == log_index)
     }
 }
 

@@ -1,11 +1,12 @@
-//! An artificial bug for the simulator to detect: see `flotilla_env::planted`.
+//! Artificial bugs for the simulator to detect: see `flotilla_env::planted`.
 
 use bytes::Bytes;
 use flotilla_env::planted::{self, Bug};
 use flotilla_env::task;
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::ids::LogIndex;
 
-use super::Replica;
+use super::{ReadTerms, Replica};
 use crate::machine::Reply;
 
 impl Replica {
@@ -17,5 +18,14 @@ impl Replica {
             return Ok(Reply::Written { affected, inserted: 0, log_index });
         }
         self.group.propose(command).await
+    }
+
+    /// Returns whether the partition is still at this log index, or `true` if the bug is active.
+    pub(super) async fn is_still_at(
+        &self,
+        log_index: LogIndex,
+        terms: ReadTerms<'_>,
+    ) -> Result<bool, ApiError> {
+        Ok(planted::has(Bug::CutUnconfirmed) || self.view_for(terms).await?.at == log_index)
     }
 }

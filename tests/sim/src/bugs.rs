@@ -2,6 +2,7 @@
 
 use flotilla_node::planted::{self, BUGS, Bug};
 
+use crate::plan::BACKUP_SEEDS;
 use crate::sweep;
 
 /// Maximum number of seeds per bug.
@@ -19,6 +20,11 @@ pub enum PlantedBug {
 impl PlantedBug {
     pub fn all() -> impl Iterator<Item = PlantedBug> {
         BUGS.iter().map(|(bug, name)| PlantedBug::Node(*bug, name)).chain([PlantedBug::Coverage])
+    }
+
+    /// Returns the first seed that runs the code with the bug.
+    fn first_seed(self) -> u64 {
+        if matches!(self, PlantedBug::Node(Bug::CutUnconfirmed, _)) { BACKUP_SEEDS.start } else { 1 }
     }
 
     pub fn name(self) -> &'static str {
@@ -54,7 +60,7 @@ pub fn activate(bug: Option<PlantedBug>) {
 
 /// Searches for a seed that finds this bug, and prints it. Returns whether a seed was found.
 pub fn find(bug: PlantedBug, jobs: usize) -> bool {
-    let found = sweep::first_failing(1, SEEDS_MAX, jobs, bug);
+    let found = sweep::first_failing(bug.first_seed(), SEEDS_MAX, jobs, bug);
     println!("{found:?}");
     found.is_some()
 }
@@ -65,7 +71,7 @@ pub fn print_table(jobs: usize) -> bool {
     println!("| bug | found by seed | as |\n|---|---|---|");
     let mut all = true;
     for bug in PlantedBug::all() {
-        let found = sweep::first_failing(1, SEEDS_MAX, jobs, bug);
+        let found = sweep::first_failing(bug.first_seed(), SEEDS_MAX, jobs, bug);
         all &= found.is_some();
         let (seed, error) =
             found.map_or(("none".to_owned(), String::new()), |(seed, error)| (seed.to_string(), error));

@@ -3,6 +3,7 @@
 //! `sim --seed N` runs one seed, with the same result each time. `sim --seeds COUNT` runs many seeds, each in its own
 //! process. A failed run prints the command that repeats it. See `tests/sim/README.md`.
 
+mod backups;
 mod bugs;
 mod cluster;
 mod conditions;
@@ -49,7 +50,7 @@ struct Arguments {
     /// Activates each planted bug and prints the seed that finds it
     #[arg(long, conflicts_with_all = ["seed", "seeds", "bug"])]
     bugs: bool,
-    /// With --bug: exits with success as soon as one of the first 200 seeds finds the bug
+    /// With --bug: exits with success as soon as one of 200 seeds finds the bug
     #[arg(long, requires = "bug", conflicts_with_all = ["seed", "seeds"])]
     find: bool,
     /// Cuts the power of a node at each of its persist steps during this kind of move, each in its own process
@@ -116,8 +117,9 @@ fn main() -> ExitCode {
     let faults: Vec<String> =
         report.injected.iter().map(|(kind, times)| format!("{kind:?} {times}")).collect();
     let verbs: Vec<String> = report.verbs.iter().map(|(verb, times)| format!("{verb} {times}")).collect();
+    let backups: String = report.backups.iter().map(|(kind, times)| format!(" {kind} {times}")).collect();
     println!(
-        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} closed {} calls {} faults {}",
+        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} closed {}{backups} calls {} faults {}",
         report.trace,
         report.simulated.as_secs_f64(),
         report.healed.as_secs_f64(),

@@ -108,6 +108,10 @@ pub const SKEW_STEP: Duration = Duration::from_secs(1_200);
 /// Maximum number of steps, forwards or backwards.
 pub const SKEW_STEPS_MAX: u32 = 3;
 
+/// All of these seeds take and restore backups, and every seventh seed above them. Lower seeds never do, because tests depend on
+/// their runs.
+pub const BACKUP_SEEDS: std::ops::Range<u64> = 100_000..200_000;
+
 /// A fault with its time.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
@@ -209,6 +213,8 @@ pub struct Plan {
     pub has_groups: bool,
     /// Whether all clients rest regularly, so that partitions hibernate.
     pub has_rests: bool,
+    /// Whether an operator takes and restores backups.
+    pub has_backups: bool,
 }
 
 impl Plan {
@@ -236,6 +242,7 @@ impl Plan {
             faults: faults(rng, &KINDS, storm),
             has_groups: rng.random(),
             has_rests: seed.is_multiple_of(2),
+            has_backups: has_backups(seed),
         }
     }
 
@@ -250,6 +257,7 @@ impl Plan {
             faults: faults(rng, &SINGLE_NODE_KINDS, storm),
             has_groups: rng.random(),
             has_rests: rng.random(),
+            has_backups: has_backups(seed),
             ..Plan::without_faults(seed, 1)
         }
     }
@@ -284,8 +292,13 @@ impl Plan {
             faults: Vec::new(),
             has_groups: false,
             has_rests: false,
+            has_backups: false,
         }
     }
+}
+
+fn has_backups(seed: u64) -> bool {
+    BACKUP_SEEDS.contains(&seed) || seed >= BACKUP_SEEDS.end && seed.is_multiple_of(7)
 }
 
 fn faults(rng: &mut SmallRng, kinds: &[FaultKind], storm: Duration) -> Vec<Fault> {

@@ -8,6 +8,7 @@ use flotilla_tests::checker;
 use flotilla_tests::history::Recorder;
 use turmoil::Sim;
 
+use crate::backups::BackupHistory;
 use crate::cluster::{CALLS_AFTER_FAULTS, RECOVERY_TIMEOUT, SimulatedCluster};
 use crate::conditions;
 use crate::fault_injector::FaultInjector;
@@ -15,6 +16,9 @@ use crate::host::NodeRegistry;
 use crate::invariants::InvariantChecker;
 use crate::plan::{FaultKind, Plan};
 use crate::workload::RunState;
+
+/// Timeout of the backups and restores that follow the recovery.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a run.
 #[derive(Debug)]
@@ -31,6 +35,8 @@ pub struct Report {
     pub closed_replicas: u64,
     /// Number of acknowledged calls per verb.
     pub verbs: BTreeMap<&'static str, u64>,
+    /// Number of successful backups, markers and restores, by kind.
+    pub backups: BTreeMap<&'static str, u64>,
     /// Simulated time.
     pub simulated: Duration,
     /// Time from the end of the faults until all checks passed.
@@ -48,12 +54,19 @@ pub fn run(seed: u64) -> Report {
         inject_and_recover(&plan, sim, &mut fault_injector, registry, state, recorder, &mut healed)
     });
     let injected = fault_injector.injected().clone();
-    let verdict = cluster.check_history(outcome);
+    let BackupHistory { sequence, restored, counts: backups } =
+        std::mem::take(&mut *cluster.state.backups.lock());
+    let verdict = cluster.check_history(outcome).and_then(|summary| {
+        if plan.has_backups {
+            checker::cuts::check(&cluster.recorder.history(), &sequence, &restored)?;
+        }
+        Ok(summary)
+    });
     let verbs = cluster.recorder.update(|history| history.verbs());
     let hibernating_max = cluster.state.hibernating_max.load(Ordering::SeqCst);
     let closed_replicas = cluster.state.closed_replicas.load(Ordering::SeqCst);
     let (trace, simulated) = (cluster.trace(), cluster.sim.elapsed());
-    Report { verdict, trace, injected, hibernating_max, closed_replicas, verbs, simulated, healed }
+    Report { verdict, trace, injected, hibernating_max, closed_replicas, verbs, backups, simulated, healed }
 }
 
 /// Injects the faults, then waits until the cluster has recovered.
@@ -99,6 +112,16 @@ fn inject_and_recover(
             return Err(format!(
                 "not healed within {RECOVERY_TIMEOUT:?} ({calls} calls succeeded): {condition}"
             ));
+        }
+    }
+    let recovered = sim.elapsed();
+    while plan.has_backups && !state.are_backups_done.load(Ordering::SeqCst) {
+        fault_injector.step(sim, sim.elapsed() - begin);
+        conditions::step(sim);
+        invariant_checker.check(registry, |name| fault_injector.has_disk_errors(name))?;
+        if sim.elapsed() - recovered > BACKUPS_TIMEOUT {
+            let condition = state.unmet_condition.lock();
+            return Err(format!("not healed: no backup and restore within {BACKUPS_TIMEOUT:?}: {condition}"));
         }
     }
     Ok(())

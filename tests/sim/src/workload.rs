@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
+use crate::backups::{self, BackupHistory, BackupOperator};
 use crate::host::DATA;
 use crate::net;
 use crate::plan::Plan;
@@ -26,7 +27,8 @@ pub const GROUPS: &str = "sim-groups";
 /// The initial number of partitions of [`GROUPS`].
 pub const GROUP_PARTITIONS: u32 = 2;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause between two attempts.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state of the run, shared by the fault injector, the clients and the checks.
 #[derive(Debug, Default)]
@@ -49,6 +51,10 @@ pub struct RunState {
     pub closed_replicas: AtomicU64,
     /// The results of completed requests.
     pub applied: Mutex<Vec<String>>,
+    /// The backups and restores so far.
+    pub backups: Mutex<BackupHistory>,
+    /// Whether the backups and restores after the final checks have succeeded.
+    pub are_backups_done: AtomicBool,
 }
 
 /// An administrative request.
@@ -61,7 +67,8 @@ pub enum AdminRequest {
 }
 
 impl RunState {
-    fn set_unmet_condition(&self, condition: impl Into<String>) {
+    /// Stores the reason for the error message of a timeout.
+    pub fn set_unmet_condition(&self, condition: impl Into<String>) {
         let condition = condition.into();
         tracing::debug!(condition, "a condition is not met");
         *self.unmet_condition.lock() = condition;
@@ -106,13 +113,28 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
         }));
     }
     let operator = tokio::spawn(execute_admin_requests(routers.clone(), state.clone()));
-    for client in clients {
-        client.await?;
+    let clients = async {
+        for client in clients {
+            client.await?;
+        }
+        Ok::<(), tokio::task::JoinError>(())
+    };
+    let mut backups = None;
+    if plan.has_backups {
+        let reader = Client::from_connections(&recorder, routers.clone(), &seed, &work);
+        let created = BackupOperator::new(&plan, &state, &recorder, api(plan.routers), reader).await?;
+        backups.insert(created).run_during(clients).await?;
+    } else {
+        clients.await?;
     }
     operator.abort();
     check_final_state(&plan, &state, &routers, &recorder, &seed, &work).await?;
     owners.record_moved_keys(&self::owners(&state, &routers[0], &work).await, &recorder);
     state.is_done.store(true, Ordering::SeqCst);
+    if let Some(backups) = backups {
+        backups.finish().await;
+        state.are_backups_done.store(true, Ordering::SeqCst);
+    }
     Ok(())
 }
 
@@ -147,7 +169,8 @@ async fn set_up(plan: &Plan, state: &RunState, routers: &[Api]) {
 
 async fn create_collections(plan: &Plan, router: &Api) -> Result<(), Status> {
     let groups = plan.has_groups.then(|| load::group_collection(GROUPS, GROUP_PARTITIONS));
-    for spec in [load::collection(COLLECTION, plan.partitions)].into_iter().chain(groups) {
+    let sequence = plan.has_backups.then(backups::sequence_collection);
+    for spec in [load::collection(COLLECTION, plan.partitions)].into_iter().chain(groups).chain(sequence) {
         let spec = v1::CollectionSpec { replication_factor: plan.nodes.min(3) as u32, ..spec };
         match router.create(v1::CreateCollectionRequest { spec: Some(spec) }).await {
             Err(error) if error.code() != tonic::Code::AlreadyExists => return Err(error),
@@ -236,12 +259,14 @@ async fn check_final_state(
     Ok(())
 }
 
-fn collection_name(placement: &v1::CollectionPlacement) -> Option<&str> {
+/// Returns the name of the collection.
+pub fn collection_name(placement: &v1::CollectionPlacement) -> Option<&str> {
     Some(placement.collection.as_ref()?.spec.as_ref()?.name.as_str())
 }
 
 async fn check_placement(plan: &Plan, router: &Api) -> Result<(), String> {
-    for collection in [COLLECTION].into_iter().chain(plan.has_groups.then_some(GROUPS)) {
+    let optional = [plan.has_groups.then_some(GROUPS), plan.has_backups.then_some(backups::SEQUENCE)];
+    for collection in [COLLECTION].into_iter().chain(optional.into_iter().flatten()) {
         compare_replicas(router, collection).await?;
     }
     check_drained(router).await

@@ -9,8 +9,11 @@ const FIXED_SEEDS: u64 = 300;
 const DAILY_SEEDS: u64 = 100;
 /// Start of the daily seeds, far above the seeds of manual sweeps.
 const DAILY_SEEDS_START: u64 = 1 << 32;
-/// Planted bugs to test here. `cargo sim --bugs` tests all twelve.
-const PLANTED: [&str; 3] = ["ack-before-commit", "tombstones-dropped", "coverage-hides-missing"];
+/// The first seeds with backups: see `BACKUP_SEEDS` in `src/plan.rs`.
+const BACKUP_SEEDS: std::ops::Range<u64> = 100_000..100_016;
+/// Planted bugs to test here. `cargo sim --bugs` tests all thirteen.
+const PLANTED: [&str; 4] =
+    ["ack-before-commit", "tombstones-dropped", "coverage-hides-missing", "cut-unconfirmed"];
 
 fn sim(arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
@@ -52,7 +55,7 @@ fn daily_seeds_pass() {
 
 #[test]
 fn seed_run_is_deterministic() {
-    for seed in ["3", "10", "24", "53", "63"] {
+    for seed in ["3", "10", "24", "53", "63", "100001"] {
         let trace = || sim(&["--seed", seed]).1.split_whitespace().nth(3).map(str::to_owned);
         let (first, second) = (trace(), trace());
         assert!(first.is_some() && first == second, "seed {seed}: {first:?}, then {second:?}");
@@ -61,8 +64,17 @@ fn seed_run_is_deterministic() {
 
 /// Runs a seed, and returns the number after `name` in its report.
 fn reported_count(seed: u32, name: &str) -> u64 {
+    count_in(&report_of(seed.into()), name)
+}
+
+/// Runs a seed that must pass, and returns its report.
+fn report_of(seed: u64) -> String {
     let (is_success, output) = sim(&["--seed", &seed.to_string()]);
     assert!(is_success, "{output}");
+    output
+}
+
+fn count_in(output: &str, name: &str) -> u64 {
     let count = output.split_whitespace().skip_while(|word| *word != name).nth(1);
     count.and_then(|count| count.parse().ok()).unwrap_or_default()
 }
@@ -83,6 +95,25 @@ fn single_node_closes_and_reopens_idle_replicas() {
         (14..200).step_by(16).any(|seed| reported_count(seed, "closed") > 20),
         "few replicas were closed"
     );
+}
+
+#[test]
+fn backups_contain_consistent_cuts() {
+    let reports: Vec<String> = BACKUP_SEEDS.map(report_of).collect();
+    // Each run ends with two backups, one marker and two restores. Higher numbers prove that others succeed during the faults.
+    for (name, mean_min) in [
+        ("backups", 2.5),
+        ("markers", 1.5),
+        ("restores", 3.0),
+        ("marker-restores", 1.2),
+        ("early-restores", 0.5),
+        ("repartitions", 0.5),
+    ] {
+        let mean =
+            reports.iter().map(|report| count_in(report, name)).sum::<u64>() as f64 / reports.len() as f64;
+        println!("{name}: {mean:.1} per seed");
+        assert!(mean >= mean_min, "only {mean:.1} {name} per seed");
+    }
 }
 
 #[test]

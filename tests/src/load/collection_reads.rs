@@ -15,6 +15,7 @@ use tonic::Status;
 
 use super::{CallAnswer, Client, KeyEffect, coverage_indexes, filter_by_keys, positions, wire_key, word};
 use crate::api::{self, vector_of};
+use crate::checker::cuts::RestoredKey;
 use crate::history::{Freshness, Key, OperationKind, SetAnswer, SetResult};
 use crate::seed::unit_vector;
 
@@ -67,6 +68,19 @@ impl Client {
                 return Ok((records, indexes));
             }
         }
+    }
+
+    /// Returns the state of each key, given all records of a restored collection in the order of a scan. Omits missing keys with
+    /// records that expire, because they may have expired after the restore.
+    pub fn restored_keys(&self, records: &[v1::Record]) -> Vec<RestoredKey> {
+        if records.windows(2).any(|pair| pair[0].key == pair[1].key) {
+            self.report_invalid_answer("a restored collection contains a key twice".to_owned());
+        }
+        self.check_records(&self.sorted_keys(), records, Freshness::Linearizable)
+            .into_iter()
+            .map(|read| RestoredKey { key: read.key, value: read.kind.read_value(), base: read.base })
+            .filter(|restored| restored.value.is_some() || restored.key < self.first_expiring_key())
+            .collect()
     }
 
     /// Sends one of the three kinds of search.

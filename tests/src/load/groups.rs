@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::{CallAnswer, Client, KeyEffect, outcome};
 use crate::api::{self, int_of};
+use crate::checker::cuts::RestoredKey;
 use crate::history::{FIRST_GROUP_KEY, Freshness, Key, OperationKind, Outcome, Value};
 use crate::seed::generator;
 
@@ -88,6 +89,20 @@ impl Client {
             self.read_group(group).await;
         }
         GROUPS as usize
+    }
+
+    /// Returns the generation of each group, given all records of a restored collection. Reports incomplete and mixed groups.
+    pub fn restored_groups(&self, records: &[v1::Record]) -> Vec<RestoredKey> {
+        let mut restored = Vec::new();
+        for group in 0..GROUPS {
+            let is_member = |record: &&v1::Record| int_of(record, "of") == Some(group as i64);
+            let members: Vec<v1::Record> = records.iter().filter(is_member).cloned().collect();
+            match single_generation(group, &self.count_generations(group, &members)) {
+                Ok(value) => restored.push(RestoredKey { key: FIRST_GROUP_KEY + group, value, base: None }),
+                Err(reason) => self.report_invalid_answer(format!("restored group {group}: {reason}")),
+            }
+        }
+        restored
     }
 
     fn replacement(&mut self, group: u64) -> (u64, Vec<v1::ReplaceRequest>) {
