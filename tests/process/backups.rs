@@ -112,11 +112,17 @@ async fn create(client: &Client, name: &str, partitions: u32) {
         .unwrap();
 }
 
+async fn upsert_all(client: &Client, records: Vec<Record>) {
+    for batch in records.chunks(1_000) {
+        client.upsert("docs", batch.to_vec()).await.unwrap();
+    }
+}
+
 /// Creates `docs` with sealed, unsealed, deleted and expiring records, an added and a dropped vector, and an alias.
 async fn fill(client: &Client, count: u64) {
     create(client, "docs", 2).await;
     let with_second = |n| record(n).vector("dropped", unit_vector(n + 1, DIMS));
-    client.upsert("docs", (0..count).map(with_second).collect()).await.unwrap();
+    upsert_all(client, (0..count).map(with_second).collect()).await;
     let is_sealed =
         async || (client.get_collection("docs").await.unwrap().1.growing_records == 0).then_some(());
     eventually("the records are sealed", TIMEOUT, is_sealed).await.unwrap();
@@ -153,7 +159,7 @@ async fn restore_has_the_same_records_in_any_shape() {
     let ((server, client), repository) =
         (start(dir.path(), "source", "").await, TestRepository::in_folder(dir.path()));
     let url = server.url();
-    fill(&client, 2_400).await;
+    fill(&client, 3_000).await;
     create(&client, "empty", 3).await;
     let is_indexed =
         async || (client.get_collection("docs").await.unwrap().1.index_progress == 1.0).then_some(());

@@ -155,11 +155,13 @@ impl MarkerChain {
     /// # Errors
     /// If no cut is possible, or the store fails. The next marker then also contains these changes.
     pub async fn advance(&mut self) -> anyhow::Result<Option<u64>> {
-        let next = HeldCut::take(
+        let mut next = HeldCut::take(
             &self.last.server,
             v1::CutRequest { collections: Vec::new(), with_server_files: true },
         )
         .await?;
+        // A restore selects the marker by its time, so a clock that steps back must not change the order.
+        next.cut.time_ms = next.cut.time_ms.max(self.last.cut.time_ms + 1);
         match self.write_marker(&next).await {
             Ok(()) => {
                 self.last = Arc::new(next);

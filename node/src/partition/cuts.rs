@@ -23,6 +23,8 @@ use super::{ReadTerms, Replica};
 
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const CUTS_MAX: usize = 16;
+/// Replaces [`IDLE_MAX`] if a new cut finds no room. Callers renew their cuts every 2 s, so the others were abandoned.
+const CROWDED_IDLE_MAX: Duration = Duration::from_secs(10);
 /// Number of reads for backups that run at once. Searches need the other cores.
 const READS_MAX: usize = 1;
 
@@ -94,9 +96,12 @@ impl Cuts {
             changes: OnceCell::new(),
         };
         let mut cuts = self.cuts.lock();
+        if cuts.len() >= CUTS_MAX {
+            cuts.retain(|id, other| *id == cut || other.renewed_at.elapsed() < CROWDED_IDLE_MAX);
+        }
         if cuts.len() >= CUTS_MAX && !cuts.contains_key(&cut) {
             let what = format!("the node keeps {CUTS_MAX} cuts for other backups");
-            return Err(ApiError::Exhausted { what, retry_after: IDLE_MAX });
+            return Err(ApiError::Exhausted { what, retry_after: CROWDED_IDLE_MAX });
         }
         let entry = cuts.entry(cut).or_insert_with(|| {
             drop(task::spawn(expire(Arc::downgrade(self), cut)));

@@ -36,7 +36,7 @@ async fn interrupted_backups_and_restores_continue() {
     let ((server, client), repository) =
         (start(dir.path(), "data", "").await, TestRepository::in_folder(dir.path()));
     create(&client, "docs", 16).await;
-    client.upsert("docs", (0..4_000).map(record).collect()).await.unwrap();
+    upsert_all(&client, (0..4_000).map(record).collect()).await;
     let is_sealed = async || {
         Some(client.get_collection("docs").await.unwrap().1).filter(|status| status.growing_records == 0)
     };

@@ -6,6 +6,7 @@
 //!
 //! An export stores only the positions of rows. Its views keep the files and the rows alive.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_env::fs;
@@ -18,6 +19,9 @@ use super::{ChangePage, ContentDigest, PAGE_BYTES};
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::sealed::{FileEntry, HEADER, SealedSegment};
 use crate::{Fault, SegmentView, View};
+
+/// Size of the parts of files that each read checks, in bytes.
+const BLOCK_BYTES: u64 = 1 << 20;
 
 /// The files of a sealed segment. Only this crate can read them.
 #[derive(Clone, Debug)]
@@ -81,8 +85,8 @@ type RowPosition = (u32, u32);
 
 #[derive(Debug)]
 enum BlobSource {
-    /// Files of one segment, and the result of their verification.
-    Files(Arc<SealedSegment>, Vec<FileEntry>, OnceLock<Result<(), Fault>>),
+    /// Files of one segment, and their [`block_checksums`].
+    Files(Arc<SealedSegment>, Vec<FileEntry>, OnceLock<Result<Vec<u32>, Fault>>),
     Manifest(Vec<u8>),
     /// Rows of the base.
     Deleted(Vec<RowPosition>),
@@ -260,7 +264,7 @@ impl Export {
     }
 
     /// Returns `len` bytes of a blob from `offset` on; `None` if the blob or the range does not exist. The first read of a
-    /// segment verifies all its files, so that damage never reaches a backup.
+    /// segment verifies all its files, and each read compares its bytes with those, so that damage never reaches a backup.
     pub fn read(&self, blob: usize, offset: u64, len: usize) -> Result<Option<Vec<u8>>, Fault> {
         let is_inside = |(blob, _): &&(v1::Blob, BlobSource)| offset.saturating_add(len as u64) <= blob.bytes;
         let Some((_, source)) = self.blobs.get(blob).filter(is_inside) else { return Ok(None) };
@@ -270,21 +274,66 @@ impl Export {
             BlobSource::Manifest(bytes) => return Ok(part(bytes)),
             BlobSource::Deleted(_) | BlobSource::Written(_) => return Ok(part(&self.encode_page(source)?)),
         };
-        verified.get_or_init(|| files.iter().try_for_each(|file| file.verify(sealed.dir()))).clone()?;
-        let (mut data, mut filled, mut skipped) = (vec![0; len], 0, offset);
-        for file in files {
-            let count = (file.len.saturating_sub(skipped)).min((len - filled) as u64) as usize;
-            if count > 0 {
-                let path = file.path(sealed.dir());
-                let read =
-                    fs::open(&path).and_then(|f| f.read_exact_at(&mut data[filled..filled + count], skipped));
-                read.map_err(|error| Fault::io(&path, &error))?;
-                filled += count;
-            }
-            skipped = skipped.saturating_sub(file.len);
+        let checksums =
+            verified.get_or_init(|| block_checksums(sealed.dir(), files)).as_ref().map_err(Fault::clone)?;
+        let (first, total) = (offset / BLOCK_BYTES, files.iter().map(|file| file.len).sum::<u64>());
+        let (start, end) =
+            (first * BLOCK_BYTES, (offset + len as u64).next_multiple_of(BLOCK_BYTES).min(total));
+        let mut data = vec![0; (end - start) as usize];
+        read_files(sealed.dir(), files, start, &mut data, |_, _| {})?;
+        let mut blocks = data.chunks(BLOCK_BYTES as usize).zip(checksums.iter().skip(first as usize));
+        if !blocks.all(|(block, checksum)| crc32fast::hash(block) == *checksum) {
+            return Err(Fault::damaged(
+                sealed.dir(),
+                start,
+                "two reads of the files returned different bytes",
+            ));
         }
+        data.drain(..(offset - start) as usize);
+        data.truncate(len);
         Ok(Some(data))
     }
+}
+
+/// Fills `data` from the concatenation of `files`, from `offset` on. Passes each piece to `each`, with the index of its file.
+fn read_files(
+    dir: &Path,
+    files: &[FileEntry],
+    mut offset: u64,
+    mut data: &mut [u8],
+    mut each: impl FnMut(usize, &[u8]),
+) -> Result<(), Fault> {
+    for (index, file) in files.iter().enumerate() {
+        let count = file.len.saturating_sub(offset).min(data.len() as u64) as usize;
+        let piece;
+        (piece, data) = data.split_at_mut(count);
+        if count > 0 {
+            let path = file.path(dir);
+            fs::open(&path)
+                .and_then(|file| file.read_exact_at(piece, offset))
+                .map_err(|error| Fault::io(&path, &error))?;
+            each(index, piece);
+        }
+        offset = offset.saturating_sub(file.len);
+    }
+    Ok(())
+}
+
+/// Verifies the files, and returns the checksum of each block of the verified bytes.
+fn block_checksums(dir: &Path, files: &[FileEntry]) -> Result<Vec<u32>, Fault> {
+    let total: u64 = files.iter().map(|file| file.len).sum();
+    let (mut hashers, mut checksums, mut block) =
+        (vec![crc32fast::Hasher::new(); files.len()], Vec::new(), Vec::new());
+    for start in (0..total).step_by(BLOCK_BYTES as usize) {
+        block.resize(BLOCK_BYTES.min(total - start) as usize, 0);
+        read_files(dir, files, start, &mut block, |index, piece| hashers[index].update(piece))?;
+        checksums.push(crc32fast::hash(&block));
+    }
+    files
+        .iter()
+        .zip(hashers)
+        .try_for_each(|(file, hasher)| file.verify_crc(&file.path(dir), hasher.finalize()))?;
+    Ok(checksums)
 }
 
 fn blob_of(kind: Kind, content: &[u8]) -> v1::Blob {

@@ -121,11 +121,13 @@ fn damaged_segment_is_not_exported() {
     store.upsert(1, vec![row(1, 1.0)]).unwrap();
     store.freeze(1, Vec::new());
     store.seal().unwrap();
-    let export = Export::complete(OwnedRows { view: store.view(), hidden: KeySet::Empty }).unwrap();
+    let export = || Export::complete(OwnedRows { view: store.view(), hidden: KeySet::Empty }).unwrap();
+    let (started, new) = (export(), export());
+    assert!(started.read(0, 0, 1).unwrap().is_some());
     let path = dir.path().join("seg-1/versions");
     std::fs::remove_file(&path).unwrap();
     std::fs::write(&path, [9; 8]).unwrap();
-    assert!(matches!(export.read(0, 0, 1), Err(Fault::Damaged { .. })));
+    assert!([started, new].iter().all(|export| matches!(export.read(0, 1, 1), Err(Fault::Damaged { .. }))));
 }
 
 #[test]
