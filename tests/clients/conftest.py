@@ -1,4 +1,4 @@
-"""Starts one Flotilla server for all tests in this folder."""
+"""Starts one Flotilla server for all tests of clients in this folder."""
 
 import os
 import signal
@@ -14,6 +14,7 @@ import pytest
 from qdrant_client import QdrantClient
 
 ROOT = Path(__file__).resolve().parents[2]
+BINARY = os.environ.get("FLOTILLA_BIN", ROOT / "target/debug/flotilla")
 START_TIMEOUT_S = 60
 STOP_TIMEOUT_S = 10
 
@@ -48,11 +49,10 @@ def pytest_configure():
 
 @pytest.fixture(scope="session")
 def server():
-    binary = os.environ.get("FLOTILLA_BIN", ROOT / "target/debug/flotilla")
     port = free_port()
     with tempfile.TemporaryDirectory(prefix="flotilla-clients-") as folder:
         log = Path(folder, "server.log")
-        command = [binary, "up", "--data", Path(folder, "data"), "--port", str(port)]
+        command = [BINARY, "up", "--data", Path(folder, "data"), "--port", str(port)]
         with log.open("w") as output:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
         try:

@@ -1,0 +1,467 @@
+"""Tests `flotilla backup` and `flotilla restore` against moto's S3 server, behind a proxy that injects faults.
+
+The source server has two collections that never change. Each test has its own bucket. Tests of failing backups first store
+`notes`, then disturb a backup that adds `docs`, and finally restore the earlier backup. Restores use a second server.
+"""
+
+import json
+import logging
+import os
+import random
+import re
+import signal
+import subprocess
+import time
+import urllib.request
+import uuid
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import boto3
+import pytest
+from conftest import BINARY, Server, free_port, stop, wait_until_ready
+from moto.server import ThreadedMotoServer
+from s3_proxy import (
+    TIMEOUT_S,
+    Hold,
+    Proxy,
+    after,
+    change_body,
+    drop_request,
+    drop_response,
+    error,
+    first_attempt,
+    flip_bit,
+    interrupt_response,
+    matching,
+    truncate,
+)
+
+# The number of records and partitions of each collection. The server seals the records of `docs`, but not those of `notes`.
+COLLECTIONS = {"docs": (200, 4), "notes": (10, 1)}
+SEAL_ROWS = 16
+FOLDER = "prod"
+PAYLOAD_TEXT = "confidential"
+CREDENTIALS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "secret-access-key", "AWS_SESSION_TOKEN": "secret-token"}
+KEY, OTHER_KEY = "5e" * 32, "a7" * 32
+SECRETS = [CREDENTIALS["AWS_SECRET_ACCESS_KEY"], CREDENTIALS["AWS_SESSION_TOKEN"], KEY, OTHER_KEY]
+# The settings and the credentials of the user must not reach the commands.
+ENVIRONMENT = {
+    name: value
+    for name, value in os.environ.items()
+    if not name.startswith(("AWS_", "FLOTILLA_", "RUST_LOG")) and not name.lower().endswith("_proxy")
+}
+# Only for permanent faults. It also limits calls to the server, which can take longer on a busy machine.
+SHORT_RETRIES = ("--timeout", "2s")
+
+is_data_write, is_data_read = matching("PUT", "data/"), matching("GET", "data/")
+
+
+def run(*arguments, environment=ENVIRONMENT, status=0):
+    """Runs a command, and checks its exit code and that it prints no secret."""
+    result = subprocess.run(
+        [BINARY, *arguments], env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+    output = result.stdout + result.stderr
+    assert result.returncode == status, output
+    assert_no_secret(output)
+    return result
+
+
+def assert_no_secret(text):
+    assert [secret for secret in SECRETS if secret in text] == []
+
+
+def export(server, collection):
+    """Returns the key, the payload and the vectors of each record."""
+    lines = run("export", "--to", server.url, "--collection", collection).stdout.splitlines()
+    return {record["key"]: (record["payload"], record["vectors"]) for record in map(json.loads, lines)}
+
+
+def collection_names(server):
+    with urllib.request.urlopen(f"{server.url}/collections", timeout=TIMEOUT_S) as response:
+        return {collection["name"] for collection in json.load(response)["result"]["collections"]}
+
+
+def metric(server, name):
+    with urllib.request.urlopen(f"{server.url}/metrics", timeout=TIMEOUT_S) as response:
+        return float(re.search(rf"^{name} (\S+)$", response.read().decode(), re.M)[1])
+
+
+def wait_until(condition, description):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"timeout before {description}"
+        time.sleep(0.05)
+
+
+def unused_name():
+    return f"test-{uuid.uuid4().hex}"
+
+
+@contextmanager
+def running_server(folder, environment=ENVIRONMENT):
+    port, log = free_port(), folder / "server.log"
+    with log.open("w") as output:
+        command = [BINARY, "up", "--data", folder / "data", "--port", str(port)]
+        process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
+    try:
+        wait_until_ready(process, log)
+        yield Server(port)
+        assert process.poll() is None, log.read_text()
+    finally:
+        stop(process)
+
+
+def import_collection(server, name, folder):
+    (count, partitions), numbers, file = COLLECTIONS[name], random.Random(name), folder / f"{name}.jsonl"
+    rows = [{"id": n, "title": f"{PAYLOAD_TEXT} {n}", "vector": [numbers.random() for _ in range(8)]} for n in range(count)]
+    file.write_text("\n".join(map(json.dumps, rows)))
+    options = ["--key", "id", "--vector-field", "vector", "--create", "--partitions", str(partitions)]
+    run("import", "--to", server.url, "--collection", name, "--records", file, *options)
+
+
+@dataclass(frozen=True)
+class Source:
+    server: Server
+    # The result of `export` for each collection.
+    records: dict
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("source")
+    with running_server(folder, ENVIRONMENT | {"FLOTILLA_STORAGE_SEAL_ROWS": str(SEAL_ROWS)}) as server:
+        for name in COLLECTIONS:
+            import_collection(server, name, folder)
+        describe = ["collections", "describe", "docs", "--to", server.url, "--output", "json"]
+        wait_until(lambda: json.loads(run(*describe).stdout)["status"]["growing_records"] == 0, "the server seals `docs`")
+    # With the default `seal_rows`, no background work changes such small collections between two backups.
+    with running_server(folder) as server:
+        records = {name: export(server, name) for name in COLLECTIONS}
+        assert [len(found) for found in records.values()] == [count for count, _ in COLLECTIONS.values()]
+        yield Source(server, records)
+
+
+@pytest.fixture(scope="module")
+def target(tmp_path_factory):
+    with running_server(tmp_path_factory.mktemp("target")) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def s3_port():
+    logging.getLogger("werkzeug").setLevel(logging.ERROR)
+    server = ThreadedMotoServer("127.0.0.1", port=0, verbose=False)
+    server.start()
+    yield server.get_host_and_port()[1]
+    server.stop()
+
+
+@pytest.fixture(scope="module")
+def s3(s3_port):
+    """A client that bypasses the proxy."""
+    session = boto3.Session(aws_access_key_id="test", aws_secret_access_key="test", region_name="us-east-1")
+    return session.resource("s3", endpoint_url=f"http://127.0.0.1:{s3_port}")
+
+
+@pytest.fixture
+def proxy(s3_port):
+    with Proxy(s3_port) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def repository(s3, proxy, source, target):
+    return Repository(s3.create_bucket(Bucket=unused_name()), proxy, source, target)
+
+
+@pytest.fixture
+def earlier(repository):
+    """The id of a backup of `notes`."""
+    return repository.create("--collection", "notes")["id"]
+
+
+class Repository:
+    """Runs commands on a repository through the proxy, and accesses its objects directly."""
+
+    def __init__(self, bucket, proxy, source, target):
+        self.bucket, self.source, self.target = bucket, source, target
+        self.url = f"s3://{bucket.name}/{FOLDER}"
+        self.environment = ENVIRONMENT | CREDENTIALS | {"AWS_ENDPOINT_URL": proxy.url, "AWS_ALLOW_HTTP": "true"}
+
+    def use_key(self, key, folder):
+        (folder / "backup.key").write_text(key)
+        self.environment["FLOTILLA_BACKUP_KEY_FILE"] = str(folder / "backup.key")
+
+    def create_command(self, *options):
+        return ["backup", "create", "--to", self.url, "--server", self.source.server.url, *options]
+
+    def restore_command(self, collection, name, *options):
+        return ["restore", "--from", self.url, "--to", self.target.url, "--collection", collection, "--as", name, *options]
+
+    def command(self, action, *options):
+        return ["backup", action, "--from", self.url, *options]
+
+    def succeed(self, command):
+        """Returns the JSON output of a command."""
+        return json.loads(run(*command, "--output", "json", environment=self.environment).stdout)
+
+    def fail(self, command, *parts):
+        """Checks that a command exits with 1, and that its output contains all `parts`."""
+        result = run(*command, environment=self.environment, status=1)
+        assert result.stderr.splitlines()[-1].startswith("flotilla: "), result.stderr
+        for part in parts:
+            assert part in result.stdout + result.stderr
+
+    def kill(self, command, hold):
+        """Sends SIGKILL to a command as soon as the proxy holds one of its requests."""
+        with subprocess.Popen([BINARY, *command], env=self.environment, stdin=subprocess.DEVNULL) as process:
+            has_arrived = hold.arrived.wait(TIMEOUT_S)
+            process.kill()
+        assert has_arrived and process.returncode == -signal.SIGKILL
+
+    def create(self, *options):
+        return self.succeed(self.create_command(*options))
+
+    def backup_ids(self):
+        return [backup["id"] for backup in self.succeed(self.command("list"))["backups"]]
+
+    def assert_restores(self, collection, *options, name=None):
+        name = name or unused_name()
+        self.succeed(self.restore_command(collection, name, *options))
+        assert export(self.target, name) == self.source.records[collection]
+
+    def assert_only_backup(self, earlier):
+        assert self.backup_ids() == [earlier]
+        self.assert_restores("notes", "--backup", earlier)
+
+    def names(self, prefix=""):
+        return sorted(item.key.removeprefix(f"{FOLDER}/") for item in self.bucket.objects.filter(Prefix=f"{FOLDER}/{prefix}"))
+
+    def object(self, name):
+        return self.bucket.Object(f"{FOLDER}/{name}")
+
+    def read(self, name):
+        return self.object(name).get()["Body"].read()
+
+    def write(self, name, content):
+        self.object(name).put(Body=content)
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
+def test_round_trip(repository, source, tmp_path, is_encrypted):
+    if is_encrypted:
+        repository.use_key(KEY, tmp_path)
+    backup = repository.create()
+    assert backup["records"] == sum(count for count, _ in COLLECTIONS.values())
+    assert repository.backup_ids() == [backup["id"]]
+    assert repository.succeed(repository.command("verify", "--deep"))["problems"] == []
+    assert repository.names("locks/") == []
+
+    stored = b"".join(name.encode() + repository.read(name) for name in repository.names())
+    assert (PAYLOAD_TEXT.encode() in stored) != is_encrypted
+    assert bytes.fromhex(KEY) not in stored
+    assert_no_secret(stored.decode("latin-1"))
+
+    with running_server(tmp_path) as server:
+        repository.succeed(["restore", "--from", repository.url, "--to", server.url])
+        assert {name: export(server, name) for name in collection_names(server)} == source.records
+
+
+def test_wrong_or_missing_key_is_rejected(repository, proxy, tmp_path):
+    repository.use_key(KEY, tmp_path)
+    earlier = repository.create("--collection", "notes")["id"]
+    commands = [repository.create_command(), repository.restore_command("notes", "copy"), repository.command("delete", earlier)]
+    proxy.reset()
+    repository.use_key(OTHER_KEY, tmp_path)
+    for command in commands:
+        repository.fail(command, "is encrypted with another key")
+    del repository.environment["FLOTILLA_BACKUP_KEY_FILE"]
+    for command in commands:
+        repository.fail(command, "is encrypted: set --key-file")
+    assert {request.method for request in proxy.forwarded} == {"GET"}
+    repository.use_key(KEY, tmp_path)
+    repository.assert_only_backup(earlier)
+
+
+def test_second_backup_sends_no_data_and_survives_deletion_of_first(repository, proxy):
+    first = repository.create()
+    assert first["sent_bytes"] > 0 and proxy.data_objects("PUT") == repository.names("data/")
+    proxy.reset()
+    assert repository.create()["sent_bytes"] == 0
+    assert proxy.data_objects("PUT") == proxy.data_objects("GET") == []
+    assert repository.succeed(repository.command("delete", first["id"]))["freed_bytes"] == 0
+    repository.assert_restores("docs")
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [error(500, "InternalError"), error(503, "SlowDown"), drop_request, drop_response],
+    ids=["500", "503", "dropped_request", "dropped_response"],
+)
+def test_intermittent_fault_is_retried(repository, proxy, fault):
+    proxy.inject(fault, first_attempt())
+    repository.create("--collection", "notes")
+    assert any(map(is_data_write, proxy.disturbed))
+    assert repository.names("locks/") == []
+    proxy.inject(fault, first_attempt())
+    repository.assert_restores("notes")
+    assert any(map(is_data_read, proxy.disturbed))
+
+
+def test_slow_responses_are_awaited(repository, proxy):
+    def delay(request):
+        time.sleep(0.3)
+        return request.forward()
+
+    proxy.inject(delay, lambda request: request.name.startswith("data/"))
+    repository.create("--collection", "notes")
+    repository.assert_restores("notes")
+    assert sorted(request.name for request in proxy.disturbed) == sorted(repository.names("data/") * 2)
+
+
+def test_request_without_response_is_retried_after_its_timeout(repository, proxy):
+    repository.environment["AWS_TIMEOUT"] = "1s"
+    with Hold() as hold:
+        proxy.inject(hold, first_attempt(is_data_write))
+        repository.create("--collection", "notes")
+        assert hold.arrived.is_set()
+    repository.assert_restores("notes")
+
+
+@pytest.mark.parametrize(
+    "fault", [interrupt_response, change_body(truncate), change_body(flip_bit)], ids=["interrupted", "truncated", "flipped"]
+)
+def test_object_damaged_in_transit_is_read_again(repository, proxy, earlier, fault):
+    proxy.inject(fault, first_attempt(lambda request: request.name.startswith(("data/", "backups/"))))
+    repository.assert_restores("notes")
+    assert {request.name for request in proxy.disturbed} == {f"backups/{earlier}", *repository.names("data/")}
+
+
+@pytest.mark.parametrize(
+    ("fault", "prefix", "reason"),
+    [
+        (error(500, "InternalError"), "data/", "InternalError"),
+        (drop_request, "data/", "connection closed"),
+        (error(403, "AccessDenied"), "locks/", "AccessDenied"),
+        (error(403, "AccessDenied"), "backups/", "AccessDenied"),
+    ],
+    ids=["500", "dropped", "lock_denied", "manifest_denied"],
+)
+def test_permanent_write_error_leaves_no_backup(repository, proxy, earlier, fault, prefix, reason):
+    proxy.inject(fault, matching("PUT", prefix))
+    repository.fail(repository.create_command(*SHORT_RETRIES), f"cannot write {repository.url}/{prefix}", reason)
+    assert repository.names("locks/") == []
+    repository.assert_only_backup(earlier)
+
+
+def test_permanent_read_error_creates_no_collection(repository, proxy, target, earlier):
+    name = unused_name()
+    proxy.inject(error(503, "SlowDown"), is_data_read)
+    repository.fail(repository.restore_command("notes", name, *SHORT_RETRIES), f"cannot read {repository.url}/data/", "SlowDown")
+    assert name not in collection_names(target)
+    proxy.reset()
+    repository.assert_restores("notes", name=name)
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "is_rejected"),
+    [(400, "ExpiredToken", lambda request: True), (403, "QuotaExceeded", matching("PUT"))],
+    ids=["expired_credentials", "full_bucket"],
+)
+def test_backup_continues_after_rejection_in_the_middle(repository, proxy, earlier, status, code, is_rejected):
+    proxy.inject(error(status, code), after(2, is_data_write, is_rejected))
+    repository.fail(repository.create_command("--parallel", "1"), f"cannot write {repository.url}/data/", code)
+    assert len(proxy.data_objects("PUT")) == 2
+    proxy.reset()
+    repository.assert_only_backup(earlier)
+    assert_backup_sends_only_the_rest(repository, proxy)
+
+
+@pytest.mark.xfail(reason="errors contain the whole response of the store", raises=AssertionError)
+def test_token_in_error_response_is_not_printed(repository, proxy):
+    # Amazon S3 repeats an expired token in its response.
+    proxy.inject(error(400, "ExpiredToken", f"<Token-0>{CREDENTIALS['AWS_SESSION_TOKEN']}</Token-0>"), is_data_write)
+    repository.fail(repository.create_command(), "ExpiredToken")
+
+
+def assert_backup_sends_only_the_rest(repository, proxy):
+    present = set(repository.names("data/"))
+    proxy.reset()
+    repository.create()
+    assert proxy.data_objects("PUT") == sorted(set(repository.names("data/")) - present)
+    repository.assert_restores("docs")
+
+
+def test_missing_bucket_is_reported(repository):
+    repository.bucket.delete()
+    for command in [repository.create_command(), repository.command("list"), repository.restore_command("docs", "copy")]:
+        repository.fail(command, repository.url, "NoSuchBucket")
+
+
+@pytest.mark.parametrize("damage", ["truncated", "flipped", "missing", "exchanged"])
+def test_damaged_object_is_reported_and_replaced(repository, target, earlier, damage):
+    shared = set(repository.names("data/"))
+    backup, name = repository.create()["id"], unused_name()
+    damaged, other = sorted(set(repository.names("data/")) - shared)[:2]
+    if damage == "missing":
+        repository.object(damaged).delete()
+    elif damage == "exchanged":
+        repository.write(damaged, repository.read(other))
+    else:
+        repository.write(damaged, {"truncated": truncate, "flipped": flip_bit}[damage](repository.read(damaged)))
+
+    message = f"{repository.url}/{damaged} is {'missing' if damage == 'missing' else 'damaged'}"
+    repository.fail(repository.command("verify"), message, "--resend")
+    repository.fail(repository.restore_command("docs", name), message)
+    assert name not in collection_names(target)
+    repository.assert_restores("notes", "--backup", earlier)
+
+    repository.create("--resend")
+    assert repository.succeed(repository.command("verify", backup))["problems"] == []
+    repository.assert_restores("docs", "--backup", backup, name=name)
+
+
+@pytest.mark.parametrize(("count", "prefix"), [(2, "data/"), (0, "backups/")], ids=["during_data", "before_manifest"])
+def test_killed_backup_continues(repository, proxy, earlier, count, prefix):
+    with Hold() as hold:
+        proxy.inject(hold, after(count, matching("PUT", prefix)))
+        repository.kill(repository.create_command("--parallel", "1"), hold)
+    assert len(proxy.data_objects("PUT")) >= 2
+    proxy.reset()
+    repository.assert_only_backup(earlier)
+    assert_backup_sends_only_the_rest(repository, proxy)
+
+
+def test_killed_restore_continues(repository, proxy, target):
+    repository.create("--collection", "docs")
+    name = unused_name()
+    # With one object in transit, the command requests the next one only after the server has stored the previous one.
+    with Hold() as hold:
+        proxy.inject(hold, after(2, is_data_read))
+        repository.kill(repository.restore_command("docs", name, "--parallel", "1"), hold)
+    received = proxy.data_objects("GET")
+    assert len(received) == 2
+    assert name not in collection_names(target)
+    proxy.reset()
+    repository.assert_restores("docs", name=name)
+    assert sorted(received + proxy.data_objects("GET")) == repository.names("data/")
+
+
+def test_schedule_counts_failures_during_outage(repository, proxy, tmp_path):
+    with running_server(tmp_path) as server:
+        import_collection(server, "notes", tmp_path)
+    # The outage starts with the second backup. The schedule would retry a status of 500 for 30 s before it counts a failure.
+    proxy.inject(error(403, "AccessDenied"), after(1, matching("PUT", "locks/shared")))
+    settings = {"FLOTILLA_BACKUP_TO": repository.url, "FLOTILLA_BACKUP_INTERVAL_SECONDS": "1"}
+    with running_server(tmp_path, repository.environment | settings) as server:
+        wait_until(lambda: metric(server, "flotilla_backup_failures_total") > 0, "the server counts a failure")
+        assert metric(server, "flotilla_backup_size_bytes") > 0
+        assert export(server, "notes") == repository.source.records["notes"]
+    log = (tmp_path / "server.log").read_text()
+    assert "the automatic backup failed" in log and "AccessDenied" in log
+    assert_no_secret(log)
+    proxy.reset()
+    (earlier,) = repository.backup_ids()
+    repository.assert_restores("notes", "--backup", earlier)
