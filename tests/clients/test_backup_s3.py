@@ -322,10 +322,9 @@ def test_slow_responses_are_awaited(repository, proxy):
 
 
 def test_request_without_response_is_retried_after_its_timeout(repository, proxy):
-    repository.environment["AWS_TIMEOUT"] = "1s"
     with Hold() as hold:
         proxy.inject(hold, first_attempt(is_data_write))
-        repository.create("--collection", "notes")
+        repository.create("--collection", "notes", *SHORT_RETRIES)
         assert hold.arrived.is_set()
     repository.assert_restores("notes")
 
@@ -379,7 +378,26 @@ def test_backup_continues_after_rejection_in_the_middle(repository, proxy, earli
     assert_backup_sends_only_the_rest(repository, proxy)
 
 
-@pytest.mark.xfail(reason="errors contain the whole response of the store", raises=AssertionError)
+def test_full_bucket_can_be_pruned(repository, proxy, earlier):
+    newest = repository.create("--collection", "notes")["id"]
+    proxy.inject(error(403, "QuotaExceeded"), matching("PUT"))
+    repository.fail(repository.command("prune", "--keep-last", "1"), "QuotaExceeded")
+    assert repository.succeed(repository.command("prune", "--keep-last", "1", "--no-lock"))["deleted"] == [earlier]
+    repository.assert_only_backup(newest)
+
+
+def test_failed_read_of_manifest_is_not_reported_as_damage(repository, proxy, earlier):
+    proxy.inject(error(400, "ExpiredToken"), matching("GET", "backups/"))
+    repository.fail(repository.command("prune", "--keep-last", "1"), f"flotilla: cannot read {repository.url}/backups/{earlier}")
+
+
+def test_interrupted_reads_of_format_and_listings_are_repeated(repository, proxy, earlier):
+    proxy.inject(interrupt_response, first_attempt(matching("GET")))
+    assert repository.backup_ids() == [earlier]
+    proxy.inject(change_body(flip_bit), first_attempt(matching("GET", "FORMAT")))
+    assert repository.backup_ids() == [earlier]
+
+
 def test_token_in_error_response_is_not_printed(repository, proxy):
     # Amazon S3 repeats an expired token in its response.
     proxy.inject(error(400, "ExpiredToken", f"<Token-0>{CREDENTIALS['AWS_SESSION_TOKEN']}</Token-0>"), is_data_write)

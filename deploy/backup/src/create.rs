@@ -59,7 +59,7 @@ async fn write_backup(
     lock.hold(async {
         let mut manifest =
             Manifest { is_partial: !options.collections.is_empty(), ..cut.describe(|_| None).await? };
-        let listed = if options.sends_all { Vec::new() } else { repository.list("data").await? };
+        let listed = if options.sends_all { Vec::new() } else { repository.objects.list("data").await? };
         let sizes: BTreeMap<String, u64> =
             listed.into_iter().map(|object| (object.name, object.bytes)).collect();
         let mut missing = uploads(cut, repository, &manifest, |_| None);

@@ -10,7 +10,10 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+
+use crate::redaction::without_secrets;
+use crate::store_client::ATTEMPTS;
 
 enum Location<'a> {
     Folder(&'a str),
@@ -19,7 +22,7 @@ enum Location<'a> {
 
 fn parse(url: &str) -> anyhow::Result<Location<'_>> {
     match url.split_once("://") {
-        Some(("file", path)) if !path.is_empty() => Ok(Location::Folder(path)),
+        Some(("file", path)) if path.starts_with(['/', '.']) => Ok(Location::Folder(path)),
         Some((scheme @ ("s3" | "gs" | "az"), rest)) => {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if bucket.is_empty() || !bucket.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
@@ -36,7 +39,8 @@ fn parse(url: &str) -> anyhow::Result<Location<'_>> {
             })
         }
         _ => bail!(
-            "must be file:///FOLDER, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, got `{url}`"
+            "must be file:///FOLDER, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, got `{}`",
+            without_secrets(url)
         ),
     }
 }
@@ -65,17 +69,61 @@ pub(crate) fn open(
     };
     // An error means that the process has a provider already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let retry = RetryConfig { retry_timeout: retry_time, ..RetryConfig::default() };
-    let store: Arc<dyn ObjectStore> = match scheme {
-        "s3" => Arc::new(AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build()?),
-        "gs" => Arc::new(
-            GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry).build()?,
-        ),
-        _ => {
-            Arc::new(MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry).build()?)
-        }
+    let prefixes: &[&str] = match scheme {
+        "s3" => &["AWS_"],
+        "gs" => &["GOOGLE_"],
+        _ => &["AZURE_", "IDENTITY_"],
     };
-    Ok((store, prefix))
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+            check_variable(&name, &value.to_string_lossy())?;
+        }
+    }
+    // `StoreClient` has the timeouts. These retries end earlier, so that errors contain the response of the store.
+    let retry_timeout = retry_time / (ATTEMPTS + 1);
+    let backoff = BackoffConfig {
+        max_backoff: (retry_timeout / 4).max(BackoffConfig::default().init_backoff * 2),
+        ..Default::default()
+    };
+    let retry = RetryConfig { retry_timeout, backoff, max_retries: 100 };
+    macro_rules! build {
+        ($builder:expr) => {
+            $builder
+                .with_retry(retry)
+                .with_config("timeout".parse()?, "1day")
+                .build()
+                .map(|store| Arc::new(store) as _)
+        };
+    }
+    let store = match scheme {
+        "s3" => build!(AmazonS3Builder::from_env().with_bucket_name(bucket)),
+        "gs" => build!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket)),
+        _ => build!(MicrosoftAzureBuilder::from_env().with_container_name(bucket)),
+    };
+    Ok((
+        store
+            .map_err(|error| anyhow::anyhow!("cannot open {url}: {}", without_secrets(&error.to_string())))?,
+        prefix,
+    ))
+}
+
+/// Checks an environment variable of a provider. The message omits the value, which can be a secret.
+fn check_variable(name: &str, value: &str) -> anyhow::Result<()> {
+    // The key of a Google service account is a JSON document.
+    if !name.ends_with("SERVICE_ACCOUNT_KEY") && value.contains(char::is_control) {
+        bail!("{name}: must not contain line breaks or other control characters");
+    }
+    let is_endpoint = ["_ENDPOINT", "_ENDPOINT_URL", "_ENDPOINT_URL_S3", "_ENDPOINT_URL_STS", "_BASE_URL"]
+        .iter()
+        .any(|end| name.ends_with(end));
+    let is_valid = |url: reqwest::Url| url.username().is_empty() && url.password().is_none();
+    let has_scheme = value.starts_with("http://") || value.starts_with("https://");
+    let is_flag = value.parse::<bool>().is_ok() && name.contains("_USE_");
+    if is_endpoint && !is_flag && !(has_scheme && !value.contains(' ') && value.parse().is_ok_and(is_valid)) {
+        bail!("{name}: must be http://HOST or https://HOST, with an optional port and without credentials");
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -87,10 +135,31 @@ mod tests {
         for url in ["file:///tmp/b", "file://./b", "s3://b", "gs://b/x/y/", "az://c/x"] {
             check_location(url).unwrap();
         }
-        for url in
-            ["/tmp/b", "http://localhost:15002", "file://", "s3:///x", "s3://b/../x", "s3://id:hidden@b/x"]
-        {
+        for url in [
+            "/tmp/b",
+            "http://localhost:15002",
+            "file://",
+            "file://host/b",
+            "S3://id:hidden@b/x",
+            "s3:///x",
+            "s3://b/../x",
+            "s3://id:hidden@b/x",
+        ] {
             assert!(!format!("{:#}", check_location(url).unwrap_err()).contains("hidden"), "{url}");
+        }
+    }
+
+    #[test]
+    fn variables_of_providers_are_checked() {
+        check_variable("AWS_ENDPOINT_URL", "http://127.0.0.1:9000").unwrap();
+        check_variable("AWS_USE_FIPS_ENDPOINT", "true").unwrap();
+        for (name, value) in [
+            ("AWS_ENDPOINT_URL", "ftp://hidden"),
+            ("AWS_ENDPOINT", "http://a:hidden@b"),
+            ("AWS_PAGER", "hidden\t"),
+        ] {
+            let error = check_variable(name, value).unwrap_err().to_string();
+            assert!(error.starts_with(name) && !error.contains("hidden"), "{error}");
         }
     }
 }

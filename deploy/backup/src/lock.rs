@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use bytes::Bytes;
 use flotilla_env::{clock, random};
 use parking_lot::Mutex;
 
@@ -28,7 +29,8 @@ pub(crate) enum LockKind {
 
 pub(crate) struct Lock<'a> {
     repository: &'a Repository,
-    name: String,
+    /// `None` if the caller has excluded other holders by other means.
+    name: Option<String>,
     renewed_at: Mutex<clock::Instant>,
     /// The time at which the lock was taken, by the clock of the store, in milliseconds since 1970.
     pub taken_ms: i64,
@@ -46,9 +48,9 @@ impl<'a> Lock<'a> {
         let mut is_first = true;
         loop {
             let renewed_at = clock::now();
-            repository.write_stored(&name, Vec::new()).await?;
+            repository.objects.put(&name, Bytes::new()).await?;
             let (own, others): (Vec<_>, Vec<_>) =
-                repository.list("locks").await?.into_iter().partition(|lock| lock.name == name);
+                repository.objects.list("locks").await?.into_iter().partition(|lock| lock.name == name);
             let taken_ms =
                 own.first().context("the store does not list an object that was just written")?.modified_ms;
             let (live, expired): (Vec<_>, Vec<_>) =
@@ -56,10 +58,15 @@ impl<'a> Lock<'a> {
             let Some(other) =
                 live.iter().find(|lock| kind == LockKind::Exclusive || lock.name.contains("exclusive"))
             else {
-                repository.remove(expired.into_iter().map(|lock| lock.name).collect()).await?;
-                return Ok(Lock { repository, name, renewed_at: Mutex::new(renewed_at), taken_ms });
+                repository.objects.remove(expired.into_iter().map(|lock| lock.name).collect()).await?;
+                return Ok(Lock {
+                    repository,
+                    name: Some(name),
+                    renewed_at: Mutex::new(renewed_at),
+                    taken_ms,
+                });
             };
-            repository.remove(vec![name.clone()]).await?;
+            repository.objects.remove(vec![name.clone()]).await?;
             let holder = if other.name.contains("exclusive") { "a deletion" } else { "a backup" };
             ensure!(
                 started.elapsed() < LEASE + RENEWAL_INTERVAL,
@@ -74,9 +81,19 @@ impl<'a> Lock<'a> {
         }
     }
 
+    /// Returns a lock that writes no object and excludes nobody.
+    pub fn assumed(repository: &'a Repository) -> Lock<'a> {
+        Lock {
+            repository,
+            name: None,
+            renewed_at: Mutex::new(clock::now()),
+            taken_ms: clock::unix_millis() as i64,
+        }
+    }
+
     /// Fails if the lease may have ended, for example because the process was suspended. Call it before each irreversible step.
     pub fn check(&self) -> anyhow::Result<()> {
-        let is_valid = self.renewed_at.lock().elapsed() < VALIDITY;
+        let is_valid = self.name.is_none() || self.renewed_at.lock().elapsed() < VALIDITY;
         ensure!(
             is_valid,
             "the lock in {} was not renewed for {} s; retry",
@@ -88,24 +105,25 @@ impl<'a> Lock<'a> {
 
     /// Renews the lock while `work` runs, and then releases it.
     pub async fn hold<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let Some(name) = &self.name else { return work.await };
         let result = tokio::select! {
             biased;
-            error = self.renew() => Err(error),
+            error = self.renew(name) => Err(error),
             result = work => result,
         };
         // After an error, the store may not respond. The lease then ends by itself.
         let _ =
-            tokio::time::timeout(RENEWAL_INTERVAL / 2, self.repository.remove(vec![self.name.clone()])).await;
+            tokio::time::timeout(RENEWAL_INTERVAL / 2, self.repository.objects.remove(vec![name.clone()]))
+                .await;
         result
     }
 
-    async fn renew(&self) -> anyhow::Error {
+    async fn renew(&self, name: &str) -> anyhow::Error {
         loop {
             clock::sleep(RENEWAL_INTERVAL).await;
             let started = clock::now();
             let written =
-                tokio::time::timeout(RENEWAL_INTERVAL, self.repository.write_stored(&self.name, Vec::new()))
-                    .await;
+                tokio::time::timeout(RENEWAL_INTERVAL, self.repository.objects.put(name, Bytes::new())).await;
             if let Err(error) = self.check() {
                 return error;
             }

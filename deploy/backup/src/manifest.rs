@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt as _};
 use prost::Message as _;
 
 use crate::Repository;
-use crate::repository::OBJECT_BYTES_MAX;
+use crate::store_client::OBJECT_BYTES_MAX;
 
 /// Maximum size of the part of a blob in one object, in bytes. It is part of the format.
 const CHUNK_BYTES: u64 = 8 << 20;
@@ -124,15 +124,8 @@ impl Manifest {
     /// Returns the main facts.
     pub fn summary(&self) -> BackupSummary {
         let contents = || self.cut.collections.iter().flat_map(|c| &c.partitions).flat_map(|p| &p.content);
-        let time = time::OffsetDateTime::UNIX_EPOCH
-            .saturating_add(time::Duration::milliseconds(self.cut.time_ms as i64));
-        let (year, month, day) = time.to_calendar_date();
-        let (month, (hour, minute, second, milli)) = (u8::from(month), time.to_hms_milli());
         BackupSummary {
-            id: format!(
-                "{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}.{milli:03}Z-{:04x}",
-                self.cut.id as u16
-            ),
+            id: format!("{}-{:04x}", id_prefix(self.cut.time_ms), self.cut.id as u16),
             cut: self.cut.id,
             time_ms: self.cut.time_ms,
             collections: self
@@ -148,6 +141,15 @@ impl Manifest {
             duration_ms: self.duration_ms,
         }
     }
+}
+
+/// Returns the part of a backup's id that contains this time. Later times have greater texts.
+pub(crate) fn id_prefix(time_ms: u64) -> String {
+    let since_1970 = time::Duration::milliseconds(i64::try_from(time_ms).unwrap_or(i64::MAX));
+    let time = time::OffsetDateTime::UNIX_EPOCH.saturating_add(since_1970);
+    let (year, month, day) = time.to_calendar_date();
+    let (month, (hour, minute, second, milli)) = (u8::from(month), time.to_hms_milli());
+    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}.{milli:03}Z")
 }
 
 pub(crate) fn name_of(collection: &v1::CutCollection) -> &str {
@@ -180,7 +182,8 @@ impl Repository {
     pub(crate) async fn read_manifest(&self, name: &str) -> anyhow::Result<Manifest> {
         let (compressed, mut encoded) = (self.read(name).await?, Vec::new());
         zstd::Decoder::new(&compressed[..])?.take(OBJECT_BYTES_MAX).read_to_end(&mut encoded)?;
-        Manifest::decode(&encoded[..]).with_context(|| format!("{}/{name} is damaged", self.url()))
+        Ok(Manifest::decode(&encoded[..])
+            .map_err(|error| self.bad_object(name, &format!("damaged: {error}")))?)
     }
 
     /// Returns the manifest of a backup.
@@ -190,10 +193,9 @@ impl Repository {
 
     /// Returns the name of an existing backup's manifest. So an id from a user never becomes a path unchecked.
     pub(crate) async fn backup_name(&self, id: &str) -> anyhow::Result<String> {
-        let name = format!("backups/{id}");
-        let exists = self.list("backups").await?.iter().any(|object| object.name == name);
+        let exists = self.backup_ids().await?.iter().any(|other| other == id);
         ensure!(exists, "{} has no backup `{id}`; see `flotilla backup list`", self.url());
-        Ok(name)
+        Ok(format!("backups/{id}"))
     }
 
     pub(crate) async fn read_chunk(&self, chunk: &Chunk) -> anyhow::Result<Bytes> {

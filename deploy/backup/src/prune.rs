@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 
 use crate::lock::{Lock, LockKind};
-use crate::repository::ListedObject;
+use crate::store_client::ListedObject;
 use crate::{Repository, Timeline};
 
 const DAY_MS: u64 = 86_400_000;
@@ -30,6 +30,26 @@ pub struct Retention {
     pub weekly: usize,
     /// Keeps the markers of this time before the newest backup or marker, and the backups that they need.
     pub markers: Duration,
+}
+
+/// How a deletion excludes running backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeletionMode {
+    /// With a lock in the repository.
+    Locked,
+    /// Not at all, for a store that is too full for the lock. A running backup can lose its data.
+    Unlocked,
+    /// Deletes nothing.
+    DryRun,
+}
+
+impl DeletionMode {
+    async fn lock(self, repository: &Repository) -> anyhow::Result<Lock<'_>> {
+        match self {
+            DeletionMode::Locked => Lock::take(repository, LockKind::Exclusive).await,
+            DeletionMode::Unlocked | DeletionMode::DryRun => Ok(Lock::assumed(repository)),
+        }
+    }
 }
 
 /// The result of a deletion.
@@ -85,7 +105,7 @@ impl Retention {
 pub async fn prune(
     repository: &Repository,
     retention: Retention,
-    is_dry_run: bool,
+    mode: DeletionMode,
 ) -> anyhow::Result<Deleted> {
     let plan = async || {
         let timeline = read_intact(repository).await?;
@@ -94,14 +114,14 @@ pub async fn prune(
         let backups = others.map(|(_, backup)| backup.id.clone()).collect();
         anyhow::Ok((Deleted { backups, kept: kept.len(), bytes: 0 }, markers))
     };
-    if is_dry_run {
+    if mode == DeletionMode::DryRun {
         return Ok(plan().await?.0);
     }
-    let lock = Lock::take(repository, LockKind::Exclusive).await?;
+    let lock = mode.lock(repository).await?;
     lock.hold(async {
         let (deleted, markers) = plan().await?;
         lock.check()?;
-        repository.remove(deleted.backups.iter().map(|id| format!("backups/{id}")).collect()).await?;
+        repository.objects.remove(deleted.backups.iter().map(|id| format!("backups/{id}")).collect()).await?;
         let bytes = remove_unused(repository, &lock, &read_intact(repository).await?, &markers).await?;
         Ok(Deleted { bytes, ..deleted })
     })
@@ -112,15 +132,19 @@ pub async fn prune(
 ///
 /// # Errors
 /// If an id does not exist, or as for [`prune`].
-pub async fn delete(repository: &Repository, ids: &[String]) -> anyhow::Result<Deleted> {
+pub async fn delete(repository: &Repository, ids: &[String], mode: DeletionMode) -> anyhow::Result<Deleted> {
     ensure!(!ids.is_empty(), "no backup is selected");
     let mut names = Vec::new();
     for id in ids {
         names.push(repository.backup_name(id).await?);
     }
-    let lock = Lock::take(repository, LockKind::Exclusive).await?;
+    if mode == DeletionMode::DryRun {
+        let kept = repository.backup_ids().await?.iter().filter(|id| !ids.contains(id)).count();
+        return Ok(Deleted { backups: ids.to_vec(), kept, bytes: 0 });
+    }
+    let lock = mode.lock(repository).await?;
     lock.hold(async {
-        repository.remove(names).await?;
+        repository.objects.remove(names).await?;
         let timeline = read_intact(repository)
             .await
             .map_err(|error| error.context("the backups are deleted, but not their data"))?;
@@ -135,7 +159,9 @@ pub async fn delete(repository: &Repository, ids: &[String]) -> anyhow::Result<D
 async fn read_intact(repository: &Repository) -> anyhow::Result<Timeline> {
     let timeline = Timeline::read(repository).await?;
     match timeline.unreadable.first() {
-        Some((id, error)) => bail!("{error}; if the error persists, run `flotilla backup delete {id}`"),
+        Some((id, error)) => {
+            bail!("{error}; the backup cannot be restored, so run `flotilla backup delete {id}` first")
+        }
         None => Ok(timeline),
     }
 }
@@ -152,7 +178,7 @@ async fn remove_unused(
         let manifest = repository.read_manifest(&format!("backups/{}", backup.id)).await?;
         needed.extend(manifest.chunks(repository).into_iter().map(|chunk| chunk.name));
     }
-    let listed = repository.list("markers").await?;
+    let listed = repository.objects.list("markers").await?;
     let is_old = |object: &ListedObject| lock.taken_ms - object.modified_ms >= MARKER_AGE_MS_MIN;
     let cut_in =
         |object: &ListedObject, separator| u64::from_str_radix(object.name.split(separator).nth(1)?, 16).ok();
@@ -160,7 +186,7 @@ async fn remove_unused(
         .into_iter()
         .partition(|object| is_old(object) && cut_in(object, '-').is_some_and(|cut| !markers.contains(&cut)));
     let kept: BTreeSet<u64> = kept.iter().filter_map(|object| cut_in(object, '-')).collect();
-    let pages = repository.list("pages").await?.into_iter();
+    let pages = repository.objects.list("pages").await?.into_iter();
     unused.extend(
         pages.filter(|object| is_old(object) && cut_in(object, '/').is_some_and(|cut| !kept.contains(&cut))),
     );
@@ -171,6 +197,7 @@ async fn remove_unused(
     };
     unused.extend(
         repository
+            .objects
             .list("data")
             .await?
             .into_iter()
@@ -178,7 +205,7 @@ async fn remove_unused(
     );
     for objects in unused.chunks(DELETIONS_AT_ONCE) {
         lock.check()?;
-        repository.remove(objects.iter().map(|object| object.name.clone()).collect()).await?;
+        repository.objects.remove(objects.iter().map(|object| object.name.clone()).collect()).await?;
     }
     Ok(unused.iter().map(|object| object.bytes).sum())
 }

@@ -12,22 +12,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use bytes::Bytes;
 use flotilla_env::task;
-use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::ObjectStore;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _};
 
 use crate::envelope::{EncryptionKey, Envelope};
 use crate::location;
+use crate::store_client::StoreClient;
 use crate::transfer::Throttle;
 
 const FORMAT: &str = "FORMAT";
 const FORMAT_PREFIX: &str = "flotilla backups ";
 const FORMAT_VERSION: u32 = 1;
-/// Maximum size of an object, in bytes. Only the manifest of a very large backup approaches it.
-pub(crate) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 /// Number of reads of an object with a wrong checksum. The damage can also occur in transit.
 const READS_MAX: usize = 3;
 
@@ -53,22 +51,10 @@ impl Default for RepositoryOptions {
     }
 }
 
-/// An object in a listing.
-#[derive(Clone, Debug)]
-pub(crate) struct ListedObject {
-    /// Relative to the repository.
-    pub name: String,
-    pub bytes: u64,
-    /// By the clock of the store, in milliseconds since 1970.
-    pub modified_ms: i64,
-}
-
 /// An open repository. Clones share the connections and the rate limit.
 #[derive(Clone, Debug)]
 pub struct Repository {
-    store: Arc<dyn ObjectStore>,
-    prefix: Path,
-    url: Arc<str>,
+    pub(crate) objects: StoreClient,
     pub(crate) envelope: Envelope,
     pub(crate) throttle: Arc<Throttle>,
     pub(crate) parallelism: usize,
@@ -92,9 +78,12 @@ impl Repository {
         options: RepositoryOptions,
     ) -> anyhow::Result<Repository> {
         let repository = Repository {
-            store,
-            prefix,
-            url: url.trim_end_matches('/').into(),
+            objects: StoreClient {
+                store,
+                prefix,
+                url: url.trim_end_matches('/').into(),
+                retry_time: options.retry_time,
+            },
             envelope: Envelope::new(options.key)?,
             throttle: Arc::new(Throttle::new(options.bytes_per_second)),
             parallelism: options.parallelism.max(1),
@@ -105,19 +94,25 @@ impl Repository {
 
     async fn check_format(&self, may_create: bool) -> anyhow::Result<()> {
         let key = if self.envelope.is_encrypted() { self.envelope.hash(b"key") } else { "none".to_owned() };
-        let (url, expected) = (&self.url, format!("{FORMAT_PREFIX}{FORMAT_VERSION}\nkey {key}\n"));
-        let Some(found) = self.read_stored(FORMAT).await? else {
-            ensure!(
-                self.list("backups").await?.is_empty(),
-                "{url}/{FORMAT} is missing, but the repository has backups"
-            );
-            ensure!(may_create, "{url} contains no backups");
-            return self.write_stored(FORMAT, expected.into_bytes()).await;
-        };
+        let (url, expected) = (self.url(), format!("{FORMAT_PREFIX}{FORMAT_VERSION}\nkey {key}\n"));
+        let mut found = Bytes::new();
+        for _ in 0..READS_MAX {
+            match self.objects.get(FORMAT).await? {
+                Some(stored) if stored == expected => return Ok(()),
+                Some(stored) => found = stored,
+                None => {
+                    ensure!(
+                        self.backup_ids().await?.is_empty(),
+                        "{url}/{FORMAT} is missing, but the repository has backups"
+                    );
+                    ensure!(may_create, "{url} contains no backups");
+                    return self.objects.put(FORMAT, expected.into()).await;
+                }
+            }
+        }
         let found = String::from_utf8_lossy(&found);
         let parts = found.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.trim_end().split_once("\nkey "));
         match parts.map(|(version, key)| (version.parse::<u32>(), key)) {
-            _ if found == expected => Ok(()),
             Some((Ok(version), _)) if version > FORMAT_VERSION => {
                 bail!(
                     "{url} was written by a newer version: its format is {version}, this version reads {FORMAT_VERSION}"
@@ -138,91 +133,61 @@ impl Repository {
 
     /// Returns the URL without a final slash.
     pub fn url(&self) -> &str {
-        &self.url
-    }
-
-    fn path(&self, name: &str) -> Path {
-        self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
-    }
-
-    pub(crate) async fn write_stored(&self, name: &str, stored: Vec<u8>) -> anyhow::Result<()> {
-        let written = self.store.put(&self.path(name), stored.into()).await;
-        written.map(drop).map_err(|error| self.failure("write", name, &error))
-    }
-
-    async fn read_stored(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
-        let object = match self.store.get(&self.path(name)).await {
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            result => result.map_err(|error| self.failure("read", name, &error))?,
-        };
-        ensure!(
-            object.meta.size <= OBJECT_BYTES_MAX,
-            "{}/{name} is damaged: it has {} bytes",
-            self.url,
-            object.meta.size
-        );
-        object.bytes().await.map(Some).map_err(|error| self.failure("read", name, &error))
-    }
-
-    /// The text of `error` already contains most of its causes, so the result has only the last one as well.
-    fn failure(&self, action: &str, name: &str, error: &object_store::Error) -> anyhow::Error {
-        let mut text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
-        let cause = anyhow::Chain::new(error).last().map(ToString::to_string).unwrap_or_default();
-        if !error.to_string().contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-        anyhow!("cannot {action} {}/{name}: {text}", self.url)
+        &self.objects.url
     }
 
     pub(crate) async fn write(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
         let (envelope, sealed_name) = (self.envelope.clone(), name.to_owned());
-        self.write_stored(name, task::spawn_cpu(move || envelope.seal(&sealed_name, &content)).await??).await
+        self.objects
+            .put(name, task::spawn_cpu(move || envelope.seal(&sealed_name, &content)).await??.into())
+            .await
     }
 
     /// Returns the checked content of an object.
+    ///
+    /// # Errors
+    /// [`BadObject`], or an error of the store.
     pub(crate) async fn read(&self, name: &str) -> anyhow::Result<Bytes> {
         let mut reads = 0;
         loop {
-            let stored =
-                self.read_stored(name).await?.with_context(|| format!("{}/{name} is missing", self.url))?;
+            let stored = self.objects.get(name).await?.ok_or_else(|| self.bad_object(name, "missing"))?;
             let (envelope, sealed_name) = (self.envelope.clone(), name.to_owned());
             reads += 1;
             match task::spawn_cpu(move || envelope.open(&sealed_name, stored.into())).await? {
                 Ok(content) => return Ok(content.into()),
-                Err(reason) if reads == READS_MAX => bail!("{}/{name} is damaged: {reason}", self.url),
+                Err(reason) if reads == READS_MAX => {
+                    bail!(self.bad_object(name, &format!("damaged: {reason}")))
+                }
                 Err(_) => {}
             }
         }
     }
 
-    /// Returns the objects below a folder, sorted by name.
-    pub(crate) async fn list(&self, folder: &str) -> anyhow::Result<Vec<ListedObject>> {
-        let skipped = self.prefix.parts().count();
-        let listed = self.store.list(Some(&self.path(folder))).map_ok(|object| {
-            let parts: Vec<String> =
-                object.location.parts().skip(skipped).map(|part| part.as_ref().to_owned()).collect();
-            ListedObject {
-                name: parts.join("/"),
-                bytes: object.size,
-                modified_ms: object.last_modified.timestamp_millis(),
-            }
-        });
-        let mut objects: Vec<ListedObject> =
-            listed.try_collect().await.map_err(|error| self.failure("list", folder, &error))?;
-        objects.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(objects)
+    pub(crate) fn bad_object(&self, name: &str, state: &str) -> BadObject {
+        BadObject(format!("{}/{name} is {state}", self.url()))
     }
 
-    /// Deletes objects. Missing ones are not an error.
-    pub(crate) async fn remove(&self, names: Vec<String>) -> anyhow::Result<()> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
-        let mut results = self.store.delete_stream(futures::stream::iter(paths).boxed());
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.failure("delete objects in", "", &error)),
-            }
-        }
-        Ok(())
+    /// Returns the ids of all backups, oldest first. Ignores other files.
+    pub(crate) async fn backup_ids(&self) -> anyhow::Result<Vec<String>> {
+        let is_id = |id: &&str| id.len() == 25 && id.get(8..9) == Some("T") && id.get(19..21) == Some("Z-");
+        let listed = self.objects.list("backups").await?;
+        Ok(listed
+            .iter()
+            .filter_map(|object| object.name.strip_prefix("backups/"))
+            .filter(is_id)
+            .map(str::to_owned)
+            .collect())
     }
 }
+
+/// The store responds, but an object is missing or damaged.
+#[derive(Debug)]
+pub(crate) struct BadObject(String);
+
+impl std::fmt::Display for BadObject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for BadObject {}

@@ -36,7 +36,7 @@ const REPLICA_STALL_MAX: Duration = Duration::from_secs(3_600);
 /// Settings of a restore.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
-    /// Names of the collections. Empty: all.
+    /// Names or aliases of the collections. Empty: all.
     pub collections: Vec<String>,
     /// Another name for the collection, which then has no aliases. Requires a single collection.
     pub name: Option<String>,
@@ -111,12 +111,15 @@ fn select<'a>(
     options: &RestoreOptions,
 ) -> anyhow::Result<Vec<&'a v1::CutCollection>> {
     let all = &manifest.cut.collections;
-    if let Some(name) = options.collections.iter().find(|name| all.iter().all(|c| name_of(c) != *name)) {
+    let has_name = |collection: &v1::CutCollection, name: &String| {
+        name_of(collection) == name || collection.schema.iter().any(|schema| schema.aliases.contains(name))
+    };
+    if let Some(name) = options.collections.iter().find(|name| !all.iter().any(|c| has_name(c, name))) {
         let names: Vec<&str> = all.iter().map(name_of).take(20).collect();
         bail!("the backup has no collection `{name}` at this time; it has: {}", names.join(", "));
     }
     let is_selected = |c: &&v1::CutCollection| {
-        options.collections.is_empty() || options.collections.iter().any(|name| name == name_of(c))
+        options.collections.is_empty() || options.collections.iter().any(|name| has_name(c, name))
     };
     let selected: Vec<_> = all.iter().filter(is_selected).collect();
     ensure!(

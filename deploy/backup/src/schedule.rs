@@ -3,6 +3,7 @@
 //! The repository contains the state of the schedule: a backup is due when the newest one of all collections is older than the
 //! interval. So a new leader continues where the former one stopped. Two leaders that overlap write two valid backups.
 
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,8 +18,8 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, IntCounter};
 
 use crate::{
-    BackupSummary, Connection, CreateOptions, EncryptionKey, MarkerChain, Repository, RepositoryOptions,
-    Retention, Timeline, TransferProgress, create, prune,
+    BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, MarkerChain, Repository,
+    RepositoryOptions, Retention, Timeline, TransferProgress, create, prune,
 };
 
 /// Interval between markers. A marker is durable within about this time, so less than twice as much of the writes can be lost.
@@ -65,7 +66,11 @@ impl Schedule {
                 Some(LeaderState { since_ms: clock::unix_millis(), ..LeaderState::default() });
             let lead = async {
                 loop {
-                    let Err(error) = async { self.lead(&connect()?, metrics).await }.await;
+                    // A panic in a library must not end the backups unnoticed.
+                    let lead =
+                        AssertUnwindSafe(async { self.lead(&connect()?, metrics).await }).catch_unwind();
+                    let Err(error) =
+                        lead.await.unwrap_or_else(|_| Err(anyhow::anyhow!("internal error, see above")));
                     metrics.fail(&error);
                     clock::sleep(RETRY_PAUSE).await;
                 }
@@ -119,9 +124,7 @@ impl Schedule {
             let age = Duration::from_millis(clock::unix_millis().saturating_sub(last.time_ms));
             let remaining = self.interval.saturating_sub(age);
             clock::sleep(remaining.min(CHECK_INTERVAL)).await;
-            if remaining <= CHECK_INTERVAL
-                || !repository.list("backups").await?.iter().any(|object| object.name.ends_with(&last.id))
-            {
+            if remaining <= CHECK_INTERVAL || !repository.backup_ids().await?.contains(&last.id) {
                 return Ok(());
             }
         }
@@ -131,7 +134,7 @@ impl Schedule {
         let BackupSummary { id, records, bytes, sent_bytes, duration_ms, .. } = backup;
         tracing::info!(id, records, bytes, sent_bytes, duration_ms, "created a backup");
         metrics.update(|state| state.backup = Some(backup.clone()));
-        if let Err(error) = prune(repository, self.retention, false).await {
+        if let Err(error) = prune(repository, self.retention, DeletionMode::Locked).await {
             metrics.fail(&error.context("cannot delete old backups"));
         }
     }

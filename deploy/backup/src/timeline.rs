@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use futures::StreamExt as _;
 
+use crate::manifest::id_prefix;
+use crate::repository::BadObject;
 use crate::{BackupSummary, Manifest, Repository};
 
 /// The name of a marker's manifest.
@@ -56,7 +58,7 @@ impl RestorePoint {
 pub struct Timeline {
     /// The backups, oldest first.
     pub backups: Vec<BackupSummary>,
-    /// Id and error of each backup with a manifest that cannot be read.
+    /// Id and error of each backup with a damaged manifest.
     pub unreadable: Vec<(String, String)>,
     /// All markers, by cut.
     pub(crate) markers: BTreeMap<u64, MarkerName>,
@@ -67,22 +69,23 @@ pub struct Timeline {
 impl Timeline {
     /// Reads the manifests of all backups, and lists the markers.
     pub async fn read(repository: &Repository) -> anyhow::Result<Timeline> {
-        let names: Vec<String> =
-            repository.list("backups").await?.into_iter().map(|object| object.name).collect();
-        let read =
-            |name: String| async move { (repository.read_manifest(&name).await.map(|m| m.summary()), name) };
-        let results: Vec<_> =
-            futures::stream::iter(names).map(read).buffered(repository.parallelism).collect().await;
+        let read = |id: String| async move {
+            (repository.read_manifest(&format!("backups/{id}")).await.map(|manifest| manifest.summary()), id)
+        };
+        let mut results =
+            futures::stream::iter(repository.backup_ids().await?).map(read).buffered(repository.parallelism);
         let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
-        for (result, name) in results {
+        while let Some((result, id)) = results.next().await {
             match result {
                 Ok(backup) => backups.push(backup),
-                Err(error) => {
-                    unreadable.push((name.trim_start_matches("backups/").to_owned(), format!("{error:#}")))
-                }
+                Err(error) if !error.is::<BadObject>() => return Err(error),
+                // A deletion can run at the same time.
+                Err(_) if !repository.backup_ids().await?.contains(&id) => {}
+                Err(error) => unreadable.push((id, error.to_string())),
             }
         }
         let markers = repository
+            .objects
             .list("markers")
             .await?
             .into_iter()
@@ -140,11 +143,8 @@ impl Timeline {
     /// if `collections` is empty and no other backup exists.
     ///
     /// # Errors
-    /// If there is none, or if a manifest cannot be read: the result could then be older than the caller expects.
+    /// If there is none, or if the manifest of a later backup before `time_ms` is damaged.
     pub fn at(&self, time_ms: u64, collections: &[String]) -> anyhow::Result<RestorePoint> {
-        if let Some((_, error)) = self.unreadable.first() {
-            bail!("{error}; select another backup with --backup, or delete this one");
-        }
         let has_complete = self.backups.iter().any(|backup| !backup.is_partial);
         let is_suitable = |backup: &&BackupSummary| match collections {
             _ if !backup.is_partial => true,
@@ -155,6 +155,10 @@ impl Timeline {
         let markers = self.markers.values().map(|marker| (marker.time_ms, marker.cut));
         let states = backups.chain(markers).filter(|(time, _)| *time <= time_ms);
         let found = states.filter_map(|(time, cut)| Some((time, cut, *self.bases.get(&cut)?))).max();
+        let skipped = id_prefix(found.map_or(0, |(time, ..)| time))..=id_prefix(time_ms) + "~";
+        if let Some((_, error)) = self.unreadable.iter().rfind(|(id, _)| skipped.contains(id)) {
+            bail!("{error}; select another backup with --backup, or delete this one");
+        }
         let (time_ms, mut cut, base) = found.context(
             "the repository has no suitable backup from this time or earlier; see `flotilla backup list`",
         )?;
@@ -206,6 +210,18 @@ pub(crate) mod tests {
         assert_eq!([30, 39, 99].map(at), [(30, vec![]), (35, vec![]), (30, vec![40, 50])]);
         assert_eq!(timeline.unusable_markers(&timeline.at(99, &[]).unwrap(), 99), 1);
         assert_eq!([0, 1, 2].map(|backup| timeline.continued_until(backup)), [Some(22), Some(50), None]);
+    }
+
+    #[test]
+    fn damaged_manifest_blocks_only_the_times_that_need_it() {
+        let timeline = Timeline {
+            unreadable: vec![(id_prefix(20) + "-0000", "damaged".into())],
+            ..timeline(&[10, 30], &[])
+        };
+        assert_eq!(
+            [19, 20, 29, 30, u64::MAX].map(|time| timeline.at(time, &[]).is_ok()),
+            [true, false, false, true, true]
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use flotilla_backup::{
-    BackupSummary, CreateOptions, Deleted, Repository, Retention, Timeline, collection_totals,
+    BackupSummary, CreateOptions, Deleted, DeletionMode, Repository, Retention, Timeline, collection_totals,
 };
 use flotilla_cli::output::{self, counted};
 use flotilla_cli::table::{Align, Table};
@@ -94,6 +94,8 @@ After an interruption, run it again: it reuses the data that it has sent.")]
         #[arg(required = true)]
         id: Vec<String>,
         #[command(flatten)]
+        mode: DeletionArgs,
+        #[command(flatten)]
         source: SourceArgs,
     },
     /// Deletes all backups that no --keep option selects. The newest backup always stays
@@ -105,9 +107,8 @@ After an interruption, run it again: it reuses the data that it has sent.")]
         /// Keep the markers of this time before the newest state, and the backups that they need
         #[arg(long, value_name = "TIME", default_value = "48h", value_parser = datetime::span)]
         keep_markers: Duration,
-        /// Only list the backups to delete
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        mode: DeletionArgs,
         #[command(flatten)]
         source: SourceArgs,
     },
@@ -125,6 +126,26 @@ struct KeepArgs {
     /// Keep the last backup of this many weeks with backups
     #[arg(long, value_name = "NUMBER")]
     keep_weekly: Option<usize>,
+}
+
+#[derive(Args, Debug)]
+struct DeletionArgs {
+    /// Only list the backups to delete
+    #[arg(long)]
+    dry_run: bool,
+    /// Write no lock, for a store that rejects all writes. Stop all backups first: a running one can lose its data
+    #[arg(long)]
+    no_lock: bool,
+}
+
+impl DeletionArgs {
+    fn mode(&self) -> DeletionMode {
+        match (self.dry_run, self.no_lock) {
+            (true, _) => DeletionMode::DryRun,
+            (false, true) => DeletionMode::Unlocked,
+            (false, false) => DeletionMode::Locked,
+        }
+    }
 }
 
 /// An existing repository.
@@ -181,19 +202,21 @@ impl BackupAction {
             BackupAction::List(source) => list(&source).await,
             BackupAction::Show { id, file, source } => show(&source, id, file).await,
             BackupAction::Verify { id, deep, source } => verify(&source, id, deep).await,
-            BackupAction::Delete { id, source } => {
-                print_deleted(&source, "deleted", &flotilla_backup::delete(&source.open().await?, &id).await?)
-            }
-            BackupAction::Prune { keep, keep_markers: markers, dry_run, source } => {
+            BackupAction::Delete { id, mode, source } => print_deleted(
+                &source,
+                &mode,
+                &flotilla_backup::delete(&source.open().await?, &id, mode.mode()).await?,
+            ),
+            BackupAction::Prune { keep, keep_markers: markers, mode, source } => {
                 let [last, daily, weekly] =
                     [keep.keep_last, keep.keep_daily, keep.keep_weekly].map(Option::unwrap_or_default);
                 let deleted = flotilla_backup::prune(
                     &source.open().await?,
                     Retention { last, daily, weekly, markers },
-                    dry_run,
+                    mode.mode(),
                 )
                 .await?;
-                print_deleted(&source, if dry_run { "would delete" } else { "deleted" }, &deleted)
+                print_deleted(&source, &mode, &deleted)
             }
         }
     }
@@ -337,7 +360,8 @@ fn scratch_folder() -> anyhow::Result<tempfile::TempDir> {
         .context("cannot create a folder in TMPDIR")
 }
 
-fn print_deleted(source: &SourceArgs, verb: &str, deleted: &Deleted) -> anyhow::Result<()> {
+fn print_deleted(source: &SourceArgs, mode: &DeletionArgs, deleted: &Deleted) -> anyhow::Result<()> {
+    let verb = if mode.dry_run { "would delete" } else { "deleted" };
     let mut text: String = deleted.backups.iter().map(|id| format!("{verb} {id}\n")).collect();
     text += &format!("kept {}, freed {}\n", counted(deleted.kept as u64, "backup"), size_text(deleted.bytes));
     source.print(

@@ -143,6 +143,13 @@ pub(crate) fn explain_start_error(error: anyhow::Error, listen: SocketAddr, fold
     explanation.map_or(error, anyhow::Error::msg)
 }
 
+/// Like [`explain_start_error`], for a database without a port.
+pub(crate) fn explain_folder_error(error: anyhow::Error, folder: &Path) -> anyhow::Error {
+    cause::<Fault>(&error)
+        .and_then(|fault| explain_open_error(fault, folder))
+        .map_or(error, anyhow::Error::msg)
+}
+
 fn cause<E: std::error::Error + Send + Sync + 'static>(error: &anyhow::Error) -> Option<&E> {
     error.chain().find_map(|cause| cause.downcast_ref())
 }

@@ -112,7 +112,9 @@ impl Staging {
     ) -> Result<v1::StageResponse, ApiError> {
         let mut staged = self.entry(id)?.lock_owned().await;
         if staged.spec.is_none() && !matches!(step, StagingStep::Begin(_) | StagingStep::Discard) {
-            return Err(ApiError::Aborted("the node has restarted during the restore".to_owned()));
+            return Err(ApiError::Aborted(
+                "the node has restarted, or another run has ended the restore".to_owned(),
+            ));
         }
         let staging = self.clone();
         let done = task::spawn_cpu(move || {

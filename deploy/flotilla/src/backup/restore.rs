@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::arguments::{time_text, with_progress};
 use super::{SourceArgs, scratch_folder};
+use crate::up;
 
 /// Arguments of `flotilla restore`.
 #[derive(Args, Debug)]
@@ -33,7 +34,7 @@ pub struct RestoreArgs {
     /// Restore the last backup or marker at or before this time, such as 2026-12-21T10:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
-    /// Collection; can be repeated [default: all]
+    /// Collection or alias; can be repeated [default: all]
     #[arg(long, value_name = "NAME")]
     collection: Vec<String>,
     /// Restore a single collection under this name, without its aliases
@@ -71,7 +72,9 @@ impl RestoreArgs {
             let repository = self.source.open().await?;
             let point = self.select_point(&repository).await?;
             let client = match &self.data {
-                Some(folder) => crate::open(folder).await?,
+                Some(folder) => {
+                    crate::open(folder).await.map_err(|error| up::explain_folder_error(error, folder))?
+                }
                 None => self.target.client().await?,
             };
             let restored = self

@@ -1,0 +1,136 @@
+//! Requests to an object store, with timeouts and retries.
+//!
+//! `object_store` retries most errors itself. This layer adds attempts for responses that stall or break, and timeouts that grow
+//! with the size of an object.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::path::Path;
+use object_store::{Error, ObjectStore, ObjectStoreExt as _};
+
+use crate::redaction::without_secrets;
+
+pub(crate) const ATTEMPTS: u32 = 3;
+const TIMEOUT_MIN: Duration = Duration::from_secs(5);
+/// A transfer that is slower counts as stalled.
+const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+/// Maximum size of an object, in bytes. Only the manifest of a very large backup approaches it.
+pub(crate) const OBJECT_BYTES_MAX: u64 = 1 << 30;
+
+/// An object in a listing.
+#[derive(Clone, Debug)]
+pub(crate) struct ListedObject {
+    /// Relative to the repository.
+    pub name: String,
+    pub bytes: u64,
+    /// By the clock of the store, in milliseconds since 1970.
+    pub modified_ms: i64,
+}
+
+/// The objects below a path in a store.
+#[derive(Clone, Debug)]
+pub(crate) struct StoreClient {
+    pub store: Arc<dyn ObjectStore>,
+    pub prefix: Path,
+    /// Without a final slash.
+    pub url: Arc<str>,
+    /// Time for all attempts of a small request.
+    pub retry_time: Duration,
+}
+
+fn failure(reason: String) -> Error {
+    Error::Generic { store: "store", source: reason.into() }
+}
+
+impl StoreClient {
+    fn path(&self, name: &str) -> Path {
+        self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
+    }
+
+    /// Limits the time of a step that transfers this many bytes.
+    async fn timed<T>(&self, bytes: u64, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let limit =
+            (self.retry_time / ATTEMPTS).max(TIMEOUT_MIN) + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let result = tokio::time::timeout(limit, step).await;
+        result.unwrap_or_else(|_| Err(failure(format!("no response within {} s", limit.as_secs()))))
+    }
+
+    async fn retried<T, F>(&self, action: &str, name: &str, attempt: impl Fn() -> F) -> anyhow::Result<T>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut attempts = 1;
+        let error = loop {
+            match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(Error::Generic { .. }) if attempts < ATTEMPTS => attempts += 1,
+                Err(error) => break error,
+            }
+        };
+        // The text already contains most of the causes.
+        let (text, cause) = (error.to_string(), anyhow::Chain::new(&error).last().map(ToString::to_string));
+        let cause =
+            cause.filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}")).unwrap_or_default();
+        Err(anyhow!("cannot {action} {}/{name}: {}", self.url, without_secrets(&(text + &cause))))
+    }
+
+    pub async fn put(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
+        let path = self.path(name);
+        let put = || self.timed(data.len() as u64, self.store.put(&path, data.clone().into()));
+        self.retried("write", name, put).await.map(drop)
+    }
+
+    /// Returns `None` if the object does not exist.
+    pub async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        let path = self.path(name);
+        let get = || async {
+            match self.timed(0, self.store.get(&path)).await {
+                Err(Error::NotFound { .. }) => Ok(None),
+                Err(error) => Err(error),
+                Ok(object) if object.meta.size > OBJECT_BYTES_MAX => Err(failure(format!(
+                    "the object has {} bytes, the limit is {OBJECT_BYTES_MAX}",
+                    object.meta.size
+                ))),
+                Ok(object) => self.timed(object.meta.size, object.bytes()).await.map(Some),
+            }
+        };
+        self.retried("read", name, get).await
+    }
+
+    /// Returns the objects below a folder, sorted by name.
+    pub async fn list(&self, folder: &str) -> anyhow::Result<Vec<ListedObject>> {
+        let (path, skipped) = (self.path(folder), self.prefix.parts().count());
+        let list = || async {
+            let (mut listing, mut objects) = (self.store.list(Some(&path)), Vec::new());
+            while let Some(object) = self.timed(0, listing.try_next()).await? {
+                let parts: Vec<String> =
+                    object.location.parts().skip(skipped).map(|part| part.as_ref().to_owned()).collect();
+                let modified_ms = object.last_modified.timestamp_millis();
+                objects.push(ListedObject { name: parts.join("/"), bytes: object.size, modified_ms });
+            }
+            objects.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(objects)
+        };
+        self.retried("list", folder, list).await
+    }
+
+    /// Deletes objects. Missing ones are not an error.
+    pub async fn remove(&self, names: Vec<String>) -> anyhow::Result<()> {
+        let remove = || async {
+            let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+            let mut results = self.store.delete_stream(futures::stream::iter(paths).boxed());
+            loop {
+                match self.timed(0, results.try_next()).await {
+                    Ok(None) => return Ok(()),
+                    Ok(Some(_)) | Err(Error::NotFound { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        };
+        self.retried("delete", names.first().map_or("", String::as_str), remove).await
+    }
+}
