@@ -13,7 +13,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && cp target/dist/flotilla /flotilla
 
 FROM debian:bookworm-slim AS root
-RUN apt-get update && apt-get install -y --no-install-recommends busybox-static
+RUN apt-get update && apt-get install -y --no-install-recommends busybox-static ca-certificates
 COPY --from=build /flotilla /usr/local/bin/flotilla
 COPY deploy/image-root.sh /image-root.sh
 RUN sh /image-root.sh /usr/local/bin/flotilla /rootfs

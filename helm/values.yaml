@@ -22,7 +22,7 @@ image:
   pullSecrets: []
 
 # Configuration keys of the database, as in `flotilla config show`. The chart rejects the keys that it sets itself, such as
-# server.bind, server.port and storage.data_dir.
+# server.bind, server.port, storage.data_dir and backup.*.
 config: {}
 
 # Secrets with the files that config.security names: keys and certificates. nodeSecret is mounted in the pods that store records,
@@ -44,6 +44,31 @@ security:
     dnsNames: []
     duration: 2160h
     renewBefore: 720h
+
+# Automatic backups: see docs/src/backup.md. The shard nodes, or the single pod, receive these values as FLOTILLA_BACKUP_* variables.
+# One of them writes the backups.
+backup:
+  # Repository: s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. "" disables backups.
+  to: ""
+  intervalSeconds: 3600
+  # Also store all changes every 4 s, for `flotilla restore --at`.
+  continuous: false
+  # Limit for uploads; 0: none.
+  bytesPerSecond: 0
+  # Retention: the newest backups, the last backup of some days and weeks, and the time range of `flotilla restore --at`.
+  keepLast: 24
+  keepDaily: 7
+  keepWeekly: 4
+  keepMarkerHours: 48
+  # Variables of the provider that are not secret, such as AWS_REGION, AWS_ENDPOINT_URL or AZURE_STORAGE_ACCOUNT_NAME.
+  env: {}
+  # Existing secret with variables of the provider, such as AWS_ACCESS_KEY_ID. The pods read it at their start. For workload identity,
+  # leave it empty and set serviceAccount.annotations.
+  credentialsSecret: ""
+  # Labels of the pods that write backups. Workload identity on Azure requires azure.workload.identity/use: "true".
+  podLabels: {}
+  # Existing secret with the encryption key: 64 hexadecimal digits. Keep a copy outside of the cluster, because a restore needs it.
+  keySecret: {name: "", key: key}
 
 # RUST_LOG of every process.
 log: info,openraft=error
@@ -188,6 +213,12 @@ networkPolicy:
   # Ports of the Kubernetes API server's endpoints, which the shard nodes call for shard.scaleIn.policy. To list yours:
   # kubectl get endpointslices -n default -l kubernetes.io/service-name=kubernetes
   apiServerPorts: [443, 6443, 8443, 16443]
+  # Destinations that the pods with backup.to may call (NetworkPolicyEgressRule). Default: HTTPS, and the local endpoints for workload
+  # identity of the cloud providers. For a store with another port, such as 9000, replace the list.
+  backupEgress:
+    - ports: [{port: 443, protocol: TCP}]
+    - to: [{ipBlock: {cidr: 169.254.0.0/16}}]
+      ports: [{port: 80, protocol: TCP}, {port: 988, protocol: TCP}]
 
 monitoring:
   # Objects of the Prometheus operator. Without the operator, scrape /metrics of every pod: port 15010 for routers, 15002 for all

@@ -54,6 +54,11 @@ INVALID_VALUES = [
                                                 "config.security.api_keys_file=/k"], "tokenSecret"),
     ("certificates without settings", ["security.certManager.enabled=true"], "cert_file"),
     ("an unknown kind of issuer", ["security.certManager.issuer.kind=Authority"], "kind"),
+    ("backups to a folder of a pod", ["backup.to=file:///backups"], "backup"),
+    ("credentials in the URL of a repository", ["backup.to=s3://id:secret@bucket/path"], "backup"),
+    ("continuous backups without a repository", ["backup.continuous=true"], "backup.to"),
+    ("no backup to keep", ["backup.keepLast=0"], "keepLast"),
+    ("a backup setting in config", ["config.backup.to=s3://bucket"], "backup"),
     ("a short grace period", ["shard.terminationGracePeriodSeconds=5"], "terminationGracePeriodSeconds"),
 ]
 
@@ -325,6 +330,39 @@ def check_certificates(helm):
     return "three certificates of two issuers, at the paths in the settings of each pod"
 
 
+def check_backups(helm):
+    """Checks that only the pods that write backups receive their settings, credentials, key and network access."""
+    egress = yaml.safe_load((CHART / "values.yaml").read_text())["networkPolicy"]["backupEgress"]
+
+    def writer(values, name):
+        """Returns the pod template of the set `name`, which must be the only one that the values for backups change."""
+        flags = ("-f", str(CHART / "ci" / values))
+        objects = by_name(rendered(helm, *flags))
+        plain = by_name(rendered(helm, *flags, "--set", "backup.to=", "--set", "backup.continuous=false"))
+        assert "backup" not in json.dumps(list(plain.values())).lower(), "objects contain parts for backups without backup.to"
+        changed = {key for key, one in objects.items() if one != plain.get(key)}
+        assert changed == {("StatefulSet", name), ("NetworkPolicy", name)}, changed
+        assert all(rule in objects["NetworkPolicy", name]["spec"]["egress"] for rule in egress), name
+        return objects["StatefulSet", name]["spec"]["template"]
+
+    pod = writer("backup-values.yaml", "flotilla-shard")["spec"]
+    container = pod["containers"][0]
+    env = {one["name"].removeprefix("FLOTILLA_BACKUP_"): one.get("value") for one in container["env"]}
+    expected = {"TO": "s3://acme-backups/prod", "CONTINUOUS": "true", "INTERVAL_SECONDS": "3600", "BYTES_PER_SECOND": "50000000",
+                "KEEP_LAST": "24", "KEEP_DAILY": "7", "KEEP_WEEKLY": "0", "KEEP_MARKER_HOURS": "48", "AWS_REGION": "eu-central-1"}
+    assert expected.items() <= env.items(), env
+    assert container["envFrom"] == [{"secretRef": {"name": "flotilla-s3"}}]
+    folder, file = env["KEY_FILE"].rsplit("/", 1)
+    mount = next(mount for mount in container["volumeMounts"] if mount["mountPath"] == folder)
+    secret = next(volume["secret"] for volume in pod["volumes"] if volume["name"] == mount["name"])
+    assert (secret["secretName"], secret["items"]) == ("flotilla-backup-key", [{"key": "key", "path": file}]), secret
+
+    template = writer("workload-identity-values.yaml", "flotilla-node")
+    assert template["metadata"]["labels"]["azure.workload.identity/use"] == "true"
+    assert "envFrom" not in template["spec"]["containers"][0] and "KEY_FILE" not in json.dumps(template)
+    return "settings, credentials, key and egress only for shard nodes or the single pod"
+
+
 def check_with_checkov(helm):
     """Runs checkov in a separate virtual environment, because it has many dependencies."""
     at = HOME / "checkov"
@@ -370,6 +408,7 @@ def run(report):
     report.check("chart: fewer shard nodes than the minimum", check_scale_in_policy, helm)
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
+    report.check("chart: backups", check_backups, helm)
     report.check("chart: checkov with the hardened values", check_with_checkov, helm)
 
 

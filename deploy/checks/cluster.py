@@ -102,7 +102,7 @@ class Cluster:
         return (self.folder / f"{name}.log").read_text()
 
     def shard(self, i):
-        """Starts a shard node like its pod, with start.sh and the chart's flags."""
+        """Starts a shard node like its pod, with start.sh and the chart's flags. It writes continuous backups to a folder."""
         name = f"{RELEASE}-shard-{i}"
         data, peers = self.ports.setdefault(name, (free_port(), free_port()))
         start = self.folder / f"{name}.start"
@@ -111,7 +111,8 @@ class Cluster:
         (start / "seeds").write_text("".join(f"127.0.0.1:{port}\n" for port in others))
         self.start(name, "/bin/sh", str(CHART / "files/start.sh"), f"--data={self.folder / name}", f"--port={data}",
                    f"--peer-port={peers}", "--bind=127.0.0.1", "--insecure-bind", "--advertise=127.0.0.1", "--zone=", "--weight=1",
-                   POD_NAME=name, SHARD_ID=name, START_DIR=str(start))
+                   POD_NAME=name, SHARD_ID=name, START_DIR=str(start),
+                   FLOTILLA_BACKUP_TO=f"file://{self.folder / 'backups'}", FLOTILLA_BACKUP_CONTINUOUS="true")
         return name
 
     def begin(self):

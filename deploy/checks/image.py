@@ -85,6 +85,9 @@ def check_root_file_system(product):
         assert code == 1 and "Connection refused" in said, f"localhost is not resolved: {said}"
         code, said = run("/usr/local/bin/flotilla", "collections", "list", "--to", "http://nobody.invalid:1")
         assert code == 1 and "Connection refused" not in said, f"an unknown host is resolved: {said}"
+        inside |= {"AWS_ENDPOINT_URL": "https://localhost:1", "AWS_SKIP_SIGNATURE": "true"}
+        code, said = run("/usr/local/bin/flotilla", "backup", "list", "--from", "s3://bucket", "--timeout", "1s")
+        assert code == 1 and "Connection refused" in said, f"the client for object stores does not start: {said}"
         code, said = run("/bin/sh", "-c", "echo x > /etc/passwd")
         assert code != 0, "the user can write to the image"
         code, said = run("/bin/sh", "-c", "echo x > /var/lib/flotilla/x")

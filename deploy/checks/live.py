@@ -178,7 +178,7 @@ def check_rules(server):
     all_rules = server.rules()
     raise_findings(f"{rule['name']}: {rule.get('lastError')}" for rule in all_rules if rule["health"] != "ok")
     fixed = {"FlotillaReplicaDiverged", "FlotillaLogLaneFailed", "FlotillaLogLaneFull", "FlotillaReplicaQuarantined",
-             "FlotillaDiskFull", "FlotillaMetricsMissing"}
+             "FlotillaDiskFull", "FlotillaMetricsMissing", "FlotillaBackupOld"}
     raise_findings(f"{rule['name']} is {rule['state']} on a healthy cluster" for rule in all_rules
          if rule["name"] in fixed and rule["state"] != "inactive")
     return f"{len(all_rules)} rules evaluated without an error"
@@ -283,6 +283,7 @@ def run(report):
                     cluster.search(8)
                     disturb(cluster)
                     cluster.search(8)
+                    within(30, "a node leads the backups", lambda: server.ask("flotilla_backup_age_seconds"))
                     return "4000 records, searches, two nodes paused temporarily"
 
                 report.check("live: the cluster is used and disturbed", used)

@@ -76,7 +76,7 @@ def check_setting_names():
     keys = set(re.findall(r"^\| `([a-z_0-9.]+)` \|", rules.SETTINGS, re.M))
     found, count = [], 0
     for path in pages():
-        for name in re.findall(r"`((?:config|shard|replica|router|node|networkPolicy|monitoring|index)\.[A-Za-z_.]+)`", path.read_text()):
+        for name in re.findall(r"`((?:backup|config|shard|replica|router|node|networkPolicy|monitoring|index)\.[A-Za-z_.]+)`", path.read_text()):
             count += 1
             at = values
             for step in name.split("."):
@@ -89,13 +89,16 @@ def check_setting_names():
 
 def check_schema_keys():
     """Checks that the chart's schema contains the same settings and limits as the configuration reference."""
-    schema = yaml.safe_load((CHART / "values.schema.json").read_text())["$defs"]["config"]
+    schema = yaml.safe_load((CHART / "values.schema.json").read_text())
     section = rules.SETTINGS.split("## Keys")[1].split("\n## ")[0].replace("\\|", "¦")
     # The chart itself sets the addresses, the roles and the seeds of the members.
     own = {"server.bind", "server.port", "storage.data_dir"}
     own |= {f"replication.{name}" for name in ("enabled", "role", "bind_address", "master_address")}
     own |= {f"cluster.{name}" for name in ("enabled", "mode", "shards", "shard_id", "router_address")}
-    there = {}
+    own.add("backup.key_file")
+    # Backups have their own values, in camel case.
+    there = {"backup." + re.sub("[A-Z]", r"_\g<0>", name).lower(): one for name, one in schema["properties"]["backup"]["properties"].items()
+             if name not in ("env", "credentialsSecret", "podLabels", "keySecret")}
 
     def walk(at, path):
         for name, one in at["properties"].items():
@@ -104,7 +107,7 @@ def check_schema_keys():
             else:
                 there[".".join([*path, name])] = one
 
-    walk(schema, [])
+    walk(schema["$defs"]["config"], [])
     known = {name: legal.replace("¦", "|") for name, _, legal in re.findall(r"^\| `([a-z_0-9.]+)` \| ([^|]*) \| ([^|]*) \|", section, re.M)
              if name not in own}
     found = [f"{name} is not in the schema" for name in known.keys() - there.keys()] + [f"{name} is not a setting" for name in there.keys() - known.keys()]

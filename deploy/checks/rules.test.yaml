@@ -35,6 +35,9 @@ tests:
       - {series: 'kube_statefulset_replicas{namespace="prod",statefulset="flotilla-shard"}', values: "3x90"}
       - {series: 'kube_statefulset_status_replicas_ready{namespace="prod",statefulset="flotilla-shard"}', values: "3x90"}
       - {series: 'flotilla_desired_shard_nodes{namespace="prod",release="flotilla",pod="flotilla-shard-1",reason="unchanged"}', values: "3x90"}
+      - {series: 'flotilla_backup_interval_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "3600x90"}
+      - {series: 'flotilla_backup_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "0+60x64 300+60x25"}
+      - {series: 'flotilla_backup_marker_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "3x90"}
       # The rules ignore other releases in the namespace, and releases with the same name in other namespaces.
       - {series: 'up{namespace="prod",release="other",component="shard",pod="other-shard-0"}', values: "0x90"}
       - {series: 'flotilla_replica_quarantined{namespace="test",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "1x90"}
@@ -184,6 +187,32 @@ tests:
     promql_expr_test:
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaSecurityFileDamaged",alertstate="firing"})', eval_time: 10m, exp_samples: [{labels: '{pod="flotilla-router-a"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaAuditLost",alertstate="firing"})', eval_time: 10m, exp_samples: [{labels: '{pod="flotilla-router-b"}', value: 1}]}
+
+  - name: backups fail, and the leader changes after 70 minutes
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_backup_interval_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-0"}', values: "3600x69 stale"}
+      - {series: 'flotilla_backup_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-0"}', values: "3600+60x69 stale"}
+      - {series: 'flotilla_backup_marker_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-0"}', values: "3+60x69 stale"}
+      - {series: 'flotilla_backup_failures_total{namespace="prod",release="flotilla",pod="flotilla-shard-0"}', values: "0+6x69 414x20"}
+      - {series: 'flotilla_backup_interval_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "_x70 3600x20"}
+      - {series: 'flotilla_backup_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "_x70 7800+60x20"}
+      - {series: 'flotilla_backup_marker_age_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "_x70 4203+60x20"}
+      - {series: 'flotilla_backup_failures_total{namespace="prod",release="flotilla",pod="flotilla-shard-1"}', values: "0x69 6+6x20"}
+    promql_expr_test:
+      - {expr: 'count by (release) (ALERTS{alertname="FlotillaBackupMarkerOld",alertstate="firing"})', eval_time: 12m, exp_samples: [{labels: '{release="flotilla"}', value: 1}]}
+      - {expr: 'count by (release) (ALERTS{alertname="FlotillaBackupFailing",alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{release="flotilla"}', value: 1}]}
+      - {expr: 'count by (release) (ALERTS{alertname="FlotillaBackupOld",alertstate="firing"})', eval_time: 70m, exp_samples: []}
+      - {expr: 'count by (release) (ALERTS{alertname="FlotillaBackupOld",alertstate="firing"})', eval_time: 77m, exp_samples: [{labels: '{release="flotilla"}', value: 1}]}
+      - {expr: 'count by (release) (ALERTS{alertname="FlotillaBackupFailing",alertstate="firing"})', eval_time: 85m, exp_samples: [{labels: '{release="flotilla"}', value: 1}]}
+
+  - name: a single backup fails
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_backup_failures_total{namespace="prod",release="flotilla",pod="flotilla-shard-0"}', values: "0x5 1x35"}
+    promql_expr_test:
+      - {expr: 'count by (release) (ALERTS{alertname="FlotillaBackupFailing",alertstate="firing"})', eval_time: 14m, exp_samples: []}
+      - {expr: 'count by (release) (ALERTS{alertname="FlotillaBackupFailing",alertstate="firing"})', eval_time: 22m, exp_samples: []}
 
   - name: the log and the index
     interval: 1m

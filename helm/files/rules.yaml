@@ -225,6 +225,34 @@ groups:
           summary: Writes wait for the index
           description: "{{ $value }} vectors of partition {{ $labels.partition }} wait for their index, so its writes are delayed."
 
+  # Only the leader of the meta group exports the gauges. The expressions drop the label pod, so that an alert survives a new leader.
+  - name: flotilla.backups
+    rules:
+      - alert: FlotillaBackupOld
+        expr: |
+          max by (namespace, release) (flotilla_backup_age_seconds{$own})
+          > 2 * max by (namespace, release) (flotilla_backup_interval_seconds{$own})
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: The newest backup is too old
+          description: "The newest backup is {{ $value | humanizeDuration }} old, more than twice the interval."
+      # A single failure, for example during a restart, leaves the window before the alert fires.
+      - alert: FlotillaBackupFailing
+        expr: sum by (namespace, release) (increase(flotilla_backup_failures_total{$own}[10m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Automatic backups fail
+          description: "{{ $value | humanize }} attempts to write or delete backups failed in the last 10 minutes."
+      - alert: FlotillaBackupMarkerOld
+        expr: max by (namespace, release) (flotilla_backup_marker_age_seconds{$own}) > 60
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Continuous backups are behind
+          description: "The newest state that can be restored is {{ $value | humanizeDuration }} old."
+
   - name: flotilla.resources
     rules:
       - alert: FlotillaCpuHigh

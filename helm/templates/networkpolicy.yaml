@@ -15,6 +15,9 @@ spec:
     - from: {{- toYaml (concat $clients .Values.networkPolicy.monitoring) | nindent 8 }}
       ports: [{port: api, protocol: TCP}]
   egress: {{- include "flotilla.egress" . | nindent 4 }}
+    {{- if ne .Values.tier "cluster" }}
+    {{- include "flotilla.backupEgress" . | nindent 4 }}
+    {{- end }}
 {{- if eq .Values.tier "cluster" }}
 {{- range $set := ternary (list "shard" "replica") (list "shard") .Values.replica.enabled }}
 ---
@@ -39,6 +42,9 @@ spec:
     - from: {{- include "flotilla.members" $ | nindent 8 }}
       ports: [{port: data, protocol: TCP}, {port: peers, protocol: TCP}]
   egress: {{- include "flotilla.egress" $ | nindent 4 }}
+    {{- if eq $set "shard" }}
+    {{- include "flotilla.backupEgress" $ | nindent 4 }}
+    {{- end }}
     {{- if and (eq $set "shard") $.Values.shard.scaleIn.policy }}
     # The API server, for the policy in scale-in.yaml.
     - ports:
@@ -63,5 +69,12 @@ spec:
 {{- if eq .Values.tier "cluster" }}
 - to: {{- include "flotilla.members" . | nindent 4 }}
   ports: [{port: 15002, protocol: TCP}, {port: 15003, protocol: TCP}]
+{{- end }}
+{{- end -}}
+
+{{- define "flotilla.backupEgress" -}}
+{{- if and .Values.backup.to .Values.networkPolicy.backupEgress -}}
+# The object store of the backups.
+{{ toYaml .Values.networkPolicy.backupEgress }}
 {{- end }}
 {{- end -}}

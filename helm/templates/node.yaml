@@ -16,6 +16,7 @@ spec:
   template:
     metadata:
       labels: {{- include "flotilla.podLabels" $at | nindent 8 }}
+        {{- include "flotilla.backupLabels" .Values.backup | nindent 8 }}
       annotations:
         checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}
         {{- with .Values.node.podAnnotations }}
@@ -35,6 +36,8 @@ spec:
             - {{ printf "--bind=%s" .Values.bind | quote }}
             {{- include "flotilla.insecure" $at | nindent 12 }}
           env: {{- include "flotilla.env" $at | nindent 12 }}
+            {{- include "flotilla.backupEnv" .Values.backup | nindent 12 }}
+          {{- include "flotilla.backupCredentials" .Values.backup | nindent 10 }}
           ports:
             - {name: api, containerPort: 15002}
           {{- include "flotilla.probes" $at | nindent 10 }}
@@ -43,9 +46,11 @@ spec:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
+            {{- include "flotilla.backupKeyMount" .Values.backup | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "flotilla.fullname" . }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
+        {{- include "flotilla.backupKeyVolume" .Values.backup | nindent 8 }}
   {{- include "flotilla.claims" $at | nindent 2 }}
 {{- end }}

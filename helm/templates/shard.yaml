@@ -46,6 +46,7 @@ spec:
   template:
     metadata:
       labels: {{- include "flotilla.podLabels" $at | nindent 8 }}
+        {{- include "flotilla.backupLabels" .Values.backup | nindent 8 }}
       annotations:
         checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}
         {{- with .Values.shard.podAnnotations }}
@@ -77,6 +78,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: START_DIR, value: /etc/flotilla-start}
             {{- include "flotilla.env" $at | nindent 12 }}
+            {{- include "flotilla.backupEnv" .Values.backup | nindent 12 }}
+          {{- include "flotilla.backupCredentials" .Values.backup | nindent 10 }}
           ports:
             - {name: data, containerPort: 15002}
             - {name: peers, containerPort: 15003}
@@ -86,6 +89,7 @@ spec:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
+            {{- include "flotilla.backupKeyMount" .Values.backup | nindent 12 }}
             - {name: start, mountPath: /etc/flotilla-start, readOnly: true}
             {{- if .Values.shard.scaleIn.policy }}
             - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
@@ -94,6 +98,7 @@ spec:
         - name: config
           configMap: {name: {{ $full }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
+        {{- include "flotilla.backupKeyVolume" .Values.backup | nindent 8 }}
         - name: start
           configMap: {name: {{ $full }}-start}
         {{- if .Values.shard.scaleIn.policy }}

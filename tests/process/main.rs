@@ -14,6 +14,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod access;
+mod backup_docs;
 mod backups;
 mod bootstrap;
 mod client_commands;

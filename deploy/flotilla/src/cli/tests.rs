@@ -37,6 +37,8 @@ fn parse(line: &str) {
     for word in &mut words {
         if word.starts_with("$(") {
             *word = "1".to_owned();
+        } else if word.as_str() == r#""$before""# {
+            *word = "2026-12-21T10:00:00Z".to_owned();
         }
     }
     let mut words = words.into_iter().skip_while(|word| word != "flotilla").peekable();

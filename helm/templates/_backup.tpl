@@ -1,0 +1,47 @@
+{{/* Parts of the pods that write backups: the shard nodes, or the single pod. Parameter of each: .Values.backup. All are empty without
+     backup.to. */}}
+
+{{- define "flotilla.backupLabels" -}}
+{{- if and .to .podLabels }}
+{{- toYaml .podLabels }}
+{{- end }}
+{{- end -}}
+
+{{/* Continues the list `env` of a container. */}}
+{{- define "flotilla.backupEnv" -}}
+{{- if .to }}
+- {name: FLOTILLA_BACKUP_TO, value: {{ quote .to }}}
+- {name: FLOTILLA_BACKUP_CONTINUOUS, value: {{ .continuous | default false | quote }}}
+{{- range $name, $number := pick . "intervalSeconds" "bytesPerSecond" "keepLast" "keepDaily" "keepWeekly" "keepMarkerHours" }}
+- {name: FLOTILLA_BACKUP_{{ snakecase $name | upper }}, value: {{ int64 $number | quote }}}
+{{- end }}
+{{- if .keySecret.name }}
+- {name: FLOTILLA_BACKUP_KEY_FILE, value: /etc/flotilla-backup/key}
+{{- end }}
+{{- range $name, $value := .env }}
+- {name: {{ quote $name }}, value: {{ quote $value }}}
+{{- end }}
+{{- else if .continuous }}
+{{- fail "backup.continuous: requires backup.to" }}
+{{- end }}
+{{- end -}}
+
+{{- define "flotilla.backupCredentials" -}}
+{{- if and .to .credentialsSecret -}}
+envFrom:
+  - secretRef: {name: {{ .credentialsSecret }}}
+{{- end }}
+{{- end -}}
+
+{{- define "flotilla.backupKeyMount" -}}
+{{- if and .to .keySecret.name -}}
+- {name: backup-key, mountPath: /etc/flotilla-backup, readOnly: true}
+{{- end }}
+{{- end -}}
+
+{{- define "flotilla.backupKeyVolume" -}}
+{{- if and .to .keySecret.name -}}
+- name: backup-key
+  secret: {secretName: {{ .keySecret.name }}, defaultMode: 0440, items: [{key: {{ quote .keySecret.key }}, path: key}]}
+{{- end }}
+{{- end -}}
