@@ -87,11 +87,13 @@ fn parse_sample(line: &str) -> Option<(String, f64)> {
 /// The reference of all metrics. The meaning and the type of a metric come from the server.
 const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src/metrics.md");
 
-/// Returns the metrics without labels that the reference contains.
+/// Returns the metrics without labels that the reference contains, except those that require `backup.to`.
 fn documented_metrics() -> BTreeSet<String> {
     let text = std::fs::read_to_string(REFERENCE).unwrap();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `flotilla_")?.split_once('`'));
-    rows.filter(|(name, _)| !name.contains('{')).map(|(name, _)| format!("flotilla_{name}")).collect()
+    rows.filter(|(name, _)| !name.contains('{') && !name.starts_with("backup_"))
+        .map(|(name, _)| format!("flotilla_{name}"))
+        .collect()
 }
 
 /// Compares the types and meanings in the reference with a metrics page. `UPDATE_GENERATED=1` updates the reference.

@@ -213,18 +213,21 @@ pub struct ScheduleMetrics {
 impl ScheduleMetrics {
     /// Creates the collector for this schedule.
     pub fn new(schedule: &Schedule) -> prometheus::Result<ScheduleMetrics> {
-        let gauge = |name: &str, help: &str| Gauge::new(format!("flotilla_backup_{name}"), help);
+        let gauge = |name: &str, help: &str| Gauge::new(format!("flotilla_{name}"), help);
         let gauges = [
-            gauge("interval_seconds", "Configured time between two backups")?,
+            gauge("backup_interval_seconds", "Configured time between two backups")?,
             gauge(
-                "age_seconds",
+                "backup_age_seconds",
                 "Age of the newest backup of all collections; without one, time since the node leads",
             )?,
-            gauge("size_bytes", "Size of the newest backup, including the data that it shares with others")?,
-            gauge("sent_bytes", "Size of the data that the newest backup added to the repository")?,
-            gauge("duration_seconds", "Time that the newest backup took")?,
             gauge(
-                "marker_age_seconds",
+                "backup_size_bytes",
+                "Size of the newest backup, including the data that it shares with others",
+            )?,
+            gauge("backup_sent_bytes", "Size of the data that the newest backup added to the repository")?,
+            gauge("backup_duration_seconds", "Time that the newest backup took")?,
+            gauge(
+                "backup_marker_age_seconds",
                 "Age of the newest state that can be restored, with continuous backups",
             )?,
         ];
