@@ -66,12 +66,15 @@ pub(crate) async fn cut(
     deadline: Deadline,
 ) -> Result<v1::ConsistentCut, Status> {
     let server_files = if request.with_server_files { router.server_files.read()? } else { BTreeMap::new() };
+    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.node(request).await };
+    let cluster =
+        router.fanout.meta(deadline, ResendPolicy::Always, shard::NodeRequest {}, send).await?.cluster;
     for pause_ms in PAUSES_MS {
         let views = current_views(router, &request.collections, deadline).await?;
         let id = router.random.next_u64().max(1);
         let attempt = try_cut(router, id, &views, pause_ms, deadline).await;
         if let Ok(Some(cut)) = attempt {
-            return Ok(v1::ConsistentCut { server_files, ..cut });
+            return Ok(v1::ConsistentCut { server_files, cluster, ..cut });
         }
         release(router, id, &views).await;
         if let Err(CallError::Failed(status)) = attempt {
@@ -145,7 +148,7 @@ async fn try_cut(
         v1::CutCollection { id: view.id.to_string(), schema: Some(schema), partitions }
     };
     let (collections, version) = (views.iter().map(describe).collect(), env!("CARGO_PKG_VERSION").to_owned());
-    Ok(Some(v1::ConsistentCut { id: cut, time_ms, collections, server_files: BTreeMap::new(), version }))
+    Ok(Some(v1::ConsistentCut { id: cut, time_ms, collections, version, ..Default::default() }))
 }
 
 fn now_ms() -> u64 {

@@ -289,7 +289,10 @@ async fn markers_restore_points_in_time() {
     assert_eq!(repository.objects("backups").len(), 1, "the markers need no further backup");
     assert!(repository.run("", "backup verify")["markers"].as_u64() >= Some(2));
 
-    let (target, client) = start(dir.path(), "target", "").await;
+    // A replacement with the same configuration must not add its empty state to the repository.
+    let (target, client) = start(dir.path(), "target", &settings).await;
+    let is_rejected = async || target.log().contains("contains the backups of another cluster").then_some(());
+    eventually("the schedule rejects the repository", TIMEOUT, is_rejected).await.unwrap();
     assert_eq!(
         repository.run(&target.url(), &format!("restore --at {first_time} --as before"))["time"],
         first_time

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -61,8 +61,11 @@ pub(crate) fn open(
             if may_create {
                 std::fs::create_dir_all(path).with_context(|| format!("cannot create the folder {path}"))?;
             }
-            let folder = LocalFileSystem::new_with_prefix(path)
-                .with_context(|| format!("{url} contains no backups"))?;
+            ensure!(
+                std::path::Path::new(path).is_dir(),
+                "{url} contains no backups: the folder does not exist"
+            );
+            let folder = LocalFileSystem::new_with_prefix(path)?;
             return Ok((Arc::new(folder.with_fsync(true)), Path::default()));
         }
         Location::Bucket { scheme, bucket, prefix } => (scheme, bucket, prefix),
@@ -78,6 +81,11 @@ pub(crate) fn open(
         let name = name.to_string_lossy();
         if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
             check_variable(&name, &value.to_string_lossy())?;
+            let is_plain = name.starts_with("AWS_ENDPOINT") && value.to_string_lossy().starts_with("http://");
+            ensure!(
+                !is_plain || std::env::var_os("AWS_ALLOW_HTTP").is_some(),
+                "{name}: http:// requires AWS_ALLOW_HTTP=true"
+            );
         }
     }
     // `StoreClient` has the timeouts. These retries end earlier, so that errors contain the response of the store.

@@ -46,6 +46,8 @@ pub struct BackupSummary {
     pub cut: u64,
     /// Time of the cut, in milliseconds since 1970.
     pub time_ms: u64,
+    /// Id of the cluster.
+    pub cluster: String,
     /// Names of the collections.
     pub collections: Vec<String>,
     /// See [`Manifest::is_partial`].
@@ -127,6 +129,7 @@ impl Manifest {
         BackupSummary {
             id: format!("{}-{:04x}", id_prefix(self.cut.time_ms), self.cut.id as u16),
             cut: self.cut.id,
+            cluster: self.cut.cluster.clone(),
             time_ms: self.cut.time_ms,
             collections: self
                 .cut

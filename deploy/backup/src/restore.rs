@@ -111,6 +111,7 @@ fn select<'a>(
     options: &RestoreOptions,
 ) -> anyhow::Result<Vec<&'a v1::CutCollection>> {
     let all = &manifest.cut.collections;
+    ensure!(!all.is_empty(), "the backup has no collections at this time; see `flotilla backup list`");
     let has_name = |collection: &v1::CutCollection, name: &String| {
         name_of(collection) == name || collection.schema.iter().any(|schema| schema.aliases.contains(name))
     };

@@ -17,6 +17,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, IntCounter};
 
+use crate::connection::HeldCut;
 use crate::{
     BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, MarkerChain, Repository,
     RepositoryOptions, Retention, Timeline, TransferProgress, create, prune,
@@ -101,6 +102,9 @@ impl Schedule {
             state.backup = last.clone();
             state.marker_ms = timeline.at(u64::MAX, &[]).map_or(0, |point| point.time_ms);
         });
+        if let Some(newest) = last.as_ref().or(timeline.backups.last()) {
+            check_cluster(server, &repository, newest).await?;
+        }
         loop {
             if self.is_continuous {
                 self.write_chain(server, &repository, metrics).await?;
@@ -189,6 +193,23 @@ impl Schedule {
             }
         }
     }
+}
+
+/// Fails if the backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest state,
+/// and its retention would delete the backups that it needs.
+async fn check_cluster(
+    server: &Connection,
+    repository: &Repository,
+    backup: &BackupSummary,
+) -> anyhow::Result<()> {
+    let cut = HeldCut::take(server, Default::default()).await?;
+    anyhow::ensure!(
+        cut.cut.cluster == backup.cluster,
+        "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue with \
+         this cluster; or set another backup.to",
+        repository.url()
+    );
+    Ok(())
 }
 
 #[derive(Clone, Debug, Default)]

@@ -180,7 +180,7 @@ impl BackupAction {
         match self {
             BackupAction::Create { to, collection, resend, server, repository: args } => {
                 flotilla_backup::check_location(&to)
-                    .context("--to is the repository, and --server the server")?;
+                    .context("--to (the repository; the server is --server)")?;
                 let (server, repository) =
                     (server.connect(args.timeout).await?, args.open("--to", &to, true).await?);
                 let options = CreateOptions { collections: collection, sends_all: resend };
@@ -345,7 +345,7 @@ async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyho
     source.print(&text, &json!({ "id": id, "objects": verified.objects, "markers": verified.markers, "problems": verified.problems }))?;
     ensure!(
         verified.problems.is_empty(),
-        "backup {id} is damaged or cannot be read; `flotilla backup create --resend` replaces damaged objects"
+        "backup {id} is damaged or cannot be read; `flotilla backup create --resend` replaces the objects that the server still has"
     );
     Ok(())
 }
@@ -363,7 +363,10 @@ fn scratch_folder() -> anyhow::Result<tempfile::TempDir> {
 fn print_deleted(source: &SourceArgs, mode: &DeletionArgs, deleted: &Deleted) -> anyhow::Result<()> {
     let verb = if mode.dry_run { "would delete" } else { "deleted" };
     let mut text: String = deleted.backups.iter().map(|id| format!("{verb} {id}\n")).collect();
-    text += &format!("kept {}, freed {}\n", counted(deleted.kept as u64, "backup"), size_text(deleted.bytes));
+    text += &format!("kept {}", counted(deleted.kept as u64, "backup"));
+    if !mode.dry_run {
+        text += &format!(", freed {}", size_text(deleted.bytes));
+    }
     source.print(
         &text,
         &json!({ "deleted": deleted.backups, "kept": deleted.kept, "freed_bytes": deleted.bytes }),

@@ -129,21 +129,36 @@ impl Registry {
         &self.staging
     }
 
-    /// Moves the staged data of a restored partition to the folder of its replica, if this node is about to create the group. After
-    /// an error, quarantines the replica and returns false, because it would otherwise be empty.
-    fn adopt_restored(&self, collection: &CollectionPlacement, id: PartitionId, folder: &Path) -> bool {
+    /// Returns the staged data of a restored partition, if this node must create its group from it.
+    fn staged_data(
+        &self,
+        collection: &CollectionPlacement,
+        id: PartitionId,
+    ) -> Result<Option<StagedId>, Fault> {
         let ordinal =
             collection.partitions.iter().position(|partition| partition.id == id).unwrap_or_default();
-        let staged = StagedId { collection: collection.id, ordinal: ordinal as u32 };
-        let is_new = self.start_mode(collection, id) == GroupStart::Create(vec![self.node])
-            && !self.lanes.has_group(id.0);
-        match is_new.then(|| self.staging.adopt(staged, folder)) {
-            Some(Err(fault)) => {
-                self.replicas.write().insert(id, ReplicaEntry::of(id, Err(fault)));
-                false
-            }
-            Some(Ok(())) | None => true,
-        }
+        let (staged, folder) =
+            (StagedId { collection: collection.id, ordinal: ordinal as u32 }, self.folder_of(id));
+        let is_needed = self.start_mode(collection, id) == GroupStart::Create(vec![self.node])
+            && self.staging.is_ready(staged)?
+            && !fs::exists(&folder).map_err(|error| Fault::io(&folder, &error))?;
+        Ok(is_needed.then_some(staged))
+    }
+
+    /// Moves the staged data of a partition, if there is any, to the folder of its replica.
+    async fn adopt(
+        &self,
+        collection: &CollectionPlacement,
+        id: PartitionId,
+        folder: &Path,
+    ) -> Result<(), Fault> {
+        let Some(staged) = self.staged_data(collection, id)? else { return Ok(()) };
+        // A damaged lane rejects all groups that it may have lost. This group is new, and has no other replica to rebuild from.
+        self.lanes
+            .remove_group(id.0)
+            .await
+            .map_err(|error| Fault::io(folder, &std::io::Error::other(error)))?;
+        self.staging.adopt(staged, folder)
     }
 
     /// Returns the rate limit for copies to other nodes.
@@ -242,7 +257,9 @@ impl Registry {
                     self.finish_removal(id).await;
                 }
                 let folder = self.folders.assign(id, collection.tenancy.as_ref());
-                if is_fresh && !self.adopt_restored(collection, id, &folder) {
+                if is_fresh && let Err(fault) = self.adopt(collection, id, &folder).await {
+                    // Otherwise the replica would start without its records.
+                    self.replicas.write().insert(id, ReplicaEntry::of(id, Err(fault)));
                     return;
                 }
                 // A stale map may contain a replica that has moved to another node since.

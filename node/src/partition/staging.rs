@@ -87,16 +87,13 @@ impl Staging {
     }
 
     /// Whether the partition is finished, and no replica has received it yet.
-    pub fn is_ready(&self, id: StagedId) -> bool {
-        fs::exists(&self.ready_folder(id)).unwrap_or(true)
+    pub fn is_ready(&self, id: StagedId) -> Result<bool, Fault> {
+        fs::exists(&self.ready_folder(id)).map_err(|error| Fault::io(&self.dir, &error))
     }
 
-    /// Renames the finished partition, if there is one, to the folder of its replica.
+    /// Renames a finished partition to the folder of its replica.
     pub fn adopt(&self, id: StagedId, folder: &Path) -> Result<(), Fault> {
         let io = |error: std::io::Error| Fault::io(folder, &error);
-        if !self.is_ready(id) || fs::exists(folder).map_err(io)? {
-            return Ok(());
-        }
         let parent = folder.parent().unwrap_or(folder);
         fs::make_dir(parent).map_err(io)?;
         fs::rename(&self.ready_folder(id), folder).map_err(io)?;
@@ -163,7 +160,7 @@ impl Staging {
         let mut response = v1::StageResponse::default();
         match step {
             StagingStep::Begin(spec) => {
-                if staged.folder.is_none() && !self.is_ready(id) {
+                if staged.folder.is_none() && !self.is_ready(id)? {
                     fs::make_dir(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
                     staged.folder = Some(StagedFolder::open(&dir, spec.clone(), self.options)?);
                 }
@@ -194,9 +191,13 @@ impl Staging {
                     renamed.map_err(|error| Fault::io(&ready, &error))?;
                 }
                 // Another attempt can have committed the collection. Opening a store would create the folder again.
-                let spec = staged.spec.clone().filter(|_| self.is_ready(id)).ok_or(Fault::Cancelled)?;
+                let spec =
+                    self.is_ready(id)?.then(|| staged.spec.clone()).flatten().ok_or(Fault::Cancelled)?;
                 // Reads the durable files, so that the digest covers exactly the data that the replica opens.
-                let view = Store::open(&ready, spec, self.options)?.0.view();
+                let (store, _) = Store::open(&ready, spec, self.options)?;
+                // All other replicas will be copies of these files.
+                store.verify()?;
+                let view = store.view();
                 let digests = ContentDigest::of(&view)?.to_wire();
                 response.content =
                     Some(v1::PartitionContent { blobs: Vec::new(), records: view.live(), digests });
@@ -205,7 +206,7 @@ impl Staging {
                 (staged.spec, staged.folder) = (None, None);
                 Store::destroy(&dir)?;
                 // A partial deletion must not look finished.
-                if self.is_ready(id) {
+                if self.is_ready(id)? {
                     fs::rename(&ready, &dir).map_err(|error| Fault::io(&ready, &error))?;
                     Store::destroy(&dir)?;
                 }

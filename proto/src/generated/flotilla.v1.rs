@@ -6452,6 +6452,9 @@ pub struct ConsistentCut {
     /// version of Flotilla
     #[prost(string, tag = "5")]
     pub version: ::prost::alloc::string::String,
+    /// id of the cluster, or of the data folder of a single server
+    #[prost(string, tag = "6")]
+    pub cluster: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CutCollection {

@@ -131,8 +131,8 @@ const ENDPOINTS: &[Endpoint] = &[
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("* /collections/{name}/shards*", "Shard keys are"),
     ("* /collections/{name}/cluster", "Moves of shards through this API are"),
-    ("* /collections/{name}/snapshots*", "Snapshots are"),
-    ("* /snapshots*", "Snapshots are"),
+    ("* /collections/{name}/snapshots*", "Snapshots are replaced by `flotilla backup`, and are"),
+    ("* /snapshots*", "Snapshots are replaced by `flotilla backup`, and are"),
     ("* /cluster*", "Changes of the cluster through this API are"),
     ("* /telemetry", "Telemetry in Qdrant's format is"),
     ("* /collections/{name}/optimizations", "Reports of optimizations are"),

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
+use flotilla_client::ErrorKind;
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1::{self, blob::Kind, stage_request::Step};
@@ -154,17 +155,26 @@ impl<'a> StagedCollection<'a> {
     pub async fn commit(mut self) -> anyhow::Result<Vec<String>> {
         self.flush().await?;
         let RestoreTarget { id, schema, nodes, expected, .. } = self.target;
-        let finished = self.step_all(Step::Finish(true)).await?;
-        let found = totals(Some(schema), finished.iter().flat_map(|response| &response.content))?;
-        if found != *expected {
-            self.step_all(Step::Discard(true)).await?;
-            bail!(
-                "the nodes received {} records with the digest {}, but the backup has {} with {}; the collection was not created",
+        let check = async {
+            let finished = self.step_all(Step::Finish(true)).await?;
+            let found = totals(Some(schema), finished.iter().flat_map(|response| &response.content))?;
+            ensure!(
+                found == *expected,
+                "the nodes received {} records with the digest {}, but the backup has {} with {}",
                 found.0,
                 found.1,
                 expected.0,
                 expected.1
             );
+            Ok(())
+        };
+        if let Err(error) = check.await {
+            let kind = error.downcast_ref::<flotilla_client::Error>().map(flotilla_client::Error::kind);
+            if kind.is_none_or(|kind| *kind == ErrorKind::FixRequest) {
+                // The staged data is wrong, so the next attempt must not continue with it.
+                self.step_all(Step::Discard(true)).await?;
+            }
+            return Err(error);
         }
         let request = v1::CommitRestoreRequest {
             collection_id: id.to_string(),

@@ -17,6 +17,9 @@ use super::arguments::{time_text, with_progress};
 use super::{SourceArgs, scratch_folder};
 use crate::up;
 
+/// Distance between `--at` and the restored state from which the command warns.
+const GAP_SECONDS_MIN: u64 = 60;
+
 /// Arguments of `flotilla restore`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
@@ -101,6 +104,11 @@ impl RestoreArgs {
             time_text(point.time_ms),
             point.backup
         );
+        if let Some(seconds @ GAP_SECONDS_MIN..) = self.at.map(|at| (at - point.time_ms) / 1_000) {
+            eprintln!(
+                "warning: this state is {seconds} s older than --at; the repository has none in between"
+            );
+        }
         if let (None, unusable @ 1..) = (&self.backup, timeline.unusable_markers(&point, at)) {
             eprintln!(
                 "warning: {} cannot be restored: a backup or a marker before them is missing",

@@ -69,7 +69,8 @@ impl Registry {
                     // The interrupted removal must be completed first.
                     continue;
                 }
-                if !self.replicas.read().contains_key(&id) && !self.adopt_restored(collection, id, &folder) {
+                if !matches!(self.staged_data(collection, id), Ok(None)) {
+                    // A restored partition has records, so it is opened now.
                     continue;
                 }
                 let has_no_files = !fs::exists(&folder).unwrap_or(true) && !self.lanes.has_group(id.0);
