@@ -90,8 +90,10 @@ async fn cluster_accepts_only_members_with_certificate_and_key() {
         path_str(&folder.join("front.pem")),
         path_str(&folder.join("front.key"))
     );
+    let repository = crate::backups::TestRepository::in_folder(folder);
+    let schedule = format!("backup:\n  to: {}\n  interval_seconds: 1\n", repository.url());
     let (node_config, router_config) =
-        (member(folder, "node", ""), member(folder, "router", &public_settings));
+        (member(folder, "node", &schedule), member(folder, "router", &public_settings));
 
     let mut nodes = vec![start_node(folder, 0, &node_config, &[])];
     let seeds = [nodes[0].peer_address().to_string()];
@@ -120,6 +122,11 @@ async fn cluster_accepts_only_members_with_certificate_and_key() {
     client.upsert("docs", (0..50).map(record).collect()).await.unwrap();
     let found = client.search("docs", Search::new(vec![1.0, 0.0]).limit(1)).await.unwrap();
     assert_eq!(found.hits[0].record.key, Key::from(49_u64));
+    let has_records = async || {
+        let backups = repository.run("", "backup list");
+        (backups["backups"].as_array()?.last()?["records"] == 50).then_some(())
+    };
+    eventually("a node calls the others for a backup", RELOAD_TIMEOUT, has_records).await.unwrap();
 
     let (peer_address, data_address) = (nodes[0].peer_address(), nodes[0].address());
     let (peer, shard) = ("flotilla.peer.v1.Peer/Status", "flotilla.shard.v1.Meta/Describe");
