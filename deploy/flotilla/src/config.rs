@@ -334,8 +334,11 @@ impl Settings {
 
     /// Secrets are always in separate files, so the settings contain none.
     fn server_files(&self) -> ServerFiles {
-        let settings =
-            self.0.iter().map(|(name, (setting, _))| format!("{}={setting}\n", keys::variable(name)));
+        let line = |key: &Key| {
+            let value = self.0.get(key.name)?.0.to_string();
+            (value != key.kind.default_text()).then(|| format!("{}={value}\n", keys::variable(key.name)))
+        };
+        let settings = KEYS.iter().filter_map(line);
         ServerFiles { settings: settings.collect(), api_keys_file: self.path("security.api_keys_file") }
     }
 

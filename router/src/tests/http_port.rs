@@ -63,7 +63,7 @@ async fn port_serves_all_protocols_and_drains() {
     let mut watch = health.watch(check("flotilla.v1.Search")).await.unwrap().into_inner();
     while watch.message().await.unwrap().unwrap().status() != ServingStatus::Serving {}
     assert_eq!(health.check(check("")).await.unwrap().into_inner().status(), ServingStatus::Serving);
-    assert_eq!(reflected_services!(v1, channel.clone()), 6);
+    assert_eq!(reflected_services!(v1, channel.clone()), 7);
     assert_eq!(reflected_services!(v1alpha, channel.clone()), 6);
 
     assert!(page(address, "/livez").await.ends_with("alive\n"));
