@@ -82,8 +82,14 @@ impl Default for Options {
 /// Connections within this process: like those of clients, but their streams may stay idle.
 const IN_PROCESS: PortKind = PortKind { name: "inproc", allows_idle_streams: true, ..PortKind::CLIENTS };
 /// The services with a health status; the empty name represents the whole server.
-const HEALTH_NAMES: [&str; 5] =
-    ["", "flotilla.v1.Collections", "flotilla.v1.Records", "flotilla.v1.Search", "flotilla.v1.Cluster"];
+const HEALTH_NAMES: [&str; 6] = [
+    "",
+    "flotilla.v1.Collections",
+    "flotilla.v1.Records",
+    "flotilla.v1.Search",
+    "flotilla.v1.Cluster",
+    "flotilla.v1.Backups",
+];
 
 type ServeError = Box<dyn std::error::Error + Send + Sync>;
 

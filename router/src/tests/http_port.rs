@@ -64,7 +64,7 @@ async fn port_serves_all_protocols_and_drains() {
     while watch.message().await.unwrap().unwrap().status() != ServingStatus::Serving {}
     assert_eq!(health.check(check("")).await.unwrap().into_inner().status(), ServingStatus::Serving);
     assert_eq!(reflected_services!(v1, channel.clone()), 7);
-    assert_eq!(reflected_services!(v1alpha, channel.clone()), 6);
+    assert_eq!(reflected_services!(v1alpha, channel.clone()), 7);
 
     assert!(page(address, "/livez").await.ends_with("alive\n"));
     assert!(page(address, "/readyz").await.starts_with("HTTP/1.1 200"));

@@ -256,3 +256,9 @@ fn timestamps_keep_microseconds_at_every_level() {
     assert_eq!(next(), Some(Ok(before_1970.to_owned())));
     assert_eq!(next(), None);
 }
+
+#[test]
+fn panic_of_the_reader_becomes_an_error() {
+    let error = super::catch_panics::<()>(|| panic!("a fault of the reader")).unwrap_err();
+    assert_eq!(error.to_string(), "the file is corrupt");
+}
