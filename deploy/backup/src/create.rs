@@ -13,6 +13,9 @@ use crate::manifest::Chunk;
 use crate::timeline::MarkerName;
 use crate::{BackupSummary, Connection, Manifest, Repository, TransferProgress};
 
+/// Size of one read of files, in bytes. Nodes check blocks of this size.
+const READ_BYTES: u64 = 1 << 20;
+
 /// Settings of one backup.
 #[derive(Clone, Debug, Default)]
 pub struct CreateOptions {
@@ -104,14 +107,7 @@ async fn upload(
         if progress.is_some() {
             repository.throttle.wait(chunk.bytes).await;
         }
-        let (blob, bytes) = (chunk.blob as u32, chunk.bytes as u32);
-        let read = cut.server.long.read_cut(v1::ReadCutRequest {
-            content: Some(content),
-            blob,
-            offset: chunk.offset,
-            bytes,
-        });
-        repository.write(&chunk.name, read.await?.data).await?;
+        repository.write(&chunk.name, read_chunk(cut, content, &chunk).await?.into()).await?;
         progress.inspect(|progress| progress.advance(chunk.bytes));
         Ok(())
     };
@@ -120,6 +116,26 @@ async fn upload(
     )
     .await?;
     Ok(bytes)
+}
+
+/// Reads files in small pieces, because searches wait while a server's thread copies a message. A node encodes a page as a whole.
+async fn read_chunk(
+    cut: &HeldCut,
+    content: v1::DescribeCutRequest,
+    chunk: &Chunk,
+) -> anyhow::Result<Vec<u8>> {
+    let step = if chunk.is_page { chunk.bytes } else { READ_BYTES };
+    let (mut data, end) = (Vec::with_capacity(chunk.bytes as usize), chunk.offset + chunk.bytes);
+    for offset in (chunk.offset..end).step_by(step as usize) {
+        let request = v1::ReadCutRequest {
+            content: Some(content),
+            blob: chunk.blob as u32,
+            offset,
+            bytes: step.min(end - offset) as u32,
+        };
+        data.extend_from_slice(&cut.server.long.read_cut(request).await?.data);
+    }
+    Ok(data)
 }
 
 /// A sequence of cuts over all collections. Each marker contains the changes since the previous cut. A marker can be restored as

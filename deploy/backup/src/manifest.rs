@@ -68,6 +68,8 @@ pub(crate) struct Chunk {
     pub name: String,
     /// Index of the blob in its partition.
     pub blob: usize,
+    /// Whether the blob is a page of changes, and not files.
+    pub is_page: bool,
     pub offset: u64,
     pub bytes: u64,
 }
@@ -98,7 +100,14 @@ impl<'a> StoredPartition<'a> {
                     "{folder}/{}",
                     repository.envelope.hash(&[place.as_bytes(), &blob.fingerprint].concat())
                 );
-                chunks.push(Chunk { name, blob: index, offset, bytes: CHUNK_BYTES.min(blob.bytes - offset) });
+                let is_page = blob.kind() != v1::blob::Kind::Files;
+                chunks.push(Chunk {
+                    name,
+                    blob: index,
+                    is_page,
+                    offset,
+                    bytes: CHUNK_BYTES.min(blob.bytes - offset),
+                });
             }
         }
         chunks

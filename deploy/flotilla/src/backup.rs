@@ -171,6 +171,10 @@ impl SourceArgs {
 impl BackupArgs {
     /// Runs the command.
     pub fn run(self) -> anyhow::Result<()> {
+        // A server on the same machine has priority. The threads of the runtime inherit the value.
+        if let Err(error) = rustix::process::nice(10) {
+            tracing::debug!(%error, "cannot lower the priority");
+        }
         target::run(0, self.action.run())
     }
 }
