@@ -27,6 +27,7 @@ pub struct Connection {
     pub(crate) short: Client,
     /// For calls that read a whole partition. Short calls detect a lost node meanwhile.
     pub(crate) long: Client,
+    pub(crate) timeout: Duration,
 }
 
 impl Connection {
@@ -35,7 +36,7 @@ impl Connection {
         let with = |timeout| {
             client.clone().with_options(Options { timeout, try_timeout: timeout, ..Options::default() })
         };
-        Connection { short: with(timeout), long: with(LONG_TIMEOUT) }
+        Connection { short: with(timeout), long: with(LONG_TIMEOUT), timeout }
     }
 
     /// Renews a cut on the nodes until one of them fails. With the cut 0, only checks that they respond.

@@ -311,7 +311,8 @@ fn source_in<'a>(manifest: &'a Manifest, target: &RestoreTarget) -> Option<&'a v
 }
 
 /// Waits until the partitions of the restored collections have all replicas that the cluster has nodes for. Passes the present and
-/// the final number of replicas to `report` while some are missing.
+/// the final number of replicas to `report` while some are missing. Fails if no replica is added for the timeout of `server`
+/// while a node does not respond.
 pub async fn wait_for_replicas(
     server: &Connection,
     restored: &[Restored],
@@ -343,6 +344,16 @@ pub async fn wait_for_replicas(
             "the data is restored, but {} replicas are missing; see `flotilla ctl moves`",
             wanted - present
         );
+        let statuses = server.short.nodes().await?.nodes;
+        let silent = statuses.iter().find(|node| !node.responds);
+        if let Some(node) = silent.filter(|_| changed_at.elapsed() >= server.timeout) {
+            bail!(
+                "the data is restored, but {} replicas are missing, and node {} does not respond. Start it again, or delete the \
+                 collections and repeat the restore",
+                wanted - present,
+                node.node
+            );
+        }
         report(present, wanted);
         clock::sleep(REPLICA_POLL_INTERVAL).await;
     }

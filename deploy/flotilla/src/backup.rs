@@ -332,6 +332,9 @@ async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyho
     let repository = source.open().await?;
     let timeline = Timeline::read(&repository).await?;
     let id = id_or_newest(&timeline, id)?;
+    if let Ok(newest) = timeline.at(u64::MAX, &[]) {
+        warn_about_unusable_markers(timeline.unusable_markers(&newest, u64::MAX));
+    }
     let scratch = is_deep.then(scratch_folder).transpose()?;
     let folder: Option<PathBuf> = scratch.as_ref().map(|folder| folder.path().to_owned());
     let verify = async |progress: &_| {
@@ -352,6 +355,15 @@ async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyho
         "backup {id} is damaged or cannot be read; `flotilla backup create --resend` replaces the objects that the server still has"
     );
     Ok(())
+}
+
+fn warn_about_unusable_markers(count: usize) {
+    if count > 0 {
+        eprintln!(
+            "warning: {} cannot be restored: a backup or a marker before them is missing",
+            counted(count as u64, "later marker")
+        );
+    }
 }
 
 /// Creates a temporary folder that only this user can read, because it contains decrypted data.

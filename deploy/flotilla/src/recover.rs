@@ -83,23 +83,60 @@ fn report(plan: &RecoveryPlan) -> String {
         MISSING_WRITES.to_owned(),
     ];
     for group in &plan.groups {
-        let AffectedGroup { id, survivors, damage, .. } = group;
+        let AffectedGroup { id, damage, .. } = group;
         let Some(collection) = &group.collection else {
             sections.push(MISSING_CHANGES.to_owned());
             continue;
         };
-        if survivors.is_empty() {
+        let loss = total_loss(plan, group);
+        if loss == TotalLoss::Certain {
             sections.push(format!(
                 "All records of partition {id} of `{collection}` are lost. An empty partition replaces it: restore the \
                  collection from a backup."
             ));
-        } else if let Some(damage) = damage {
+        } else if loss == TotalLoss::Possible {
+            sections.push(format!(
+                "All records of partition {id} of `{collection}` may be lost: no voter with data survives, and the other replicas \
+                 may be empty. See the reports of their nodes."
+            ));
+        }
+        if let Some(damage) = damage {
             sections.push(format!(
                 "Partition {id} of `{collection}` cannot recover with this node, because its replica is damaged: {damage}"
             ));
         }
     }
     sections.join("\n")
+}
+
+/// Whether a partition has lost all its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TotalLoss {
+    No,
+    /// Only the folder of another node shows it.
+    Possible,
+    Certain,
+}
+
+fn total_loss(plan: &RecoveryPlan, group: &AffectedGroup) -> TotalLoss {
+    match plan.map.partition(group.id) {
+        Some((_, partition)) => partition_loss(plan.node, group, &partition.replicas),
+        None => TotalLoss::No,
+    }
+}
+
+/// A replica that was being added survives even if it has not received any data yet.
+fn partition_loss(node: NodeId, group: &AffectedGroup, voters: &[NodeId]) -> TotalLoss {
+    let mut others = group.survivors.iter().filter(|survivor| **survivor != node).peekable();
+    if group.survivors.contains(&node) && group.last_index.is_some() {
+        TotalLoss::No
+    } else if others.peek().is_none() {
+        TotalLoss::Certain
+    } else if others.any(|survivor| voters.contains(survivor)) {
+        TotalLoss::No
+    } else {
+        TotalLoss::Possible
+    }
 }
 
 fn table(columns: &[&str]) -> Table {
@@ -116,7 +153,7 @@ fn nodes_table(plan: &RecoveryPlan) -> String {
 }
 
 fn groups_table(groups: &[AffectedGroup]) -> String {
-    let mut table = table(&["group", "collection", "surviving replicas", "last log index here"]);
+    let mut table = table(&["group", "collection", "surviving nodes", "last log index here"]);
     for group in groups {
         let name =
             if group.collection.is_some() { format!("partition {}", group.id) } else { "meta".to_owned() };
@@ -141,6 +178,11 @@ fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
             "survivors": ids(&group.survivors),
             "last_log_index": group.last_index,
             "damage": group.damage,
+            "loses_all_records": match total_loss(plan, group) {
+                TotalLoss::No => "no",
+                TotalLoss::Possible => "possibly",
+                TotalLoss::Certain => "yes",
+            },
         })
     };
     json!({
@@ -149,4 +191,25 @@ fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
         "nodes": plan.map.nodes.iter().map(node_json).collect::<Vec<_>>(),
         "groups": plan.groups.iter().map(group_json).collect::<Vec<_>>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_proto::ids::PartitionId;
+
+    use super::*;
+
+    #[test]
+    fn empty_surviving_replica_does_not_hide_a_total_loss() {
+        // Node 1 prints the report. Nodes 2 and 9 are the voters.
+        let loss = |survivors: &[u64], last_index| {
+            let survivors = survivors.iter().copied().map(NodeId).collect();
+            let group =
+                AffectedGroup { id: PartitionId(1), collection: None, survivors, last_index, damage: None };
+            partition_loss(NodeId(1), &group, &[NodeId(2), NodeId(9)])
+        };
+        assert_eq!([loss(&[], None), loss(&[1], None)], [TotalLoss::Certain; 2]);
+        assert_eq!([loss(&[3], None), loss(&[1, 3], None)], [TotalLoss::Possible; 2]);
+        assert_eq!([loss(&[1], Some(7)), loss(&[1, 2], None)], [TotalLoss::No; 2]);
+    }
 }

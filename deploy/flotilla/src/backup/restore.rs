@@ -14,7 +14,7 @@ use flotilla_proto::schema::datetime_text_micros;
 use serde_json::json;
 
 use super::arguments::{time_text, with_progress};
-use super::{SourceArgs, scratch_folder};
+use super::{SourceArgs, scratch_folder, warn_about_unusable_markers};
 use crate::up;
 
 /// Distance between `--at` and the restored state from which the command warns.
@@ -109,11 +109,8 @@ impl RestoreArgs {
                 "warning: this state is {seconds} s older than --at; the repository has none in between"
             );
         }
-        if let (None, unusable @ 1..) = (&self.backup, timeline.unusable_markers(&point, at)) {
-            eprintln!(
-                "warning: {} cannot be restored: a backup or a marker before them is missing",
-                counted(unusable as u64, "later marker")
-            );
+        if self.backup.is_none() {
+            warn_about_unusable_markers(timeline.unusable_markers(&point, at));
         }
         Ok(point)
     }
