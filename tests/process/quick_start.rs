@@ -11,19 +11,22 @@ const WRAPPER: &str = r#"#!/bin/sh
 if [ "$1" = up ]; then
     exec "$FLOTILLA" "$@" --port 0
 fi
-exec "$FLOTILLA" "$@" --to "$(sed -n 's/.*ready on \(http[^,]*\),.*/\1/p' server.log)"
+export FLOTILLA_URL="$(sed -n 's/.*ready on \(http[^,]*\),.*/\1/p' server.log)"
+exec "$FLOTILLA" "$@"
 "#;
 
-#[test]
-fn quick_start_works_as_written() {
-    let dir = crate::folder();
+/// Returns the code blocks of a page with this language, without their first lines.
+pub(crate) fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+    let blocks = page.split("```").skip(1).step_by(2);
+    blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+/// Runs the shell blocks of a page in an empty folder, and returns their standard output.
+pub(crate) fn run_shell_blocks(page: &str) -> String {
+    let (dir, commands) = (crate::folder(), blocks(page, "sh").concat());
     let wrapper = dir.path().join("flotilla");
     std::fs::write(&wrapper, WRAPPER).unwrap();
     std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let section = README.split("\n## Quick start").nth(1).unwrap().split("\n## ").next().unwrap();
-    let blocks: Vec<&str> = section.split("```").skip(1).step_by(2).collect();
-    let commands: String = blocks.iter().filter_map(|block| block.strip_prefix("sh\n")).collect();
-    assert!(commands.contains("flotilla import") && commands.contains("flotilla search"), "{commands}");
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
     shell.arg("-ec").arg(format!("trap 'kill $! 2> /dev/null || true' EXIT\n{commands}wait $! || true\n"));
@@ -34,14 +37,23 @@ fn quick_start_works_as_written() {
         .env("FLOTILLA", crate::binary());
     let finished = run(shell).unwrap();
     assert_eq!(finished.code, Some(0), "{finished:?}");
+    finished.stdout
+}
+
+#[test]
+fn quick_start_works_as_written() {
+    let section = README.split("\n## Quick start").nth(1).unwrap().split("\n## ").next().unwrap();
+    let commands = blocks(section, "sh").concat();
+    assert!(commands.contains("flotilla import") && commands.contains("flotilla search"), "{commands}");
+    let output = run_shell_blocks(section);
     // Each row of the sample output must appear; scores and times differ between machines.
-    let samples = blocks.iter().filter_map(|block| block.strip_prefix("text\n")).flat_map(str::lines);
+    let samples = blocks(section, "text").into_iter().flat_map(str::lines);
     let rows: Vec<&str> =
         samples.filter(|line| line.contains("disk") || line.contains("Uploading")).collect();
     assert!(rows.len() >= 4, "{rows:?}");
     for row in rows {
         let title =
             row.trim_start_matches(|c: char| !c.is_alphabetic() && c != '[').split("  ").next().unwrap();
-        assert!(finished.stdout.contains(title), "{title:?} is missing in:\n{}", finished.stdout);
+        assert!(output.contains(title), "{title:?} is missing in:\n{output}");
     }
 }
