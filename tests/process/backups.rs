@@ -3,6 +3,7 @@
 
 mod compatibility;
 mod crashes;
+mod resumed_markers;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -138,6 +139,11 @@ async fn fill(client: &Client, count: u64) {
         .update_aliases([AliasChange::Set { alias: "current".into(), collection: "docs".into() }])
         .await
         .unwrap();
+}
+
+fn copy(from: &Path, to: &Path) {
+    let status = std::process::Command::new("cp").arg("-R").args([from, to]).status().unwrap();
+    assert!(status.success());
 }
 
 async fn start(parent: &Path, name: &str, settings: &str) -> (Server, Client) {

@@ -1,6 +1,8 @@
 //! Calls to the server, and cuts that its nodes keep.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_client::{Client, ErrorKind, Options};
@@ -39,6 +41,11 @@ impl Connection {
         Connection { short: with(timeout), long: with(LONG_TIMEOUT), timeout }
     }
 
+    /// Returns a connection with at most this timeout.
+    pub(crate) fn with_timeout_max(&self, timeout: Duration) -> Connection {
+        Connection::new(self.short.clone(), timeout.min(self.timeout))
+    }
+
     /// Renews a cut on the nodes until one of them fails. With the cut 0, only checks that they respond.
     pub(crate) async fn watch_nodes(&self, nodes: &BTreeSet<u64>, cut: u64) -> flotilla_client::Error {
         loop {
@@ -57,6 +64,14 @@ pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     error.downcast_ref::<flotilla_client::Error>().is_some_and(|error| *error.kind() == ErrorKind::Retry)
 }
 
+/// The cut that the changes in a marker refer to.
+#[derive(Debug)]
+pub(crate) struct Bases {
+    pub cut: u64,
+    /// The state of each partition that was in use then, by its id.
+    pub states: BTreeMap<u64, v1::BaseState>,
+}
+
 /// A cut that the nodes keep until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct HeldCut {
@@ -65,25 +80,40 @@ pub(crate) struct HeldCut {
     pub taken_at: clock::Instant,
     /// Receives the error if a node loses the cut. When all receivers are dropped, a task releases the cut.
     failure: watch::Receiver<Option<flotilla_client::Error>>,
+    is_handed_over: Arc<AtomicBool>,
 }
 
 impl HeldCut {
     pub async fn take(server: &Connection, request: v1::CutRequest) -> anyhow::Result<HeldCut> {
-        let cut = server.short.take_cut(request).await?;
-        let (report, failure) = watch::channel(None);
-        let held = HeldCut { server: server.clone(), cut, taken_at: clock::now(), failure };
-        let (server, nodes, id) = (server.clone(), held.nodes(), held.cut.id);
-        drop(task::spawn(async move {
-            tokio::select! {
-                error = server.watch_nodes(&nodes, id) => drop(report.send(Some(error))),
-                () = report.closed() => {}
-            }
-            release(&server, &nodes, id).await;
-        }));
-        Ok(held)
+        Ok(HeldCut::hold(server, server.short.take_cut(request).await?))
     }
 
-    fn nodes(&self) -> BTreeSet<u64> {
+    /// Renews a cut on each node that still has it.
+    pub fn hold(server: &Connection, cut: v1::ConsistentCut) -> HeldCut {
+        let ((report, failure), is_handed_over) = (watch::channel(None), Arc::<AtomicBool>::default());
+        let held = HeldCut { server: server.clone(), cut, taken_at: clock::now(), failure, is_handed_over };
+        let (server, nodes, id, is_handed_over) =
+            (server.clone(), held.nodes(), held.cut.id, held.is_handed_over.clone());
+        drop(task::spawn(async move {
+            let renew =
+                async |node: u64| drop(report.send(Some(server.watch_nodes(&[node].into(), id).await)));
+            tokio::select! {
+                _ = join_all(nodes.iter().copied().map(renew)) => {}
+                () = report.closed() => {}
+            }
+            if !is_handed_over.load(Ordering::SeqCst) {
+                release(&server, &nodes, id).await;
+            }
+        }));
+        held
+    }
+
+    /// Lets the nodes keep the cut until it expires, so that another process can hold it.
+    pub fn hand_over(&self) {
+        self.is_handed_over.store(true, Ordering::SeqCst);
+    }
+
+    pub fn nodes(&self) -> BTreeSet<u64> {
         let partitions = self.cut.collections.iter().flat_map(|collection| &collection.partitions);
         partitions.filter(|partition| partition.log_index != 0).map(|partition| partition.node).collect()
     }
@@ -105,22 +135,26 @@ impl HeldCut {
         }
     }
 
-    /// Returns the request for the content of a partition. For `base`, see `DescribeCutRequest`.
-    pub fn request(&self, partition: &v1::CutPartition, base: Option<u64>) -> v1::DescribeCutRequest {
-        v1::DescribeCutRequest { node: partition.node, cut: self.cut.id, partition: partition.id, base }
+    /// Returns the request for the content of a partition. With `bases`, the content consists of changes.
+    pub fn request(&self, partition: &v1::CutPartition, bases: Option<&Bases>) -> v1::DescribeCutRequest {
+        let base_state = bases.and_then(|bases| bases.states.get(&partition.id)).cloned();
+        let base = bases.map(|bases| if base_state.is_some() { bases.cut } else { 0 });
+        v1::DescribeCutRequest {
+            node: partition.node,
+            cut: self.cut.id,
+            partition: partition.id,
+            base,
+            base_state,
+        }
     }
 
-    /// Returns a manifest with the content of all partitions. `base_of` returns the base of a partition.
-    pub async fn describe(
-        &self,
-        base_of: impl Fn(&v1::CutPartition) -> Option<u64>,
-    ) -> anyhow::Result<Manifest> {
+    /// Returns a manifest with the content of all partitions. With `bases`, the content consists of changes.
+    pub async fn describe(&self, bases: Option<&Bases>) -> anyhow::Result<Manifest> {
         let mut cut = self.cut.clone();
         let partitions = cut.collections.iter_mut().flat_map(|collection| &mut collection.partitions);
         let used: Vec<&mut v1::CutPartition> =
             partitions.filter(|partition| partition.log_index != 0).collect();
-        let requests: Vec<_> =
-            used.iter().map(|partition| self.request(partition, base_of(partition))).collect();
+        let requests: Vec<_> = used.iter().map(|partition| self.request(partition, bases)).collect();
         let calls = futures::stream::iter(requests).map(|request| self.server.long.describe_cut(request));
         let contents: Vec<_> =
             self.while_held(calls.buffered(DESCRIPTIONS_AT_ONCE).err_into().try_collect()).await?;

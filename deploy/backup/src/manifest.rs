@@ -6,6 +6,7 @@ use std::io::Read as _;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use flotilla_proto::convert::schema_from_wire;
+use flotilla_proto::key_set::KeySet;
 use flotilla_proto::v1;
 use flotilla_storage::backup::ContentDigest;
 use futures::{Stream, StreamExt as _};
@@ -168,22 +169,43 @@ pub(crate) fn name_of(collection: &v1::CutCollection) -> &str {
     collection.schema.as_ref().and_then(|schema| schema.spec.as_ref()).map_or("", |spec| &spec.name)
 }
 
-/// Returns the number of records of a collection, and their content digest as 32 hexadecimal digits.
-pub fn collection_totals(collection: &v1::CutCollection) -> anyhow::Result<(u64, String)> {
+/// A collection that was deleted and restored again has the same id, but other partitions.
+pub(crate) fn is_same_collection(a: &v1::CutCollection, b: &v1::CutCollection) -> bool {
+    a.id == b.id && a.partitions.iter().zip(&b.partitions).any(|(a, b)| a.id == b.id)
+}
+
+/// Returns the keys that each partition owns.
+pub(crate) fn owned_keys(schema: &v1::CollectionSchema) -> anyhow::Result<Vec<KeySet>> {
+    let (spec, owners) = schema_from_wire(schema)?;
+    let mut slots = vec![Vec::new(); spec.partitions as usize];
+    owners.iter().enumerate().for_each(|(slot, owner)| slots[usize::from(*owner)].push(slot));
+    Ok(slots.into_iter().map(|slots| KeySet::of(&spec.strategy, slots)).collect())
+}
+
+/// Returns the number of records of a collection, and their content digest as 32 hexadecimal digits. The first markers after a
+/// restart or a change of a leader can lack the digest.
+pub fn collection_totals(collection: &v1::CutCollection) -> anyhow::Result<(u64, Option<String>)> {
     totals(collection.schema.as_ref(), collection.partitions.iter().flat_map(|partition| &partition.content))
+}
+
+/// Describes the result of [`totals`] for an error.
+pub(crate) fn totals_text((records, digest): &(u64, Option<String>)) -> String {
+    let digest = digest.as_ref().map(|digest| format!(" with the digest {digest}"));
+    format!("{records} records{}", digest.unwrap_or_default())
 }
 
 pub(crate) fn totals<'a>(
     schema: Option<&v1::CollectionSchema>,
     contents: impl IntoIterator<Item = &'a v1::PartitionContent>,
-) -> anyhow::Result<(u64, String)> {
+) -> anyhow::Result<(u64, Option<String>)> {
     let (spec, _) = schema_from_wire(schema.context("a collection has no schema")?)?;
-    let (mut records, mut digest) = (0, ContentDigest::default());
+    let (mut records, mut digest, mut is_known) = (0, ContentDigest::default(), true);
     for content in contents {
         records += content.records;
+        is_known &= !content.lacks_digests;
         digest.merge(&ContentDigest::from_wire(&content.digests));
     }
-    Ok((records, digest.total(&spec)))
+    Ok((records, is_known.then(|| digest.total(&spec))))
 }
 
 impl Repository {

@@ -18,13 +18,14 @@ use flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT;
 use flotilla_proto::placement::{PlacementMap, initial_slots};
 use flotilla_proto::tenant::{qualified_name, split_qualified_name};
 use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_storage::backup::{ChangePage, KeptKeys};
 use futures::{StreamExt as _, TryStreamExt as _};
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::download::{LocalPartition, read_pages};
 use self::staged_collection::{RestoreTarget, StagedCollection};
 use crate::connection::{ATTEMPTS_MAX, is_transient};
-use crate::manifest::name_of;
+use crate::manifest::{is_same_collection, name_of};
 use crate::{Connection, Manifest, Repository, RestorePoint, TransferProgress, collection_totals};
 
 /// Collections are restored in groups with this many partitions, and each group reads the markers once.
@@ -55,8 +56,8 @@ pub struct Restored {
     pub name: String,
     /// Number of records.
     pub records: u64,
-    /// The content digest of the records, as 32 hexadecimal digits.
-    pub digest: String,
+    /// The content digest of the records, as 32 hexadecimal digits. `None` if the marker has none.
+    pub digest: Option<String>,
     /// Number of partitions.
     pub partitions: u32,
     /// Whether an earlier run of the same restore has created the collection. It may have changed since.
@@ -180,10 +181,16 @@ fn plan(
     let aliases = if spec.name == name_of(source) { stored.aliases } else { Vec::new() };
     let schema = v1::CollectionSchema { tenancy: stored.tenancy, aliases, ..schema_to_wire(&spec, &slots) };
     let (records, digest) = collection_totals(source)?;
+    if digest.is_none() {
+        warnings.push(
+            "the marker has no content digest, so only the checksums and the number of records were checked"
+                .to_owned(),
+        );
+    }
     let (name, partitions, has_existed) = (spec.name.clone(), spec.partitions, existing.is_some());
     let restored = Restored { name, records, digest: digest.clone(), partitions, has_existed, warnings };
     Ok((
-        RestoreTarget { id, source_id: source.id.clone(), schema, spec, nodes, expected: (records, digest) },
+        RestoreTarget { id, source: source.clone(), schema, spec, nodes, expected: (records, digest) },
         restored,
     ))
 }
@@ -294,11 +301,14 @@ impl RestoreRun<'_> {
         staged: &mut StagedCollection<'_>,
     ) -> anyhow::Result<()> {
         let Some(source) = source_in(manifest, staged.target) else { return Ok(()) };
-        for kind in [Kind::DeletedKeys, Kind::WrittenRows] {
+        for kind in [Kind::DeletedKeys, Kind::KeptKeys, Kind::WrittenRows] {
             for stored in manifest.partitions_of(source) {
                 let mut pages = read_pages(self.repository, stored, kind, self.progress);
                 while let Some(page) = pages.try_next().await? {
-                    staged.apply(page).await?;
+                    match kind {
+                        Kind::KeptKeys => staged.keep(KeptKeys::decode(&page)?).await?,
+                        _ => staged.apply(ChangePage::decode(&page)?).await?,
+                    }
                 }
             }
         }
@@ -307,7 +317,7 @@ impl RestoreRun<'_> {
 }
 
 fn source_in<'a>(manifest: &'a Manifest, target: &RestoreTarget) -> Option<&'a v1::CutCollection> {
-    manifest.cut.collections.iter().find(|collection| collection.id == target.source_id)
+    manifest.cut.collections.iter().find(|collection| is_same_collection(collection, &target.source))
 }
 
 /// Waits until the partitions of the restored collections have all replicas that the cluster has nodes for. Passes the present and

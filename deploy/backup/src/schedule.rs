@@ -1,7 +1,8 @@
 //! Scheduled and continuous backups. All nodes run the schedule, but only the leader of the meta group acts.
 //!
 //! The repository contains the state of the schedule: a backup is due when the newest one of all collections is older than the
-//! interval. So a new leader continues where the former one stopped. Two leaders that overlap write two valid backups.
+//! interval. So a new leader continues where the former one stopped, also with the markers. Two leaders that overlap write two valid
+//! backups, or two valid chains of markers.
 
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -18,14 +19,17 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, IntCounter};
 
 use crate::connection::HeldCut;
+use crate::repository::BadObject;
 use crate::{
-    BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, MarkerChain, Repository,
+    BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, Manifest, MarkerChain, Repository,
     RepositoryOptions, Retention, Timeline, TransferProgress, create, prune,
 };
 
 /// Interval between markers. A marker is durable within about this time, so less than twice as much of the writes can be lost.
 const MARKER_INTERVAL: Duration = Duration::from_secs(4);
-const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A new leader first looks for markers of at most this age, in milliseconds. A listing of all markers can take many seconds.
+const RECENT_MS: u64 = 600_000;
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the leader checks that the last backup still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -96,24 +100,47 @@ impl Schedule {
             ..Default::default()
         };
         let repository = Repository::open(&self.to, options).await?;
-        let timeline = Timeline::read(&repository).await?;
-        let mut last = timeline.backups.iter().rfind(|backup| !backup.is_partial).cloned();
-        metrics.update(|state| {
-            state.backup = last.clone();
-            state.marker_ms = timeline.at(u64::MAX, &[]).map_or(0, |point| point.time_ms);
-        });
-        if let Some(newest) = last.as_ref().or(timeline.backups.last()) {
-            check_cluster(server, &repository, newest).await?;
-        }
-        loop {
-            if self.is_continuous {
-                self.write_chain(server, &repository, metrics).await?;
-                continue;
+        if self.is_continuous {
+            let mut last = self.last_state(server, &repository, metrics).await?;
+            loop {
+                self.write_chain(server, &repository, last.take(), metrics).await?;
             }
+        }
+        let mut last = newest_complete(&read_own_timeline(server, &repository, metrics).await?).cloned();
+        loop {
             self.wait_until_due(&repository, last.as_ref()).await?;
             let backup =
                 create(server, &repository, &CreateOptions::default(), &TransferProgress::default()).await?;
             self.finish(&repository, last.insert(backup), metrics).await;
+        }
+    }
+
+    /// Returns the marker or backup after which the markers continue.
+    async fn last_state(
+        &self,
+        server: &Connection,
+        repository: &Repository,
+        metrics: &ScheduleMetrics,
+    ) -> anyhow::Result<Option<Manifest>> {
+        let recent = repository.newest_marker_after(clock::unix_millis().saturating_sub(RECENT_MS)).await;
+        if let Ok(Some(marker)) = recent
+            && marker.cut.cluster == cluster_id(server).await?
+        {
+            return Ok(Some(marker));
+        }
+        let point = read_own_timeline(server, repository, metrics).await?.at(u64::MAX, &[]).ok();
+        // The changes since an old backup can be large, and markers have no rate limit.
+        let Some(point) =
+            point.filter(|point| point.marker_count() > 0 || age(point.time_ms) < self.interval)
+        else {
+            return Ok(None);
+        };
+        match point.manifest(repository).await {
+            Err(error) if error.is::<BadObject>() => {
+                metrics.fail(&error);
+                Ok(None)
+            }
+            result => Ok(Some(result?).filter(|manifest| !manifest.is_partial)),
         }
     }
 
@@ -125,8 +152,7 @@ impl Schedule {
     ) -> anyhow::Result<()> {
         let Some(last) = last else { return Ok(()) };
         loop {
-            let age = Duration::from_millis(clock::unix_millis().saturating_sub(last.time_ms));
-            let remaining = self.interval.saturating_sub(age);
+            let remaining = self.interval.saturating_sub(age(last.time_ms));
             clock::sleep(remaining.min(CHECK_INTERVAL)).await;
             if remaining <= CHECK_INTERVAL || !repository.backup_ids().await?.contains(&last.id) {
                 return Ok(());
@@ -143,38 +169,46 @@ impl Schedule {
         }
     }
 
-    /// Writes markers, and backups of some of their cuts, until the chain cannot continue.
+    /// Writes markers after `last`, and backups of some of their cuts, until the chain cannot continue.
     async fn write_chain(
         &self,
         server: &Connection,
         repository: &Repository,
+        last: Option<Manifest>,
         metrics: &ScheduleMetrics,
     ) -> anyhow::Result<()> {
-        let mut chain = MarkerChain::start(server, repository).await?;
-        // Markers count only after the first backup of the chain.
-        let has_backup = AtomicBool::new(false);
-        let write_backup = async |backup: BoxFuture<'static, anyhow::Result<BackupSummary>>| {
-            let result = async {
+        // Markers count only if their chain has a backup.
+        let has_backup = &AtomicBool::new(false);
+        let write_backup = |chain: &MarkerChain| {
+            let backup = chain.backup();
+            metrics.count_failure(async move {
                 let backup = backup.await?;
                 has_backup.store(true, Ordering::Relaxed);
                 metrics.update(|state| state.marker_ms = state.marker_ms.max(backup.time_ms));
                 self.finish(repository, &backup, metrics).await;
                 self.wait_until_due(repository, Some(&backup)).await
-            };
-            if let Err(error) = result.await {
-                metrics.fail(&error);
-                clock::sleep(RETRY_PAUSE).await;
+            })
+        };
+        let find_backup = |cut: u64| {
+            metrics.count_failure(async move {
+                let timeline = metrics.read_timeline(repository).await?;
+                let backup = timeline.bases.get(&cut).map(|index| timeline.backups[*index].clone());
+                drop(timeline);
+                has_backup.store(backup.is_some(), Ordering::Relaxed);
+                self.wait_until_due(repository, backup.as_ref()).await
+            })
+        };
+        // Ends when the next backup is due.
+        let (mut backup, mut chain) = match last {
+            Some(last) => (find_backup(last.cut.id), MarkerChain::resume(server, repository, last)),
+            None => {
+                MarkerChain::start(server, repository).await.map(|chain| (write_backup(&chain), chain))?
             }
         };
-        let mut backup = Box::pin(Fuse::terminated());
-        let mut ticks =
-            tokio::time::interval_at((clock::now() + MARKER_INTERVAL).to_tokio(), MARKER_INTERVAL);
+        let mut ticks = tokio::time::interval(MARKER_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            if backup.is_terminated() {
-                backup.set(write_backup(chain.backup().boxed()).fuse());
-            }
-            let mut marker = Box::pin(async {
+            let marker = async {
                 loop {
                     ticks.tick().await;
                     match chain.advance().await {
@@ -182,34 +216,54 @@ impl Schedule {
                         Err(error) => metrics.fail(&error.context("cannot write a marker")),
                     }
                 }
-            });
-            let written = tokio::select! {
-                written = &mut marker => written,
-                () = &mut backup => marker.await,
+            };
+            let written = {
+                let mut marker = Box::pin(marker);
+                tokio::select! {
+                    written = &mut marker => written,
+                    () = &mut backup => marker.await,
+                }
             };
             let Some(time_ms) = written else { return Ok(()) };
             if has_backup.load(Ordering::Relaxed) {
                 metrics.update(|state| state.marker_ms = time_ms);
             }
+            if backup.is_terminated() {
+                backup = write_backup(&chain);
+            }
         }
     }
 }
 
-/// Fails if the backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest state,
-/// and its retention would delete the backups that it needs.
-async fn check_cluster(
+fn age(time_ms: u64) -> Duration {
+    Duration::from_millis(clock::unix_millis().saturating_sub(time_ms))
+}
+
+fn newest_complete(timeline: &Timeline) -> Option<&BackupSummary> {
+    timeline.backups.iter().rfind(|backup| !backup.is_partial)
+}
+
+async fn cluster_id(server: &Connection) -> anyhow::Result<String> {
+    Ok(HeldCut::take(server, Default::default()).await?.cut.cluster)
+}
+
+/// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest
+/// state, and its retention would delete the backups that it needs.
+async fn read_own_timeline(
     server: &Connection,
     repository: &Repository,
-    backup: &BackupSummary,
-) -> anyhow::Result<()> {
-    let cut = HeldCut::take(server, Default::default()).await?;
-    anyhow::ensure!(
-        cut.cut.cluster == backup.cluster,
-        "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue with \
-         this cluster; or set another backup.to",
-        repository.url()
-    );
-    Ok(())
+    metrics: &ScheduleMetrics,
+) -> anyhow::Result<Timeline> {
+    let timeline = metrics.read_timeline(repository).await?;
+    if let Some(newest) = newest_complete(&timeline).or(timeline.backups.last()) {
+        anyhow::ensure!(
+            cluster_id(server).await? == newest.cluster,
+            "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
+             with this cluster; or set another backup.to",
+            repository.url()
+        );
+    }
+    Ok(timeline)
 }
 
 #[derive(Clone, Debug, Default)]
@@ -263,6 +317,30 @@ impl ScheduleMetrics {
         self.state.lock().as_mut().map(change);
     }
 
+    /// Reads the timeline, and exports its newest backup and marker.
+    async fn read_timeline(&self, repository: &Repository) -> anyhow::Result<Timeline> {
+        let timeline = Timeline::read(repository).await?;
+        self.update(|state| {
+            state.backup = newest_complete(&timeline).cloned();
+            state.marker_ms = timeline.at(u64::MAX, &[]).map_or(0, |point| point.time_ms);
+        });
+        Ok(timeline)
+    }
+
+    /// Returns `work`, which pauses after an error.
+    fn count_failure<'a>(
+        &'a self,
+        work: impl Future<Output = anyhow::Result<()>> + Send + 'a,
+    ) -> Fuse<BoxFuture<'a, ()>> {
+        let counted = async {
+            if let Err(error) = work.await {
+                self.fail(&error);
+                clock::sleep(RETRY_PAUSE).await;
+            }
+        };
+        counted.boxed().fuse()
+    }
+
     fn fail(&self, error: &anyhow::Error) {
         tracing::error!("the automatic backup failed: {error:#}");
         self.failures.inc();
@@ -277,10 +355,7 @@ impl Collector for ScheduleMetrics {
     fn collect(&self) -> Vec<MetricFamily> {
         let mut families = self.failures.collect();
         let Some(state) = self.state.lock().clone() else { return families };
-        let age = |time_ms: u64| {
-            clock::unix_millis().saturating_sub(if time_ms == 0 { state.since_ms } else { time_ms }) as f64
-                / 1e3
-        };
+        let age = |time_ms: u64| age(if time_ms == 0 { state.since_ms } else { time_ms }).as_secs_f64();
         let backup = state.backup.clone().unwrap_or_default();
         let values = [
             Some(self.schedule.interval.as_secs_f64()),

@@ -103,9 +103,18 @@ impl StoreClient {
 
     /// Returns the objects below a folder, sorted by name.
     pub async fn list(&self, folder: &str) -> anyhow::Result<Vec<ListedObject>> {
+        self.list_after(folder, None).await
+    }
+
+    /// Returns the objects below a folder with a greater name than `first`, sorted by name.
+    pub async fn list_after(&self, folder: &str, first: Option<&str>) -> anyhow::Result<Vec<ListedObject>> {
         let (path, skipped) = (self.path(folder), self.prefix.parts().count());
         let list = || async {
-            let (mut listing, mut objects) = (self.store.list(Some(&path)), Vec::new());
+            let mut listing = match first {
+                Some(first) => self.store.list_with_offset(Some(&path), &self.path(first)),
+                None => self.store.list(Some(&path)),
+            };
+            let mut objects = Vec::new();
             while let Some(object) = self.timed(0, listing.try_next()).await? {
                 let parts: Vec<String> =
                     object.location.parts().skip(skipped).map(|part| part.as_ref().to_owned()).collect();

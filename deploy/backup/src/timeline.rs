@@ -29,6 +29,18 @@ impl MarkerName {
     }
 }
 
+impl Repository {
+    /// Returns the newest marker after `time_ms`, also if it lacks its backup. Does not list the earlier ones.
+    pub(crate) async fn newest_marker_after(&self, time_ms: u64) -> anyhow::Result<Option<Manifest>> {
+        let first = MarkerName { time_ms, cut: 0, parent: 0 }.object();
+        let listed = self.objects.list_after("markers", Some(&first)).await?;
+        match listed.iter().rev().find_map(|object| MarkerName::parse(&object.name)) {
+            Some(marker) => self.read_manifest(&marker.object()).await.map(Some),
+            None => Ok(None),
+        }
+    }
+}
+
 /// A state that can be restored: a backup, and the markers to apply to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorePoint {

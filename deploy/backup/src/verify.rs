@@ -5,10 +5,10 @@ use std::path::Path;
 use anyhow::ensure;
 use flotilla_env::task;
 use flotilla_proto::v1::{self, blob::Kind};
-use flotilla_storage::backup::ContentDigest;
+use flotilla_storage::backup::{ChangePage, ContentDigest};
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use crate::manifest::{Chunk, StoredPartition, name_of, totals};
+use crate::manifest::{Chunk, StoredPartition, name_of, totals, totals_text};
 use crate::restore::download::{LocalPartition, read_pages};
 use crate::{Manifest, Repository, Timeline, TransferProgress};
 
@@ -94,21 +94,15 @@ async fn check_digest(
     let (mut records, mut digest) = (view.live(), task::spawn_cpu(move || ContentDigest::of(&view)).await??);
     let mut pages = read_pages(repository, stored, Kind::WrittenRows, progress);
     while let Some(page) = pages.try_next().await? {
+        let page = ChangePage::decode(&page)?;
         records += page.written.len() as u64;
         page.written.iter().for_each(|row| digest.add(row));
     }
     let (schema, content) = (
         stored.collection.schema.as_ref(),
-        v1::PartitionContent { blobs: Vec::new(), records, digests: digest.to_wire() },
+        v1::PartitionContent { records, digests: digest.to_wire(), ..Default::default() },
     );
     let (found, expected) = (totals(schema, [&content])?, totals(schema, &stored.partition.content)?);
-    ensure!(
-        found == expected,
-        "contains {} records with the digest {}, expected {} with {}",
-        found.0,
-        found.1,
-        expected.0,
-        expected.1
-    );
+    ensure!(found == expected, "contains {}, expected {}", totals_text(&found), totals_text(&expected));
     Ok(())
 }

@@ -304,7 +304,7 @@ async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> 
             name.clone(),
             partitions.to_string(),
             records.to_string(),
-            digest.clone(),
+            digest.clone().unwrap_or_default(),
             schema.aliases.join(", "),
         ]);
         collections.push(json!({

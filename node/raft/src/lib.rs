@@ -36,6 +36,7 @@ mod hibernation;
 pub mod invariants;
 mod linearizable_reads;
 pub mod log_filter;
+mod log_origin;
 pub mod log_store;
 pub mod machine;
 mod members;
@@ -66,6 +67,7 @@ use parking_lot::Mutex;
 
 use self::boot_gate::BootGate;
 use self::hibernation::TimerState;
+pub use self::log_origin::LogOrigin;
 use self::log_store::LogStore;
 pub use self::members::Members;
 use self::network::Network;
@@ -175,6 +177,10 @@ pub struct Group {
     gate: BootGate,
     /// The last log index when the group was opened.
     boot_index: LogIndex,
+    /// The time at which the group was opened, in milliseconds since 1970.
+    opened_ms: u64,
+    /// The last applied entry that another node has proposed.
+    foreign_index: Arc<AtomicU64>,
     heartbeat: Duration,
     lease: Duration,
     hibernate_after: Duration,
@@ -225,8 +231,8 @@ impl Group {
         let config =
             context.options.config(id).validate().map_err(|e| io_fault("invalid Raft configuration", &e))?;
         let is_open = Arc::new(AtomicBool::new(false));
-        let machine = StateMachine::new(machine, folder, is_open.clone())?;
-        let published = machine.published();
+        let machine = StateMachine::new(node, machine, folder, is_open.clone())?;
+        let (published, foreign_index) = (machine.published(), machine.foreign_index());
         let has_voted = log.vote().map_err(|e| io_fault("cannot read the vote", &e))?.is_some();
         let boot_index =
             log.state().map_err(|e| io_fault("cannot read the log", &e))?.last_index.unwrap_or(0);
@@ -271,6 +277,8 @@ impl Group {
             proposal_gate: ProposalGate::default(),
             gate: BootGate::new(boot_index, quiet),
             boot_index,
+            opened_ms: flotilla_env::clock::unix_millis(),
+            foreign_index,
             heartbeat,
             lease: context.options.lease(),
             hibernate_after: Duration::from_millis(context.options.hibernate_after_ms),

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use flotilla_env::Fault;
 use flotilla_env::random;
+use flotilla_proto::ids::NodeId;
 use futures::{Stream, StreamExt as _};
 use openraft::EntryPayload;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -29,6 +30,7 @@ const BATCH_MAX: usize = 256;
 
 /// Adapter between openraft and a [`Machine`].
 pub struct StateMachine {
+    node: NodeId,
     machine: Box<dyn Machine>,
     mark: Mark,
     /// Prefix for folders with links to the state that is sent.
@@ -36,6 +38,7 @@ pub struct StateMachine {
     is_open: Arc<AtomicBool>,
     published: Arc<AtomicU64>,
     durable: Arc<AtomicU64>,
+    foreign_index: Arc<AtomicU64>,
 }
 
 /// The durable state at a mark, as the content of a snapshot.
@@ -65,6 +68,7 @@ impl StateMachine {
     /// Creates the adapter for a machine that was just opened. `links_prefix` is the prefix for folders with links to sent state.
     /// The adapter creates such links only after `is_open` is set.
     pub fn new(
+        node: NodeId,
         machine: Box<dyn Machine>,
         links_prefix: PathBuf,
         is_open: Arc<AtomicBool>,
@@ -73,7 +77,16 @@ impl StateMachine {
         let published = Arc::new(AtomicU64::new(mark.applied.map_or(0, |id| id.index)));
         let durable = decode(&machine.durable_mark())?;
         let durable = Arc::new(AtomicU64::new(durable.applied.map_or(0, |id| id.index)));
-        Ok(StateMachine { machine, mark, links_prefix, is_open, published, durable })
+        Ok(StateMachine {
+            node,
+            machine,
+            mark,
+            links_prefix,
+            is_open,
+            published,
+            durable,
+            foreign_index: Arc::default(),
+        })
     }
 
     /// Returns the last published log index. It is updated before any reply is sent.
@@ -84,6 +97,11 @@ impl StateMachine {
     /// Returns the last log index in the durable state, as of the last checkpoint.
     pub fn durable(&self) -> Arc<AtomicU64> {
         self.durable.clone()
+    }
+
+    /// Returns the last applied log index with an entry that another node has proposed.
+    pub fn foreign_index(&self) -> Arc<AtomicU64> {
+        self.foreign_index.clone()
     }
 
     /// Returns the last applied entry.
@@ -114,6 +132,9 @@ impl StateMachine {
                 Reply::Empty
             }
         };
+        if log_id.leader_id.node_id != self.node.0 {
+            self.foreign_index.store(log_id.index, Ordering::SeqCst);
+        }
         self.mark.applied = Some(log_id);
         Ok(reply)
     }

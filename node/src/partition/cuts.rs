@@ -12,10 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::ids::{LogIndex, PartitionId};
+use flotilla_proto::key_set::KeySet;
+use flotilla_raft::LogOrigin;
 use flotilla_storage::Fault;
-use flotilla_storage::backup::{Export, OwnedRows};
+use flotilla_storage::backup::{BaseState, Export, OwnedRows};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, oneshot};
 
@@ -27,6 +29,8 @@ const CUTS_MAX: usize = 16;
 const CROWDED_IDLE_MAX: Duration = Duration::from_secs(10);
 /// Number of reads for backups that run at once. Searches need the other cores.
 const READS_MAX: usize = 1;
+/// Time after a pin until which a description waits for a content digest that requires a read of all records.
+const DIGEST_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Selects a description of a partition: all its data, or the changes since another cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +43,9 @@ pub enum ExportKind {
 
 struct PinnedPartition {
     rows: OwnedRows,
+    owned: KeySet,
+    origin: LogOrigin,
+    pinned_at: clock::Instant,
     /// Dropping the sender ends the pause of the proposals.
     pause: Mutex<Option<oneshot::Sender<()>>>,
     complete: OnceCell<Arc<Export>>,
@@ -65,15 +72,15 @@ impl Default for Cuts {
 }
 
 impl Cuts {
-    /// Keeps the present state of a partition that this node leads, and returns its log index. Pauses new writes until
-    /// [`Cuts::confirm`], but at most for `pause`.
+    /// Keeps the present state of a partition that this node leads, and returns its log index and term. Pauses new writes
+    /// until [`Cuts::confirm`], but at most for `pause`.
     pub async fn pin(
         self: &Arc<Cuts>,
         cut: u64,
         replica: &Replica,
         terms: ReadTerms<'_>,
         pause: Duration,
-    ) -> Result<LogIndex, ApiError> {
+    ) -> Result<(LogIndex, u64), ApiError> {
         // Before the pause, because this can propose the steps of a replacement.
         let mut read = replica.read_view(terms).await?;
         let (end_pause, pause_ended) = oneshot::channel();
@@ -87,10 +94,13 @@ impl Cuts {
             }));
             read = replica.read_view(terms).await?;
         }
-        let log_index = read.view.at;
+        let (log_index, origin) = (read.view.at, replica.group.log_origin());
         let hidden = read.ownership_filter.map(|mask| mask.hidden().clone()).unwrap_or_default();
         let pinned = PinnedPartition {
             rows: OwnedRows { view: read.view, hidden },
+            owned: terms.owned.area.clone(),
+            origin,
+            pinned_at: clock::now(),
             pause: Mutex::new(Some(end_pause)),
             complete: OnceCell::new(),
             changes: OnceCell::new(),
@@ -108,7 +118,7 @@ impl Cuts {
             PinnedCut { renewed_at: clock::now(), partitions: BTreeMap::new() }
         });
         entry.partitions.insert(replica.id(), Arc::new(pinned));
-        Ok(log_index)
+        Ok((log_index, origin.term))
     }
 
     /// Returns whether the pinned state with this log index is still the present one. Ends the pause.
@@ -144,12 +154,13 @@ impl Cuts {
             .ok_or_else(missing_cut)
     }
 
-    /// Returns the description of a partition. A base must have been described before.
+    /// Returns the description of a partition. Uses `base_state` if this node has not described the base.
     pub async fn export(
-        &self,
+        self: &Arc<Cuts>,
         cut: u64,
         partition: PartitionId,
         kind: ExportKind,
+        base_state: Option<BaseState>,
     ) -> Result<Arc<Export>, ApiError> {
         let pinned = self.pinned(cut, partition)?;
         let rows = pinned.rows.clone();
@@ -158,15 +169,56 @@ impl Cuts {
             return pinned.complete.get_or_try_init(describe).await.cloned();
         };
         let describe = || async {
-            let base = match base_cut {
-                Some(cut) => Some(self.pinned(cut, partition)?.described().ok_or_else(missing_cut)?),
-                None => None,
+            let compared = async {
+                let base = match base_cut {
+                    Some(cut) => Some(self.pinned(cut, partition)?.described().ok_or_else(missing_cut)?),
+                    None => None,
+                };
+                self.compute(kind, move || Export::changes(rows.clone(), base.as_deref())).await
             };
-            let export = self.compute(kind, move || Export::changes(rows.clone(), base.as_deref())).await?;
+            let export = match (compared.await, base_state) {
+                (Err(ApiError::Aborted(_)), Some(state)) => {
+                    self.export_without_view(&pinned, kind, state).await?
+                }
+                (result, _) => result?,
+            };
             Ok::<_, ApiError>((base_cut, Arc::new(export)))
         };
         let (described_base, export) = pinned.changes.get_or_try_init(describe).await?;
         if *described_base == base_cut { Ok(export.clone()) } else { Err(missing_cut()) }
+    }
+
+    async fn export_without_view(
+        self: &Arc<Cuts>,
+        pinned: &Arc<PinnedPartition>,
+        kind: ExportKind,
+        base: BaseState,
+    ) -> Result<Export, ApiError> {
+        let (partition, log_index) = (pinned.clone(), base.log_index);
+        let describe = move || match partition.origin.contains(base.term, base.log_index, base.time_ms) {
+            true => Export::changes_without_view(partition.rows.clone(), &partition.owned, &base),
+            false => Ok(None),
+        };
+        let Some((export, digest)) = self.compute(kind, describe).await? else {
+            let reason = format!(
+                "the log does not continue entry {log_index}: it was recovered, or replaced with an older copy"
+            );
+            return Err(Violation::new("base_state", reason).into());
+        };
+        let (cuts, digest) = (self.clone(), Arc::new(digest));
+        let computed = task::spawn(async move {
+            let work = digest.clone();
+            let result = tokio::select! {
+                biased;
+                () = digest.abandoned() => Ok(()),
+                result = cuts.compute(ExportKind::Complete, move || work.compute()) => result,
+            };
+            if let Err(error) = result {
+                tracing::warn!(%error, "the next markers of a partition have no content digest");
+            }
+        });
+        let _ = tokio::time::timeout_at((pinned.pinned_at + DIGEST_WAIT_MAX).to_tokio(), computed).await;
+        Ok(export)
     }
 
     /// Runs a read for a backup on a thread with low priority.
@@ -200,7 +252,7 @@ impl Replica {
 
 impl PinnedPartition {
     fn described(&self) -> Option<Arc<Export>> {
-        self.changes.get().map(|(_, export)| export).or(self.complete.get()).cloned()
+        self.complete.get().or(self.changes.get().map(|(_, export)| export)).cloned()
     }
 }
 

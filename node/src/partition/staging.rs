@@ -19,7 +19,7 @@ use flotilla_proto::ids::{CollectionId, NodeId};
 use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1;
-use flotilla_storage::backup::{ChangePage, ContentDigest, StagedFolder};
+use flotilla_storage::backup::{ChangePage, ContentDigest, KeptKeys, StagedFolder};
 use flotilla_storage::{Fault, Options, Store};
 use parking_lot::Mutex;
 
@@ -54,6 +54,8 @@ pub enum StagingStep {
     Write(Vec<v1::FilePiece>),
     /// Applies a page of changes.
     Apply(v1::StagedChanges),
+    /// Applies a page of kept keys.
+    Keep(v1::StagedChanges),
     /// Makes the data durable, and returns its digest.
     Finish,
     /// Deletes the data.
@@ -184,6 +186,11 @@ impl Staging {
                     folder.apply(changes.sequence, ChangePage::decode(&changes.page)?)?;
                 }
             }
+            StagingStep::Keep(kept) => {
+                if let Some(folder) = &mut staged.folder {
+                    folder.keep(kept.sequence, &KeptKeys::decode(&kept.page)?)?;
+                }
+            }
             StagingStep::Finish => {
                 if let Some(folder) = staged.folder.take() {
                     folder.finish(|index, digest| restored_state(self.node, index, digest))?;
@@ -200,7 +207,7 @@ impl Staging {
                 let view = store.view();
                 let digests = ContentDigest::of(&view)?.to_wire();
                 response.content =
-                    Some(v1::PartitionContent { blobs: Vec::new(), records: view.live(), digests });
+                    Some(v1::PartitionContent { records: view.live(), digests, ..Default::default() });
             }
             StagingStep::Discard => {
                 (staged.spec, staged.folder) = (None, None);

@@ -15,6 +15,7 @@ use flotilla_proto::schema::check_max;
 use flotilla_proto::shard::{self, backups_server};
 use flotilla_proto::tenant::Tenancy;
 use flotilla_proto::v1::{self, stage_request::Step};
+use flotilla_storage::backup::{BaseState, Export};
 use tonic::{Request, Response, Status};
 
 use super::{ShardService, time_left, with_timeout};
@@ -59,6 +60,15 @@ impl BackupService {
         let map = self.meta.map();
         let placement = map.collection_by_id(target.collection_id.parse().ok()?)?;
         (placement.epoch == Epoch(target.epoch)).then(|| columns_to_wire(&placement.spec.vector_slots))
+    }
+
+    async fn export(&self, request: &v1::DescribeCutRequest) -> Result<Arc<Export>, ApiError> {
+        self.check_node(request.node)?;
+        let state = request.base_state.as_ref().map(BaseState::from_wire).transpose()?;
+        self.registry
+            .cuts()
+            .export(request.cut, PartitionId(request.partition), export_kind(request), state)
+            .await
     }
 
     async fn commit_restore(
@@ -115,19 +125,19 @@ impl backups_server::Backups for BackupService {
         if pause_ms > PAUSE_MS_MAX {
             return Err(Violation::range("pause_ms", 0, PAUSE_MS_MAX, pause_ms).into());
         }
-        let (log_index, columns) = with_timeout(timeout, async {
+        let (log_index, term, columns) = with_timeout(timeout, async {
             if let Some(columns) = self.columns_of_unused(target.as_ref()) {
-                return Ok((0, columns));
+                return Ok((0, 0, columns));
             }
             let (replica, owned) = self.shard.target(target, timeout).await?;
             let terms = ReadTerms { at: 0, fresh: linearizable(timeout), owned: &owned };
-            let log_index =
+            let (log_index, term) =
                 self.registry.cuts().pin(cut, &replica, terms, Duration::from_millis(pause_ms)).await?;
             // If the specification is newer than the caller's map, the second phase fails.
-            Ok((log_index, columns_to_wire(&replica.spec().vector_slots)))
+            Ok((log_index, term, columns_to_wire(&replica.spec().vector_slots)))
         })
         .await?;
-        Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns }))
+        Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns, term }))
     }
 
     async fn confirm(
@@ -166,10 +176,7 @@ impl backups_server::Backups for BackupService {
         request: Request<v1::DescribeCutRequest>,
     ) -> Result<Response<v1::PartitionContent>, Status> {
         let (timeout, request) = (time_left(&request), request.into_inner());
-        self.check_node(request.node)?;
-        let export =
-            self.registry.cuts().export(request.cut, PartitionId(request.partition), export_kind(&request));
-        Ok(Response::new(with_timeout(timeout, export).await?.content()))
+        Ok(Response::new(with_timeout(timeout, self.export(&request)).await?.content()))
     }
 
     async fn read(
@@ -180,10 +187,9 @@ impl backups_server::Backups for BackupService {
         let v1::ReadCutRequest { content, blob, offset, bytes } = request.into_inner();
         let content = content.ok_or_else(|| Violation::new("content", "is missing"))?;
         check_max("bytes", "bytes", READ_BYTES_MAX, bytes as usize)?;
-        self.check_node(content.node)?;
         let (cuts, kind) = (self.registry.cuts(), export_kind(&content));
         let data = with_timeout(timeout, async {
-            let export = cuts.export(content.cut, PartitionId(content.partition), kind).await?;
+            let export = self.export(&content).await?;
             cuts.compute(kind, move || export.read(blob as usize, offset, bytes as usize)).await
         })
         .await?;
@@ -203,6 +209,7 @@ impl backups_server::Backups for BackupService {
             Step::Begin(schema) => StagingStep::Begin(Arc::new(schema_from_wire(&schema)?.0)),
             Step::Write(files) => StagingStep::Write(files.pieces),
             Step::Apply(changes) => StagingStep::Apply(changes),
+            Step::Keep(kept) => StagingStep::Keep(kept),
             Step::Finish(_) => StagingStep::Finish,
             Step::Discard(_) => StagingStep::Discard,
         };

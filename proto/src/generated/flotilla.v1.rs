@@ -6479,6 +6479,9 @@ pub struct CutPartition {
     /// only in stored backups
     #[prost(message, optional, tag = "4")]
     pub content: ::core::option::Option<PartitionContent>,
+    /// the Raft term of the node
+    #[prost(uint64, tag = "5")]
+    pub term: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepCutRequest {
@@ -6492,7 +6495,7 @@ pub struct KeepCutRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepCutResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeCutRequest {
     #[prost(uint64, tag = "1")]
     pub node: u64,
@@ -6503,6 +6506,24 @@ pub struct DescribeCutRequest {
     /// describe only the changes since this cut; 0: since the partition was empty
     #[prost(uint64, optional, tag = "4")]
     pub base: ::core::option::Option<u64>,
+    /// lets a node that does not have the base describe the changes
+    #[prost(message, optional, tag = "5")]
+    pub base_state: ::core::option::Option<BaseState>,
+}
+/// The facts about a partition at an earlier cut.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BaseState {
+    #[prost(uint64, tag = "1")]
+    pub log_index: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(uint64, tag = "3")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub records: u64,
+    /// in the encoding of the blobs KEPT_KEYS
+    #[prost(bytes = "vec", tag = "5")]
+    pub owned_keys: ::prost::alloc::vec::Vec<u8>,
 }
 /// The data of a partition at a cut.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6514,6 +6535,9 @@ pub struct PartitionContent {
     /// Parts of the content digest, 16 bytes each: one for keys, payloads and expiry times, then one for each vector column.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub digests: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// the node did not have the base, and has not read all records yet
+    #[prost(bool, tag = "4")]
+    pub lacks_digests: bool,
 }
 /// Data that never changes: files of the partition, or a page of changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6547,6 +6571,8 @@ pub mod blob {
         Files = 0,
         DeletedKeys = 1,
         WrittenRows = 2,
+        /// replaces DELETED_KEYS if the node does not have the base
+        KeptKeys = 3,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -6558,6 +6584,7 @@ pub mod blob {
                 Self::Files => "FILES",
                 Self::DeletedKeys => "DELETED_KEYS",
                 Self::WrittenRows => "WRITTEN_ROWS",
+                Self::KeptKeys => "KEPT_KEYS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6566,6 +6593,7 @@ pub mod blob {
                 "FILES" => Some(Self::Files),
                 "DELETED_KEYS" => Some(Self::DeletedKeys),
                 "WRITTEN_ROWS" => Some(Self::WrittenRows),
+                "KEPT_KEYS" => Some(Self::KeptKeys),
                 _ => None,
             }
         }
@@ -6579,7 +6607,7 @@ pub struct BlobFile {
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadCutRequest {
     #[prost(message, optional, tag = "1")]
     pub content: ::core::option::Option<DescribeCutRequest>,
@@ -6608,7 +6636,7 @@ pub struct StageRequest {
     /// position of the partition in the collection
     #[prost(uint32, tag = "3")]
     pub ordinal: u32,
-    #[prost(oneof = "stage_request::Step", tags = "4, 5, 6, 7, 8")]
+    #[prost(oneof = "stage_request::Step", tags = "4, 5, 6, 7, 8, 9")]
     pub step: ::core::option::Option<stage_request::Step>,
 }
 /// Nested message and enum types in `StageRequest`.
@@ -6628,6 +6656,9 @@ pub mod stage_request {
         Finish(bool),
         #[prost(bool, tag = "8")]
         Discard(bool),
+        /// a page of KEPT_KEYS
+        #[prost(message, tag = "9")]
+        Keep(super::StagedChanges),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6651,7 +6682,7 @@ pub struct StagedChanges {
     /// number of the page, from 1
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// in the encoding of the blobs DELETED_KEYS and WRITTEN_ROWS
+    /// in the encoding of the blobs
     #[prost(bytes = "bytes", tag = "2")]
     pub page: ::prost::bytes::Bytes,
 }
@@ -6820,7 +6851,8 @@ pub mod backups_client {
             req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Keep"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut or its base any more.
+        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut any more, INVALID_ARGUMENT if the log of the
+        /// partition does not contain `base_state`.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeCutRequest>,
@@ -6941,7 +6973,8 @@ pub mod backups_server {
             &self,
             request: tonic::Request<super::KeepCutRequest>,
         ) -> std::result::Result<tonic::Response<super::KeepCutResponse>, tonic::Status>;
-        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut or its base any more.
+        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut any more, INVALID_ARGUMENT if the log of the
+        /// partition does not contain `base_state`.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeCutRequest>,

@@ -46,7 +46,7 @@ impl Backups for PublicApi {
         forward!(
             self.read(request),
             "backup_read",
-            request.get_ref().content.map_or(0, |content| content.node)
+            request.get_ref().content.as_ref().map_or(0, |content| content.node)
         )
     }
 

@@ -9,11 +9,6 @@ fn fixtures() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/servers")
 }
 
-fn copy(from: &Path, to: &Path) {
-    let status = std::process::Command::new("cp").arg("-R").args([from, to]).status().unwrap();
-    assert!(status.success());
-}
-
 /// The writes after the backup of a fixture.
 async fn change(client: &Client) {
     client.delete_keys("docs", 20..30_u64).await.unwrap();

@@ -106,3 +106,42 @@ async fn schedule_runs_once_per_cluster_on_the_leader() {
     assert_eq!(repository.run("", "backup show")["collections"][0]["name"], COLLECTION);
     assert_eq!(repository.objects("backups").len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn markers_continue_when_each_node_is_killed_in_turn() {
+    let dir = crate::folder();
+    let repository = TestRepository::in_folder(dir.path());
+    let mut options = ClusterOptions::with_members(3, 0, 1);
+    options.environment =
+        vec![("FLOTILLA_BACKUP_TO", repository.url()), ("FLOTILLA_BACKUP_CONTINUOUS", "true".to_owned())];
+    let mut test = ClusterTest::start("cluster::backups::markers", options).await;
+    let url = test.cluster.urls().remove(0);
+    let client = Client::connect(&url).await.unwrap();
+    let spec =
+        CollectionSpec { name: "log".into(), partitions: 6, replication_factor: 3, ..Default::default() };
+    client.create_collection(&spec).await.unwrap();
+    let write = async |keys: std::ops::Range<u64>, round: i64| {
+        client.upsert("log", keys.map(|key| Record::new(key).field("round", round)).collect()).await.unwrap();
+    };
+    write(0..600, 0).await;
+    let has_three_voters = async || (client.describe().await.ok()?.0.meta.len() == 3).then_some(());
+    eventually("the meta group has three voters", PROGRESS_TIMEOUT, has_three_voters).await.unwrap();
+    eventually("a backup", PROGRESS_TIMEOUT, async || repository.objects("backups").pop()).await.unwrap();
+    repository.wait_for_marker().await;
+    let (backups, mut states) = (repository.objects("backups"), Vec::new());
+    for node in 0..3 {
+        let first = node as u64 * 100;
+        client.delete_keys("log", first..first + 50).await.unwrap();
+        write(first + 40..first + 90, node as i64 + 1).await;
+        test.cluster.kill9(node);
+        states.push((repository.wait_for_marker().await, records(&client, "log").await));
+        test.cluster.restart(node).await.unwrap();
+        test.cluster.wait_until_caught_up("log").await.unwrap();
+    }
+    assert_eq!(repository.objects("backups"), backups);
+    for (n, (time, expected)) in states.into_iter().enumerate() {
+        repository.run(&url, &format!("restore --at {time} --collection log --as log{n} --no-wait"));
+        assert_eq!(records(&client, &format!("log{n}")).await, expected);
+    }
+    assert_eq!(test.cluster.panics(), Vec::<String>::new());
+}

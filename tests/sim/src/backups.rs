@@ -208,6 +208,12 @@ impl<'a> BackupOperator<'a> {
             *chain = Some(started);
             return Ok(Some(pending));
         };
+        if self.rng.lock().random_ratio(1, 4) {
+            // Like a new leader of the schedule.
+            let point = Timeline::read(&self.repository).await?.at(u64::MAX, &[])?;
+            *running =
+                MarkerChain::resume(&self.server, &self.repository, point.manifest(&self.repository).await?);
+        }
         let pending = self.advance(running).await?;
         if pending.is_none() {
             *chain = None;
@@ -241,6 +247,11 @@ impl<'a> BackupOperator<'a> {
         self.count("markers");
         let point = Timeline::read(&self.repository).await?.at(time_ms, &[])?;
         ensure!(point.time_ms == time_ms && point.marker_count() > 0, "the new marker is not restorable");
+        let collections = point.manifest(&self.repository).await?.cut.collections;
+        let contents = collections.iter().flat_map(|c| &c.partitions).flat_map(|p| &p.content);
+        if contents.flat_map(|content| &content.blobs).any(|blob| blob.kind() == v1::blob::Kind::KeptKeys) {
+            self.count("markers-without-base");
+        }
         Ok(Some(self.plan_restore(point, call)))
     }
 

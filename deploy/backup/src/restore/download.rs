@@ -54,21 +54,20 @@ pub(crate) fn file_pieces(stored: StoredPartition<'_>, chunk: &Chunk, data: &Byt
     file_spans(stored, chunk).into_iter().map(piece).collect()
 }
 
-/// Returns the pages of this kind, in their order.
+/// Returns the encoded pages of this kind, in their order.
 pub(crate) fn read_pages<'a>(
     repository: &'a Repository,
     stored: StoredPartition<'a>,
     kind: Kind,
     progress: &'a TransferProgress,
-) -> BoxStream<'a, anyhow::Result<ChangePage>> {
+) -> BoxStream<'a, anyhow::Result<Vec<u8>>> {
     let mut encoded = Vec::new();
     let collect = move |(chunk, data): (Chunk, Bytes)| {
         progress.advance(chunk.bytes);
         encoded.extend_from_slice(&data);
         let is_complete =
             stored.blobs().get(chunk.blob).is_some_and(|blob| blob.bytes == chunk.offset + chunk.bytes);
-        let page = is_complete.then(|| ChangePage::decode(&std::mem::take(&mut encoded)));
-        std::future::ready(page.transpose().map_err(anyhow::Error::from))
+        std::future::ready(Ok(is_complete.then(|| std::mem::take(&mut encoded))))
     };
     repository
         .read_chunks(stored.chunks(repository, |blob| blob.kind() == kind))

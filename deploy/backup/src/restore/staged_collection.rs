@@ -8,12 +8,12 @@ use flotilla_client::ErrorKind;
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1::{self, blob::Kind, stage_request::Step};
-use flotilla_storage::backup::{ChangePage, PAGE_BYTES};
+use flotilla_storage::backup::{ChangePage, KeptKeys, PAGE_BYTES};
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 
 use super::download::{file_pieces, file_spans};
-use crate::manifest::{StoredPartition, totals};
+use crate::manifest::{StoredPartition, owned_keys, totals, totals_text};
 use crate::{Connection, Repository, TransferProgress};
 
 /// Memory for the unsent pages of a collection, and the smallest limit of one page, in bytes.
@@ -25,14 +25,14 @@ const PAGE_BYTES_MIN: usize = 64 << 10;
 pub(super) struct RestoreTarget {
     /// The same for each attempt of a restore.
     pub id: uuid::Uuid,
-    /// The id of the collection in the backup.
-    pub source_id: String,
+    /// The collection in the backup or marker.
+    pub source: v1::CutCollection,
     pub schema: v1::CollectionSchema,
     pub spec: CollectionSpec,
     /// The node of each partition.
     pub nodes: Vec<u64>,
-    /// The number of records and their content digest.
-    pub expected: (u64, String),
+    /// The number of records and their content digest, if it is known.
+    pub expected: (u64, Option<String>),
 }
 
 #[derive(Default)]
@@ -43,6 +43,14 @@ struct PartitionProgress {
     sequence: u64,
     page: ChangePage,
     page_bytes: usize,
+}
+
+impl PartitionProgress {
+    /// Returns the number of the next page, or `None` if the node has that page.
+    fn next_sequence(&mut self) -> Option<u64> {
+        self.sequence += 1;
+        Some(self.sequence).filter(|sequence| *sequence > self.begun.sequence)
+    }
 }
 
 pub(super) struct StagedCollection<'a> {
@@ -134,11 +142,30 @@ impl<'a> StagedCollection<'a> {
         if std::mem::take(&mut partition.page_bytes) == 0 {
             return Ok(());
         }
-        partition.sequence += 1;
-        let (page, sequence) = (std::mem::take(&mut partition.page), partition.sequence);
-        if sequence > partition.begun.sequence {
+        let page = std::mem::take(&mut partition.page);
+        if let Some(sequence) = partition.next_sequence() {
             self.step(ordinal, Step::Apply(v1::StagedChanges { sequence, page: page.encode()?.into() }))
                 .await?;
+        }
+        Ok(())
+    }
+
+    /// Distributes kept keys to their partitions. All partitions with covered keys receive the end of a series.
+    pub async fn keep(&mut self, kept: KeptKeys) -> anyhow::Result<()> {
+        self.flush().await?;
+        let mut pages = Vec::new();
+        for owned in owned_keys(&self.target.schema)? {
+            let covered = kept.covered.clone().filter(|covered| covered.overlaps(&owned));
+            pages.push(KeptKeys { keys: Vec::new(), covered });
+        }
+        for key in kept.keys {
+            pages[self.ordinal_of(&key)?].keys.push(key);
+        }
+        for (ordinal, page) in pages.iter().enumerate().filter(|(_, page)| **page != KeptKeys::default()) {
+            if let Some(sequence) = self.partitions[ordinal].next_sequence() {
+                self.step(ordinal, Step::Keep(v1::StagedChanges { sequence, page: page.encode()?.into() }))
+                    .await?;
+            }
         }
         Ok(())
     }
@@ -159,12 +186,10 @@ impl<'a> StagedCollection<'a> {
             let finished = self.step_all(Step::Finish(true)).await?;
             let found = totals(Some(schema), finished.iter().flat_map(|response| &response.content))?;
             ensure!(
-                found == *expected,
-                "the nodes received {} records with the digest {}, but the backup has {} with {}",
-                found.0,
-                found.1,
-                expected.0,
-                expected.1
+                found == *expected || (found.0, None) == *expected,
+                "the nodes received {}, but the backup has {}",
+                totals_text(&found),
+                totals_text(expected)
             );
             Ok(())
         };

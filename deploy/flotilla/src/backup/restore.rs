@@ -154,9 +154,10 @@ impl RestoreArgs {
                     "skipped {name}: an earlier run has restored it; delete it first to undo later writes\n"
                 ),
                 false => format!(
-                    "restored {name}: {}, {}, digest {digest}\n",
+                    "restored {name}: {}, {}{}\n",
                     counted(*records, "record"),
-                    counted((*partitions).into(), "partition")
+                    counted((*partitions).into(), "partition"),
+                    digest.as_ref().map(|digest| format!(", digest {digest}")).unwrap_or_default()
                 ),
             };
             collections.push(json!({ "name": name, "records": records, "partitions": partitions, "digest": digest, "skipped": has_existed }));

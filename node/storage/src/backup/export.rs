@@ -2,9 +2,11 @@
 //!
 //! A complete export contains the files of the sealed segments, a manifest with their deleted rows, and pages with the rows in
 //! memory. An export of changes compares two views, and contains only pages. So its size depends on the writes between the views,
-//! and not on the merges.
+//! and not on the merges. [`lost_base`] describes the changes if the earlier view is not available.
 //!
 //! An export stores only the positions of rows. Its views keep the files and the rows alive.
+
+mod lost_base;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -12,10 +14,12 @@ use std::sync::{Arc, OnceLock};
 use flotilla_env::fs;
 use flotilla_proto::key_set::KeySet;
 use flotilla_proto::v1::{self, blob::Kind};
-use roaring::RoaringBitmap;
+use roaring::{RoaringBitmap, RoaringTreemap};
+use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{ChangePage, ContentDigest, PAGE_BYTES};
+pub use self::lost_base::{BaseState, PendingDigest};
+use super::{ChangePage, ContentDigest, KeptKeys, PAGE_BYTES};
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::sealed::{FileEntry, HEADER, SealedSegment};
 use crate::{Fault, SegmentView, View};
@@ -91,6 +95,8 @@ enum BlobSource {
     /// Rows of the base.
     Deleted(Vec<RowPosition>),
     Written(Vec<RowPosition>),
+    /// Rows as segment ordinal and row, in the high and low 32 bits, and [`KeptKeys::covered`].
+    Kept(RoaringTreemap, Option<KeySet>),
 }
 
 /// The blobs of a partition: see the module.
@@ -100,12 +106,16 @@ pub struct Export {
     base: Option<OwnedRows>,
     blobs: Vec<(v1::Blob, BlobSource)>,
     records: u64,
+    /// Add `pending_digest` to it.
     digest: ContentDigest,
+    /// The digest of the last view that was described without its base, when it is known.
+    pending_digest: Option<watch::Receiver<Option<ContentDigest>>>,
 }
 
 impl Export {
     fn new(rows: OwnedRows) -> Export {
-        Export { rows, base: None, blobs: Vec::new(), records: 0, digest: ContentDigest::default() }
+        let digest = ContentDigest::default();
+        Export { rows, base: None, blobs: Vec::new(), records: 0, digest, pending_digest: None }
     }
 
     /// Describes all records. Reads the rows of each sealed segment once per process, and all other rows each time.
@@ -141,6 +151,7 @@ impl Export {
         let mut export = Export::new(rows.clone());
         if let Some(base) = base {
             (export.records, export.digest) = (base.records, base.digest.clone());
+            export.pending_digest.clone_from(&base.pending_digest);
             if (base.rows.view.at, &base.rows.hidden) == (rows.view.at, &rows.hidden) {
                 return Ok(export);
             }
@@ -242,6 +253,11 @@ impl Export {
     fn encode_page(&self, source: &BlobSource) -> Result<Vec<u8>, Fault> {
         let mut page = ChangePage::default();
         match (source, &self.base) {
+            (BlobSource::Kept(positions, covered), _) => {
+                let keys =
+                    positions.iter().map(|position| self.rows.key_at(position)).collect::<Result<_, _>>()?;
+                return KeptKeys { keys, covered: covered.clone() }.encode();
+            }
             (BlobSource::Deleted(positions), Some(base)) => {
                 for (ordinal, row) in positions {
                     page.deleted.push(base.segment(*ordinal)?.key(*row)?.to_bytes());
@@ -260,7 +276,21 @@ impl Export {
     /// Returns the blobs, and the number and the digest of all records of the view.
     pub fn content(&self) -> v1::PartitionContent {
         let blobs = self.blobs.iter().map(|(blob, _)| blob.clone()).collect();
-        v1::PartitionContent { blobs, records: self.records, digests: self.digest.to_wire() }
+        let known = self
+            .pending_digest
+            .as_ref()
+            .map_or(Some(ContentDigest::default()), |pending| pending.borrow().clone());
+        let lacks_digests = known.is_none();
+        let digests = known.map(|mut digest| {
+            digest.merge(&self.digest);
+            digest.to_wire()
+        });
+        v1::PartitionContent {
+            blobs,
+            records: self.records,
+            digests: digests.unwrap_or_default(),
+            lacks_digests,
+        }
     }
 
     /// Returns `len` bytes of a blob from `offset` on; `None` if the blob or the range does not exist. The first read of a
@@ -272,7 +302,9 @@ impl Export {
         let (sealed, files, verified) = match source {
             BlobSource::Files(sealed, files, verified) => (sealed, files, verified),
             BlobSource::Manifest(bytes) => return Ok(part(bytes)),
-            BlobSource::Deleted(_) | BlobSource::Written(_) => return Ok(part(&self.encode_page(source)?)),
+            BlobSource::Deleted(_) | BlobSource::Written(_) | BlobSource::Kept(..) => {
+                return Ok(part(&self.encode_page(source)?));
+            }
         };
         let checksums =
             verified.get_or_init(|| block_checksums(sealed.dir(), files)).as_ref().map_err(Fault::clone)?;

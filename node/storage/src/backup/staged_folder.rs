@@ -12,8 +12,9 @@ use flotilla_proto::ids::LogIndex;
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1;
+use roaring::RoaringBitmap;
 
-use super::page::{self, ChangePage};
+use super::page::{self, ChangePage, KeptKeys};
 use crate::manifest::{MANIFEST, Manifest};
 use crate::{Digest, Fault, Options, Store, View, digest};
 
@@ -29,6 +30,9 @@ pub struct StagedFolder {
     options: Options,
     /// The store and the number of its last page, after the first phase.
     opened: Option<(Store, u64)>,
+    /// The rows of each segment in an unfinished series of [`KeptKeys`]. Nothing becomes durable during a series, so a crash repeats
+    /// it as a whole.
+    kept: Vec<RoaringBitmap>,
 }
 
 impl StagedFolder {
@@ -37,7 +41,7 @@ impl StagedFolder {
         fs::create_dir_all(dir).map_err(|error| Fault::io(dir, &error))?;
         // Graphs are built after the restore, while the collection already answers reads.
         let options = Options { seal_bytes: SEAL_BYTES, graph_rows_min: usize::MAX, ..options };
-        let mut folder = StagedFolder { dir: dir.to_owned(), spec, options, opened: None };
+        let mut folder = StagedFolder { dir: dir.to_owned(), spec, options, opened: None, kept: Vec::new() };
         if fs::exists(&dir.join(STAGED)).map_err(|error| Fault::io(dir, &error))? {
             folder.open_store()?;
         }
@@ -147,13 +151,13 @@ impl StagedFolder {
     /// # Errors
     /// [`Fault::Damaged`] if an earlier page is missing, or if a row does not fit the collection.
     pub fn apply(&mut self, sequence: u64, page: ChangePage) -> Result<(), Fault> {
-        let (store, last) = self.store()?;
-        if sequence <= *last {
+        if !self.is_next(sequence)? {
             return Ok(());
         }
-        if sequence != *last + 1 {
-            return Err(page::damaged(format!("page {sequence} cannot follow page {last}")));
+        if !self.kept.is_empty() {
+            return Err(page::damaged("the kept keys before it are incomplete".to_owned()));
         }
+        let (store, last) = self.store()?;
         let keys: Option<Vec<Key>> = page.deleted.iter().map(|key| Key::from_bytes(key)).collect();
         let keys = keys.filter(|_| page.written.iter().all(|row| row.decode().is_ok()));
         let keys = keys.ok_or_else(|| page::damaged("a key or a payload is invalid".to_owned()))?;
@@ -169,6 +173,47 @@ impl StagedFolder {
             while store.status().segments > SEGMENTS_MAX && store.compact(&Progress::new())? {}
         }
         Ok(())
+    }
+
+    /// Applies a page of kept keys like [`StagedFolder::apply`]. The last page of a series deletes the other records.
+    pub fn keep(&mut self, sequence: u64, page: &KeptKeys) -> Result<(), Fault> {
+        if !self.is_next(sequence)? {
+            return Ok(());
+        }
+        let (view, mut kept) = (self.view()?, std::mem::take(&mut self.kept));
+        kept.resize(view.len(), RoaringBitmap::new());
+        for key in &page.keys {
+            let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
+            let (ordinal, row) = found.ok_or_else(|| page::damaged("a kept record is missing".to_owned()))?;
+            kept[ordinal].insert(row);
+        }
+        let (store, last) = self.store()?;
+        *last = sequence;
+        let Some(covered) = &page.covered else {
+            self.kept = kept;
+            return Ok(());
+        };
+        let index = view.at.saturating_add(1);
+        for (segment, kept) in view.segments().zip(kept) {
+            for row in segment.live_rows().filter(|row| !kept.contains(*row)) {
+                let key = segment.key(row)?;
+                if covered.contains(&key.to_bytes()) {
+                    store.delete(index, &[key])?;
+                }
+            }
+        }
+        store.publish(index);
+        Ok(())
+    }
+
+    /// Returns false if the page with this number was applied already. Fails if an earlier page is missing.
+    fn is_next(&mut self, sequence: u64) -> Result<bool, Fault> {
+        match self.store()?.1 {
+            last if sequence > last.saturating_add(1) => {
+                Err(page::damaged(format!("page {sequence} cannot follow page {last}")))
+            }
+            last => Ok(sequence > last),
+        }
     }
 
     /// Returns the records so far. Ends the first phase.

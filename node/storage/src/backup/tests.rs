@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use flotilla_index::Progress;
 use flotilla_proto::key_set::KeySet;
+use flotilla_proto::limits::SLOTS;
 use flotilla_proto::record::{Key, Record, Vector};
 use flotilla_proto::schema::{CollectionSpec, Distance, IndexKind, Strategy, VectorSpec};
 use flotilla_proto::v1::{self, blob::Kind};
@@ -52,9 +53,16 @@ fn restore(export: &Export, folder: &mut StagedFolder) {
         }
         if blob.kind() != Kind::Files {
             let sequence = folder.sequence().unwrap_or(0) + 1;
-            folder.apply(sequence, ChangePage::decode(&read(0, blob.bytes)).unwrap()).unwrap();
+            match (blob.kind(), read(0, blob.bytes)) {
+                (Kind::KeptKeys, page) => folder.keep(sequence, &KeptKeys::decode(&page).unwrap()).unwrap(),
+                (_, page) => folder.apply(sequence, ChangePage::decode(&page).unwrap()).unwrap(),
+            }
         }
     }
+}
+
+fn slots(range: std::ops::Range<usize>) -> KeySet {
+    KeySet::of(&Strategy::ConsistentHash, range)
 }
 
 /// Writes, deletes, seals and merges at random.
@@ -83,15 +91,32 @@ fn backup_and_changes_restore_the_owned_records() {
         let store = Store::open(&dir.path().join("source"), spec(), options()).unwrap().0;
         let mut folder = StagedFolder::open(&dir.path().join("target"), spec(), options()).unwrap();
         let mut base: Option<Export> = None;
-        for _ in 0..5 {
+        let (mut state, mut pending) = (BaseState::default(), None::<PendingDigest>);
+        for round in 0..10 {
             change(&store, &mut random);
-            let hidden =
-                KeySet::of(&Strategy::ConsistentHash, 0..[0, 0, 300, 600][random.random_range(0..4)]);
+            let hidden = slots(0..[0, 0, 300, 600][random.random_range(0..4)]);
+            let owned = slots(0..SLOTS).difference(&hidden);
             let rows = OwnedRows { view: store.view(), hidden: hidden.clone() };
-            let export =
-                if base.is_some() { Export::changes(rows, base.as_ref()) } else { Export::complete(rows) };
-            let export = base.insert(export.unwrap());
+            let export = match round % 3 {
+                _ if base.is_none() => Export::complete(rows).unwrap(),
+                1 => {
+                    let (export, digest) =
+                        Export::changes_without_view(rows, &owned, &state).unwrap().unwrap();
+                    pending = Some(digest);
+                    export
+                }
+                _ => Export::changes(rows, base.as_ref()).unwrap(),
+            };
+            let export = base.insert(export);
             restore(export, &mut folder);
+            let (log_index, live) = (store.view().at, export.content().records);
+            state = BaseState { log_index, records: live, owned, ..BaseState::default() };
+            assert_eq!(export.content().lacks_digests, pending.is_some());
+            // The digest arrives when the next export exists.
+            if round % 3 == 1 {
+                continue;
+            }
+            pending.take().inspect(|digest| digest.compute().unwrap());
             let (restored, content) = (folder.view().unwrap(), export.content());
             assert_eq!(records(&restored, &KeySet::Empty), records(&store.view(), &hidden), "seed {seed}");
             assert_eq!(restored.live(), content.records);
@@ -99,6 +124,48 @@ fn backup_and_changes_restore_the_owned_records() {
             assert_eq!(ContentDigest::of(&restored).unwrap().total(&spec()), digest);
         }
     }
+}
+
+#[test]
+fn export_without_a_view_lists_keys_only_if_records_are_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), spec(), options()).unwrap().0;
+    let kinds = |index, key, (log_index, records)| {
+        store.upsert(index, vec![row(key, 1.0)]).unwrap();
+        store.publish(index);
+        let base = BaseState { log_index, records, owned: slots(0..SLOTS), ..BaseState::default() };
+        let rows = OwnedRows { view: store.view(), hidden: KeySet::Empty };
+        let (export, _) = Export::changes_without_view(rows, &base.owned, &base).unwrap()?;
+        Some(export.content().blobs.iter().map(v1::Blob::kind).collect::<Vec<_>>())
+    };
+    assert_eq!(kinds(1, 1, (1, 1)).unwrap(), []);
+    assert_eq!(kinds(2, 2, (1, 1)).unwrap(), [Kind::WrittenRows]);
+    assert_eq!(kinds(3, 2, (2, 2)).unwrap(), [Kind::KeptKeys, Kind::WrittenRows]);
+    assert_eq!(kinds(4, 3, (5, 3)), None, "the base is newer");
+    assert_eq!(kinds(5, 4, (4, 2)), None, "the base has fewer records");
+}
+
+#[test]
+fn interrupted_series_of_kept_keys_is_repeated_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || StagedFolder::open(dir.path(), spec(), options()).unwrap();
+    let written = || ChangePage { written: (0..4).map(|key| row(key, 1.0)).collect(), deleted: Vec::new() };
+    let kept = |key, covered| KeptKeys { keys: vec![row(key, 1.0).key], covered };
+    let mut folder = open();
+    folder.apply(1, written()).unwrap();
+    folder.keep(2, &kept(0, None)).unwrap();
+    assert!(folder.apply(3, written()).is_err());
+    drop(folder);
+    let mut folder = open();
+    assert!(folder.sequence() < Some(2));
+    folder.apply(1, written()).unwrap();
+    assert!(folder.keep(2, &kept(9, None)).unwrap_err().to_string().contains("a kept record is missing"));
+    folder.keep(2, &kept(0, None)).unwrap();
+    folder.keep(2, &kept(1, None)).unwrap();
+    let splits = vec![Key::Number(3)];
+    folder.keep(3, &kept(2, Some(KeySet::of(&Strategy::Range { splits }, [0])))).unwrap();
+    let left = records(&folder.view().unwrap(), &KeySet::Empty).into_keys().collect::<Vec<_>>();
+    assert_eq!(left, [0, 2, 3].map(|key| row(key, 1.0).key));
 }
 
 #[test]

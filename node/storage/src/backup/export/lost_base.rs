@@ -1,0 +1,134 @@
+//! Describes changes without the earlier view: after a restart, or on a new leader.
+//!
+//! A row's version is the log index of its write on all replicas, so the versions show the written rows. Deleted rows leave no trace.
+//! If some earlier records are gone, the export therefore lists the keys of the remaining ones.
+//!
+//! The content digest requires a read of all records. The export does not wait for it: see [`PendingDigest`].
+
+use flotilla_proto::api_error::Violation;
+use flotilla_proto::ids::LogIndex;
+use flotilla_proto::key_set::KeySet;
+use flotilla_proto::v1::{self, blob::Kind};
+use roaring::RoaringTreemap;
+use tokio::sync::watch;
+
+use super::{BlobSource, Export, OwnedRows, blob_of};
+use crate::Fault;
+use crate::backup::{ContentDigest, KeptKeys, PAGE_BYTES};
+
+/// The facts about a partition at an earlier cut.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BaseState {
+    /// The log index of its view.
+    pub log_index: LogIndex,
+    /// The Raft term of its leader.
+    pub term: u64,
+    /// The time of the cut, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Number of records.
+    pub records: u64,
+    /// The keys that the partition owned.
+    pub owned: KeySet,
+}
+
+impl BaseState {
+    /// Converts the state for a request.
+    pub fn to_wire(&self) -> Result<v1::BaseState, postcard::Error> {
+        let BaseState { log_index, term, time_ms, records, ref owned } = *self;
+        Ok(v1::BaseState { log_index, term, time_ms, records, owned_keys: postcard::to_stdvec(owned)? })
+    }
+
+    /// Reads the state of a request. Fails if `owned_keys` is not a set of keys.
+    pub fn from_wire(state: &v1::BaseState) -> Result<BaseState, Violation> {
+        let v1::BaseState { log_index, term, time_ms, records, ref owned_keys } = *state;
+        let owned = postcard::from_bytes(owned_keys)
+            .map_err(|error| Violation::new("base_state.owned_keys", error.to_string()))?;
+        Ok(BaseState { log_index, term, time_ms, records, owned })
+    }
+}
+
+/// The work that gives an export its content digest, and also all exports that follow it.
+#[derive(Debug)]
+pub struct PendingDigest {
+    rows: OwnedRows,
+    result: watch::Sender<Option<ContentDigest>>,
+}
+
+impl PendingDigest {
+    /// Reads the records like [`Export::complete`].
+    pub fn compute(&self) -> Result<(), Fault> {
+        self.result.send_replace(Some(Export::complete(self.rows.clone())?.digest));
+        Ok(())
+    }
+
+    /// Returns when no export needs the digest any more.
+    pub async fn abandoned(&self) {
+        self.result.closed().await;
+    }
+}
+
+impl Export {
+    /// Describes the changes since `base`, which must be an earlier state of the same log. `owned` contains the keys that the
+    /// partition owns now. Returns `None` if the rows contradict `base`.
+    pub fn changes_without_view(
+        rows: OwnedRows,
+        owned: &KeySet,
+        base: &BaseState,
+    ) -> Result<Option<(Export, PendingDigest)>, Fault> {
+        // The rows of a moving slot arrive before the partition owns them.
+        let gained = owned.difference(&base.owned);
+        let (mut written, mut kept) = (Vec::new(), RoaringTreemap::new());
+        for (ordinal, segment) in (0..).zip(rows.view.segments()) {
+            for row in 0..segment.rows() {
+                if !rows.contains(segment, row)? {
+                    continue;
+                }
+                if segment.version(row) > base.log_index
+                    || !gained.is_empty() && gained.contains(&segment.key(row)?.to_bytes())
+                {
+                    written.push((ordinal, row));
+                } else {
+                    kept.insert(u64::from(ordinal) << 32 | u64::from(row));
+                }
+            }
+        }
+        if rows.view.at < base.log_index || kept.len() > base.records {
+            return Ok(None);
+        }
+        let mut export = Export { records: kept.len(), ..Export::new(rows.clone()) };
+        if kept.len() < base.records {
+            export.add_kept(&kept, &base.owned)?;
+        }
+        export.add_written(&written)?;
+        let (result, pending) = watch::channel(None);
+        (export.digest, export.pending_digest) = (ContentDigest::default(), Some(pending));
+        Ok(Some((export, PendingDigest { rows, result })))
+    }
+
+    fn add_kept(&mut self, kept: &RoaringTreemap, covered: &KeySet) -> Result<(), Fault> {
+        let mut rest = kept.iter().peekable();
+        loop {
+            let (mut page, mut positions, mut bytes) = (KeptKeys::default(), RoaringTreemap::new(), 0);
+            while let Some(position) = rest.next_if(|_| bytes < PAGE_BYTES) {
+                let key = self.rows.key_at(position)?;
+                bytes += key.len() + size_of_val(&key);
+                page.keys.push(key);
+                positions.insert(position);
+            }
+            page.covered = rest.peek().is_none().then(|| covered.clone());
+            positions.optimize();
+            self.blobs
+                .push((blob_of(Kind::KeptKeys, &page.encode()?), BlobSource::Kept(positions, page.covered)));
+            if rest.peek().is_none() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl OwnedRows {
+    /// Returns the encoded key at a position of [`BlobSource::Kept`].
+    pub(super) fn key_at(&self, position: u64) -> Result<Vec<u8>, Fault> {
+        Ok(self.segment((position >> 32) as u32)?.key(position as u32)?.to_bytes())
+    }
+}
