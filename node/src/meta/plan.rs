@@ -55,7 +55,8 @@ impl PlanInput {
         map.nodes.iter().filter(|node| node.accepts_replicas() && self.alive.contains(&node.id)).collect()
     }
 
-    fn partitions_without_quorum(&self, map: &PlacementMap) -> BTreeSet<PartitionId> {
+    /// Returns the partitions in which at most half of the replicas respond.
+    pub fn partitions_without_quorum(&self, map: &PlacementMap) -> BTreeSet<PartitionId> {
         let without_quorum = map.partitions().filter(|(_, partition)| !self.has_quorum(partition));
         without_quorum.map(|(_, partition)| partition.id).collect()
     }

@@ -92,6 +92,19 @@ pub fn impossible_moves<'a>(
     open_moves.filter(is_impossible).map(|m| m.id).collect()
 }
 
+/// Returns the target node of each running copy. Skips the partitions in `without_quorum`: their moves copy nothing, and would block
+/// all other moves to the same nodes.
+pub fn copy_targets<'a>(
+    open_moves: impl Iterator<Item = &'a Move>,
+    without_quorum: &BTreeSet<PartitionId>,
+) -> Vec<NodeId> {
+    let target = |m: &Move| match m.planned.kind {
+        MoveKind::Replica { partition, add, .. } if !without_quorum.contains(&partition) => add,
+        MoveKind::Replica { .. } | MoveKind::Slots { .. } => None,
+    };
+    open_moves.filter(|m| m.state == MoveState::Running).filter_map(target).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use flotilla_proto::ids::Epoch;
@@ -183,6 +196,13 @@ mod tests {
         assert!(needs(&changed, 5, None, false), "the node was removed");
         assert!(!needs(&changed, 3, Some(1), false), "the replica of node 1 must move");
         assert!(needs(&map(3, 3), 3, None, true), "a fixed number of replicas");
+    }
+
+    #[test]
+    fn move_without_a_quorum_is_not_a_running_copy() {
+        let moves = [open_move(MoveState::Running, 2, None), open_move(MoveState::Queued, 3, None)];
+        assert_eq!(copy_targets(moves.iter(), &BTreeSet::new()), [NodeId(2)]);
+        assert!(copy_targets(moves.iter(), &BTreeSet::from([PartitionId(1)])).is_empty());
     }
 
     #[test]

@@ -31,10 +31,15 @@ impl<'a> StoppedReplicas<'a> {
         if !self.lanes.has_group(id.0) {
             return Ok(None);
         }
+        self.log_or_empty(id).await.map(Some)
+    }
+
+    /// Like [`StoppedReplicas::log`], but returns an empty log if the node has never written to it. Changes nothing on disk.
+    pub async fn log_or_empty(&self, id: PartitionId) -> Result<StoppedLog, Fault> {
         let folder = self.folders.of(id);
         let log = self.lanes.group(id.0).map_err(|error| Fault::damaged(&folder, 0, error.to_string()))?;
         let log = StoppedLog::read(log, &read_mark(&folder)?, |_| {}).await;
-        log.map(Some).map_err(|error| Fault::io(&folder, &error))
+        log.map_err(|error| Fault::io(&folder, &error))
     }
 }
 
@@ -50,4 +55,27 @@ fn read_mark(folder: &Path) -> Result<Vec<u8>, Fault> {
     let state =
         PersistedState::decode(&state).map_err(|error| Fault::damaged(folder, 0, error.to_string()))?;
     Ok(state.mark)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use flotilla_proto::ids::NodeId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn replica_without_a_log_accepts_a_forced_membership() {
+        let (data, log_folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let lanes = Lanes::open(log_folder.path(), flotilla_log::Options::default()).unwrap().0;
+        let replicas = StoppedReplicas::new(data.path().join("partitions"), &lanes);
+        let (id, lost) = (PartitionId(1), BTreeSet::from([NodeId(3)]));
+        assert!(replicas.log(id).await.unwrap().is_none());
+        let empty = replicas.log_or_empty(id).await.unwrap();
+        assert!(empty.last_index().is_none() && !empty.has_quorum(&lost));
+        empty.force_members(&BTreeSet::from([NodeId(1)])).await.unwrap();
+        assert!(replicas.log(id).await.unwrap().unwrap().has_quorum(&lost));
+        lanes.close().await;
+    }
 }

@@ -16,9 +16,10 @@ use super::tenant_quotas::{TenantQuotas, storage_by_tenant};
 use crate::meta::MetaGroup;
 use crate::meta::autoscale::{self, Autoscaler, ClusterObservation};
 use crate::meta::catalogue::Change;
-use crate::meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState};
+use crate::meta::catalogue::moves::{Move, MoveControl, MoveKind};
 use crate::meta::catalogue::scaling;
 use crate::meta::growth::{self, GrowthThresholds};
+use crate::meta::plan::PlanInput;
 use crate::meta::replication;
 use crate::partition::registry::Registry;
 use crate::service::MovePlanner;
@@ -29,6 +30,8 @@ const TICK: Duration = Duration::from_millis(250);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 /// An unreachable voter of the meta group is replaced after this time, if another node is available.
 const UNREACHABLE_VOTER_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time without a response, a node no longer counts for the quorum that a move needs.
+const SILENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of replicas that are copied to one node at the same time.
 const INCOMING_REPLICAS_MAX: usize = 2;
 
@@ -165,25 +168,26 @@ impl MetaController {
         Ok(())
     }
 
-    /// Starts the moves that are due, if their target nodes have capacity.
+    /// Starts the moves that are due, if their partitions have a quorum and their target nodes have capacity.
     async fn start_moves(&self, state: &LeaderState) -> Result<(), ApiError> {
-        let target_node = |m: &Move| match m.planned.kind {
-            MoveKind::Replica { add, .. } => add,
-            MoveKind::Slots { .. } => None,
-        };
-        let (due, incoming) = self.meta.read_catalogue(|catalogue| {
-            let due: Vec<Move> = catalogue.moves.startable().into_iter().cloned().collect();
-            let running = catalogue.moves.open().filter(|m| m.state == MoveState::Running);
-            (due, running.filter_map(target_node).collect::<Vec<NodeId>>())
-        });
-        let mut incoming = incoming;
+        let due: Vec<Move> =
+            self.meta.read_catalogue(|catalogue| catalogue.moves.startable().into_iter().cloned().collect());
+        if due.is_empty() {
+            return Ok(());
+        }
+        let without_quorum = self.partitions_without_quorum(state);
+        let mut incoming = self
+            .meta
+            .read_catalogue(|catalogue| replication::copy_targets(catalogue.moves.open(), &without_quorum));
         for m in due {
-            if let Some(node) = target_node(&m) {
+            if let MoveKind::Replica { partition, add: Some(node), .. } = m.planned.kind {
                 let has_space = state
                     .disk_free_bytes
                     .get(&node)
                     .is_none_or(|free| *free > m.planned.bytes.saturating_mul(6) / 5);
-                let note = if incoming.iter().filter(|to| **to == node).count() >= INCOMING_REPLICAS_MAX {
+                let note = if without_quorum.contains(&partition) {
+                    Some(format!("waits for a quorum of partition {partition}"))
+                } else if incoming.iter().filter(|to| **to == node).count() >= INCOMING_REPLICAS_MAX {
                     Some(format!("waits for other replicas that are copied to node {node}"))
                 } else if !has_space {
                     Some(format!("waits for {} bytes of free disk space on node {node}", m.planned.bytes))
@@ -207,6 +211,14 @@ impl MetaController {
             self.meta.change(Change::StartMove { id: m.id }).await?;
         }
         Ok(())
+    }
+
+    fn partitions_without_quorum(&self, state: &LeaderState) -> BTreeSet<PartitionId> {
+        let map = self.meta.map();
+        let is_alive =
+            |node: &NodeId| state.last_heard.get(node).is_none_or(|at| at.elapsed() < SILENT_SOURCE_TIMEOUT);
+        let alive = map.nodes.iter().map(|node| node.id).filter(is_alive).collect();
+        PlanInput { alive, ..PlanInput::default() }.partitions_without_quorum(&map)
     }
 
     /// Writes the configured tenant limits to the catalogue, if there are any.

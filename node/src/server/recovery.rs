@@ -140,11 +140,18 @@ impl Recovery {
         let is_survivor = |node: &NodeId| !lost.contains(node) && map.node(*node).is_some();
         let replicas = StoppedReplicas::new(self.folder.path().join("partitions"), &self.lanes);
         for (collection, partition) in map.partitions() {
-            let (log, damage) = match replicas.log(partition.id).await {
+            let survivors: BTreeSet<NodeId> = partition.replica_nodes().filter(is_survivor).collect();
+            // A replica that was being added may have no log yet, and would wait for a leader forever. Only a sole survivor gets
+            // a log, because a forced entry could win the election against a survivor with data.
+            let log = if survivors == BTreeSet::from([*node]) {
+                replicas.log_or_empty(partition.id).await.map(Some)
+            } else {
+                replicas.log(partition.id).await
+            };
+            let (log, damage) = match log {
                 Ok(log) => (log, None),
                 Err(fault) => (None, Some(fault.to_string())),
             };
-            let survivors: BTreeSet<NodeId> = partition.replica_nodes().filter(is_survivor).collect();
             let last_index = log.as_ref().and_then(StoppedLog::last_index);
             let log = log.filter(|log| !log.has_quorum(lost) && !is_outdated(&log.nodes(), partition, lost));
             if log.is_none() && keeps_quorum(partition, lost) {
