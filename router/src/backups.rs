@@ -27,6 +27,8 @@ use crate::placement::CollectionView;
 
 /// The longest pause of writes in each attempt, in milliseconds.
 const PAUSES_MS: [u64; 7] = [0, 250, 500, 1_000, 2_000, 4_000, 8_000];
+/// The second phase may take this long, plus twice the time of the first. The next attempt avoids a node that has become silent.
+const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) type NodeBackups = BackupsClient<NodeChannel>;
@@ -72,13 +74,17 @@ pub(crate) async fn cut(
     for pause_ms in PAUSES_MS {
         let views = current_views(router, &request.collections, deadline).await?;
         let id = router.random.next_u64().max(1);
-        let attempt = try_cut(router, id, &views, pause_ms, deadline).await;
-        if let Ok(Some(cut)) = attempt {
-            return Ok(v1::ConsistentCut { server_files, cluster, ..cut });
-        }
-        release(router, id, &views).await;
-        if let Err(CallError::Failed(status)) = attempt {
-            return Err(status);
+        match try_cut(router, id, &views, pause_ms, deadline).await {
+            Ok(Some(cut)) => return Ok(v1::ConsistentCut { server_files, cluster, ..cut }),
+            Ok(None) => {}
+            Err(error) => {
+                let partitions = views.iter().flat_map(|view| &view.partitions);
+                release(router, id, partitions.flat_map(|partition| partition.replica_nodes()).collect())
+                    .await;
+                if let CallError::Failed(status) = error {
+                    return Err(status);
+                }
+            }
         }
     }
     Err(ApiError::Unavailable("the partitions changed during each attempt to take a cut; retry".to_owned())
@@ -103,7 +109,7 @@ async fn current_views(
     Ok(views.into_values().collect())
 }
 
-/// Returns `None` if a partition has changed between the phases.
+/// Returns `None` if a partition has changed between the phases. The nodes have then dropped the attempt.
 async fn try_cut(
     router: &Router,
     cut: u64,
@@ -115,19 +121,22 @@ async fn try_cut(
         .iter()
         .flat_map(|view| view.partitions.iter().map(move |partition| (view, partition.id)))
         .collect();
+    let started = tokio::time::Instant::now();
     let pins = members
         .iter()
         .map(|member| pin(router, *member, shard::PinRequest { target: None, cut, pause_ms }, deadline));
     let pinned: Vec<_> =
         run_all_or_fail(pins.collect(), false).await?.into_iter().collect::<Result<_, _>>()?;
+    let deadline = deadline.capped(CONFIRM_TIMEOUT_MIN + 2 * started.elapsed());
     let confirm = |((view, partition), pinned): (&CutMember<'_>, &PartitionResponse<shard::PinResponse>)| -> BoxFuture<'_, _> {
         let message = shard::ConfirmRequest { target: Some(view.target(*partition)), cut, log_index: pinned.value.log_index };
         let send = |mut node: NodeBackups, request| async move { node.confirm(request).await };
-        Box::pin(forward(router, pinned.node.0, message, deadline, send))
+        Box::pin(deadline.enforce(forward(router, pinned.node.0, message, deadline, send)))
     };
     // After an error, such as a change of the leader, the next attempt finds the new state or reports the reason.
     let confirmed = run_all(members.iter().zip(&pinned).map(confirm).collect()).await;
     if !confirmed.iter().all(|result| result.as_ref().is_ok_and(|response| response.is_unchanged)) {
+        release(router, cut, pinned.iter().map(|pinned| pinned.node).collect()).await;
         return Ok(None);
     }
     let time_ms = pinned.iter().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
@@ -171,10 +180,8 @@ fn pin<'a>(
     }))
 }
 
-/// Drops a failed attempt on all nodes, which also ends its pauses. A node that does not respond drops it later.
-async fn release(router: &Router, cut: u64, views: &[CollectionView]) {
-    let partitions = views.iter().flat_map(|view| &view.partitions);
-    let nodes: BTreeSet<NodeId> = partitions.flat_map(|partition| partition.replica_nodes()).collect();
+/// Drops a failed attempt on the nodes, which also ends its pauses. A node that does not respond drops it later.
+async fn release(router: &Router, cut: u64, nodes: BTreeSet<NodeId>) {
     let deadline = Deadline::after(RELEASE_TIMEOUT);
     let release = |node: NodeId| -> BoxFuture<'_, _> {
         let send = |mut node: NodeBackups, request| async move { node.keep(request).await };

@@ -81,10 +81,15 @@ pub(crate) fn open(
         let name = name.to_string_lossy();
         if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
             check_variable(&name, &value.to_string_lossy())?;
-            let is_plain = name.starts_with("AWS_ENDPOINT") && value.to_string_lossy().starts_with("http://");
+            let is_endpoint = ["AWS_ENDPOINT", "AZURE_ENDPOINT", "AZURE_STORAGE_ENDPOINT"]
+                .iter()
+                .any(|start| name.starts_with(start));
+            let flag = format!("{}ALLOW_HTTP", prefixes[0]);
             ensure!(
-                !is_plain || std::env::var_os("AWS_ALLOW_HTTP").is_some(),
-                "{name}: http:// requires AWS_ALLOW_HTTP=true"
+                !is_endpoint
+                    || !value.to_string_lossy().starts_with("http://")
+                    || std::env::var_os(&flag).is_some(),
+                "{name}: http:// requires {flag}=true"
             );
         }
     }
@@ -110,10 +115,18 @@ pub(crate) fn open(
         _ => build!(MicrosoftAzureBuilder::from_env().with_container_name(bucket)),
     };
     Ok((
-        store
-            .map_err(|error| anyhow::anyhow!("cannot open {url}: {}", without_secrets(&error.to_string())))?,
+        store.map_err(|error| anyhow::anyhow!("cannot open {url}: {}", configuration_error(&error)))?,
         prefix,
     ))
+}
+
+fn configuration_error(error: &object_store::Error) -> String {
+    let text = error.to_string();
+    // The JSON parser quotes an unexpected string, which can be a whole key.
+    match text.split_once("invalid type: string") {
+        Some((start, _)) => without_secrets(start) + "expected JSON with another type than a string",
+        None => without_secrets(&text),
+    }
 }
 
 /// Checks an environment variable of a provider. The message omits the value, which can be a secret.
@@ -155,6 +168,14 @@ mod tests {
         ] {
             assert!(!format!("{:#}", check_location(url).unwrap_err()).contains("hidden"), "{url}");
         }
+    }
+
+    #[test]
+    fn error_omits_a_key_that_is_encoded_twice() {
+        let builder =
+            GoogleCloudStorageBuilder::new().with_bucket_name("b").with_service_account_key("\"hidden\"");
+        let text = configuration_error(&builder.build().unwrap_err());
+        assert!(text.contains("expected JSON") && !text.contains("hidden"), "{text}");
     }
 
     #[test]

@@ -80,7 +80,7 @@ impl MarkerChain {
                     return Ok(Some(self.described.time_ms));
                 }
                 Err(error) if is_other_history(&error) => {
-                    tracing::warn!("the next markers need a new backup: {error:#}");
+                    tracing::warn!("the markers cannot continue: {error:#}");
                     return Ok(None);
                 }
                 Err(error) if is_transient(&error) && attempts < ATTEMPTS_MAX => {

@@ -104,6 +104,7 @@ impl Schedule {
             let mut last = self.last_state(server, &repository, metrics).await?;
             loop {
                 self.write_chain(server, &repository, last.take(), metrics).await?;
+                read_own_timeline(server, &repository, metrics).await?;
             }
         }
         let mut last = newest_complete(&read_own_timeline(server, &repository, metrics).await?).cloned();
@@ -123,9 +124,7 @@ impl Schedule {
         metrics: &ScheduleMetrics,
     ) -> anyhow::Result<Option<Manifest>> {
         let recent = repository.newest_marker_after(clock::unix_millis().saturating_sub(RECENT_MS)).await;
-        if let Ok(Some(marker)) = recent
-            && marker.cut.cluster == cluster_id(server).await?
-        {
+        if let Ok(Some(marker)) = recent {
             return Ok(Some(marker));
         }
         let point = read_own_timeline(server, repository, metrics).await?.at(u64::MAX, &[]).ok();
@@ -243,10 +242,6 @@ fn newest_complete(timeline: &Timeline) -> Option<&BackupSummary> {
     timeline.backups.iter().rfind(|backup| !backup.is_partial)
 }
 
-async fn cluster_id(server: &Connection) -> anyhow::Result<String> {
-    Ok(HeldCut::take(server, Default::default()).await?.cut.cluster)
-}
-
 /// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest
 /// state, and its retention would delete the backups that it needs.
 async fn read_own_timeline(
@@ -257,7 +252,7 @@ async fn read_own_timeline(
     let timeline = metrics.read_timeline(repository).await?;
     if let Some(newest) = newest_complete(&timeline).or(timeline.backups.last()) {
         anyhow::ensure!(
-            cluster_id(server).await? == newest.cluster,
+            HeldCut::take(server, Default::default()).await?.cut.cluster == newest.cluster,
             "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
              with this cluster; or set another backup.to",
             repository.url()

@@ -121,6 +121,8 @@ impl StoreClient {
                 let modified_ms = object.last_modified.timestamp_millis();
                 objects.push(ListedObject { name: parts.join("/"), bytes: object.size, modified_ms });
             }
+            // Some servers ignore the offset.
+            objects.retain(|object| first.is_none_or(|first| object.name.as_str() > first));
             objects.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(objects)
         };

@@ -22,6 +22,7 @@ use flotilla_tests::load::Client;
 use futures::future::{join, try_join_all};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
@@ -208,11 +209,8 @@ impl<'a> BackupOperator<'a> {
             *chain = Some(started);
             return Ok(Some(pending));
         };
-        if self.rng.lock().random_ratio(1, 4) {
-            // Like a new leader of the schedule.
-            let point = Timeline::read(&self.repository).await?.at(u64::MAX, &[])?;
-            *running =
-                MarkerChain::resume(&self.server, &self.repository, point.manifest(&self.repository).await?);
+        if self.rng.lock().random_ratio(1, 3) {
+            *running = self.resume_chain().await?;
         }
         let pending = self.advance(running).await?;
         if pending.is_none() {
@@ -238,6 +236,18 @@ impl<'a> BackupOperator<'a> {
         let backup = chain.backup().await?;
         self.count("backups");
         Ok((chain, self.plan_restore(Timeline::read(&self.repository).await?.backup(&backup.id)?, call)))
+    }
+
+    /// Continues after the newest state, like a new leader of the schedule. One node loses that cut, as after a restart.
+    async fn resume_chain(&self) -> anyhow::Result<MarkerChain> {
+        let last =
+            Timeline::read(&self.repository).await?.at(u64::MAX, &[])?.manifest(&self.repository).await?;
+        let partitions = last.cut.collections.iter().flat_map(|collection| &collection.partitions);
+        let node =
+            partitions.map(|partition| partition.node).choose(&mut *self.rng.lock()).unwrap_or_default();
+        let release = v1::KeepCutRequest { node, cut: last.cut.id, release: true };
+        flotilla_client::Client::from_channel(self.router.channel()).keep_cut(release).await?;
+        Ok(MarkerChain::resume(&self.server, &self.repository, last))
     }
 
     async fn advance(&self, chain: &mut MarkerChain) -> anyhow::Result<Option<Arc<PendingRestore>>> {

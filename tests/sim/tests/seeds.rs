@@ -106,6 +106,7 @@ fn backups_contain_consistent_cuts() {
         ("markers", 1.5),
         ("restores", 3.0),
         ("marker-restores", 1.2),
+        ("markers-without-base", 0.3),
         ("early-restores", 0.5),
         ("repartitions", 0.5),
     ] {
