@@ -152,7 +152,7 @@ async fn try_cut(
                 node: node.0,
                 log_index: value.log_index,
                 content: None,
-                term: value.term,
+                history: value.history,
             });
         }
         v1::CutCollection { id: view.id.to_string(), schema: Some(schema), partitions }

@@ -57,7 +57,7 @@ impl MarkerChain {
     }
 
     /// Takes a cut, and writes a marker for it. Returns its time in milliseconds since 1970, or `None` if the data does not continue
-    /// the last cut: in another cluster, after `ctl recover`, or in older copies of the data folders.
+    /// the last cut: in another cluster, after `ctl recover`, or in copies of the data folders.
     ///
     /// # Errors
     /// If no cut is possible, or the store fails. The next marker then also contains these changes.
@@ -127,13 +127,12 @@ fn bases(last: &v1::ConsistentCut, next: &v1::ConsistentCut) -> anyhow::Result<B
         };
         let owned = owned_keys(&before.schema.clone().unwrap_or_default())?;
         for (partition, owned) in before.partitions.iter().zip(owned).filter(|(p, _)| p.log_index != 0) {
-            let v1::CutPartition { id, log_index, term, .. } = *partition;
+            let v1::CutPartition { id, history, .. } = *partition;
             if !now.partitions.iter().any(|partition| partition.id == id && partition.log_index != 0) {
                 return Err(other_history(format!("partition {id} was replaced with an empty one")));
             }
             let records = partition.content.as_ref().map_or(0, |content| content.records);
-            states
-                .insert(id, BaseState { log_index, term, time_ms: last.time_ms, records, owned }.to_wire()?);
+            states.insert(id, BaseState { history: history.unwrap_or_default(), records, owned }.to_wire()?);
         }
     }
     Ok(Bases { cut: last.id, states })

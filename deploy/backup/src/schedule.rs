@@ -29,6 +29,9 @@ use crate::{
 const MARKER_INTERVAL: Duration = Duration::from_secs(4);
 /// A new leader first looks for markers of at most this age, in milliseconds. A listing of all markers can take many seconds.
 const RECENT_MS: u64 = 600_000;
+/// After this many failed markers in a row, a backup that is due starts a new chain.
+const MARKER_FAILURES_MAX: u32 = 15;
+const CLOCK_ERROR_SECONDS_MAX: u64 = 60;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the leader checks that the last backup still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -128,12 +131,8 @@ impl Schedule {
             return Ok(Some(marker));
         }
         let point = read_own_timeline(server, repository, metrics).await?.at(u64::MAX, &[]).ok();
-        // The changes since an old backup can be large, and markers have no rate limit.
-        let Some(point) =
-            point.filter(|point| point.marker_count() > 0 || age(point.time_ms) < self.interval)
-        else {
-            return Ok(None);
-        };
+        // The changes since an old state can be large, and markers have no rate limit.
+        let Some(point) = point.filter(|point| age(point.time_ms) < self.interval) else { return Ok(None) };
         match point.manifest(repository).await {
             Err(error) if error.is::<BadObject>() => {
                 metrics.fail(&error);
@@ -143,20 +142,30 @@ impl Schedule {
         }
     }
 
-    /// Returns when the interval has passed since `last`, or when that backup was deleted.
+    /// Returns when the interval has passed since `last`, or when the repository needs another backup.
     async fn wait_until_due(
         &self,
         repository: &Repository,
         last: Option<&BackupSummary>,
     ) -> anyhow::Result<()> {
         let Some(last) = last else { return Ok(()) };
-        loop {
-            let remaining = self.interval.saturating_sub(age(last.time_ms));
-            clock::sleep(remaining.min(CHECK_INTERVAL)).await;
-            if remaining <= CHECK_INTERVAL || !repository.backup_ids().await?.contains(&last.id) {
-                return Ok(());
+        // The monotonic clock also ends the wait for a backup with a time in the future.
+        let due = clock::now() + self.interval.saturating_sub(age(last.time_ms));
+        while clock::now() < due && !self.is_replaced(repository, last).await? {
+            tokio::time::sleep_until(due.min(clock::now() + CHECK_INTERVAL).to_tokio()).await;
+        }
+        Ok(())
+    }
+
+    /// Whether `last` was deleted, or the markers continue it despite a later backup. So a manual backup repairs a damaged chain.
+    async fn is_replaced(&self, repository: &Repository, last: &BackupSummary) -> anyhow::Result<bool> {
+        let ids = repository.backup_ids().await?;
+        for id in ids.iter().filter(|id| self.is_continuous && **id > last.id) {
+            if repository.read_manifest(&format!("backups/{id}")).await.is_ok_and(|later| !later.is_partial) {
+                return Ok(true);
             }
         }
+        Ok(!ids.contains(&last.id))
     }
 
     async fn finish(&self, repository: &Repository, backup: &BackupSummary, metrics: &ScheduleMetrics) {
@@ -206,24 +215,31 @@ impl Schedule {
         };
         let mut ticks = tokio::time::interval(MARKER_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut failures = 0;
         loop {
-            let marker = async {
-                loop {
-                    ticks.tick().await;
-                    match chain.advance().await {
-                        Ok(time_ms) => return time_ms,
-                        Err(error) => metrics.fail(&error.context("cannot write a marker")),
-                    }
-                }
-            };
             let written = {
-                let mut marker = Box::pin(marker);
+                let mut marker = Box::pin(ticks.tick().then(|_| chain.advance()));
                 tokio::select! {
                     written = &mut marker => written,
                     () = &mut backup => marker.await,
                 }
             };
-            let Some(time_ms) = written else { return Ok(()) };
+            let time_ms = match written {
+                Ok(Some(time_ms)) => time_ms,
+                Ok(None) => return Ok(()),
+                Err(error) => {
+                    metrics.fail(&error.context("cannot write a marker"));
+                    failures += 1;
+                    if failures >= MARKER_FAILURES_MAX && backup.is_terminated() {
+                        return Ok(());
+                    }
+                    continue;
+                }
+            };
+            failures = 0;
+            if let Err(error) = check_clock(time_ms) {
+                metrics.fail(&error);
+            }
             if has_backup.load(Ordering::Relaxed) {
                 metrics.update(|state| state.marker_ms = time_ms);
             }
@@ -232,6 +248,17 @@ impl Schedule {
             }
         }
     }
+}
+
+/// The times of a chain never decrease, so one wrong clock affects all later markers.
+fn check_clock(marker_ms: u64) -> anyhow::Result<()> {
+    let seconds = marker_ms.saturating_sub(clock::unix_millis()) / 1_000;
+    anyhow::ensure!(
+        seconds <= CLOCK_ERROR_SECONDS_MAX,
+        "the time of the markers is {seconds} s in the future, so `restore --at` selects older states. A clock is or was wrong: \
+         correct it, and then wait or set another backup.to"
+    );
+    Ok(())
 }
 
 fn age(time_ms: u64) -> Duration {
@@ -367,5 +394,16 @@ impl Collector for ScheduleMetrics {
             families.extend(gauge.collect());
         }
         families
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marker_from_the_future_is_a_failure() {
+        let ahead = |seconds: u64| check_clock(clock::unix_millis() + seconds * 1_000);
+        assert!(ahead(5).is_ok() && ahead(7_200).unwrap_err().to_string().contains("s in the future"));
     }
 }

@@ -331,14 +331,26 @@ async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> 
 async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyhow::Result<()> {
     let repository = source.open().await?;
     let timeline = Timeline::read(&repository).await?;
+    let newest = timeline.at(u64::MAX, &[]).ok();
+    newest.iter().for_each(|newest| warn_about_unusable_markers(timeline.unusable_markers(newest, u64::MAX)));
+    // The newest markers can continue an earlier backup than the newest one. A restore would use them.
+    let continued = newest.filter(|newest| id.is_none() && newest.marker_count() > 0);
     let id = id_or_newest(&timeline, id)?;
-    if let Ok(newest) = timeline.at(u64::MAX, &[]) {
-        warn_about_unusable_markers(timeline.unusable_markers(&newest, u64::MAX));
-    }
+    let continued = continued.map(|newest| newest.backup).filter(|backup| *backup != id);
     let scratch = is_deep.then(scratch_folder).transpose()?;
     let folder: Option<PathBuf> = scratch.as_ref().map(|folder| folder.path().to_owned());
     let verify = async |progress: &_| {
-        flotilla_backup::verify(&repository, &timeline, &id, folder.as_deref(), progress).await
+        let mut verified =
+            flotilla_backup::verify(&repository, &timeline, &id, folder.as_deref(), progress).await?;
+        if let Some(earlier) = &continued {
+            let more = flotilla_backup::verify(&repository, &timeline, earlier, None, progress).await?;
+            (verified.objects, verified.markers) =
+                (verified.objects + more.objects, verified.markers + more.markers);
+            verified
+                .problems
+                .extend(more.problems.iter().map(|problem| format!("after backup {earlier}: {problem}")));
+        }
+        anyhow::Ok(verified)
     };
     let verified = with_progress("verify", verify).await?;
     let text = match verified.problems.is_empty() {

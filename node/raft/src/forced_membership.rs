@@ -24,7 +24,7 @@ use crate::members::Members;
 use crate::types::{Entry, LogId, Mark, Types, Vote};
 
 /// Distance between the terms of the last regular entry and of the forced one. Elections never advance a term this far.
-pub(crate) const TERM_GAP: u64 = 1 << 32;
+const TERM_GAP: u64 = 1 << 32;
 
 /// Whether more than half of `voters` are not in `lost`. False without voters.
 pub fn has_quorum<'a>(voters: impl IntoIterator<Item = &'a NodeId>, lost: &BTreeSet<NodeId>) -> bool {

@@ -33,10 +33,10 @@ pub mod forced_membership;
 pub mod fuzz;
 pub mod handler;
 mod hibernation;
+mod history;
 pub mod invariants;
 mod linearizable_reads;
 pub mod log_filter;
-mod log_origin;
 pub mod log_store;
 pub mod machine;
 mod members;
@@ -67,7 +67,7 @@ use parking_lot::Mutex;
 
 use self::boot_gate::BootGate;
 use self::hibernation::TimerState;
-pub use self::log_origin::LogOrigin;
+pub use self::history::{History, HistoryPosition};
 use self::log_store::LogStore;
 pub use self::members::Members;
 use self::network::Network;
@@ -177,15 +177,12 @@ pub struct Group {
     gate: BootGate,
     /// The last log index when the group was opened.
     boot_index: LogIndex,
-    /// The time at which the group was opened, in milliseconds since 1970.
-    opened_ms: u64,
-    /// The last applied entry that another node has proposed.
-    foreign_index: Arc<AtomicU64>,
     heartbeat: Duration,
     lease: Duration,
     hibernate_after: Duration,
     /// The last log index with an effect that is visible to readers.
     published: Arc<AtomicU64>,
+    history: Arc<Mutex<History>>,
     /// The highest commit index that this replica has sent to others.
     sent_commit_index: Arc<AtomicU64>,
     /// The highest term in which this replica started to transfer its leadership.
@@ -231,8 +228,8 @@ impl Group {
         let config =
             context.options.config(id).validate().map_err(|e| io_fault("invalid Raft configuration", &e))?;
         let is_open = Arc::new(AtomicBool::new(false));
-        let machine = StateMachine::new(node, machine, folder, is_open.clone())?;
-        let (published, foreign_index) = (machine.published(), machine.foreign_index());
+        let machine = StateMachine::new(machine, folder, is_open.clone())?;
+        let (published, history) = (machine.published(), machine.history());
         let has_voted = log.vote().map_err(|e| io_fault("cannot read the vote", &e))?.is_some();
         let boot_index =
             log.state().map_err(|e| io_fault("cannot read the log", &e))?.last_index.unwrap_or(0);
@@ -277,12 +274,11 @@ impl Group {
             proposal_gate: ProposalGate::default(),
             gate: BootGate::new(boot_index, quiet),
             boot_index,
-            opened_ms: flotilla_env::clock::unix_millis(),
-            foreign_index,
             heartbeat,
             lease: context.options.lease(),
             hibernate_after: Duration::from_millis(context.options.hibernate_after_ms),
             published,
+            history,
             sent_commit_index,
             transfer_term: AtomicU64::new(0),
             has_changed_members: AtomicBool::new(false),
@@ -369,6 +365,11 @@ impl Group {
     /// Returns the last applied log index with an effect that is visible to readers.
     pub fn applied(&self) -> LogIndex {
         self.published.load(Ordering::SeqCst)
+    }
+
+    /// Returns the last terms of the applied commands.
+    pub fn history(&self) -> History {
+        self.history.lock().clone()
     }
 
     /// Returns the term, the last log index, and the last purged log index, for metrics.

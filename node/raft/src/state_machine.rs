@@ -15,30 +15,33 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use flotilla_env::Fault;
 use flotilla_env::random;
-use flotilla_proto::ids::NodeId;
 use futures::{Stream, StreamExt as _};
 use openraft::EntryPayload;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use parking_lot::Mutex;
 
 use super::snapshot_sender::{LINKS_INFIX, SnapshotLinks};
 use super::types::{LogId, Mark, StoredMembership, Types};
+use crate::History;
 use crate::invariants::applied_in_order;
 use crate::machine::{Machine, Reply};
 
 const BATCH_MAX: usize = 256;
+/// Capacity for an encoded mark with its history, in bytes.
+const MARK_BYTES: usize = 256;
 
 /// Adapter between openraft and a [`Machine`].
 pub struct StateMachine {
-    node: NodeId,
     machine: Box<dyn Machine>,
     mark: Mark,
+    /// It follows the encoded mark, so readers of the mark alone ignore it. Restored states have none.
+    history: Arc<Mutex<History>>,
     /// Prefix for folders with links to the state that is sent.
     links_prefix: PathBuf,
     is_open: Arc<AtomicBool>,
     published: Arc<AtomicU64>,
     durable: Arc<AtomicU64>,
-    foreign_index: Arc<AtomicU64>,
 }
 
 /// The durable state at a mark, as the content of a snapshot.
@@ -68,25 +71,18 @@ impl StateMachine {
     /// Creates the adapter for a machine that was just opened. `links_prefix` is the prefix for folders with links to sent state.
     /// The adapter creates such links only after `is_open` is set.
     pub fn new(
-        node: NodeId,
         machine: Box<dyn Machine>,
         links_prefix: PathBuf,
         is_open: Arc<AtomicBool>,
     ) -> Result<StateMachine, Fault> {
-        let mark = decode(&machine.boot_mark())?;
+        let encoded = machine.boot_mark();
+        let mark = decode(&encoded)?;
+        let history = postcard::from_bytes::<(Mark, History)>(&encoded).unwrap_or_default().1;
+        let history = Arc::new(Mutex::new(history));
         let published = Arc::new(AtomicU64::new(mark.applied.map_or(0, |id| id.index)));
         let durable = decode(&machine.durable_mark())?;
         let durable = Arc::new(AtomicU64::new(durable.applied.map_or(0, |id| id.index)));
-        Ok(StateMachine {
-            node,
-            machine,
-            mark,
-            links_prefix,
-            is_open,
-            published,
-            durable,
-            foreign_index: Arc::default(),
-        })
+        Ok(StateMachine { machine, mark, history, links_prefix, is_open, published, durable })
     }
 
     /// Returns the last published log index. It is updated before any reply is sent.
@@ -99,9 +95,9 @@ impl StateMachine {
         self.durable.clone()
     }
 
-    /// Returns the last applied log index with an entry that another node has proposed.
-    pub fn foreign_index(&self) -> Arc<AtomicU64> {
-        self.foreign_index.clone()
+    /// Returns the last terms of the applied commands. They are updated before the commands are published.
+    pub fn history(&self) -> Arc<Mutex<History>> {
+        self.history.clone()
     }
 
     /// Returns the last applied entry.
@@ -126,15 +122,15 @@ impl StateMachine {
     ) -> Result<Reply, Fault> {
         let reply = match payload {
             EntryPayload::Blank => Reply::Empty,
-            EntryPayload::Normal(proposal) => self.machine.apply(log_id.index, &proposal.0)?,
+            EntryPayload::Normal(proposal) => {
+                self.history.lock().record(log_id, &proposal.0);
+                self.machine.apply(log_id.index, &proposal.0)?
+            }
             EntryPayload::Membership(membership) => {
                 self.mark.membership = StoredMembership::new(Some(log_id), membership);
                 Reply::Empty
             }
         };
-        if log_id.leader_id.node_id != self.node.0 {
-            self.foreign_index.store(log_id.index, Ordering::SeqCst);
-        }
         self.mark.applied = Some(log_id);
         Ok(reply)
     }
@@ -149,7 +145,8 @@ impl StateMachine {
 
     fn publish(&mut self, replies: &mut Vec<(ApplyResponder<Types>, Reply)>) -> io::Result<()> {
         let Some(applied) = self.mark.applied else { return Ok(()) };
-        let mark = postcard::to_stdvec(&self.mark).map_err(io::Error::other)?;
+        let mark = postcard::to_extend(&(&self.mark, &*self.history.lock()), Vec::with_capacity(MARK_BYTES))
+            .map_err(io::Error::other)?;
         self.machine.publish(applied.index, mark).map_err(io_error)?;
         self.published.store(applied.index, Ordering::SeqCst);
         for (responder, reply) in replies.drain(..) {

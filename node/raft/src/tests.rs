@@ -122,9 +122,8 @@ impl StoreBuilder<Types, LogStore, InstallingStateMachine, (tempfile::TempDir, A
         let folder = tempfile::tempdir().expect("cannot create a folder");
         let lanes = lanes(folder.path());
         let log = LogStore::new(lanes.group(3).expect("cannot open the group"));
-        let machine =
-            StateMachine::new(NodeId(1), Box::<SumMachine>::default(), PathBuf::new(), Arc::default())
-                .expect("a new machine");
+        let machine = StateMachine::new(Box::<SumMachine>::default(), PathBuf::new(), Arc::default())
+            .expect("a new machine");
         Ok(((folder, lanes), log, InstallingStateMachine(machine)))
     }
 }

@@ -15,7 +15,8 @@ use flotilla_env::{clock, task};
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::ids::{LogIndex, PartitionId};
 use flotilla_proto::key_set::KeySet;
-use flotilla_raft::LogOrigin;
+use flotilla_proto::v1;
+use flotilla_raft::{History, HistoryPosition};
 use flotilla_storage::Fault;
 use flotilla_storage::backup::{BaseState, Export, OwnedRows};
 use parking_lot::Mutex;
@@ -44,7 +45,7 @@ pub enum ExportKind {
 struct PinnedPartition {
     rows: OwnedRows,
     owned: KeySet,
-    origin: LogOrigin,
+    history: History,
     pinned_at: clock::Instant,
     /// Dropping the sender ends the pause of the proposals.
     pause: Mutex<Option<oneshot::Sender<()>>>,
@@ -72,7 +73,7 @@ impl Default for Cuts {
 }
 
 impl Cuts {
-    /// Keeps the present state of a partition that this node leads, and returns its log index and term. Pauses new writes
+    /// Keeps the present state of a partition that this node leads, and returns its log index and history. Pauses new writes
     /// until [`Cuts::confirm`], but at most for `pause`.
     pub async fn pin(
         self: &Arc<Cuts>,
@@ -80,7 +81,7 @@ impl Cuts {
         replica: &Replica,
         terms: ReadTerms<'_>,
         pause: Duration,
-    ) -> Result<(LogIndex, u64), ApiError> {
+    ) -> Result<(LogIndex, v1::HistoryPosition), ApiError> {
         // Before the pause, because this can propose the steps of a replacement.
         let mut read = replica.read_view(terms).await?;
         let (end_pause, pause_ended) = oneshot::channel();
@@ -94,12 +95,13 @@ impl Cuts {
             }));
             read = replica.read_view(terms).await?;
         }
-        let (log_index, origin) = (read.view.at, replica.group.log_origin());
+        let (log_index, history) = (read.view.at, replica.group.history());
+        let position = history.position_at(log_index);
         let hidden = read.ownership_filter.map(|mask| mask.hidden().clone()).unwrap_or_default();
         let pinned = PinnedPartition {
             rows: OwnedRows { view: read.view, hidden },
             owned: terms.owned.area.clone(),
-            origin,
+            history,
             pinned_at: clock::now(),
             pause: Mutex::new(Some(end_pause)),
             complete: OnceCell::new(),
@@ -118,7 +120,7 @@ impl Cuts {
             PinnedCut { renewed_at: clock::now(), partitions: BTreeMap::new() }
         });
         entry.partitions.insert(replica.id(), Arc::new(pinned));
-        Ok((log_index, origin.term))
+        Ok((log_index, v1::HistoryPosition { id: position.id, log_index: position.index }))
     }
 
     /// Returns whether the pinned state with this log index is still the present one. Ends the pause.
@@ -194,14 +196,15 @@ impl Cuts {
         kind: ExportKind,
         base: BaseState,
     ) -> Result<Export, ApiError> {
-        let (partition, log_index) = (pinned.clone(), base.log_index);
-        let describe = move || match partition.origin.contains(base.term, base.log_index, base.time_ms) {
+        let (partition, log_index) = (pinned.clone(), base.history.log_index);
+        let earlier = HistoryPosition { id: base.history.id, index: log_index };
+        let describe = move || match partition.history.continues(earlier) {
             true => Export::changes_without_view(partition.rows.clone(), &partition.owned, &base),
             false => Ok(None),
         };
         let Some((export, digest)) = self.compute(kind, describe).await? else {
             let reason = format!(
-                "the log does not continue entry {log_index}: it was recovered, or replaced with an older copy"
+                "the log does not continue entry {log_index}: the partition was recovered, or its data folder is a copy"
             );
             return Err(Violation::new("base_state", reason).into());
         };

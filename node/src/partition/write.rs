@@ -145,6 +145,12 @@ impl Replica {
             Operation::Upsert(rows) => rows.len() as u64,
             _ => 1,
         };
+        // These operations ignore the id. It makes their command unique, which `flotilla_raft::History` requires.
+        let is_internal = matches!(
+            body,
+            Operation::Digest { .. } | Operation::Move(_) | Operation::Expire { .. } | Operation::Replace(_)
+        );
+        let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
         let vectors = self.store.spec().vector_slots.clone();
         let command = Command { collection: self.collection, request, body, vectors };
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;

@@ -125,19 +125,19 @@ impl backups_server::Backups for BackupService {
         if pause_ms > PAUSE_MS_MAX {
             return Err(Violation::range("pause_ms", 0, PAUSE_MS_MAX, pause_ms).into());
         }
-        let (log_index, term, columns) = with_timeout(timeout, async {
+        let (log_index, history, columns) = with_timeout(timeout, async {
             if let Some(columns) = self.columns_of_unused(target.as_ref()) {
-                return Ok((0, 0, columns));
+                return Ok((0, None, columns));
             }
             let (replica, owned) = self.shard.target(target, timeout).await?;
             let terms = ReadTerms { at: 0, fresh: linearizable(timeout), owned: &owned };
-            let (log_index, term) =
+            let (log_index, history) =
                 self.registry.cuts().pin(cut, &replica, terms, Duration::from_millis(pause_ms)).await?;
             // If the specification is newer than the caller's map, the second phase fails.
-            Ok((log_index, term, columns_to_wire(&replica.spec().vector_slots)))
+            Ok((log_index, Some(history), columns_to_wire(&replica.spec().vector_slots)))
         })
         .await?;
-        Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns, term }))
+        Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns, history }))
     }
 
     async fn confirm(

@@ -723,8 +723,8 @@ pub struct PinResponse {
     pub time_ms: u64,
     #[prost(message, repeated, tag = "3")]
     pub columns: ::prost::alloc::vec::Vec<super::super::v1::VectorColumn>,
-    #[prost(uint64, tag = "4")]
-    pub term: u64,
+    #[prost(message, optional, tag = "4")]
+    pub history: ::core::option::Option<super::super::v1::HistoryPosition>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

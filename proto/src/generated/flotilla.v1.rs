@@ -6479,9 +6479,16 @@ pub struct CutPartition {
     /// only in stored backups
     #[prost(message, optional, tag = "4")]
     pub content: ::core::option::Option<PartitionContent>,
-    /// the Raft term of the node
-    #[prost(uint64, tag = "5")]
-    pub term: u64,
+    #[prost(message, optional, tag = "5")]
+    pub history: ::core::option::Option<HistoryPosition>,
+}
+/// Identifies the writes to a partition up to a log index. Copies of a cluster have different ids for their later writes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryPosition {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub log_index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepCutRequest {
@@ -6513,16 +6520,12 @@ pub struct DescribeCutRequest {
 /// The facts about a partition at an earlier cut.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BaseState {
-    #[prost(uint64, tag = "1")]
-    pub log_index: u64,
+    #[prost(message, optional, tag = "1")]
+    pub history: ::core::option::Option<HistoryPosition>,
     #[prost(uint64, tag = "2")]
-    pub term: u64,
-    #[prost(uint64, tag = "3")]
-    pub time_ms: u64,
-    #[prost(uint64, tag = "4")]
     pub records: u64,
     /// in the encoding of the blobs KEPT_KEYS
-    #[prost(bytes = "vec", tag = "5")]
+    #[prost(bytes = "vec", tag = "3")]
     pub owned_keys: ::prost::alloc::vec::Vec<u8>,
 }
 /// The data of a partition at a cut.

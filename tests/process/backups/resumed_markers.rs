@@ -57,16 +57,13 @@ async fn older_copy_of_the_folder_gets_a_new_backup() {
     repository.wait_for_marker().await;
     server.kill9();
 
-    // The copy passes the log index of the marker before it can read the repository.
-    let hidden = dir.path().join("hidden");
-    std::fs::rename(&repository.folder, &hidden).unwrap();
-    std::fs::write(&repository.folder, "").unwrap();
-    let (server, client) = start(dir.path(), "older", &continuous(&repository)).await;
-    for n in 20..25 {
-        client.upsert("docs", vec![record(n)]).await.unwrap();
+    // The copy passes the log index of the marker, in the same term, and then has as many records.
+    let (server, client) = start(dir.path(), "older", "").await;
+    for n in 2..9 {
+        client.upsert("docs", vec![record(n).field("n", -2_i64)]).await.unwrap();
     }
-    std::fs::remove_file(&repository.folder).unwrap();
-    std::fs::rename(&hidden, &repository.folder).unwrap();
+    server.kill9();
+    let (server, client) = start(dir.path(), "older", &continuous(&repository)).await;
     wait_for_backups(&repository, 2).await;
     repository.wait_for_marker().await;
     repository.run(&server.url(), "restore --as copy");
@@ -91,5 +88,28 @@ async fn collection_that_is_restored_twice_has_no_former_records() {
     repository.run(&server.url(), &line);
     repository.wait_for_marker().await;
     repository.run(&server.url(), "restore --collection twice --as copy");
+    assert_eq!(records(&client, "copy").await, records(&client, "docs").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn manual_backup_repairs_a_chain_with_a_missing_page() {
+    let dir = crate::folder();
+    let repository = TestRepository::in_folder(dir.path());
+    let (server, client) = start(dir.path(), "source", &continuous(&repository)).await;
+    wait_for_backups(&repository, 1).await;
+    create(&client, "docs", 1).await;
+    client.upsert("docs", (0..10).map(record).collect()).await.unwrap();
+    repository.wait_for_marker().await;
+    std::fs::remove_dir_all(repository.folder.join("pages")).unwrap();
+    repository.run(&server.url(), "backup create");
+    repository.wait_for_marker().await;
+    repository.fail("", "backup verify", "is missing");
+
+    // A running schedule notices the manual backup within a minute, and a new one immediately.
+    server.kill9();
+    let (server, client) = start(dir.path(), "source", &continuous(&repository)).await;
+    wait_for_backups(&repository, 3).await;
+    repository.run("", "backup verify");
+    repository.run(&server.url(), "restore --as copy");
     assert_eq!(records(&client, "copy").await, records(&client, "docs").await);
 }

@@ -110,7 +110,7 @@ fn backup_and_changes_restore_the_owned_records() {
             let export = base.insert(export);
             restore(export, &mut folder);
             let (log_index, live) = (store.view().at, export.content().records);
-            state = BaseState { log_index, records: live, owned, ..BaseState::default() };
+            state = BaseState { history: v1::HistoryPosition { id: 1, log_index }, records: live, owned };
             assert_eq!(export.content().lacks_digests, pending.is_some());
             // The digest arrives when the next export exists.
             if round % 3 == 1 {
@@ -133,7 +133,8 @@ fn export_without_a_view_lists_keys_only_if_records_are_gone() {
     let kinds = |index, key, (log_index, records)| {
         store.upsert(index, vec![row(key, 1.0)]).unwrap();
         store.publish(index);
-        let base = BaseState { log_index, records, owned: slots(0..SLOTS), ..BaseState::default() };
+        let base =
+            BaseState { history: v1::HistoryPosition { id: 1, log_index }, records, owned: slots(0..SLOTS) };
         let rows = OwnedRows { view: store.view(), hidden: KeySet::Empty };
         let (export, _) = Export::changes_without_view(rows, &base.owned, &base).unwrap()?;
         Some(export.content().blobs.iter().map(v1::Blob::kind).collect::<Vec<_>>())

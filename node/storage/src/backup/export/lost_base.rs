@@ -6,7 +6,6 @@
 //! The content digest requires a read of all records. The export does not wait for it: see [`PendingDigest`].
 
 use flotilla_proto::api_error::Violation;
-use flotilla_proto::ids::LogIndex;
 use flotilla_proto::key_set::KeySet;
 use flotilla_proto::v1::{self, blob::Kind};
 use roaring::RoaringTreemap;
@@ -19,12 +18,8 @@ use crate::backup::{ContentDigest, KeptKeys, PAGE_BYTES};
 /// The facts about a partition at an earlier cut.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BaseState {
-    /// The log index of its view.
-    pub log_index: LogIndex,
-    /// The Raft term of its leader.
-    pub term: u64,
-    /// The time of the cut, in milliseconds since 1970.
-    pub time_ms: u64,
+    /// Its writes: rows with a version above `history.log_index` are newer.
+    pub history: v1::HistoryPosition,
     /// Number of records.
     pub records: u64,
     /// The keys that the partition owned.
@@ -34,16 +29,15 @@ pub struct BaseState {
 impl BaseState {
     /// Converts the state for a request.
     pub fn to_wire(&self) -> Result<v1::BaseState, postcard::Error> {
-        let BaseState { log_index, term, time_ms, records, ref owned } = *self;
-        Ok(v1::BaseState { log_index, term, time_ms, records, owned_keys: postcard::to_stdvec(owned)? })
+        let owned_keys = postcard::to_stdvec(&self.owned)?;
+        Ok(v1::BaseState { history: Some(self.history), records: self.records, owned_keys })
     }
 
     /// Reads the state of a request. Fails if `owned_keys` is not a set of keys.
     pub fn from_wire(state: &v1::BaseState) -> Result<BaseState, Violation> {
-        let v1::BaseState { log_index, term, time_ms, records, ref owned_keys } = *state;
-        let owned = postcard::from_bytes(owned_keys)
+        let owned = postcard::from_bytes(&state.owned_keys)
             .map_err(|error| Violation::new("base_state.owned_keys", error.to_string()))?;
-        Ok(BaseState { log_index, term, time_ms, records, owned })
+        Ok(BaseState { history: state.history.unwrap_or_default(), records: state.records, owned })
     }
 }
 
@@ -83,7 +77,7 @@ impl Export {
                 if !rows.contains(segment, row)? {
                     continue;
                 }
-                if segment.version(row) > base.log_index
+                if segment.version(row) > base.history.log_index
                     || !gained.is_empty() && gained.contains(&segment.key(row)?.to_bytes())
                 {
                     written.push((ordinal, row));
@@ -92,7 +86,7 @@ impl Export {
                 }
             }
         }
-        if rows.view.at < base.log_index || kept.len() > base.records {
+        if rows.view.at < base.history.log_index || kept.len() > base.records {
             return Ok(None);
         }
         let mut export = Export { records: kept.len(), ..Export::new(rows.clone()) };
