@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_index::Progress;
-use flotilla_proto::key_set::KeySet;
+use flotilla_proto::key_set::{KeyRange, KeySet};
 use flotilla_proto::limits::SLOTS;
 use flotilla_proto::record::{Key, Record, Vector};
 use flotilla_proto::schema::{CollectionSpec, Distance, IndexKind, Strategy, VectorSpec};
@@ -167,6 +167,15 @@ fn interrupted_series_of_kept_keys_is_repeated_whole() {
     folder.keep(3, &kept(2, Some(KeySet::of(&Strategy::Range { splits }, [0])))).unwrap();
     let left = records(&folder.view().unwrap(), &KeySet::Empty).into_keys().collect::<Vec<_>>();
     assert_eq!(left, [0, 2, 3].map(|key| row(key, 1.0).key));
+}
+
+/// Fixed bytes, because later versions restore these pages.
+#[test]
+fn layout_of_kept_keys_never_changes() {
+    let page = [vec![1], zstd::bulk::compress(&[1, 2, 7, 8, 1, 2, 1, 1, 5, 0], 1).unwrap()].concat();
+    let covered = Some(KeySet::Ranges(vec![KeyRange { from: vec![5], to: None }]));
+    assert_eq!(KeptKeys::decode(&page).unwrap(), KeptKeys { keys: vec![vec![7, 8]], covered });
+    assert!((0..page.len()).all(|len| KeptKeys::decode(&page[..len]).is_err()));
 }
 
 #[test]
