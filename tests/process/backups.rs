@@ -146,6 +146,11 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.success());
 }
 
+/// Returns the settings for continuous backups.
+fn continuous(repository: &TestRepository) -> String {
+    format!("backup:\n  to: {}\n  continuous: true\n", repository.url())
+}
+
 async fn start(parent: &Path, name: &str, settings: &str) -> (Server, Client) {
     let config = parent.join(format!("{name}.yaml"));
     std::fs::write(
@@ -266,7 +271,7 @@ async fn backups_share_their_data() {
 async fn markers_restore_points_in_time() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
-    let settings = format!("backup:\n  to: {}\n  continuous: true\n", repository.url());
+    let settings = continuous(&repository);
     let (server, client) = start(dir.path(), "source", "").await;
     fill(&client, 600).await;
     drop((server, client));

@@ -124,7 +124,7 @@ fn configuration_error(error: &object_store::Error) -> String {
     let text = error.to_string();
     // The JSON parser quotes an unexpected string, which can be a whole key.
     match text.split_once("invalid type: string") {
-        Some((start, _)) => without_secrets(start) + "expected JSON with another type than a string",
+        Some((start, _)) => without_secrets(start) + "expected JSON, got a quoted string",
         None => without_secrets(&text),
     }
 }

@@ -19,6 +19,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, IntCounter};
 
 use crate::connection::HeldCut;
+use crate::manifest::id_prefix;
 use crate::repository::BadObject;
 use crate::{
     BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, Manifest, MarkerChain, Repository,
@@ -31,6 +32,7 @@ const MARKER_INTERVAL: Duration = Duration::from_secs(4);
 const RECENT_MS: u64 = 600_000;
 /// After this many failed markers in a row, a backup that is due starts a new chain.
 const MARKER_FAILURES_MAX: u32 = 15;
+/// A marker whose time is further in the future counts as a failure.
 const CLOCK_ERROR_SECONDS_MAX: u64 = 60;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the leader checks that the last backup still exists.
@@ -157,10 +159,13 @@ impl Schedule {
         Ok(())
     }
 
-    /// Whether `last` was deleted, or the markers continue it despite a later backup. So a manual backup repairs a damaged chain.
+    /// Whether `last` was deleted, or a later backup exists beside its markers. The next backup then frees new markers from the
+    /// earlier ones, so a manual backup repairs a damaged chain.
     async fn is_replaced(&self, repository: &Repository, last: &BackupSummary) -> anyhow::Result<bool> {
         let ids = repository.backup_ids().await?;
-        for id in ids.iter().filter(|id| self.is_continuous && **id > last.id) {
+        // A backup from the future would also be later than each new one, and so start backups without a pause.
+        let now = id_prefix(clock::unix_millis());
+        for id in ids.iter().filter(|id| self.is_continuous && **id > last.id && **id < now) {
             if repository.read_manifest(&format!("backups/{id}")).await.is_ok_and(|later| !later.is_partial) {
                 return Ok(true);
             }

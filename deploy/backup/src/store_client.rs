@@ -106,12 +106,12 @@ impl StoreClient {
         self.list_after(folder, None).await
     }
 
-    /// Returns the objects below a folder with a greater name than `first`, sorted by name.
-    pub async fn list_after(&self, folder: &str, first: Option<&str>) -> anyhow::Result<Vec<ListedObject>> {
+    /// Returns the objects below a folder whose name is greater than `after`, sorted by name.
+    pub async fn list_after(&self, folder: &str, after: Option<&str>) -> anyhow::Result<Vec<ListedObject>> {
         let (path, skipped) = (self.path(folder), self.prefix.parts().count());
         let list = || async {
-            let mut listing = match first {
-                Some(first) => self.store.list_with_offset(Some(&path), &self.path(first)),
+            let mut listing = match after {
+                Some(after) => self.store.list_with_offset(Some(&path), &self.path(after)),
                 None => self.store.list(Some(&path)),
             };
             let mut objects = Vec::new();
@@ -122,7 +122,7 @@ impl StoreClient {
                 objects.push(ListedObject { name: parts.join("/"), bytes: object.size, modified_ms });
             }
             // Some servers ignore the offset.
-            objects.retain(|object| first.is_none_or(|first| object.name.as_str() > first));
+            objects.retain(|object| after.is_none_or(|after| object.name.as_str() > after));
             objects.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(objects)
         };

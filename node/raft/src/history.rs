@@ -3,8 +3,8 @@
 //! Within a cluster, Raft guarantees this. But after a forced membership, and in copies of the data folders, the log has other
 //! commands at the same indexes, and possibly with the same terms.
 //!
-//! All commands of a term come from one process, so a history can fork only where a term ends. The hash of the first command
-//! identifies them, because commands contain random request ids. Each replica stores the last terms with its state.
+//! All commands of a term come from one process, so a history can fork only where a term ends. The hash of a term's first command
+//! identifies the term, because commands contain random request ids. Each replica stores the last terms with its state.
 
 use flotilla_proto::ids::LogIndex;
 use serde::{Deserialize, Serialize};

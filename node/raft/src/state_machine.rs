@@ -35,7 +35,7 @@ const MARK_BYTES: usize = 256;
 pub struct StateMachine {
     machine: Box<dyn Machine>,
     mark: Mark,
-    /// It follows the encoded mark, so readers of the mark alone ignore it. Restored states have none.
+    /// Stored after the encoded mark, where readers of the mark ignore it. Restored and older states have none.
     history: Arc<Mutex<History>>,
     /// Prefix for folders with links to the state that is sent.
     links_prefix: PathBuf,

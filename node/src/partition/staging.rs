@@ -55,7 +55,7 @@ pub enum StagingStep {
     /// Applies a page of changes.
     Apply(v1::StagedChanges),
     /// Applies a page of kept keys.
-    Keep(v1::StagedChanges),
+    KeptKeys(v1::StagedChanges),
     /// Makes the data durable, and returns its digest.
     Finish,
     /// Deletes the data.
@@ -186,7 +186,7 @@ impl Staging {
                     folder.apply(changes.sequence, ChangePage::decode(&changes.page)?)?;
                 }
             }
-            StagingStep::Keep(kept) => {
+            StagingStep::KeptKeys(kept) => {
                 if let Some(folder) = &mut staged.folder {
                     folder.keep(kept.sequence, &KeptKeys::decode(&kept.page)?)?;
                 }

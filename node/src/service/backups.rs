@@ -209,7 +209,7 @@ impl backups_server::Backups for BackupService {
             Step::Begin(schema) => StagingStep::Begin(Arc::new(schema_from_wire(&schema)?.0)),
             Step::Write(files) => StagingStep::Write(files.pieces),
             Step::Apply(changes) => StagingStep::Apply(changes),
-            Step::Keep(kept) => StagingStep::Keep(kept),
+            Step::KeptKeys(kept) => StagingStep::KeptKeys(kept),
             Step::Finish(_) => StagingStep::Finish,
             Step::Discard(_) => StagingStep::Discard,
         };

@@ -6659,9 +6659,9 @@ pub mod stage_request {
         Finish(bool),
         #[prost(bool, tag = "8")]
         Discard(bool),
-        /// a page of KEPT_KEYS
+        /// a page of the blobs KEPT_KEYS
         #[prost(message, tag = "9")]
-        Keep(super::StagedChanges),
+        KeptKeys(super::StagedChanges),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

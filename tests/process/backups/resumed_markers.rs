@@ -2,10 +2,6 @@
 
 use super::*;
 
-fn continuous(repository: &TestRepository) -> String {
-    format!("backup:\n  to: {}\n  continuous: true\n", repository.url())
-}
-
 async fn wait_for_backups(repository: &TestRepository, count: usize) {
     let has_backups = async || (repository.objects("backups").len() == count).then_some(());
     eventually("a backup", TIMEOUT, has_backups).await.unwrap();

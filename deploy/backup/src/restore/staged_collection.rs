@@ -163,8 +163,11 @@ impl<'a> StagedCollection<'a> {
         }
         for (ordinal, page) in pages.iter().enumerate().filter(|(_, page)| **page != KeptKeys::default()) {
             if let Some(sequence) = self.partitions[ordinal].next_sequence() {
-                self.step(ordinal, Step::Keep(v1::StagedChanges { sequence, page: page.encode()?.into() }))
-                    .await?;
+                self.step(
+                    ordinal,
+                    Step::KeptKeys(v1::StagedChanges { sequence, page: page.encode()?.into() }),
+                )
+                .await?;
             }
         }
         Ok(())

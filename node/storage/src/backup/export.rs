@@ -106,7 +106,7 @@ pub struct Export {
     base: Option<OwnedRows>,
     blobs: Vec<(v1::Blob, BlobSource)>,
     records: u64,
-    /// Add `pending_digest` to it.
+    /// The digest of all records. With `pending_digest`, only the difference to that one.
     digest: ContentDigest,
     /// The digest of the last view that was described without its base, when it is known.
     pending_digest: Option<watch::Receiver<Option<ContentDigest>>>,

@@ -32,7 +32,7 @@ impl ChangePage {
     }
 }
 
-/// Deletions in the opposite form: a series of pages lists the records that have not changed. All others are deleted.
+/// Lists the records that have not changed, in a series of pages. A restore deletes all others.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KeptKeys {
     /// The encoded keys, in any order.

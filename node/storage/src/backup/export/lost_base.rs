@@ -18,7 +18,7 @@ use crate::backup::{ContentDigest, KeptKeys, PAGE_BYTES};
 /// The facts about a partition at an earlier cut.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BaseState {
-    /// Its writes: rows with a version above `history.log_index` are newer.
+    /// Rows with a version above `history.log_index` were written after the cut.
     pub history: v1::HistoryPosition,
     /// Number of records.
     pub records: u64,
