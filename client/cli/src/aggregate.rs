@@ -7,11 +7,10 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use clap::Args;
-use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult, Bucket, Unit};
+use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult, Unit};
 use flotilla_proto::filter::Filter;
-use flotilla_proto::limits::GROUP_BYTES_MAX;
+use flotilla_proto::limits::{GROUP_BYTES_MAX, LIMIT_MAX};
 use flotilla_proto::record::Value;
-use serde_json::json;
 
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
@@ -20,13 +19,17 @@ use crate::target::{self, Target};
 use crate::{field_arg, filter_arg, json};
 
 mod group_metric;
+mod json_output;
 mod similar_field;
 
 use group_metric::{GroupOrder, Having};
+use json_output::document;
 use similar_field::with_similar_field;
 
 /// Maximum number of nested groupings.
 const LEVELS_MAX: usize = 2;
+/// Default number of groups in a terminal.
+const TERMINAL_LIMIT: u32 = 10;
 const CELL_WIDTH: usize = 36;
 /// Maximum number of decimal places of a metric in a table.
 const PLACES_MAX: usize = 4;
@@ -65,8 +68,9 @@ pub struct AggregateArgs {
     #[arg(long, value_name = "GROUPING")]
     by: Vec<Grouping>,
     /// Maximum number of groups, 1 to 10,000. For every=N and dates, it applies only with --order count or METRIC:FIELD
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    limit: u32,
+    /// [default: 10 in a terminal; 10,000 if the output is a file or a pipe]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: Option<u32>,
     /// Order of the groups: count (largest group first), value (smallest value first), or METRIC:FIELD such as sum:price
     /// (largest result first) [default: count; value for every=N and dates]
     #[arg(long, value_name = "ORDER", requires = "by")]
@@ -170,7 +174,14 @@ impl AggregateArgs {
         target::run(0, self.aggregate())
     }
 
-    async fn aggregate(self) -> anyhow::Result<()> {
+    fn limit(&self) -> u32 {
+        self.limit.unwrap_or(TERMINAL_LIMIT)
+    }
+
+    async fn aggregate(mut self) -> anyhow::Result<()> {
+        if output::is_redirected() {
+            self.limit.get_or_insert(LIMIT_MAX);
+        }
         ensure!(self.by.len() <= LEVELS_MAX, "--by: at most {LEVELS_MAX} groupings, got {}", self.by.len());
         let has_empty_groups =
             |by: &Grouping| matches!(by.kind, GroupingKind::Every(_) | GroupingKind::Date(_));
@@ -186,12 +197,25 @@ impl AggregateArgs {
         };
         let ms = (started.elapsed().as_secs_f64() * 1e6).round() / 1e3;
         read_args::print_missing(&result.coverage);
+        if self.output == OutputFormat::Json
+            && result.results.values().any(|groups| self.omits_groups(groups))
+        {
+            eprintln!("the result has more than {} groups, and omits the others; see --limit", self.limit());
+        }
         let mut out = std::io::stdout().lock();
         match self.output {
             OutputFormat::Json => writeln!(out, "{}", document(&result, ms))?,
             OutputFormat::Table => out.write_all(self.table(&result, ms).as_bytes())?,
         }
         Ok(())
+    }
+
+    /// Returns whether the limit has removed groups or subgroups.
+    fn omits_groups(&self, result: &AggregationResult) -> bool {
+        let AggregationResult::Buckets { buckets, other_count, .. } = result else { return false };
+        let mut inner = buckets.iter().flat_map(|bucket| bucket.results.values());
+        *other_count > 0 && buckets.len() >= self.limit() as usize
+            || inner.any(|groups| self.omits_groups(groups))
     }
 
     /// Returns the table without the timing line, for golden scripts.
@@ -251,8 +275,8 @@ impl AggregateArgs {
     fn grouping(&self, by: &Grouping, metrics: &[(String, Aggregation)]) -> Aggregation {
         let field = by.field.as_str();
         let group = match by.kind {
-            GroupingKind::Values => Aggregation::terms(field).size(self.limit),
-            GroupingKind::Prefix(chars) => Aggregation::terms(field).size(self.limit).prefix(chars),
+            GroupingKind::Values => Aggregation::terms(field).size(self.limit()),
+            GroupingKind::Prefix(chars) => Aggregation::terms(field).size(self.limit()).prefix(chars),
             GroupingKind::Every(step) => self.with_empty_buckets(Aggregation::histogram(field, step)),
             GroupingKind::Date(unit) => self.with_empty_buckets(Aggregation::by_date(field, unit)),
         };
@@ -266,7 +290,7 @@ impl AggregateArgs {
         };
         let group =
             if self.ascending { group.order_by_smallest(&metric) } else { group.order_by_largest(&metric) };
-        group.size(self.limit)
+        group.size(self.limit())
     }
 
     fn with_empty_buckets(&self, histogram: Aggregation) -> Aggregation {
@@ -280,7 +304,7 @@ impl AggregateArgs {
         let mut rows: Vec<GroupRow> = Vec::new();
         let mut omitted = [OmittedRecords::default(); LEVELS_MAX];
         match result.results.get(GROUPS_NAME) {
-            Some(groups) => flatten(groups, self.limit as usize, &mut Vec::new(), &mut rows, &mut omitted),
+            Some(groups) => flatten(groups, self.limit() as usize, &mut Vec::new(), &mut rows, &mut omitted),
             None => rows.push((vec![result.count.to_string()], metric_cells(&result.results))),
         }
         let mut names: Vec<String> = Vec::new();
@@ -484,56 +508,10 @@ fn format_value(value: &Value) -> String {
     }
 }
 
-fn document(result: &AggregateResult, ms: f64) -> serde_json::Value {
-    json!({
-        "count": result.count,
-        "results": results_json(&result.results),
-        "coverage": output::coverage_json(&result.coverage),
-        "ms": ms,
-    })
-}
-
-fn results_json(results: &BTreeMap<String, AggregationResult>) -> serde_json::Value {
-    results
-        .iter()
-        .map(|(name, metric)| (name.clone(), result_json(metric)))
-        .collect::<serde_json::Map<_, _>>()
-        .into()
-}
-
-fn result_json(metric: &AggregationResult) -> serde_json::Value {
-    let to_json = |value: &Option<Value>| value.as_ref().map_or(serde_json::Value::Null, json::value_to);
-    match metric {
-        AggregationResult::Value(value) => json::value_to(value),
-        AggregationResult::Stats { count, sum, avg, min, max } => {
-            json!({"count": count, "sum": to_json(sum), "avg": to_json(avg), "min": to_json(min), "max": to_json(max)})
-        }
-        AggregationResult::Percentiles { values, relative_error } => {
-            let values: Vec<_> =
-                values.iter().map(|(percent, value)| json!({"percent": percent, "value": value})).collect();
-            json!({"values": values, "relative_error": relative_error})
-        }
-        AggregationResult::Cardinality { value, relative_error } => {
-            json!({"value": value, "relative_error": relative_error})
-        }
-        AggregationResult::Buckets { buckets, other_count, count_error_max, missing_count } => {
-            let bucket = |bucket: &Bucket| {
-                json!({
-                    "value": json::value_to(&bucket.value), "count": bucket.count,
-                    "results": results_json(&bucket.results),
-                })
-            };
-            let buckets: Vec<_> = buckets.iter().map(bucket).collect();
-            json!({
-                "buckets": buckets, "other_count": other_count, "count_error_max": count_error_max,
-                "missing_count": missing_count,
-            })
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use flotilla_client::Bucket;
+
     use super::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Formats results as tables or JSON, including their coverage.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 
 use clap::{Args, ValueEnum};
 use flotilla_proto::record::{Record, Value};
@@ -47,6 +47,11 @@ pub fn print(format: OutputFormat, text: &str, document: &serde_json::Value) -> 
         OutputFormat::Json => writeln!(out, "{document}")?,
     }
     Ok(())
+}
+
+/// Returns whether standard output is a file or a pipe. Limits that only keep a terminal readable do not apply then.
+pub fn is_redirected() -> bool {
+    !std::io::stdout().is_terminal()
 }
 
 /// Formats a number with its noun in the singular or plural.

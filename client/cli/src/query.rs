@@ -28,6 +28,8 @@ use crate::{field_arg, filter_arg, json};
 
 /// Maximum number of fields to show.
 const FIELDS_SHOWN_MAX: usize = 256;
+/// Default number of records in a terminal.
+const TERMINAL_LIMIT: u32 = 100;
 
 /// Arguments of `flotilla query`.
 #[derive(Args, Debug)]
@@ -59,9 +61,10 @@ pub struct QueryArgs {
     /// declared ones for csv]
     #[arg(long = "fields", value_name = "PATHS", conflicts_with = "count", value_parser = field_arg::list)]
     field_lists: Vec<FieldList>,
-    /// Maximum number of records: up to 10,000 for table; 0 means unlimited for json and csv
-    #[arg(long, value_name = "N", default_value_t = 100)]
-    limit: u32,
+    /// Maximum number of records: up to 10,000 for table; 0 means unlimited for json and csv [default: 100 in a terminal; the
+    /// maximum if the output is a file or a pipe]
+    #[arg(long, value_name = "N")]
+    limit: Option<u32>,
     /// Sort by this field; records without it come last
     #[arg(long, value_name = "FIELD", conflicts_with = "count", value_parser = field_arg::parse)]
     order_by: Option<String>,
@@ -113,7 +116,10 @@ impl QueryArgs {
         target::run(0, self.connect())
     }
 
-    async fn connect(self) -> anyhow::Result<()> {
+    async fn connect(mut self) -> anyhow::Result<()> {
+        if output::is_redirected() {
+            self.limit.get_or_insert(if self.output == QueryFormat::Table { LIMIT_MAX } else { 0 });
+        }
         let client = self.read.client(&self.target).await?;
         let mut out = std::io::BufWriter::new(std::io::stdout());
         let started = Instant::now();
@@ -121,6 +127,10 @@ impl QueryArgs {
         out.flush()?;
         eprint!("{}", self.summary_lines(&summary, started.elapsed().as_secs_f64() * 1e3));
         Ok(())
+    }
+
+    fn limit(&self) -> u32 {
+        self.limit.unwrap_or(TERMINAL_LIMIT)
     }
 
     fn fields(&self) -> Vec<String> {
@@ -167,9 +177,9 @@ impl QueryArgs {
 
     async fn table(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<QuerySummary> {
         ensure!(
-            (1..=LIMIT_MAX).contains(&self.limit),
+            (1..=LIMIT_MAX).contains(&self.limit()),
             "--limit {}: a table has 1 to {LIMIT_MAX} rows; json and csv have no limit",
-            self.limit
+            self.limit()
         );
         let page = client.scan(&self.collection, self.scan()).await?;
         let rows = page.records.iter().map(|record| (record, None));
@@ -244,7 +254,7 @@ impl QueryArgs {
     }
 
     fn scan(&self) -> Scan {
-        let scan = Scan::new().limit(self.limit).with(RecordParts::PAYLOAD);
+        let scan = Scan::new().limit(self.limit()).with(RecordParts::PAYLOAD);
         // Above the server's limit, the server returns all fields and the client selects them.
         let fields = self.fields();
         let scan = if fields.len() <= PROJECTION_MAX { scan.fields(fields) } else { scan };

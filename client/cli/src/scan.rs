@@ -15,6 +15,9 @@ use crate::read_args::{self, ReadArgs};
 use crate::target::{self, Target};
 use crate::{field_arg, filter_arg, json};
 
+/// Default number of records in a page.
+const PAGE_RECORDS: u32 = 100;
+
 /// Arguments of `flotilla scan`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
@@ -41,9 +44,9 @@ pub struct ScanArgs {
     /// Only records with this key prefix
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new(), conflicts_with = "order_by")]
     key_prefix: Option<String>,
-    /// Page size, 1 to 10,000
-    #[arg(long, value_name = "N", default_value_t = 100, conflicts_with = "all")]
-    limit: u32,
+    /// Page size, 1 to 10,000 [default: 100]
+    #[arg(long, value_name = "N", conflicts_with = "all")]
+    limit: Option<u32>,
     /// Token from the previous page
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     next: String,
@@ -53,7 +56,7 @@ pub struct ScanArgs {
     /// Sort in descending order
     #[arg(long, requires = "order_by")]
     descending: bool,
-    /// Read all pages
+    /// Read all pages. This is the default if the output is a file or a pipe, unless --limit or --next is set
     #[arg(long)]
     all: bool,
     /// Include vectors
@@ -72,10 +75,11 @@ impl ScanArgs {
 
     async fn scan(self) -> anyhow::Result<()> {
         let client = self.read.client(&self.target).await?;
-        if self.all {
+        if self.all || output::is_redirected() && self.limit.is_none() && self.next.is_empty() {
             return self.scan_all(&client).await;
         }
-        let page = client.scan(&self.collection, self.request().limit(self.limit)).await?;
+        let page =
+            client.scan(&self.collection, self.request().limit(self.limit.unwrap_or(PAGE_RECORDS))).await?;
         self.print(&page.records)?;
         read_args::print_missing(&page.coverage);
         if page.state_changed {
