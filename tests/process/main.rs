@@ -24,6 +24,7 @@ mod commands;
 mod connection_limits;
 mod edited_files;
 mod equal_vectors;
+mod exported_files;
 mod field_names;
 mod file_values;
 mod files;
@@ -52,6 +53,7 @@ mod startup;
 mod text_search;
 mod traces;
 mod vector_kinds;
+mod wrapped_files;
 
 use std::path::Path;
 

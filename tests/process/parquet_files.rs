@@ -32,7 +32,7 @@ const DAY_MICROS: i64 = 86_400_000_000;
 /// Definition and repetition levels.
 type Levels<'a> = (&'a [i16], &'a [i16]);
 
-fn column<T: DataType>(
+pub fn column<T: DataType>(
     group: &mut SerializedRowGroupWriter<'_, std::fs::File>,
     values: &[T::T],
     levels: Option<Levels<'_>>,

@@ -5,13 +5,17 @@
 //! since they would shift all following cells: the reader returns the row as invalid, with its line and column, and
 //! continues with the next line. A row longer than [`ROW_BYTES_MAX`] is a fatal error, usually caused by an unclosed quote.
 //!
+//! Many files with tabs have no quoting, so a cell can start with a quote that belongs to its text. Unless the user selects a
+//! [`Quoting`], it is a fatal error if such a quote joins lines that are complete rows.
+//!
 //! Each cell records whether it was quoted, to distinguish empty text (`""`) from a missing value.
 //!
 //! This module does not handle headers and types; see `import::csv`.
 
 use std::io::{BufRead, Read as _};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
+use clap::ValueEnum;
 
 /// Maximum size of a row in bytes.
 pub const ROW_BYTES_MAX: usize = 16 << 20;
@@ -20,6 +24,15 @@ pub const CELLS_MAX: usize = 4_096;
 
 const QUOTE: u8 = b'"';
 const NOT_UTF8: &str = "is not valid UTF-8; spreadsheets often need --encoding windows-1252";
+
+/// Meaning of quotes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Quoting {
+    /// Quotes enclose cells, which can then contain delimiters and line breaks (RFC 4180)
+    Standard,
+    /// Quotes are ordinary characters, and each line is a row
+    None,
+}
 
 /// A cell of a row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +51,10 @@ pub struct CsvRowError(pub String);
 pub struct CsvReader<R> {
     source: R,
     delimiter: u8,
+    /// `None` means standard quoting that the user has not confirmed.
+    quoting: Option<Quoting>,
+    /// Number of delimiters in the first row.
+    first_delimiters: Option<usize>,
     bytes: Vec<u8>,
     /// Number of lines read so far.
     lines: u64,
@@ -60,7 +77,20 @@ pub fn delimiter(word: &str) -> Result<u8, String> {
 impl<R: BufRead> CsvReader<R> {
     /// Creates a reader for cells that are separated by the byte `delimiter`.
     pub fn new(source: R, delimiter: u8) -> CsvReader<R> {
-        CsvReader { source, delimiter, bytes: Vec::new(), lines: 0, row_line: 0 }
+        CsvReader {
+            source,
+            delimiter,
+            quoting: None,
+            first_delimiters: None,
+            bytes: Vec::new(),
+            lines: 0,
+            row_line: 0,
+        }
+    }
+
+    /// Sets the meaning of quotes.
+    pub fn with_quoting(self, quoting: Option<Quoting>) -> CsvReader<R> {
+        CsvReader { quoting, ..self }
     }
 
     /// Returns the line at which the last row started, from 1.
@@ -88,9 +118,48 @@ impl<R: BufRead> CsvReader<R> {
                 self.bytes.drain(..3);
             }
             if !self.is_row_end(0) {
-                return Ok(Some(self.cells()?));
+                let cells = self.cells()?;
+                self.check_joined_lines()?;
+                return Ok(Some(cells));
             }
         }
+    }
+
+    /// Returns whether quotes may be ordinary characters.
+    fn is_quoting_uncertain(&self) -> bool {
+        self.quoting.is_none() && self.delimiter == b'\t'
+    }
+
+    /// Rejects a row of several lines if its first line and another one could be complete rows.
+    fn check_joined_lines(&mut self) -> anyhow::Result<()> {
+        if !self.is_quoting_uncertain() || self.first_delimiters.is_some() && self.lines == self.row_line {
+            return Ok(());
+        }
+        let lines = self.bytes.split_inclusive(|byte| *byte == b'\n');
+        let mut delimiters = lines.map(|line| line.iter().filter(|byte| **byte == self.delimiter).count());
+        let first = delimiters.next().unwrap_or(0);
+        let Some(expected) = self.first_delimiters else {
+            self.first_delimiters = Some(first + delimiters.sum::<usize>());
+            return Ok(());
+        };
+        ensure!(
+            first != expected || delimiters.all(|count| count != expected),
+            "a quote in line {} joins the lines up to {} into one row: set --quotes none if quotes are part of the text, or \
+             --quotes standard if the cell has line breaks",
+            self.row_line,
+            self.lines
+        );
+        Ok(())
+    }
+
+    /// Describes a misplaced quote.
+    fn quote_error(&self, problem: &str) -> String {
+        let advice = if self.is_quoting_uncertain() {
+            "; if quotes are part of the text, set --quotes none"
+        } else {
+            ""
+        };
+        format!("{problem}{advice}")
     }
 
     /// Appends the next line to `bytes`. Returns false at the end of the source.
@@ -99,7 +168,7 @@ impl<R: BufRead> CsvReader<R> {
         let read = (&mut self.source).take(remaining as u64).read_until(b'\n', &mut self.bytes)?;
         if self.bytes.len() > ROW_BYTES_MAX {
             bail!(
-                "the row at line {} is longer than {ROW_BYTES_MAX} bytes; check for an unclosed quote",
+                "the row at line {} is longer than {ROW_BYTES_MAX} bytes; check for an unclosed quote, or set --quotes none",
                 self.row_line
             );
         }
@@ -114,7 +183,7 @@ impl<R: BufRead> CsvReader<R> {
             if column > CELLS_MAX {
                 return Ok(Err(CsvRowError(format!("more than {CELLS_MAX} cells"))));
             }
-            let is_quoted = self.bytes.get(offset) == Some(&QUOTE);
+            let is_quoted = self.quoting != Some(Quoting::None) && self.bytes.get(offset) == Some(&QUOTE);
             let text = if is_quoted { self.quoted(&mut offset)? } else { self.plain(&mut offset) };
             match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| NOT_UTF8.to_owned())) {
                 Ok(text) => cells.push(Cell { text, is_quoted }),
@@ -133,8 +202,8 @@ impl<R: BufRead> CsvReader<R> {
         let is_end = |i: usize| rest[i] == self.delimiter || self.is_row_end(*offset + i);
         let len = (0..rest.len()).find(|i| is_end(*i)).unwrap_or(rest.len());
         *offset += len;
-        if rest[..len].contains(&QUOTE) {
-            return Err("contains a quote but does not start with one".to_owned());
+        if self.quoting != Some(Quoting::None) && rest[..len].contains(&QUOTE) {
+            return Err(self.quote_error("contains a quote but does not start with one"));
         }
         Ok(rest[..len].to_vec())
     }
@@ -147,7 +216,7 @@ impl<R: BufRead> CsvReader<R> {
                 cell.extend_from_slice(&self.bytes[position..]);
                 position = self.bytes.len();
                 if !self.append_line()? {
-                    return Ok(Err("has an unclosed quote".to_owned()));
+                    return Ok(Err(self.quote_error("has an unclosed quote")));
                 }
                 continue;
             };
@@ -161,7 +230,7 @@ impl<R: BufRead> CsvReader<R> {
         }
         *offset = position;
         let is_complete = self.is_row_end(position) || self.bytes.get(position) == Some(&self.delimiter);
-        Ok(if is_complete { Ok(cell) } else { Err("has text after its closing quote".to_owned()) })
+        Ok(if is_complete { Ok(cell) } else { Err(self.quote_error("has text after its closing quote")) })
     }
 
     /// Returns whether the row ends here.

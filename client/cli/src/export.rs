@@ -41,7 +41,7 @@ mod tests;
 
 use csv::{Columns, CsvExporter};
 use export_output::ExportOutput;
-use parquet::ParquetExporter;
+use parquet::{FieldColumn, ParquetExporter};
 
 /// Maximum number of attempts to continue without receiving a page.
 const ATTEMPTS_MAX: u32 = 5;
@@ -61,8 +61,9 @@ keys, payloads, vectors and expiry times, fields and index settings.
 
 CSV has a column for the key and one for each field, named by its dotted path; lists and vectors are JSON. Without --fields, the
 export reads the records twice, first to find their fields. It fails if CSV cannot contain a value, such as an expiry time.
-Parquet has a typed column for each declared field. Its column `payload` contains everything else as JSON: undeclared fields,
-lists, and values that the type of their column would change. The columns of vectors are named vector:NAME.
+Parquet has a typed column for each declared field: a list column if a record has a list, and JSON if one has a value of another
+type. The export reads the records twice to find these. The column `payload` contains the undeclared fields as JSON, and the
+original form of values that their column changes. The columns of vectors are named vector:NAME.
 
 The file gets its final name when it is complete. It contains the records as they were when the export started. If
 the server loses this state, for example because a node fails, the export ends with an error.")]
@@ -100,7 +101,7 @@ pub struct ExportArgs {
     pub summary: SummaryArgs,
 }
 
-/// Lines that the export has printed to standard error. An export to CSV reads the records twice, with the same warnings.
+/// Lines that the export has printed to standard error. An export to CSV or Parquet reads the records twice, with the same warnings.
 #[derive(Default)]
 struct PrintedNotes(BTreeSet<String>);
 
@@ -177,21 +178,31 @@ impl ExportArgs {
         let spec = client.get_collection(&self.collection).await?.0.spec;
         let progress = self.progress(client).await?;
         let mut notes = PrintedNotes::default();
-        // Check the columns before the file is created, since they may be invalid.
-        let columns = match format {
-            Format::Csv => Some(self.columns(client, &spec, &mut notes).await?),
-            Format::Jsonl | Format::Parquet => None,
-        };
-        let out = ExportOutput::begin(&self.file)?;
-        let mut writer = match (format, columns) {
-            (Format::Csv, Some(columns)) => {
-                ExportWriter::Csv(CsvExporter::begin(out, columns, self.delimiter())?)
+        // The columns are checked before the file is created, since they may be invalid.
+        let mut writer = match format {
+            Format::Csv => {
+                let columns = self.columns(client, &spec, &mut notes).await?;
+                ExportWriter::Csv(CsvExporter::begin(
+                    ExportOutput::begin(&self.file)?,
+                    columns,
+                    self.delimiter(),
+                )?)
             }
-            (Format::Parquet, _) => {
-                let (key_column, vectors) = (self.key_column.as_deref(), self.includes_vectors());
-                ExportWriter::Parquet(Box::new(ParquetExporter::begin(out, key_column, &spec, vectors)?))
+            Format::Parquet => {
+                let fields = self.field_columns(client, &spec, &mut notes).await?;
+                let out = ExportOutput::begin(&self.file)?;
+                let file = ParquetExporter::begin(
+                    out,
+                    self.key_column.as_deref(),
+                    &spec,
+                    fields,
+                    self.includes_vectors(),
+                )?;
+                ExportWriter::Parquet(Box::new(file))
             }
-            _ => ExportWriter::Jsonl(out, Some(serde_json::to_value(&spec)?)),
+            Format::Jsonl => {
+                ExportWriter::Jsonl(ExportOutput::begin(&self.file)?, Some(serde_json::to_value(&spec)?))
+            }
         };
         let mut written = 0_u64;
         let write = |records: Vec<Record>| {
@@ -261,7 +272,40 @@ impl ExportArgs {
         let add_fields = |records: Vec<Record>| records.iter().try_for_each(|record| field_paths.add(record));
         self.pages(client, RecordParts::PAYLOAD, notes, add_fields).await?;
         field_paths.check()?;
+        for path in field_paths.mixed_fields() {
+            eprintln!(
+                "warning: the field `{path}` has values of several types, which only jsonl and parquet keep apart"
+            );
+        }
         Columns::seen(key_column, field_paths, spec.fields.keys(), &vectors)
+    }
+
+    /// Reads the payloads to select the Parquet columns of the declared fields.
+    async fn field_columns(
+        &self,
+        client: &Client,
+        spec: &CollectionSpec,
+        notes: &mut PrintedNotes,
+    ) -> anyhow::Result<Vec<FieldColumn>> {
+        let mut columns: Vec<FieldColumn> =
+            spec.fields.iter().map(|(path, kind)| FieldColumn::new(path, *kind)).collect();
+        if columns.is_empty() {
+            return Ok(columns);
+        }
+        let widen = |records: Vec<Record>| {
+            for record in &records {
+                columns.iter_mut().for_each(|column| column.widen(&record.payload));
+            }
+            Ok(())
+        };
+        self.pages(client, RecordParts::PAYLOAD, notes, widen).await?;
+        for column in columns.iter().filter(|column| column.has_other_types()) {
+            eprintln!(
+                "the column `{}` is JSON, because the declared type cannot contain all its values",
+                column.path
+            );
+        }
+        Ok(columns)
     }
 
     /// Calls `write` with every page of records. Returns the number of partitions that did not answer, if partial results are

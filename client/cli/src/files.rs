@@ -85,6 +85,12 @@ pub fn is_same(path: &Path, other: &Path) -> bool {
     fs::canonicalize(path).is_ok_and(|path| fs::canonicalize(other).is_ok_and(|other| path == other))
 }
 
+/// Returns whether a file, which need not exist, is in a folder or one of its subfolders.
+pub fn is_within(path: &Path, folder: &Path) -> bool {
+    let parent = std::path::absolute(path).ok().and_then(|path| fs::canonicalize(path.parent()?).ok());
+    parent.zip(fs::canonicalize(folder).ok()).is_some_and(|(parent, folder)| parent.starts_with(folder))
+}
+
 /// Replaces a file atomically. After a crash, it contains either the old or the new content. Writes `<path>.new`, syncs it,
 /// renames it and syncs the folder.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {

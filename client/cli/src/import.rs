@@ -7,15 +7,13 @@
 //! ([`resume`]), a repeated import skips acknowledged rows.
 //!
 //! The first invalid row aborts the import, unless invalid rows are written to a rejects file ([`rejects`]). [`source`]
-//! selects the input format: JSON, [`csv`] or Parquet, from a file or standard input. [`dry_run`] checks the input without
+//! selects the input format: JSON, [`csv`] or Parquet, from files or standard input. [`dry_run`] checks the input without
 //! writing.
 //!
 //! A new collection gets the schema that [`new_collection`] infers, or the one that an exported file contains. All rows of a file
 //! are checked before the collection is created. If the import still fails, an empty collection is deleted again.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +22,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, ErrorKind};
-use flotilla_proto::schema::{CollectionSpec, FieldType, Strategy};
+use flotilla_proto::schema::CollectionSpec;
 
 use crate::output::SummaryArgs;
 use crate::progress::Progress;
@@ -32,11 +30,17 @@ use crate::target::{self, Target};
 use crate::{files, output, vector_file};
 
 pub mod batches;
+mod compression;
 pub mod csv;
 pub mod dry_run;
+mod encoded_values;
 mod encoding;
 pub mod field_types;
+mod folder;
 mod forgotten_vectors;
+mod input;
+mod json_layout;
+mod json_values;
 mod jsonl;
 mod key_field;
 mod key_order;
@@ -44,28 +48,32 @@ mod merge;
 mod named_fields;
 mod new_collection;
 pub mod parquet;
+mod prepare;
+mod read_options;
 pub mod records;
 pub mod rejects;
 mod replace;
+mod restored_schema;
 pub mod resume;
+mod row_edits;
 mod row_keys;
 pub mod send;
 pub mod source;
 mod undeclared_fields;
+mod vector_encoding;
 mod write_mode;
 
-use batches::{Batch, Batches, Vectors};
+use batches::Batches;
+use input::ImportInput;
 pub use jsonl::COLLECTION;
-use named_fields::NamedFields;
+use new_collection::VectorArgs;
 pub use new_collection::{DatatypeArg, DistanceArg, index_kind};
-use new_collection::{SchemaInference, VectorArgs};
-use records::Records;
+use read_options::{FormatArgs, ReadOptions};
 use rejects::RejectsFile;
 use replace::ReplaceArgs;
 use resume::{Fingerprint, ImportIdentity, ImportProgress};
-use row_keys::RowKeys;
 use send::{ImportSink, ImportSummary};
-use source::{FormatArgs, ImportSource, SAMPLE_ROWS};
+use source::{Format, STANDARD_INPUT};
 use undeclared_fields::UndeclaredFields;
 use write_mode::ModeArg;
 
@@ -74,6 +82,8 @@ use write_mode::ModeArg;
 #[command(after_help = "Examples:
   flotilla import --collection docs --records docs.jsonl --key id --create
   flotilla import --collection docs --records docs.parquet --vectors docs.npy --create
+  flotilla import --collection wiki --records wiki/ --skip-field image --create      all files of a folder
+  flotilla import --collection logs --records a.jsonl.gz b.jsonl.zst --key id
   flotilla import --collection vms --records vms.csv --key id --create --dry-run
   flotilla import --collection docs --records docs.jsonl --rejects bad.jsonl --resume docs.progress
   flotilla import --collection docs --records new.jsonl --key id --mode insert       keep existing records unchanged
@@ -111,17 +121,18 @@ pub struct ImportArgs {
     /// Collection to write to
     #[arg(long, value_name = "NAME")]
     collection: String,
-    /// Records file: JSON Lines or a JSON array (.jsonl, .json), CSV (.csv, .tsv) or Parquet (.parquet); - reads standard input
-    #[arg(long, value_name = "FILE", required_unless_present = "vectors")]
-    records: Option<PathBuf>,
+    /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv) or Parquet (.parquet). JSON and CSV can be compressed with
+    /// gzip or zstd; - reads standard input
+    #[arg(long, value_name = "PATH", num_args = 1.., required_unless_present = "vectors")]
+    records: Vec<PathBuf>,
     #[command(flatten)]
     form: FormatArgs,
     /// Vectors file with one row per record: .npy, .fvecs, .bvecs, .fbin, .u8bin, .i8bin or .hdf5 (FILE.hdf5:NAME selects a
     /// dataset)
     #[arg(long, value_name = "FILE")]
     vectors: Option<PathBuf>,
-    /// Record field that contains the vector: a list of numbers, a list of such lists (multi-vector), or {"indices": [...],
-    /// "values": [...]} (sparse). The field is removed from the payload
+    /// Record field that contains the vector: a list of numbers, a list of such lists (multi-vector), or a sparse vector
+    /// ({"indices": [...], "values": [...]} or {"7": 0.5}). The field is removed from the payload
     #[arg(long, value_name = "FIELD", value_parser = field, conflicts_with = "vectors")]
     vector_field: Option<String>,
     /// Allow records without vectors. An existing record with the same key loses its vectors
@@ -222,15 +233,32 @@ impl ImportArgs {
         self.import_with(client, source).await
     }
 
-    fn source(&self) -> anyhow::Result<Option<ImportSource>> {
-        let Some(path) = self.records.as_deref() else { return Ok(None) };
-        let source = ImportSource::new(path, &self.form)?;
-        // Later errors of the source repeat its path.
-        source.path().map(files::open).transpose()?;
-        Ok(Some(source))
+    fn source(&self) -> anyhow::Result<Option<ImportInput>> {
+        if self.records.is_empty() {
+            return Ok(None);
+        }
+        let options = ReadOptions {
+            form: self.form.clone(),
+            key: self.key.clone(),
+            vector_field: self.vector_field.clone(),
+            vector_name: self.vector_name.clone(),
+        };
+        for (option, field) in [("--key", &self.key), ("--vector-field", &self.vector_field)] {
+            if let Some(skipped) = field.as_ref().and_then(|field| options.skipping(field)) {
+                bail!("--skip-field {skipped} omits the field of {option}: remove one of them");
+            }
+        }
+        // A repeated import would read these files as records.
+        for (option, path) in [("--rejects", &self.run.rejects), ("--resume", &self.run.resume)] {
+            let Some(path) = path.as_deref().filter(|path| Format::of_input(path).is_ok()) else { continue };
+            if let Some(folder) = self.records.iter().find(|folder| files::is_within(path, folder)) {
+                bail!("{option} is in the input folder {}; set it to a file elsewhere", folder.display());
+            }
+        }
+        ImportInput::new(&self.records, options).map(Some)
     }
 
-    async fn import_with(&self, client: Client, source: Option<ImportSource>) -> anyhow::Result<()> {
+    async fn import_with(&self, client: Client, source: Option<ImportInput>) -> anyhow::Result<()> {
         let resume = self.resume(source.as_ref())?;
         let existing = self.existing_collection(&client, resume.as_ref()).await?;
         let is_new = existing.is_none();
@@ -262,7 +290,7 @@ impl ImportArgs {
             Ok(_) | Err(_) => "an unknown number of records".to_owned(),
         };
         // The first rows of standard input determined the field types, which can be the reason for the error.
-        let next_steps = if self.records.as_deref() == Some(Path::new("-")) {
+        let next_steps = if self.records == [Path::new(STANDARD_INPUT)] {
             "write the input to a file, whose rows are all checked first, and import this file after you delete the collection"
         } else {
             "repeat the import without --create, or first delete the collection"
@@ -318,41 +346,6 @@ impl ImportArgs {
         Ok(())
     }
 
-    fn batches(&self, records: Records, existing: Option<&CollectionSpec>) -> anyhow::Result<Batches> {
-        let has_keys = self.key.is_some() || self.row_numbers;
-        let has_vectors = self.vectors.is_some() || self.vector_field.is_some();
-        ensure!(
-            records.collection().is_none() || !has_keys && !has_vectors,
-            "the file was written by `flotilla export` and contains keys and vectors: remove --key, --row-numbers, \
-             --vectors and --vector-field"
-        );
-        let is_whole = self.form.whole_records || records.collection().is_some();
-        ensure!(
-            is_whole || self.key.is_some() || !records.starts_with_whole_record(),
-            "the file contains whole records: set --whole-records, or --key if `payload` is a field"
-        );
-        forgotten_vectors::check_export(&records, has_keys, has_vectors || self.without_vectors)?;
-        let field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
-        let records = records.keyed_by(self.key.as_deref());
-        let batches = Batches::new(records, self.open_vectors()?, self.key.clone(), self.batch as usize);
-        Ok(batches.with_vector_field(field).without_vector_columns(existing).whole(self.form.whole_records))
-    }
-
-    /// Returns the keys of rows without a key field.
-    fn row_keys(&self) -> anyhow::Result<RowKeys> {
-        if self.row_numbers || self.key.is_some() || self.form.whole_records {
-            return Ok(RowKeys::Numbers);
-        }
-        match (self.records.as_deref(), self.vectors.as_deref()) {
-            (Some(records), _) if records != Path::new("-") => RowKeys::of_file(records, 0),
-            (None, Some(vectors)) => {
-                let start = vector_file::open(vectors)?.start();
-                RowKeys::of_file(vector_file::split_dataset(vectors).0, start)
-            }
-            _ => Ok(RowKeys::of_stream()),
-        }
-    }
-
     fn rejects(&self, resume: Option<&ImportProgress>) -> anyhow::Result<Option<RejectsFile>> {
         let Some(path) = &self.run.rejects else { return Ok(None) };
         let is_input = self.records.iter().chain(&self.vectors).any(|input| files::is_same(input, path));
@@ -364,20 +357,18 @@ impl ImportArgs {
         }
     }
 
-    fn resume(&self, source: Option<&ImportSource>) -> anyhow::Result<Option<ImportProgress>> {
+    fn resume(&self, source: Option<&ImportInput>) -> anyhow::Result<Option<ImportProgress>> {
         let Some(path) = &self.run.resume else { return Ok(None) };
-        let records = source
-            .map(|source| source.path().context("standard input cannot be read again: --resume needs a file"))
-            .transpose()?;
         let (vectors, dataset) = self.vectors.as_deref().map(vector_file::split_dataset).unzip();
         let dataset = dataset.flatten().unwrap_or_default();
         let vector_field = self.vector_field.as_deref().unwrap_or_default();
-        let format = source.map(ImportSource::format_key).unwrap_or_default();
+        let format = source.map(ImportInput::format_key).unwrap_or_default();
+        let encoding = self.form.vector_encoding.map(|encoding| format!(" {encoding:?}")).unwrap_or_default();
         let identity = ImportIdentity {
             collection: self.collection.clone(),
-            records: records.map(Fingerprint::of).transpose()?,
+            records: source.map(ImportInput::fingerprint).transpose()?,
             vectors: vectors.map(Fingerprint::of).transpose()?,
-            reading: format!("{format} {vector_field} {} {dataset}", self.vector_name),
+            reading: format!("{format} {vector_field} {} {dataset}{encoding}", self.vector_name),
             key: self.key.clone().or_else(|| self.row_numbers.then(|| "--row-numbers".to_owned())),
         };
         ImportProgress::open(path, identity).map(Some)
@@ -417,94 +408,6 @@ impl ImportArgs {
         }
     }
 
-    /// Checks the input and opens it. Infers the schema of a new collection.
-    fn prepare(
-        &self,
-        mut source: Option<ImportSource>,
-        existing: Option<CollectionSpec>,
-    ) -> anyhow::Result<PreparedImport> {
-        let vectors = self.open_vectors()?.map(|(_, file)| file.rows());
-        let declared = &existing.as_ref().map(cell_types).unwrap_or_default();
-        let rows = match &mut source {
-            Some(source) => source.prescan(declared)?,
-            None => Some(vectors.context("nothing to import: set --records or --vectors")?),
-        };
-        if let (Some(records), Some(vectors)) = (rows, vectors) {
-            ensure!(records == vectors, "{records} records but {vectors} vectors: the numbers must match");
-        }
-        let (source, total) = (source.as_ref(), rows.or(vectors));
-        let open = || {
-            let no_records = || Ok(Records::empty(total.unwrap_or(0)));
-            self.batches(source.map_or_else(no_records, ImportSource::open)?, existing.as_ref())
-        };
-        let mut batches = open()?;
-        if batches.exported_collection().is_none() {
-            batches = batches.with_row_keys(self.row_keys()?);
-        }
-        let vectors_name =
-            || self.vectors.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-        let name = source.map_or_else(vectors_name, ImportSource::name);
-        // Standard input can be read only once.
-        let is_file = source.is_none_or(|source| source.path().is_some());
-        let survey = is_file.then(open).transpose()?;
-        self.check_named_fields(&mut batches, survey).with_context(|| name.clone())?;
-        let mut undeclared = UndeclaredFields::default();
-        if let Some(spec) = &existing {
-            let survey = is_file.then(open).transpose()?;
-            self.check_forgotten_vectors(spec, &mut batches, survey).with_context(|| name.clone())?;
-            let mut survey = is_file.then(open).transpose()?;
-            let is_csv = source.is_some_and(ImportSource::is_csv);
-            let first_rows = survey.as_mut().unwrap_or(&mut batches);
-            undeclared = UndeclaredFields::of_first(spec, first_rows, self.key.as_deref(), is_csv)
-                .with_context(|| name.clone())?;
-        }
-        let spec = match (&existing, batches.exported_collection().cloned()) {
-            (Some(spec), _) => spec.clone(),
-            (None, Some(collection)) => self.exported_spec(collection).with_context(|| name.clone())?,
-            (None, None) => {
-                let survey = is_file.then(open).transpose()?;
-                self.infer_spec(&mut batches, survey, total).with_context(|| name.clone())?
-            }
-        };
-        Ok(PreparedImport { batches: batches.for_collection(&spec), spec, total, name, undeclared })
-    }
-
-    /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each field, or else the first
-    /// rows of `batches`.
-    fn check_named_fields(&self, batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
-        let key = self.key.as_ref().filter(|_| !batches.removes_key());
-        NamedFields::new(key, self.vector_field.as_ref()).check_input(batches, survey)
-    }
-
-    /// Rejects records that lack vectors of the collection, unless an option allows them. Reads `survey` until a record has a
-    /// vector, or else the first rows of `batches`.
-    fn check_forgotten_vectors(
-        &self,
-        spec: &CollectionSpec,
-        batches: &mut Batches,
-        survey: Option<Batches>,
-    ) -> anyhow::Result<()> {
-        if self.without_vectors || spec.vectors.is_empty() {
-            return Ok(());
-        }
-        let has_vector = self.vectors.is_some() || self.vector_field.is_some();
-        if !has_vector {
-            let check = |rows: &Batch| forgotten_vectors::check_fields(spec, rows).map(ControlFlow::Continue);
-            batches.read_ahead(1, check)?;
-        }
-        match self.mode {
-            // Existing records keep their vectors.
-            ModeArg::Insert | ModeArg::Merge => Ok(()),
-            _ if has_vector => forgotten_vectors::check_others(spec, &self.vector_name),
-            ModeArg::Upsert | ModeArg::Update => forgotten_vectors::check_records(batches, survey),
-        }
-    }
-
-    fn open_vectors(&self) -> anyhow::Result<Option<Vectors>> {
-        let Some(path) = &self.vectors else { return Ok(None) };
-        Ok(Some((self.vector_name.clone(), vector_file::open(path)?)))
-    }
-
     /// Reads the collection schema, including defaults that the server filled in.
     async fn collection(&self, client: &Client) -> anyhow::Result<CollectionSpec> {
         match client.get_collection(&self.collection).await {
@@ -515,82 +418,7 @@ impl ImportArgs {
             Err(error) => Err(error.into()),
         }
     }
-
-    /// Infers the schema of the new collection from all rows of `survey`, or else from the first rows of `batches`. Also
-    /// checks these rows, since the first invalid one would abort the import later.
-    fn infer_spec(
-        &self,
-        batches: &mut Batches,
-        survey: Option<Batches>,
-        total: Option<u64>,
-    ) -> anyhow::Result<CollectionSpec> {
-        let settings = self.vector_args.settings()?;
-        let vectors = self.open_vectors()?.map(|(name, file)| (name, settings.dense(file.columns())));
-        let mut schema = SchemaInference::new(settings, vectors.into_iter().collect());
-        let accepts_invalid_rows =
-            self.run.rejects.is_some() || self.run.resume.is_some() || self.run.dry_run;
-        let progress = Progress::new("checking", total);
-        let mut add = |batch: &Batch| {
-            progress.advance(batch.rows.end - batch.rows.start);
-            schema.add(batch);
-            match schema.first_invalid(batch) {
-                Some((position, reason)) if !accepts_invalid_rows => {
-                    Err(send::invalid_row_error(position, &reason))
-                }
-                _ => Ok(()),
-            }
-        };
-        match survey {
-            Some(mut survey) => {
-                while let Some(batch) = survey.next_batch()? {
-                    add(&batch)?;
-                }
-            }
-            None => batches.read_ahead(SAMPLE_ROWS, |batch| add(batch).map(ControlFlow::Continue))?,
-        }
-        progress.finish();
-        let (fields, vectors) = schema.finish();
-        ensure!(
-            !vectors.is_empty() || self.vector_args.is_empty(),
-            "--distance, --datatype and --index have no effect, because the records have no vectors: set --vectors or \
-             --vector-field"
-        );
-        settings.print_default_distance(&vectors);
-        let partitions = self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS);
-        Ok(CollectionSpec {
-            name: self.collection.clone(),
-            vectors,
-            fields,
-            partitions,
-            strategy: Strategy::SERVER_DEFAULT,
-            ..Default::default()
-        })
-    }
-
-    /// Returns the schema that an exported file contains, with the name and number of partitions from the options.
-    fn exported_spec(&self, collection: serde_json::Value) -> anyhow::Result<CollectionSpec> {
-        ensure!(
-            self.vector_args.is_empty(),
-            "the file contains the settings of its vectors: remove --distance, --datatype and --index, or create the \
-             collection first and import without --create"
-        );
-        let spec: CollectionSpec = serde_json::from_value(collection).context(
-            "the file contains a schema of another version; create the collection with `flotilla collections create`, then \
-             import without --create",
-        )?;
-        let partitions = self.partitions.unwrap_or(spec.partitions);
-        Ok(CollectionSpec { name: self.collection.clone(), partitions, ..spec })
-    }
 }
 
 #[cfg(test)]
 pub(crate) mod tests;
-
-/// Returns the types of the cells for declared fields. A lenient field accepts any value, so its type only prevents that texts become numbers.
-fn cell_types(spec: &CollectionSpec) -> BTreeMap<String, FieldType> {
-    let mut types = spec.fields.clone();
-    types.retain(|path, kind| {
-        !spec.lenient_fields.contains(path) || *kind == FieldType::Keyword || kind.is_text()
-    });
-    types
-}

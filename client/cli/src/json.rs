@@ -7,7 +7,9 @@ mod rounding;
 mod strict;
 
 pub use rounding::is_rounded;
-pub use strict::{NUMBER_TOO_LARGE, UniqueNames, check_numbers, is_number_too_large, object_from};
+pub use strict::{
+    NUMBER_TOO_LARGE, UniqueNames, check_numbers, exact_from, is_number_too_large, object_from,
+};
 
 /// The types of a key, for error messages.
 pub const KEY_FORMAT: &str = "a key must be text or an integer";
@@ -94,8 +96,7 @@ pub fn vector_to(vector: &Vector) -> serde_json::Value {
     }
 }
 
-const VECTOR_FORMAT: &str =
-    "a vector is a list of numbers, a list of such lists, or {\"indices\": [...], \"values\": [...]}";
+const VECTOR_FORMAT: &str = "a vector is a list of numbers, a list of such lists, {\"indices\": [...], \"values\": [...]}, or {\"7\": 0.5, ...}";
 
 /// Parses a vector from JSON, and sorts the pairs of a sparse vector by index. Returns the expected format as error.
 pub fn vector_from(json: &serde_json::Value) -> Result<Vector, &'static str> {
@@ -104,21 +105,27 @@ pub fn vector_from(json: &serde_json::Value) -> Result<Vector, &'static str> {
         serde_json::Value::Array(list) if list.first().is_some_and(serde_json::Value::is_array) => {
             list.iter().map(numbers_from).collect::<Option<_>>().map(Vector::Multi)
         }
+        serde_json::Value::Object(parts) if !parts.is_empty() && !parts.contains_key("indices") => {
+            let pairs =
+                parts.iter().map(|(index, value)| Some((index.parse().ok()?, value.as_f64()? as f32)));
+            pairs.collect::<Option<_>>().map(sorted_sparse)
+        }
         serde_json::Value::Object(parts) if parts.len() == 2 => {
             let indices =
                 parts.get("indices").and_then(|list| list.as_array()?.iter().map(index_from).collect());
             let values = parts.get("values").and_then(numbers_from);
             let parts: Option<(Vec<u32>, Vec<f32>)> = indices.zip(values);
             let parts = parts.filter(|(indices, values)| indices.len() == values.len());
-            parts.map(|(indices, values)| {
-                let mut pairs: Vec<(u32, f32)> = indices.into_iter().zip(values).collect();
-                pairs.sort_by_key(|(index, _)| *index);
-                Vector::Sparse(pairs)
-            })
+            parts.map(|(indices, values)| sorted_sparse(indices.into_iter().zip(values).collect()))
         }
         json => numbers_from(json).map(Vector::Dense),
     };
     vector.ok_or(VECTOR_FORMAT)
+}
+
+fn sorted_sparse(mut pairs: Vec<(u32, f32)>) -> Vector {
+    pairs.sort_by_key(|(index, _)| *index);
+    Vector::Sparse(pairs)
 }
 
 fn numbers_from(json: &serde_json::Value) -> Option<Vec<f32>> {

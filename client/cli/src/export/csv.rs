@@ -26,8 +26,32 @@ pub struct FieldPaths {
     paths: BTreeSet<String>,
     /// Fields that are null in some record. In other records, they can have subfields.
     null_paths: BTreeSet<String>,
+    /// The first type of each field, and whether it also has values that an import cannot distinguish from this type.
+    types: BTreeMap<String, (CellType, bool)>,
     /// Values that CSV cannot contain: their kind, and the first example.
     unsupported: BTreeMap<&'static str, String>,
+}
+
+/// The types that a column of CSV can have. Lists of the same type fit into it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CellType {
+    Number,
+    Bool,
+    Text,
+    Map,
+}
+
+impl CellType {
+    fn of(value: &Value) -> Option<CellType> {
+        match value {
+            Value::Null => None,
+            Value::Int(_) | Value::Unsigned(_) | Value::Float(_) => Some(CellType::Number),
+            Value::Bool(_) => Some(CellType::Bool),
+            Value::Text(_) => Some(CellType::Text),
+            Value::Map(_) => Some(CellType::Map),
+            Value::List(items) => items.iter().find_map(CellType::of),
+        }
+    }
 }
 
 /// Returns the path of an empty map in the payload. Lists are JSON, so they may contain empty maps.
@@ -68,11 +92,15 @@ impl FieldPaths {
     /// # Errors
     /// Returns an error if there are too many fields for a row.
     pub fn add(&mut self, record: &Record) -> anyhow::Result<()> {
-        let FieldPaths { paths, null_paths, unsupported } = self;
+        let FieldPaths { paths, null_paths, types, unsupported } = self;
         let each = &mut |path: &str, value: &Value| {
             let paths = if *value == Value::Null { &mut *null_paths } else { &mut *paths };
             if !paths.contains(path) && paths.len() <= CELLS_MAX {
                 paths.insert(path.to_owned());
+            }
+            if let Some(kind) = CellType::of(value).filter(|_| paths.contains(path)) {
+                let (first, is_mixed) = types.entry(path.to_owned()).or_insert((kind, false));
+                *is_mixed |= *first != kind;
             }
         };
         let dotted_name = for_each_leaf(&record.payload, &|_| false, each).err();
@@ -91,6 +119,18 @@ impl FieldPaths {
             "the records have more than {CELLS_MAX} fields, the maximum number of columns: set --fields"
         );
         Ok(())
+    }
+
+    /// Returns the fields with values of several types, or with both values and subfields. Their column has only one type.
+    pub fn mixed_fields(&self) -> impl Iterator<Item = &String> {
+        let has_subfields = |path: &str| {
+            let prefix = format!("{path}.");
+            self.paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix))
+        };
+        self.types
+            .iter()
+            .filter(move |(path, (_, is_mixed))| *is_mixed || has_subfields(path))
+            .map(|(path, _)| path)
     }
 
     /// Returns an error that lists the values that CSV cannot contain.

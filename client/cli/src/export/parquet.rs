@@ -3,11 +3,10 @@
 //! The columns are the key as text, each declared field by its dotted path, `payload`, `expires_at`, and `vector:NAME` for each
 //! vector. If a field has one of these names, the other column gets a trailing underscore.
 //!
-//! The column of a field contains the value if it fits the type: integers below 2^63, floats (and integers that a float represents
-//! exactly), booleans, text, datetimes as microseconds in UTC, and geo points as JSON in their original form. `payload`
-//! contains everything else as JSON, such as lists. It also contains the original form of a value that its column changes, such
-//! as a datetime with a time zone. So an import returns equal records. The metadata contains the schema of the collection, see
-//! [`ExportLayout`].
+//! The column of a field contains all its values, see [`field_column`]. Datetimes are microseconds in UTC, and geo points are JSON in
+//! their original form. `payload` contains the undeclared fields as JSON. It also contains the original form of a value that its
+//! column changes, such as a datetime with a time zone, or a single value among lists. So an import returns equal records. The
+//! metadata contains the schema of the collection, see [`ExportLayout`].
 //!
 //! Rows are buffered into row groups of at most [`GROUP_ROWS`] rows and about [`GROUP_BYTES`], and written column by
 //! column.
@@ -15,9 +14,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::ensure;
-use flotilla_proto::record::{FLOAT_INTEGERS_END, Payload, Record, Value, Vector};
-use flotilla_proto::schema::{CollectionSpec, FieldType, VectorForm, datetime_micros};
+use anyhow::{Context as _, ensure};
+use flotilla_proto::record::{Record, Vector};
+use flotilla_proto::schema::{CollectionSpec, VectorForm};
 use parquet::basic::{Compression, LogicalType, Repetition, TimeUnit, Type as Physical, ZstdLevel};
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, DoubleType, FloatType, Int64Type};
 use parquet::errors::Result as ParquetResult;
@@ -26,10 +25,14 @@ use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::types::{Type, TypePtr};
 
 use super::export_output::ExportOutput;
-use crate::datetime::rfc3339;
 use crate::import::batches::weight;
 use crate::import::parquet::ExportLayout;
 use crate::json;
+
+mod field_column;
+
+pub use field_column::FieldColumn;
+use field_column::{Element, ElementType};
 
 /// Maximum number of records per row group.
 const GROUP_ROWS: usize = 50_000;
@@ -39,7 +42,7 @@ const GROUP_BYTES: usize = 64 << 20;
 /// An open Parquet file.
 pub struct ParquetExporter {
     file: SerializedFileWriter<ExportOutput>,
-    fields: Vec<(Vec<String>, FieldType)>,
+    fields: Vec<FieldColumn>,
     vectors: Vec<VectorColumn>,
     rows: Vec<Record>,
     bytes: usize,
@@ -60,6 +63,7 @@ impl ParquetExporter {
         out: ExportOutput,
         key_column: Option<&str>,
         spec: &CollectionSpec,
+        fields: Vec<FieldColumn>,
         includes_vectors: bool,
     ) -> anyhow::Result<ParquetExporter> {
         let mut names: BTreeSet<String> = spec.fields.keys().cloned().collect();
@@ -82,6 +86,7 @@ impl ParquetExporter {
             payload: unique_name("payload"),
             expires_at: unique_name("expires_at"),
             vectors: Default::default(),
+            has_all_values: true,
         };
         let mut vectors = Vec::new();
         for (name, vector) in spec.vectors.iter().filter(|_| includes_vectors) {
@@ -90,13 +95,11 @@ impl ParquetExporter {
             let is_dense = matches!(vector.form, VectorForm::Dense(_));
             vectors.push(VectorColumn { column, name: name.clone(), is_dense });
         }
-        let schema = schema(&layout, spec, &vectors)?;
+        let schema = schema(&layout, &fields, &vectors)?;
         let properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
             .set_key_value_metadata(Some(vec![layout.to_metadata()?]));
         let file = SerializedFileWriter::new(out, schema, Arc::new(properties.build()))?;
-        let steps = |path: &String| path.split('.').map(str::to_owned).collect();
-        let fields = spec.fields.iter().map(|(path, kind)| (steps(path), *kind)).collect();
         Ok(ParquetExporter { file, fields, vectors, rows: Vec::new(), bytes: 0 })
     }
 
@@ -127,9 +130,12 @@ impl ParquetExporter {
         let mut group = self.file.next_row_group()?;
         let keys: Vec<ByteArray> = rows.iter().map(|row| bytes(row.key.to_string())).collect();
         write_column::<ByteArrayType>(&mut group, &keys, None, None)?;
-        for (steps, kind) in &self.fields {
-            let payloads = rows.iter_mut().map(|row| &mut row.payload);
-            write_field_column(&mut group, payloads, steps, *kind)?;
+        for column in &self.fields {
+            write_field_column(&mut group, &rows, column)?;
+        }
+        // Lenient fields can contain each other, so all columns are written first.
+        for row in &mut rows {
+            self.fields.iter().for_each(|column| column.remove_exact(&mut row.payload));
         }
         let rest =
             |row: &Record| (!row.payload.is_empty()).then(|| json::payload_to(&row.payload).to_string());
@@ -154,26 +160,31 @@ fn bytes(text: String) -> ByteArray {
     ByteArray::from(text.into_bytes())
 }
 
-fn schema(layout: &ExportLayout, spec: &CollectionSpec, vectors: &[VectorColumn]) -> ParquetResult<TypePtr> {
+fn schema(layout: &ExportLayout, fields: &[FieldColumn], vectors: &[VectorColumn]) -> ParquetResult<TypePtr> {
     let text = Some(LogicalType::String);
     let timestamp = |unit| Some(LogicalType::Timestamp { is_adjusted_to_u_t_c: true, unit });
     let mut columns =
         vec![primitive_column_type(&layout.key, Repetition::REQUIRED, Physical::BYTE_ARRAY, text)?];
-    for (path, kind) in &spec.fields {
-        let (physical, logical) = match kind {
-            FieldType::Integer => (Physical::INT64, None),
-            FieldType::Float => (Physical::DOUBLE, None),
-            FieldType::Bool => (Physical::BOOLEAN, None),
-            FieldType::Keyword
-            | FieldType::Text
-            | FieldType::TextIn(_)
-            | FieldType::TextIgnoringAccents(_)
-            | FieldType::Uuid => (Physical::BYTE_ARRAY, Some(LogicalType::String)),
-            // Keeps the original form of the point.
-            FieldType::Geo => (Physical::BYTE_ARRAY, Some(LogicalType::Json)),
-            FieldType::Datetime => (Physical::INT64, timestamp(TimeUnit::MICROS)),
+    for field in fields {
+        let (physical, logical) = match field.element {
+            ElementType::Integer => (Physical::INT64, None),
+            ElementType::Unsigned => {
+                (Physical::INT64, Some(LogicalType::Integer { bit_width: 64, is_signed: false }))
+            }
+            ElementType::Float => (Physical::DOUBLE, None),
+            ElementType::Bool => (Physical::BOOLEAN, None),
+            ElementType::Text => (Physical::BYTE_ARRAY, Some(LogicalType::String)),
+            ElementType::Json => (Physical::BYTE_ARRAY, Some(LogicalType::Json)),
+            ElementType::Datetime => (Physical::INT64, timestamp(TimeUnit::MICROS)),
         };
-        columns.push(primitive_column_type(path, Repetition::OPTIONAL, physical, logical)?);
+        columns.push(if field.is_list() {
+            list_column_type(
+                &field.path,
+                primitive_column_type("element", Repetition::OPTIONAL, physical, logical)?,
+            )?
+        } else {
+            primitive_column_type(&field.path, Repetition::OPTIONAL, physical, logical)?
+        });
     }
     let json = |name: &str| {
         primitive_column_type(name, Repetition::OPTIONAL, Physical::BYTE_ARRAY, Some(LogicalType::Json))
@@ -187,7 +198,8 @@ fn schema(layout: &ExportLayout, spec: &CollectionSpec, vectors: &[VectorColumn]
         expires_at,
     )?);
     for VectorColumn { column, is_dense, .. } in vectors {
-        columns.push(if *is_dense { vector_column_type(column)? } else { json(column)? });
+        let component = primitive_column_type("element", Repetition::REQUIRED, Physical::FLOAT, None)?;
+        columns.push(if *is_dense { list_column_type(column, component)? } else { json(column)? });
     }
     Ok(Arc::new(Type::group_type_builder("records").with_fields(columns).build()?))
 }
@@ -202,9 +214,8 @@ fn primitive_column_type(
     Ok(Arc::new(builder.with_logical_type(logical).build()?))
 }
 
-/// Builds the type of a list of floats, in the three-level structure that Parquet requires.
-fn vector_column_type(name: &str) -> ParquetResult<TypePtr> {
-    let element = primitive_column_type("element", Repetition::REQUIRED, Physical::FLOAT, None)?;
+/// Builds the type of a list, in the three-level structure that Parquet requires.
+fn list_column_type(name: &str, element: TypePtr) -> ParquetResult<TypePtr> {
     let group = |name: &str, repetition, logical, inner| {
         let builder = Type::group_type_builder(name).with_repetition(repetition);
         Ok(Arc::new(builder.with_logical_type(logical).with_fields(vec![inner]).build()?))
@@ -263,104 +274,68 @@ fn write_vector_column<'a>(
     write_column::<FloatType>(group, &values, Some(&defined), Some(&repeated))
 }
 
-/// Writes the column of a declared field. Removes its values from the payloads, unless the column changes their form.
-fn write_field_column<'a>(
+/// The values of a column, in the vector for its physical type.
+#[derive(Default)]
+struct ColumnValues {
+    integers: Vec<i64>,
+    floats: Vec<f64>,
+    bools: Vec<bool>,
+    texts: Vec<ByteArray>,
+}
+
+impl ColumnValues {
+    fn push(&mut self, element: Element) {
+        match element {
+            Element::Int64(number) => self.integers.push(number),
+            Element::Double(float) => self.floats.push(float),
+            Element::Bool(truth) => self.bools.push(truth),
+            Element::Text(text) => self.texts.push(bytes(text)),
+        }
+    }
+}
+
+/// Writes the column of a declared field. Definition level 0 means missing. In a column of lists, 1 means an empty list, 2 a null in
+/// a list, and 3 a value.
+fn write_field_column(
     group: &mut RowGroupWriter<'_>,
-    payloads: impl Iterator<Item = &'a mut Payload>,
-    steps: &[String],
-    kind: FieldType,
+    rows: &[Record],
+    column: &FieldColumn,
 ) -> anyhow::Result<()> {
-    let is_any = |_: &Value| true;
-    match kind {
-        FieldType::Integer => {
-            write_optional_column::<Int64Type>(group, payloads.map(|p| take(p, steps, &as_integer, &is_any)))
+    let value_level = if column.is_list() { 3 } else { 1 };
+    let mut values = ColumnValues::default();
+    let mut defined = Vec::new();
+    let mut repeated = Vec::new();
+    for row in rows {
+        let cell = column.cell(&row.payload).with_context(|| format!("record `{}`", row.key))?;
+        if cell.as_ref().is_none_or(Vec::is_empty) {
+            defined.push(i16::from(cell.is_some()));
+            repeated.push(0);
         }
-        FieldType::Float => {
-            write_optional_column::<DoubleType>(group, payloads.map(|p| take(p, steps, &float, &is_float)))
-        }
-        FieldType::Bool => {
-            write_optional_column::<BoolType>(group, payloads.map(|p| take(p, steps, &as_bool, &is_any)))
-        }
-        FieldType::Datetime => write_optional_column::<Int64Type>(
-            group,
-            payloads.map(|p| take(p, steps, &as_micros, &is_canonical_datetime)),
-        ),
-        FieldType::Geo => write_optional_column::<ByteArrayType>(
-            group,
-            payloads.map(|p| take(p, steps, &as_geo_json, &is_any)),
-        ),
-        FieldType::Keyword
-        | FieldType::Text
-        | FieldType::TextIn(_)
-        | FieldType::TextIgnoringAccents(_)
-        | FieldType::Uuid => {
-            write_optional_column::<ByteArrayType>(group, payloads.map(|p| take(p, steps, &text, &is_any)))
+        for (position, element) in cell.into_iter().flatten().enumerate() {
+            defined.push(value_level - i16::from(element.is_none()));
+            repeated.push(i16::from(position > 0));
+            if let Some(element) = element {
+                values.push(element);
+            }
         }
     }
-}
-
-fn as_integer(value: &Value) -> Option<i64> {
-    if let Value::Int(number) = value { Some(*number) } else { None }
-}
-
-fn float(value: &Value) -> Option<f64> {
-    match value {
-        Value::Float(float) => Some(*float),
-        Value::Int(number) if number.unsigned_abs() <= FLOAT_INTEGERS_END => Some(*number as f64),
-        _ => None,
+    let defined = Some(defined.as_slice());
+    let repeated = column.is_list().then_some(repeated.as_slice());
+    match column.element {
+        ElementType::Integer | ElementType::Unsigned | ElementType::Datetime => {
+            write_column::<Int64Type>(group, &values.integers, defined, repeated)
+        }
+        ElementType::Float => write_column::<DoubleType>(group, &values.floats, defined, repeated),
+        ElementType::Bool => write_column::<BoolType>(group, &values.bools, defined, repeated),
+        ElementType::Text | ElementType::Json => {
+            write_column::<ByteArrayType>(group, &values.texts, defined, repeated)
+        }
     }
-}
-
-fn is_float(value: &Value) -> bool {
-    matches!(value, Value::Float(_))
-}
-
-fn as_bool(value: &Value) -> Option<bool> {
-    if let Value::Bool(truth) = value { Some(*truth) } else { None }
-}
-
-fn text(value: &Value) -> Option<ByteArray> {
-    if let Value::Text(text) = value { Some(ByteArray::from(text.as_bytes().to_vec())) } else { None }
-}
-
-/// Converts one or several geo points to JSON.
-fn as_geo_json(value: &Value) -> Option<ByteArray> {
-    (*value != Value::Null).then(|| bytes(json::value_to(value).to_string()))
-}
-
-/// Converts a datetime to microseconds if RFC 3339 can represent it.
-fn as_micros(value: &Value) -> Option<i64> {
-    datetime_micros(value).filter(|micros| rfc3339(*micros).is_some())
-}
-
-/// Returns whether an import restores the same text from the microseconds.
-fn is_canonical_datetime(value: &Value) -> bool {
-    matches!(value, Value::Text(text) if as_micros(value).and_then(rfc3339).as_ref() == Some(text))
-}
-
-/// Converts a value of the payload if it fits the column. Removes it if `is_exact` returns true, and maps that become empty.
-fn take<T>(
-    payload: &mut Payload,
-    steps: &[String],
-    convert: &impl Fn(&Value) -> Option<T>,
-    is_exact: &impl Fn(&Value) -> bool,
-) -> Option<T> {
-    let (first, rest) = steps.split_first()?;
-    let value = payload.get_mut(first)?;
-    let (converted, is_empty) = match (value, rest) {
-        (value, []) => (convert(value)?, is_exact(value)),
-        (Value::Map(fields), rest) => (take(fields, rest, convert, is_exact)?, fields.is_empty()),
-        _ => return None,
-    };
-    if is_empty {
-        payload.remove(first);
-    }
-    Some(converted)
 }
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::{Distance, IndexKind, VectorSpec};
+    use flotilla_proto::schema::{Distance, FieldType, IndexKind, VectorSpec};
 
     use super::*;
     use crate::import::records::Records;
@@ -380,7 +355,13 @@ mod tests {
     fn written(spec: &CollectionSpec, records: &[Record]) -> (Vec<Record>, Vec<String>) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.parquet");
-        let mut file = ParquetExporter::begin(ExportOutput::begin(&path).unwrap(), None, spec, true).unwrap();
+        let mut fields: Vec<FieldColumn> =
+            spec.fields.iter().map(|(path, kind)| FieldColumn::new(path, *kind)).collect();
+        for record in records {
+            fields.iter_mut().for_each(|column| column.widen(&record.payload));
+        }
+        let out = ExportOutput::begin(&path).unwrap();
+        let mut file = ParquetExporter::begin(out, None, spec, fields, true).unwrap();
         let columns = file.file.schema_descr().root_schema().get_fields();
         let columns = columns.iter().map(|column| column.name().to_owned()).collect();
         file.write(records.to_vec()).unwrap();
@@ -427,6 +408,52 @@ mod tests {
     }
 
     #[test]
+    fn mixed_values_are_restored_exactly() {
+        use FieldType::{Datetime, Float, Geo, Integer, Keyword};
+        let values = [
+            "null",
+            "1",
+            "-1",
+            "18446744073709551615",
+            "2.5",
+            r#""2026-01-02T03:04:05Z""#,
+            "[]",
+            "[null]",
+            "[1, null, 2]",
+            r#"["x"]"#,
+            "[[1], [2]]",
+            "{}",
+            r#"{"b": 1}"#,
+            r#"{"b": [1], "c": 2}"#,
+            r#"[{"b": 1}, {"b": [2]}, {}]"#,
+            r#"{"b": 1}, "a.b": 2"#,
+            r#"[], "a.b": 2"#,
+            r#"null, "a.b": 2"#,
+        ];
+        let record = |key: u64, value: &str| Record {
+            payload: payload(&format!(r#"{{"a": {value}}}"#)),
+            ..Record::new(key)
+        };
+        for kind in [Integer, Float, Keyword, Datetime, Geo] {
+            for spec in [spec(&[("a", kind)]), spec(&[("a.b", kind)]), spec(&[("a", Geo), ("a.b", kind)])] {
+                for (index, first) in values.iter().enumerate() {
+                    for second in [values[1], values[8], values[(index + 1) % values.len()]] {
+                        let records = [record(1, first), record(2, second)];
+                        assert_eq!(written(&spec, &records).0, records, "{:?}", spec.fields);
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn value_that_appears_during_the_export_is_not_written_as_null() {
+        let column = FieldColumn::new("tags", FieldType::Keyword);
+        let error = column.cell(&payload(r#"{"tags": ["a"]}"#)).unwrap_err().to_string();
+        assert_eq!(error, "the field `tags` got a value of another type during the export: export again");
+    }
+
+    #[test]
     fn fields_keep_their_column_names() {
         let names = ["key", "payload", "expires_at", "vector:v", "vector:v_"];
         let spec = spec(&names.map(|name| (name, FieldType::Integer)));
@@ -438,7 +465,8 @@ mod tests {
         assert_eq!(columns[6..], ["payload_", "expires_at_", "vector:v__", "vector:words"]);
         let dir = tempfile::tempdir().unwrap();
         let out = ExportOutput::begin(&dir.path().join("f.parquet")).unwrap();
-        let error = ParquetExporter::begin(out, Some("key"), &spec, true).err().unwrap().to_string();
+        let error =
+            ParquetExporter::begin(out, Some("key"), &spec, Vec::new(), true).err().unwrap().to_string();
         assert_eq!(error, "--key-column: the collection has a field `key`; choose another name");
     }
 }

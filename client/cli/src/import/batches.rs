@@ -15,6 +15,7 @@ use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use super::key_field::KeyField;
 use super::records::{InvalidRow, Records, RowPosition};
 use super::row_keys::RowKeys;
+use super::vector_encoding::{VectorEncoding, is_byte_list};
 use crate::json;
 use crate::vector_file::VectorFileReader;
 
@@ -58,6 +59,8 @@ pub struct Batch {
     pub rejects: Vec<RejectedRow>,
     /// Whether rows are whole records, as written by `flotilla export`.
     pub whole: bool,
+    /// Number of vectors that were lists of integers from 0 to 255 in their field.
+    pub byte_vectors: usize,
 }
 
 impl Batch {
@@ -79,6 +82,10 @@ pub struct Batches {
     vectors: Option<Vectors>,
     /// Vector name, and the record field that contains the vector.
     field: Option<(String, String)>,
+    /// Meaning of the components, if they are bytes.
+    encoding: Option<VectorEncoding>,
+    /// Number of vectors in the current batch that were lists of bytes.
+    byte_vectors: usize,
     /// Columns of an export without a schema that contain vectors, which are not part of the payload.
     vector_columns: Vec<String>,
     /// Number of records without vectors.
@@ -101,9 +108,7 @@ pub struct Batches {
 impl Batches {
     /// Creates batches of at most `size` records. `key` is the key field; without it, the row number becomes the key.
     pub fn new(records: Records, vectors: Option<Vectors>, key: Option<String>, size: usize) -> Batches {
-        // An exported file contains whole records.
-        let (whole, size) = (records.collection().is_some(), size.clamp(1, BATCH_MAX));
-        let (row_keys, buffered) = (RowKeys::Numbers, VecDeque::new());
+        let whole = records.has_whole_records();
         let without_vector = Arc::default();
         let removes_key = key.as_deref() == Some(EXPORTED_KEY)
             && (records.starts_with_exported_key() || !records.exported_vectors().is_empty());
@@ -111,16 +116,18 @@ impl Batches {
             records,
             vectors,
             field: None,
+            encoding: None,
+            byte_vectors: 0,
             vector_columns: Vec::new(),
             without_vector,
             key,
             declared_key: None,
             removes_key,
-            row_keys,
+            row_keys: RowKeys::Numbers,
             whole,
-            size,
+            size: size.clamp(1, BATCH_MAX),
             row: 0,
-            buffered,
+            buffered: VecDeque::new(),
         }
     }
 
@@ -139,6 +146,11 @@ impl Batches {
         Batches { field, ..self }
     }
 
+    /// Decodes the vectors of a field or a file.
+    pub fn with_encoding(self, encoding: Option<VectorEncoding>) -> Batches {
+        Batches { encoding, ..self }
+    }
+
     /// Omits the columns of an export without a schema that contain vectors of the collection, except the selected field.
     pub fn without_vector_columns(self, spec: Option<&CollectionSpec>) -> Batches {
         let is_vector = |column: &&str| {
@@ -155,9 +167,14 @@ impl Batches {
         Batches { whole: self.whole || whole, ..self }
     }
 
-    /// Returns the schema of the collection, if the file was written by `flotilla export`.
-    pub fn exported_collection(&self) -> Option<&serde_json::Value> {
-        self.records.collection()
+    /// Returns whether the rows are whole records.
+    pub fn is_whole(&self) -> bool {
+        self.whole
+    }
+
+    /// Returns the reader of the rows.
+    pub fn records(&self) -> &Records {
+        &self.records
     }
 
     /// Returns whether the records lack the key field because the file is an export without a schema.
@@ -192,6 +209,12 @@ impl Batches {
             position += 1;
         }
         Ok(())
+    }
+
+    /// Returns the next batch and the reader of the rows. [`Batches::next_batch`] returns the batch again.
+    pub fn first_batch(&mut self) -> anyhow::Result<Option<(&Batch, &Records)>> {
+        self.read_ahead(1, |_| Ok(ControlFlow::Break(())))?;
+        Ok(self.buffered.front().map(|batch| (batch, &self.records)))
     }
 
     /// Skips rows that an earlier run imported.
@@ -247,6 +270,7 @@ impl Batches {
             self.check_end()?;
             return Ok(None);
         }
+        batch.byte_vectors = std::mem::take(&mut self.byte_vectors);
         self.row_keys.finish_batch(&batch.places, &mut batch.records);
         Ok(Some(batch))
     }
@@ -255,15 +279,15 @@ impl Batches {
     fn next_record(&mut self) -> anyhow::Result<Option<(RowPosition, Result<Record, RejectedRow>)>> {
         let (position, record) = if self.whole {
             let Some(record) = self.records.next_record()? else { return Ok(None) };
-            let position = RowPosition { row: self.row, line: self.records.line() };
-            (position, record.map_err(|invalid_row| RejectedRow::text(position, invalid_row)))
+            let position = self.records.position();
+            (position.clone(), record.map_err(|invalid_row| RejectedRow::text(position, invalid_row)))
         } else {
             let Some(payload) = self.records.next_row()? else { return Ok(None) };
-            let position = RowPosition { row: self.row, line: self.records.line() };
+            let position = self.records.position();
             let vector = self.next_vector()?;
             let record = match payload {
-                Ok(payload) => self.record(position, payload, vector),
-                Err(invalid_row) => Err(RejectedRow::text(position, invalid_row)),
+                Ok(payload) => self.record(&position, payload, vector),
+                Err(invalid_row) => Err(RejectedRow::text(position.clone(), invalid_row)),
             };
             (position, record)
         };
@@ -286,12 +310,23 @@ impl Batches {
             "the input has only {} vectors but more records",
             self.row
         );
-        Ok(Some((name.clone(), Vector::Dense(vector))))
+        let name = name.clone();
+        let vector = self
+            .decode(Vector::Dense(vector))
+            .map_err(|error| anyhow::anyhow!("vector {}: {error}", self.row))?;
+        Ok(Some((name, vector)))
+    }
+
+    fn decode(&self, vector: Vector) -> Result<Vector, String> {
+        match self.encoding {
+            Some(encoding) => encoding.decode(vector),
+            None => Ok(vector),
+        }
     }
 
     fn record(
-        &self,
-        position: RowPosition,
+        &mut self,
+        position: &RowPosition,
         mut payload: Payload,
         vector: Option<(String, Vector)>,
     ) -> Result<Record, RejectedRow> {
@@ -307,12 +342,14 @@ impl Batches {
                 let vectors = vector.into_iter().chain(field_vector).collect();
                 Ok(Record { vectors, payload, ..Record::new(key) })
             }
-            Err(reason) => Err(RejectedRow { place: position, reason, content: RowContent::Fields(payload) }),
+            Err(reason) => {
+                Err(RejectedRow { place: position.clone(), reason, content: RowContent::Fields(payload) })
+            }
         }
     }
 
     /// Removes the vector from its payload field and returns it. Returns `None` if the field is missing or null.
-    fn vector_of(&self, payload: &mut Payload) -> Result<Option<(String, Vector)>, String> {
+    fn vector_of(&mut self, payload: &mut Payload) -> Result<Option<(String, Vector)>, String> {
         let Some((name, field)) = &self.field else { return Ok(None) };
         let Some(value) = json::field(payload, field).filter(|value| **value != Value::Null) else {
             return Ok(None);
@@ -322,7 +359,10 @@ impl Batches {
             Value::Text(text) => serde_json::from_str(text).unwrap_or_default(),
             value => json::value_to(value),
         };
-        let vector = json::vector_from(&vector_json).map_err(|error| format!("field `{field}`: {error}"))?;
+        let vector =
+            json::vector_from(&vector_json).map_err(str::to_owned).and_then(|vector| self.decode(vector));
+        let vector = vector.map_err(|error| format!("field `{field}`: {error}"))?;
+        self.byte_vectors += usize::from(is_byte_list(&vector_json));
         remove_field(payload, field);
         Ok(Some((name.clone(), vector)))
     }
@@ -343,7 +383,7 @@ impl Batches {
 
 /// Removes the value at a dotted path, and maps that become empty. Returns whether there was a value. Finds the same value as
 /// [`json::field`].
-fn remove_field(payload: &mut Payload, path: &str) -> bool {
+pub(super) fn remove_field(payload: &mut Payload, path: &str) -> bool {
     if payload.remove(path).is_some() {
         return true;
     }

@@ -25,7 +25,8 @@
 //!
 //! **Lists** are JSON, as in exported files. Cells of number and boolean columns may contain lists. Plain text may also
 //! start with a bracket, so a text column is parsed as lists only if all its cells are lists; if the collection declares it
-//! as text, only if all are lists of text.
+//! as text, only if all are lists of text. In a file that starts with the key column of an export, a column can also contain both text
+//! and lists of text.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,7 +37,7 @@ use flotilla_proto::schema::FieldType;
 
 use super::records::{InvalidRow, RowResult, column_path, insert_at_path, without_final_dots};
 use super::source::Input;
-use crate::csv::{Cell, CsvReader, CsvRowError};
+use crate::csv::{Cell, CsvReader, CsvRowError, Quoting};
 use crate::json;
 use crate::table::truncate;
 
@@ -73,6 +74,9 @@ pub struct ColumnTypes {
     /// The decimal mark of the file; `None`: inferred.
     decimal: Option<DecimalMark>,
     missing: MissingWords,
+    quoting: Option<Quoting>,
+    /// The inferred types of the columns with values, by name.
+    found: BTreeMap<String, ColumnType>,
     notes: Vec<String>,
 }
 
@@ -146,6 +150,34 @@ impl ColumnTypes {
         ColumnTypes { missing, ..self }
     }
 
+    /// Sets the meaning of quotes.
+    pub fn with_quoting(self, quoting: Option<Quoting>) -> ColumnTypes {
+        ColumnTypes { quoting, ..self }
+    }
+
+    /// Selects text for the undeclared columns whose types differ between files, as if the files were one. Returns their names.
+    pub fn unify(files: &mut [&mut ColumnTypes]) -> BTreeSet<String> {
+        let mut first_types = BTreeMap::new();
+        let mut texts = BTreeSet::new();
+        for file in files.iter() {
+            for (name, kind) in file.found.iter().filter(|(name, _)| !file.declared.contains_key(*name)) {
+                let family = match kind {
+                    ColumnType::Integer => ColumnType::Float,
+                    // Other columns can contain lists too.
+                    ColumnType::Lists | ColumnType::TextLists => continue,
+                    other => *other,
+                };
+                if *first_types.entry(name).or_insert(family) != family {
+                    texts.insert(name.clone());
+                }
+            }
+        }
+        for file in files {
+            file.declared.extend(texts.iter().map(|name| (name.clone(), ColumnType::Text)));
+        }
+        texts
+    }
+
     /// Returns whether numbers of the file have a decimal comma.
     pub fn has_decimal_comma(&self) -> bool {
         self.inferred.iter().any(|column| column.decimal == DecimalMark::Comma)
@@ -158,7 +190,7 @@ impl ColumnTypes {
 
     /// Reads all rows to infer the column types. Returns the number of rows, including invalid ones.
     pub fn infer(&mut self, input: Input, delimiter: u8) -> anyhow::Result<u64> {
-        let mut reader = CsvReader::new(input, delimiter);
+        let mut reader = CsvReader::new(input, delimiter).with_quoting(self.quoting);
         let (names, notes) = header(&mut reader)?;
         self.notes = notes;
         let mut counts = vec![TypeCounts::default(); names.len()];
@@ -191,6 +223,9 @@ impl ColumnTypes {
             InferredColumn { kind, decimal, repeats_missing_word: count.repeats_missing_word() }
         };
         self.inferred = counts.iter().zip(marks).map(infer).collect();
+        let columns =
+            names.iter().zip(counts).zip(&self.inferred).filter(|((_, count), _)| count.has_cells());
+        self.found = columns.map(|((name, _), column)| (name.clone(), column.kind)).collect();
         let column_notes = self.column_notes(names, counts);
         self.notes.extend(mark_notes.into_iter().chain(column_notes));
         Ok(())
@@ -223,7 +258,7 @@ impl CsvRecordReader {
         mut kinds: ColumnTypes,
         sample: usize,
     ) -> anyhow::Result<CsvRecordReader> {
-        let mut rows = CsvReader::new(input, delimiter);
+        let mut rows = CsvReader::new(input, delimiter).with_quoting(kinds.quoting);
         let (names, notes) = header(&mut rows)?;
         let mut csv = CsvRecordReader {
             rows,
@@ -333,11 +368,24 @@ impl CsvRecordReader {
         names().filter(|name| is_export && name.starts_with(VECTOR_PREFIX)).collect()
     }
 
+    /// Returns the list in a text column of an export, if the cell has exactly the form in which exports write lists of text.
+    fn exported_list(&self, index: usize, cell: &Cell) -> Option<Value> {
+        let is_text = index > 0 && self.columns.get(index)?.kind == ColumnType::Text;
+        if !is_text || !cell.text.starts_with('[') || !self.starts_with_exported_key() {
+            return None;
+        }
+        let list = serde_json::Value::from(serde_json::from_str::<Vec<Option<String>>>(&cell.text).ok()?);
+        let written = list.to_string();
+        (written == cell.text).then(|| json::value_from(list))
+    }
+
     /// Converts the cells of a row. Returns the reason if the row is invalid.
     fn payload(&self, cells: &[Cell]) -> Result<Payload, String> {
         if cells.len() != self.columns.len() {
+            let has_quoted_tab = cells.iter().any(|cell| cell.is_quoted && cell.text.contains('\t'));
             let advice = match self.columns.len() {
                 1 => "; if the first line is a title, remove it",
+                _ if has_quoted_tab => "; if quotes are part of the text, set --quotes none",
                 _ => "",
             };
             return Err(format!("{} cells, but the header has {}{advice}", cells.len(), self.columns.len()));
@@ -349,6 +397,8 @@ impl CsvRecordReader {
             let value =
                 if self.key_column == Some(index) && column.is_text_among_integers(cell, &self.missing) {
                     Ok(Some(Value::Text(cell.text.trim_matches(' ').to_owned())))
+                } else if let Some(list) = self.exported_list(index, cell) {
+                    Ok(Some(list))
                 } else {
                     column.kind.value(cell, column.decimal, &self.missing)
                 };

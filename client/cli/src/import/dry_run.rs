@@ -61,7 +61,7 @@ impl DryRunReport {
         self.rejected += batch.rejects.len() as u64;
         let remaining = SHOWN_MAX.saturating_sub(self.first.len());
         let mut rejects = batch.rejects;
-        rejects.sort_by_key(|reject| reject.place);
+        rejects.sort_by_key(|reject| reject.place.row);
         self.first.extend(rejects.into_iter().take(remaining));
     }
 

@@ -1,107 +1,174 @@
 //! Reads records from JSON: one object per line, or an array of objects.
 //!
-//! In JSON Lines, blank lines are skipped and do not count as rows. If the file starts with `[`, or with a `{` alone on its line,
-//! it contains objects over several lines. A byte order mark is skipped.
-//!
-//! The first record of an exported file also contains the schema of its collection, see [`JsonlRecordReader::take_collection`].
+//! The first record of an exported file also contains the schema of its collection, see [`JsonlRecordReader::collection`].
+//! Documents that contain several records are converted to rows, see [`json_layout`].
 
-use std::io::{BufRead, Read as _};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
-use anyhow::ensure;
+use anyhow::bail;
 use flotilla_proto::record::Record;
 use serde_json::{Map, Value as Json};
 
+use super::json_layout::{self, Layout, wrapped_rows};
+use super::json_values::JsonValues;
+use super::read_options::ReadOptions;
 use super::records::{InvalidRow, RowResult, without_final_dots};
 use super::source::Input;
 use crate::json;
 
-/// Maximum length of an object in bytes. Vectors take several times their binary size as text.
-const OBJECT_BYTES_MAX: usize = 128 << 20;
 /// Name of the schema in the first record of an exported file.
 pub const COLLECTION: &str = "collection";
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
-/// How the file separates its objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ObjectSeparator {
-    /// One object per line.
-    Line,
-    /// Commas or white space, in an array or not.
-    Comma,
-}
 
 /// An object of the file, or an invalid row.
 type ObjectResult = Result<Map<String, Json>, InvalidRow>;
 
 /// Streaming JSON reader.
 pub struct JsonlRecordReader {
-    file: Input,
-    separator: Option<ObjectSeparator>,
-    /// Whether the file is an array whose end was not read yet.
-    is_array_open: bool,
-    /// Text of the last object.
-    text: Vec<u8>,
-    /// Number of complete lines read so far.
-    lines: u64,
-    /// Line at which the last object started, from 1.
-    row_line: u64,
-    /// The first object, if it was read ahead.
-    first: Option<ObjectResult>,
-    /// Maximum length of an object in bytes.
-    bytes_max: usize,
+    values: JsonValues,
+    options: Arc<ReadOptions>,
+    layout: Layout,
+    /// The rows of the last value that were not returned yet.
+    pending: VecDeque<ObjectResult>,
+    /// The schema of the collection, if the file is an export.
+    collection: Option<Json>,
 }
 
 impl JsonlRecordReader {
-    pub fn new(file: Input) -> JsonlRecordReader {
-        let (text, bytes_max) = (Vec::new(), OBJECT_BYTES_MAX);
-        JsonlRecordReader {
-            file,
-            separator: None,
-            is_array_open: false,
-            text,
-            lines: 0,
-            row_line: 0,
-            first: None,
-            bytes_max,
+    /// Reads the first value, which determines the layout.
+    ///
+    /// # Errors
+    /// Returns read errors, and an error that names the options if the layout is ambiguous.
+    pub fn open(mut file: Input, options: Arc<ReadOptions>) -> anyhow::Result<JsonlRecordReader> {
+        let form = &options.form;
+        let is_detected = form.layout.is_none() && form.records_field.is_none() && !form.whole_records;
+        let may_be_wrapped = is_detected || form.records_field.as_deref() == Some("rows");
+        let is_wrapped = may_be_wrapped && wrapped_rows::is_next(&mut file)?;
+        let mut reader = JsonlRecordReader {
+            values: JsonValues::new(file, is_wrapped),
+            layout: form.layout.unwrap_or(Layout::Records),
+            options,
+            pending: VecDeque::new(),
+            collection: None,
+        };
+        if !reader.values.advance()? {
+            return Ok(reader);
+        }
+        let mut first = json::exact_from(reader.values.text());
+        if let Ok(Json::Object(fields)) = &mut first
+            && is_exported(fields)
+        {
+            reader.collection = fields.remove(COLLECTION);
+            // An export without records contains only the schema.
+            if fields.is_empty() {
+                return Ok(reader);
+            }
+        }
+        if let Ok(first) = &first
+            && is_detected
+            && !is_wrapped
+        {
+            reader.layout = reader.detect_layout(first)?;
+        }
+        reader.layout.check(&reader.options)?;
+        reader.add_rows(first)?;
+        Ok(reader)
+    }
+
+    fn detect_layout(&mut self, first: &Json) -> anyhow::Result<Layout> {
+        let object = match first {
+            Json::Object(object) if !is_whole_record(object) => object,
+            Json::Array(items) if !items.is_empty() && items.iter().all(Json::is_object) => {
+                bail!(
+                    "the input contains lists of objects: set --layout qdrant for the result of scroll(), or write one list"
+                )
+            }
+            Json::Array(_) => bail!(
+                "the rows are lists without field names: set --layout values to number the fields, or write objects, for example \
+                 with `orient=\"records\"` in pandas"
+            ),
+            _ => return Ok(Layout::Records),
+        };
+        if let Some(layout) = Layout::recognize(object, &self.options)? {
+            return Ok(layout);
+        }
+        match Layout::of_only_object(object) {
+            // Standard input can be slow, so the reader waits for a second value only if it changes the result.
+            Ok(Layout::Records) => Ok(Layout::Records),
+            layout if self.values.is_at_end()? => layout,
+            _ => Ok(Layout::Records),
         }
     }
 
-    /// Returns the line number at which the last row started, from 1.
-    pub fn line(&self) -> u64 {
-        self.row_line
+    /// Returns whether a value of the input can contain several rows.
+    fn has_documents(&self) -> bool {
+        self.layout.has_documents() || self.records_field().is_some()
+    }
+
+    /// Returns the field of each value that contains the rows.
+    fn records_field(&self) -> Option<&str> {
+        self.options.form.records_field.as_deref().filter(|_| !self.values.is_wrapped())
+    }
+
+    /// Converts the last value to rows. An invalid document is an error, because it can contain any number of rows.
+    fn add_rows(&mut self, value: Result<Json, String>) -> anyhow::Result<()> {
+        let rows = value.and_then(|value| match self.records_field() {
+            Some(path) => json_layout::list_at(value, path),
+            None => self.layout.rows(value, self.values.text(), &self.options),
+        });
+        match rows {
+            Ok(rows) => {
+                for row in rows {
+                    self.pending.push_back(match row {
+                        Json::Object(fields) => Ok(fields),
+                        _ => Err(self.invalid_row("not a JSON object")),
+                    });
+                }
+            }
+            Err(reason) if self.has_documents() => bail!("line {}: {reason}", self.values.line()),
+            Err(reason) => self.pending.push_back(Err(InvalidRow::new(reason, self.values.text()))),
+        }
+        Ok(())
+    }
+
+    /// Returns the line at which the last row started, from 1. Returns `None` if the row is a part of a document.
+    pub fn line(&self) -> Option<u64> {
+        (!self.has_documents()).then(|| self.values.line())
+    }
+
+    /// Returns the layout of the input.
+    pub fn layout(&self) -> Layout {
+        self.layout
+    }
+
+    /// Returns whether the rows are in `{"rows": [...]}`.
+    pub fn is_wrapped(&self) -> bool {
+        self.values.is_wrapped()
+    }
+
+    /// Returns the schema of the collection, if the file is an export.
+    pub fn collection(&self) -> Option<&Json> {
+        self.collection.as_ref()
     }
 
     /// Counts the remaining rows by reading the file to its end.
     pub fn count(mut self) -> anyhow::Result<u64> {
-        self.take_collection()?;
-        let mut rows = u64::from(self.first.is_some());
-        while self.next_text()? {
-            rows += 1;
+        let mut rows = self.pending.len() as u64;
+        while self.values.advance()? {
+            if self.has_documents() {
+                self.pending.clear();
+                self.add_rows(json::exact_from(self.values.text()))?;
+                rows += self.pending.len() as u64;
+            } else {
+                rows += 1;
+            }
         }
         Ok(rows)
     }
 
-    /// Removes the schema from the first record and returns it. Returns `None` if the file is not an export. An export without
-    /// records contains only the schema.
-    pub fn take_collection(&mut self) -> anyhow::Result<Option<Json>> {
-        let mut first = self.next_object()?;
-        let collection = match &mut first {
-            Some(Ok(fields)) if is_exported(fields) => fields.remove(COLLECTION),
-            _ => None,
-        };
-        let is_empty = collection.is_some() && matches!(&first, Some(Ok(fields)) if fields.is_empty());
-        self.first = first.filter(|_| !is_empty);
-        Ok(collection)
-    }
-
-    /// Returns whether the first record has the form of a whole record. A part of an exported file may lack the schema.
-    /// [`JsonlRecordReader::take_collection`] must have read the record.
+    /// Returns whether the next row has the form of a whole record. A part of an exported file may lack the schema.
     pub fn starts_with_whole_record(&self) -> bool {
-        let Some(Ok(fields)) = &self.first else { return false };
-        let is_part = |name: &String| json::RECORD_PARTS.contains(&name.as_str());
-        fields.contains_key("key")
-            && fields.get("payload").is_some_and(Json::is_object)
-            && fields.keys().all(is_part)
+        matches!(self.pending.front(), Some(Ok(fields)) if is_whole_record(fields))
     }
 
     /// Returns the next row, or `None` at the end.
@@ -127,145 +194,21 @@ impl JsonlRecordReader {
     }
 
     fn next_object(&mut self) -> anyhow::Result<Option<ObjectResult>> {
-        if let Some(first) = self.first.take() {
-            return Ok(Some(first));
+        while self.pending.is_empty() && self.values.advance()? {
+            self.add_rows(json::exact_from(self.values.text()))?;
         }
-        if !self.next_text()? {
-            return Ok(None);
-        }
-        Ok(Some(json::object_from(&self.text).map_err(|reason| self.invalid_row(reason))))
+        Ok(self.pending.pop_front())
     }
 
     fn invalid_row(&self, reason: impl Into<String>) -> InvalidRow {
-        InvalidRow::new(reason, &self.text)
+        InvalidRow::new(reason, if self.has_documents() { b"" } else { self.values.text() })
     }
+}
 
-    /// Reads the text of the next object. Returns false at the end of the file.
-    fn next_text(&mut self) -> anyhow::Result<bool> {
-        self.text.clear();
-        if self.separator.is_none() {
-            self.separator = Some(self.detect_separator()?);
-        }
-        match self.separator.unwrap_or(ObjectSeparator::Line) {
-            ObjectSeparator::Line => self.next_line(),
-            ObjectSeparator::Comma => self.next_value(),
-        }
-    }
-
-    /// Skips the start of the file up to the first object, including the bracket of an array. If the file starts with an object,
-    /// `text` contains its first characters afterwards.
-    fn detect_separator(&mut self) -> anyhow::Result<ObjectSeparator> {
-        if self.file.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
-            self.file.consume(BYTE_ORDER_MARK.len());
-        }
-        loop {
-            let buffer = self.file.fill_buf()?;
-            let Some(byte) = buffer.first().copied() else { return Ok(ObjectSeparator::Line) };
-            match byte {
-                b'[' => {
-                    self.file.consume(1);
-                    self.is_array_open = true;
-                    return Ok(ObjectSeparator::Comma);
-                }
-                b'{' => return self.start_object(),
-                byte if byte.is_ascii_whitespace() => {
-                    self.lines += u64::from(byte == b'\n');
-                    self.file.consume(1);
-                }
-                _ => return Ok(ObjectSeparator::Line),
-            }
-        }
-    }
-
-    /// Moves a `{` and the white space after it to `text`. The objects extend over several lines if the rest of the line is empty.
-    fn start_object(&mut self) -> anyhow::Result<ObjectSeparator> {
-        self.row_line = self.lines + 1;
-        loop {
-            // The buffer can end before the line.
-            match self.file.fill_buf()?.first().copied() {
-                Some(b'\n') => return Ok(ObjectSeparator::Comma),
-                Some(byte) if self.text.is_empty() || byte.is_ascii_whitespace() => self.text.push(byte),
-                _ => return Ok(ObjectSeparator::Line),
-            }
-            self.file.consume(1);
-            self.check_length()?;
-        }
-    }
-
-    fn next_line(&mut self) -> anyhow::Result<bool> {
-        loop {
-            self.row_line = self.lines + 1;
-            let mut limited = (&mut self.file).take(self.bytes_max as u64 + 1);
-            if limited.read_until(b'\n', &mut self.text)? == 0 && self.text.is_empty() {
-                return Ok(false);
-            }
-            self.check_length()?;
-            self.lines += 1;
-            if !self.text.trim_ascii().is_empty() {
-                return Ok(true);
-            }
-            self.text.clear();
-        }
-    }
-
-    /// Reads the next value of an array, without checking its syntax.
-    fn next_value(&mut self) -> anyhow::Result<bool> {
-        // The first object can already be open.
-        let (mut depth, mut is_string, mut is_escaped) = (usize::from(!self.text.is_empty()), false, false);
-        loop {
-            let buffer = self.file.fill_buf()?;
-            if buffer.is_empty() {
-                let is_complete = !self.text.is_empty() || !self.is_array_open;
-                ensure!(is_complete, "the file is truncated: its JSON array has no closing `]`");
-                return Ok(!self.text.is_empty());
-            }
-            let (mut used, mut is_complete) = (0, false);
-            for byte in buffer.iter().copied() {
-                let is_separator =
-                    !is_string && depth == 0 && (b",]".contains(&byte) || byte.is_ascii_whitespace());
-                if is_separator && !self.text.is_empty() {
-                    is_complete = true;
-                    break;
-                }
-                used += 1;
-                self.lines += u64::from(byte == b'\n');
-                if is_separator {
-                    self.is_array_open &= byte != b']';
-                    continue;
-                }
-                if self.text.is_empty() {
-                    self.row_line = self.lines + 1;
-                }
-                self.text.push(byte);
-                match byte {
-                    _ if is_escaped => is_escaped = false,
-                    b'\\' if is_string => is_escaped = true,
-                    b'"' => is_string = !is_string,
-                    b'{' | b'[' if !is_string => depth += 1,
-                    b'}' | b']' if !is_string => {
-                        depth = depth.saturating_sub(1);
-                        is_complete = depth == 0;
-                    }
-                    _ => {}
-                }
-                if is_complete {
-                    break;
-                }
-            }
-            self.file.consume(used);
-            self.check_length()?;
-            if is_complete {
-                return Ok(true);
-            }
-        }
-    }
-
-    fn check_length(&self) -> anyhow::Result<()> {
-        if self.text.len() > self.bytes_max {
-            anyhow::bail!("the object at line {} is longer than {} bytes", self.row_line, self.bytes_max);
-        }
-        Ok(())
-    }
+fn is_whole_record(fields: &Map<String, Json>) -> bool {
+    fields.contains_key("key")
+        && fields.get("payload").is_some_and(Json::is_object)
+        && fields.keys().all(|name| json::RECORD_PARTS.contains(&name.as_str()))
 }
 
 /// Returns whether a record contains the schema of an exported collection. Other files may have a field of the same name.
@@ -279,15 +222,19 @@ fn is_exported(fields: &Map<String, Json>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufReader, Cursor};
+    use std::io::{BufReader, Cursor, Read as _};
 
     use flotilla_proto::record::{Payload, Value};
 
     use super::*;
 
-    fn open(text: &str) -> JsonlRecordReader {
+    fn try_open(text: &str) -> anyhow::Result<JsonlRecordReader> {
         let bytes = Cursor::new(text.as_bytes().to_vec());
-        JsonlRecordReader::new(BufReader::new(Box::new(bytes)))
+        JsonlRecordReader::open(BufReader::new(Box::new(bytes)), Arc::default())
+    }
+
+    fn open(text: &str) -> JsonlRecordReader {
+        try_open(text).unwrap()
     }
 
     #[test]
@@ -308,7 +255,7 @@ mod tests {
         file.next_row().unwrap();
         let mut next_invalid = || {
             let invalid = file.next_row().unwrap().unwrap().unwrap_err();
-            (file.line(), invalid.reason, invalid.text)
+            (file.line().unwrap(), invalid.reason, invalid.text)
         };
         assert_eq!(next_invalid(), (3, "not a JSON object".to_owned(), "[1]".to_owned()));
         assert_eq!(next_invalid(), (4, "column 7: invalid JSON".to_owned(), "{\"a\": }".to_owned()));
@@ -321,7 +268,7 @@ mod tests {
         let mut rows = Vec::new();
         while let Some(row) = file.next_row().unwrap() {
             rows.push((
-                file.line(),
+                file.line().unwrap(),
                 row.map_or_else(|invalid| invalid.reason, |row| json::payload_to(&row).to_string()),
             ));
         }
@@ -357,7 +304,7 @@ mod tests {
             ]
         );
         for truncated in ["[", "[{\"a\": 1}", "[{\"a\": 1},\n"] {
-            let error = open(truncated).count().unwrap_err().to_string();
+            let error = try_open(truncated).and_then(JsonlRecordReader::count).unwrap_err().to_string();
             assert_eq!(error, "the file is truncated: its JSON array has no closing `]`");
         }
     }
@@ -370,10 +317,12 @@ mod tests {
             for split in 0..text.len() {
                 // The buffer first contains only the part before `split`.
                 let (start, rest) = text.as_bytes().split_at(split);
-                let mut file = JsonlRecordReader::new(BufReader::new(Box::new(start.chain(rest))));
+                let mut file =
+                    JsonlRecordReader::open(BufReader::new(Box::new(start.chain(rest))), Arc::default())
+                        .unwrap();
                 for line in lines {
                     assert_eq!(file.next_row().unwrap().unwrap().unwrap()["a"], Value::Int(1), "{split}");
-                    assert_eq!(file.line(), line, "{split}");
+                    assert_eq!(file.line().unwrap(), line, "{split}");
                 }
                 assert!(file.next_row().unwrap().is_none());
             }
@@ -384,7 +333,7 @@ mod tests {
     #[test]
     fn names_lose_final_dots() {
         assert_eq!(
-            rows("{\"Nr.\": 1, \"a\": {\"b..\": [{\"c.\": 2}]}, \".\": 3}"),
+            rows("{\"Nr.\": 1, \"a\": {\"b..\": [{\"c.\": 2}]}, \".\": 3}\n{}")[..1],
             [(1, r#"{".":3,"Nr":1,"a":{"b":[{"c":2}]}}"#.to_owned())]
         );
         let invalid = rows("{\"Nr\": 1, \"Nr.\": 2}");
@@ -399,7 +348,7 @@ mod tests {
         let schema = r#"{"name":"c","vectors":{},"fields":{},"partitions":1}"#;
         let record = format!(r#"{{"collection":{schema},"key":1,"payload":{{"a":1}}}}"#);
         let mut file = open(&format!("{record}\n{record}\n"));
-        assert_eq!(file.take_collection().unwrap().unwrap().to_string().len(), schema.len());
+        assert_eq!(file.collection().unwrap().to_string().len(), schema.len());
         for _ in 0..2 {
             assert_eq!(file.next_record().unwrap(), Some(Ok(Record::new(1).field("a", 1))));
         }
@@ -409,19 +358,8 @@ mod tests {
         for text in [r#"{"collection":{"name":"Winter"},"key":1,"payload":{}}"#, "{\"a\":1}", "nonsense", ""]
         {
             let mut file = open(text);
-            assert_eq!(file.take_collection().unwrap(), None);
+            assert_eq!(file.collection(), None);
             assert_eq!(file.next_row().unwrap().is_some(), !text.is_empty());
-        }
-    }
-
-    #[test]
-    fn endless_object_is_rejected_early() {
-        for start in ["x", "[\""] {
-            let endless = start.as_bytes().chain(std::io::repeat(b'x'));
-            let mut file = JsonlRecordReader::new(BufReader::new(Box::new(endless)));
-            file.bytes_max = 100_000;
-            let error = file.next_row().unwrap_err().to_string();
-            assert!(error.starts_with("the object at line 1 is longer than 100000 bytes"), "{error}");
         }
     }
 }

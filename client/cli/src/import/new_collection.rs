@@ -16,6 +16,7 @@ use super::dry_run;
 use super::field_types::FieldTypeInference;
 use super::records::RowPosition;
 use super::send;
+use super::vector_encoding::VectorEncoding;
 use crate::output;
 
 /// Options for the vectors of a new collection.
@@ -39,10 +40,16 @@ impl VectorArgs {
         self.distance.is_none() && self.datatype.is_none() && self.index.is_none()
     }
 
-    /// Converts the options.
-    pub fn settings(&self) -> anyhow::Result<VectorSettings> {
+    /// Returns the value of `--datatype`.
+    pub fn datatype(&self) -> Option<Datatype> {
+        self.datatype.map(Datatype::from)
+    }
+
+    /// Converts the options. Vectors with the encoding `bits` have this datatype by default.
+    pub fn settings(&self, encoding: Option<VectorEncoding>) -> anyhow::Result<VectorSettings> {
+        let bits = (encoding == Some(VectorEncoding::Bits)).then_some(Datatype::Bit);
         Ok(VectorSettings {
-            datatype: self.datatype.map(Datatype::from).unwrap_or_default(),
+            datatype: self.datatype().or(bits).unwrap_or_default(),
             distance: self.distance.map(Distance::from),
             index: self.index.as_deref().map(index_kind).transpose()?,
         })
@@ -199,12 +206,12 @@ impl SchemaInference {
     pub fn first_invalid(&self, batch: &Batch) -> Option<(RowPosition, String)> {
         // The inferred field types fit all records.
         let spec = CollectionSpec { vectors: self.vectors.clone(), ..CollectionSpec::default() };
-        let rejects = batch.rejects.iter().map(|reject| (reject.place, reject.reason.clone()));
+        let rejects = batch.rejects.iter().map(|reject| (reject.place.clone(), reject.reason.clone()));
         let violations = batch.places.iter().zip(&batch.records).filter_map(|(position, record)| {
             let violation = spec.check_record("", record).err()?;
-            Some((*position, send::reason(&violation.field, &violation.description)))
+            Some((position.clone(), send::reason(&violation.field, &violation.description)))
         });
-        rejects.chain(violations.take(1)).min_by_key(|(position, _)| *position)
+        rejects.chain(violations.take(1)).min_by_key(|(position, _)| position.row)
     }
 
     /// Returns the inferred field types and vectors.
@@ -238,7 +245,8 @@ mod tests {
     use super::*;
 
     fn batch(records: Vec<Record>) -> Batch {
-        let places = (0..records.len() as u64).map(|row| RowPosition { row, line: None }).collect();
+        let places =
+            (0..records.len() as u64).map(|row| RowPosition { row, ..RowPosition::default() }).collect();
         Batch { places, records, ..Batch::default() }
     }
 

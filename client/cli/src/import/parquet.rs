@@ -4,13 +4,15 @@
 //! a column `owner` contains other values. Text, integers, floats, booleans, lists, structs and maps keep their type. JSON columns are
 //! parsed. Dates and timestamps of every unit become RFC 3339 text with microseconds, and decimals, UUIDs and times of day become
 //! numbers or text ([`scalars`]). NaN and null values become null, or are omitted within a map. The reader rejects files with binary
-//! columns that are not UTF-8, and names the column.
+//! columns that are not UTF-8, and names the column ([`column_selection`]).
 //!
 //! Exported files contain whole records and the schema of their collection ([`export_layout`]). Other programs that write such a
 //! file again remove the schema ([`edited_export`]).
 
+mod column_selection;
 mod column_tree;
 mod int96;
+mod range_index;
 
 use std::collections::HashMap;
 use std::io::{BufReader, Read};
@@ -22,19 +24,24 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use flotilla_proto::record::{Payload, Record, Value};
 use flotilla_proto::schema::check_path;
-use parquet::basic::{Compression, ConvertedType, LogicalType, TimeUnit, Type as Physical};
+use parquet::basic::Compression;
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::ParquetMetaData;
 use parquet::file::reader::{ChunkReader, FileReader as _, Length};
 use parquet::file::serialized_reader::SerializedFileReader;
 use parquet::record::reader::RowIter;
 use parquet::record::{Field, Row as Fields};
-use parquet::schema::types::{ColumnDescriptor, TypePtr};
+use parquet::schema::types::TypePtr;
 
+use self::column_selection::ColumnSelection;
 use self::column_tree::ColumnTree;
 use self::int96::Int96Columns;
+use self::range_index::RangeIndex;
 use super::csv::{VECTOR_PREFIX, field_name};
+use super::read_options::ReadOptions;
 use super::records::{InvalidRow, RowResult, column_path, insert_at_path, without_final_dots};
+use super::vector_encoding::byte_list;
+use crate::cells::value_at;
 use crate::datetime::rfc3339;
 use crate::files;
 use crate::json;
@@ -61,6 +68,9 @@ pub struct ParquetRecordReader {
     layout: Option<ExportLayout>,
     /// Whether another program wrote an exported file again.
     is_edited_export: bool,
+    range_index: Option<RangeIndex>,
+    /// The values of `--skip-field` that match a column.
+    skipped: Vec<String>,
 }
 
 /// Type information that the row reader does not return with its values.
@@ -77,31 +87,26 @@ enum ValueConversion {
     Uuid,
     /// Nanoseconds since midnight, returned as integers.
     TimeNanos,
+    /// Binary data that contains a vector.
+    ByteList,
+    /// A part of a struct that `--skip-field` omits.
+    Skipped,
 }
 
 impl ParquetRecordReader {
     /// Opens a file. Rejects columns with types that records cannot store.
-    pub fn open(path: &Path) -> anyhow::Result<ParquetRecordReader> {
+    pub fn open(path: &Path, options: &ReadOptions) -> anyhow::Result<ParquetRecordReader> {
         let file = files::open(path)?;
         let len = file.size()?;
         let source = ParquetFile { file: Arc::new(file), len };
         let reader = catch_panics(|| SerializedFileReader::new(source.clone()))?;
         let metadata = reader.metadata().file_metadata();
         let count = u64::try_from(metadata.num_rows())?;
-        let columns = metadata.schema_descr().columns();
-        columns.iter().try_for_each(|column| check_column_type(column))?;
+        let ColumnSelection { schema, tree, int96, skipped } =
+            ColumnSelection::new(metadata.schema_descr(), options)?;
+        let projection = (!skipped.is_empty()).then_some(schema);
         check_compression(reader.metadata())?;
-        let mut int96 = Vec::new();
-        let conversions: Vec<ValueConversion> = (columns.iter().enumerate())
-            .map(|(index, column)| match column.physical_type() {
-                Physical::INT96 => {
-                    int96.push(index);
-                    ValueConversion::Int96(int96.len() - 1)
-                }
-                _ => value_conversion(column),
-            })
-            .collect();
-        let tree = ColumnTree::new(metadata.schema_descr().root_schema(), &mut conversions.into_iter());
+        let range_index = RangeIndex::read(metadata);
         let fields = metadata.schema_descr().root_schema().get_fields();
         let layout = ExportLayout::read(metadata);
         if layout.is_none() {
@@ -129,14 +134,21 @@ impl ParquetRecordReader {
             int96,
             layout,
             is_edited_export,
+            range_index,
+            skipped,
             count,
-            rows: catch_panics(|| Ok(RowIter::from_file_into(Box::new(reader))))?,
+            rows: catch_panics(|| RowIter::from_file_into(Box::new(reader)).project(projection))?,
         })
     }
 
     /// Returns the number of rows.
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    /// Returns the values of `--skip-field` that match a column.
+    pub fn skipped(&self) -> &[String] {
+        &self.skipped
     }
 
     /// Returns the next row, or `None` at the end.
@@ -146,7 +158,12 @@ impl ParquetRecordReader {
             true => edited_export::restored(payload),
             false => payload,
         });
-        let payload = payload.and_then(without_final_dots);
+        let mut payload = payload.and_then(without_final_dots);
+        if let (Some((name, value)), Ok(payload)) =
+            (self.range_index.as_mut().map(RangeIndex::next_field), &mut payload)
+        {
+            payload.entry(name).or_insert(Value::Int(value));
+        }
         Ok(Some(payload.map_err(|reason| InvalidRow::new(reason, b""))))
     }
 
@@ -196,7 +213,7 @@ impl ParquetRecordReader {
         let columns = || row.get_column_iter().enumerate();
         let value_of = |index: usize, name: &str, field: &Field| {
             let value = self.value(field, self.tree.child(index, row.len()));
-            value.map_err(|error| format!("column `{name}`: {error}"))
+            value.map_err(|error| format!("column `{name}`: {error}; --skip-field {name} omits the column"))
         };
         if let Some((index, (name, field))) = columns().find(|(_, (name, _))| is_rest(name)) {
             match value_of(index, name, field)? {
@@ -212,6 +229,9 @@ impl ParquetRecordReader {
                 continue;
             }
             // In an exported file, the payload column contains the exact form of a value that has its own column.
+            if layout.is_some_and(|layout| layout.has_all_values && value_at(&payload, name).is_some()) {
+                continue;
+            }
             if !insert_at_path(&mut payload, steps, value) && layout.is_none() {
                 return Err(format!("column `{name}`: conflicts with the value of another column"));
             }
@@ -222,6 +242,10 @@ impl ParquetRecordReader {
     /// Converts a value. `tree` contains the types of its columns.
     fn value(&self, field: &Field, tree: &ColumnTree) -> Result<Value, String> {
         match (tree, field) {
+            (ColumnTree::Column(ValueConversion::Skipped), _) => Ok(Value::Null),
+            (ColumnTree::Column(ValueConversion::ByteList), Field::Bytes(bytes)) => {
+                Ok(byte_list(bytes.data()))
+            }
             (ColumnTree::Column(ValueConversion::Nanos), Field::Long(nanos)) => {
                 datetime_value(Some(nanos.div_euclid(1_000)))
             }
@@ -285,23 +309,6 @@ fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_column_type(column: &ColumnDescriptor) -> anyhow::Result<()> {
-    let name = column.path().string();
-    let unsupported = match (column.physical_type(), column.converted_type()) {
-        (_, ConvertedType::DECIMAL) => return Ok(()),
-        (_, ConvertedType::INTERVAL) => "an interval",
-        (Physical::FIXED_LEN_BYTE_ARRAY, _)
-            if !matches!(column.logical_type_ref(), Some(LogicalType::Float16 | LogicalType::Uuid)) =>
-        {
-            "binary"
-        }
-        _ => return Ok(()),
-    };
-    anyhow::bail!(
-        "column `{name}` contains {unsupported}, which records cannot store; remove it or convert it to text"
-    )
-}
-
 /// Rejects LZO, for which no library exists.
 fn check_compression(metadata: &ParquetMetaData) -> anyhow::Result<()> {
     let mut columns = metadata.row_groups().iter().flat_map(|group| group.columns());
@@ -311,16 +318,6 @@ fn check_compression(metadata: &ParquetMetaData) -> anyhow::Result<()> {
          Polars or PyArrow"
     );
     Ok(())
-}
-
-fn value_conversion(column: &ColumnDescriptor) -> ValueConversion {
-    match (column.logical_type_ref(), column.converted_type()) {
-        (Some(LogicalType::Timestamp { unit: TimeUnit::NANOS, .. }), _) => ValueConversion::Nanos,
-        (Some(LogicalType::Json), _) | (None, ConvertedType::JSON) => ValueConversion::Json,
-        (Some(LogicalType::Uuid), _) => ValueConversion::Uuid,
-        (Some(LogicalType::Time { unit: TimeUnit::NANOS, .. }), _) => ValueConversion::TimeNanos,
-        _ => ValueConversion::Plain,
-    }
 }
 
 /// Converts a value that has neither elements nor fields.

@@ -1,32 +1,60 @@
 //! Streams the records of an import, independent of the input format.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
+use anyhow::Context as _;
 use flotilla_proto::record::{Key, Payload, Record, Value, names_on_path};
 
 use super::csv::{CsvRecordReader, field_name};
+use super::input::ImportInput;
 use super::jsonl::JsonlRecordReader;
 use super::parquet::ParquetRecordReader;
+use super::read_options::ReadOptions;
+use super::row_edits::RowEdits;
 use super::source::ImportSource;
+use crate::json;
 
 /// Maximum number of bytes of an invalid row to keep.
 const SHOWN_BYTES_MAX: usize = 64 << 10;
 
-/// Position of a row in its file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Position of a row in the input.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RowPosition {
-    /// Row number, from 0.
+    /// Row number among the rows of all files, from 0.
     pub row: u64,
-    /// Line at which the row starts, from 1. `None` for formats without lines.
+    /// Line of the file at which the row starts, from 1. `None` for formats without lines.
     pub line: Option<u64>,
+    /// The file, if the input has several.
+    pub file: Option<Arc<InputFile>>,
+}
+
+/// One of several files.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InputFile {
+    /// The path, for messages.
+    pub name: String,
+    /// Number of rows in the files before it.
+    pub first_row: u64,
+}
+
+impl RowPosition {
+    /// Returns the row number in its file, from 0.
+    pub fn row_in_file(&self) -> u64 {
+        self.row - self.file.as_ref().map_or(0, |file| file.first_row)
+    }
 }
 
 impl fmt::Display for RowPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(file) = &self.file {
+            write!(f, "{}, ", file.name)?;
+        }
         match self.line {
             Some(line) => write!(f, "line {line}"),
-            None => write!(f, "row {}", self.row),
+            None => write!(f, "row {}", self.row_in_file()),
         }
     }
 }
@@ -120,57 +148,59 @@ pub(super) fn insert_at_path(payload: &mut Payload, steps: &[String], value: Val
     }
 }
 
-/// Streaming reader for rows of any input format.
+/// Streaming reader for the rows of all sources of an import.
 pub struct Records {
     rows: RowSource,
-    /// Schema of the collection, if the file is an export.
-    collection: Option<serde_json::Value>,
+    /// The sources after the open one.
+    following: VecDeque<ImportSource>,
+    /// The open file, if there are several.
+    file: Option<Arc<InputFile>>,
+    /// The fields that the folders of the open file add to each row.
+    folder_fields: Payload,
+    edits: RowEdits,
+    /// Number of rows returned so far.
+    row_count: u64,
 }
 
+/// The reader of one source.
 pub(super) enum RowSource {
     /// JSON Lines or a JSON array.
-    Jsonl(JsonlRecordReader),
+    Jsonl(Box<JsonlRecordReader>),
     Csv(Box<CsvRecordReader>),
     Parquet(Box<ParquetRecordReader>),
     /// No file: this many empty records, which only get a key and a vector.
     Empty(u64),
 }
 
-impl Records {
-    /// Opens a file; its extension determines the format.
-    pub fn open(path: &Path) -> anyhow::Result<Records> {
-        let mut source = ImportSource::of(path)?;
-        source.prescan(&Default::default())?;
-        source.open()
+impl RowSource {
+    /// Counts the remaining rows.
+    pub fn count(mut self) -> anyhow::Result<u64> {
+        match self {
+            RowSource::Jsonl(file) => file.count(),
+            RowSource::Parquet(file) => Ok(file.count()),
+            RowSource::Empty(rows) => Ok(rows),
+            RowSource::Csv(_) => {
+                std::iter::from_fn(|| self.next_row().transpose()).map(|row| row.map(|_| 1)).sum()
+            }
+        }
     }
 
-    /// Creates empty records, which only get a key and a vector.
-    pub fn empty(rows: u64) -> Records {
-        Records::new(RowSource::Empty(rows))
+    /// Returns whether the file itself shows that it contains whole records.
+    pub fn has_whole_records(&self) -> bool {
+        self.collection().is_some()
+            || matches!(self, RowSource::Jsonl(file) if file.layout().has_whole_records())
     }
 
-    pub(super) fn new(rows: RowSource) -> Records {
-        Records { rows, collection: None }
+    fn collection(&self) -> Option<&serde_json::Value> {
+        match self {
+            RowSource::Jsonl(file) => file.collection(),
+            RowSource::Parquet(file) => file.collection(),
+            RowSource::Csv(_) | RowSource::Empty(_) => None,
+        }
     }
 
-    /// Marks the records as an export of this collection.
-    pub(super) fn exported_from(self, collection: Option<serde_json::Value>) -> Records {
-        Records { collection, ..self }
-    }
-
-    /// Returns the schema of the collection, if the file was written by `flotilla export`. Such a file contains whole records.
-    pub fn collection(&self) -> Option<&serde_json::Value> {
-        self.collection.as_ref()
-    }
-
-    /// Returns whether the first row has the form of a whole record. Must be called before the first row is read.
-    pub fn starts_with_whole_record(&self) -> bool {
-        matches!(&self.rows, RowSource::Jsonl(file) if file.starts_with_whole_record())
-    }
-
-    /// Returns the next row, or `None` at the end. Reading can continue after an [`InvalidRow`], but not after an error.
-    pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
-        Ok(match &mut self.rows {
+    fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
+        Ok(match self {
             RowSource::Jsonl(file) => file.next_row()?,
             RowSource::Csv(file) => file.next_row()?,
             RowSource::Parquet(file) => file.next_row()?,
@@ -182,12 +212,122 @@ impl Records {
         })
     }
 
-    /// Reads the record keys from this column. Has no effect on files other than CSV.
-    pub fn keyed_by(mut self, column: Option<&str>) -> Records {
-        if let (RowSource::Csv(file), Some(column)) = (&mut self.rows, column) {
-            file.set_key_column(column);
+    fn next_record(&mut self) -> anyhow::Result<Option<Result<Record, InvalidRow>>> {
+        match self {
+            RowSource::Jsonl(file) => file.next_record(),
+            RowSource::Parquet(file) => file.next_record(),
+            RowSource::Csv(_) | RowSource::Empty(_) => {
+                anyhow::bail!("whole records require JSON Lines, or Parquet written by `flotilla export`")
+            }
         }
-        self
+    }
+}
+
+impl Records {
+    /// Opens a file; its extension determines the format.
+    pub fn open(path: &Path) -> anyhow::Result<Records> {
+        let mut input = ImportInput::new(&[path.to_owned()], ReadOptions::default())?;
+        input.prescan(&Default::default())?;
+        input.open()
+    }
+
+    /// Creates empty records, which only get a key and a vector.
+    pub fn empty(rows: u64) -> Records {
+        Records {
+            rows: RowSource::Empty(rows),
+            following: VecDeque::new(),
+            file: None,
+            folder_fields: Payload::new(),
+            edits: RowEdits::default(),
+            row_count: 0,
+        }
+    }
+
+    /// Opens the first source. The others are opened when their rows are needed.
+    pub(super) fn of_sources(sources: VecDeque<ImportSource>) -> anyhow::Result<Records> {
+        let edits =
+            sources.front().map(|source| RowEdits::new(Arc::clone(source.options()))).unwrap_or_default();
+        let mut records = Records { following: sources, edits, ..Records::empty(0) };
+        records.open_next()?;
+        Ok(records)
+    }
+
+    /// Opens the next source. Returns false if there is none.
+    fn open_next(&mut self) -> anyhow::Result<bool> {
+        let Some(source) = self.following.pop_front() else { return Ok(false) };
+        self.rows = source.open()?;
+        match (&mut self.rows, &source.options().key) {
+            (RowSource::Csv(file), Some(column)) => file.set_key_column(column),
+            (RowSource::Parquet(file), _) => self.edits.mark_seen(file.skipped()),
+            _ => {}
+        }
+        if self.file.is_some() || !self.following.is_empty() {
+            self.file = Some(Arc::new(InputFile { name: source.name(), first_row: self.row_count }));
+        }
+        self.folder_fields = source.folder_fields().clone();
+        Ok(true)
+    }
+
+    /// Reads the next row of the open source, or else of the following ones.
+    fn read<T>(
+        &mut self,
+        next: impl Fn(&mut RowSource) -> anyhow::Result<Option<T>>,
+    ) -> anyhow::Result<Option<T>> {
+        loop {
+            let row = match &self.file {
+                Some(file) => next(&mut self.rows).with_context(|| file.name.clone())?,
+                None => next(&mut self.rows)?,
+            };
+            self.row_count += u64::from(row.is_some());
+            if row.is_some() || !self.open_next()? {
+                return Ok(row);
+            }
+        }
+    }
+
+    /// Returns the schema of the collection, if the file was written by `flotilla export`.
+    pub fn collection(&self) -> Option<&serde_json::Value> {
+        self.rows.collection()
+    }
+
+    /// Returns whether the rows are whole records even without `--whole-records`: in exports, and in files of Chroma and Qdrant.
+    pub fn has_whole_records(&self) -> bool {
+        self.rows.has_whole_records()
+    }
+
+    /// Returns whether the rows so far have a layout of Milvus.
+    pub fn is_from_milvus(&self) -> bool {
+        self.edits.has_seen_dynamic_fields()
+            || matches!(&self.rows, RowSource::Jsonl(file) if file.is_wrapped())
+    }
+
+    /// Returns whether the file contains the type of each column.
+    pub fn has_column_types(&self) -> bool {
+        matches!(self.rows, RowSource::Parquet(_))
+    }
+
+    /// Returns the fields of `--skip-field` and `--json-field` that no row has had yet.
+    pub fn unseen_fields(&self) -> &BTreeSet<String> {
+        self.edits.unseen()
+    }
+
+    /// Returns whether the first row has the form of a whole record. Must be called before the first row is read.
+    pub fn starts_with_whole_record(&self) -> bool {
+        matches!(&self.rows, RowSource::Jsonl(file) if file.starts_with_whole_record())
+    }
+
+    /// Returns the next row, or `None` at the end. Reading can continue after an [`InvalidRow`], but not after an error.
+    pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
+        let Some(row) = self.read(RowSource::next_row)? else { return Ok(None) };
+        Ok(Some(row.and_then(|mut payload| {
+            let expanded = self.edits.expand_dynamic_fields(&mut payload);
+            match expanded.and_then(|()| self.edits.apply(&mut payload, &self.folder_fields)) {
+                Ok(()) => Ok(payload),
+                Err(reason) => {
+                    Err(InvalidRow::new(reason, json::payload_to(&payload).to_string().as_bytes()))
+                }
+            }
+        })))
     }
 
     /// Returns the key of the last row. Only for CSV, where the type of a value in the payload depends on the other rows.
@@ -220,21 +360,22 @@ impl Records {
 
     /// Returns the next row as a whole record, as written by `flotilla export`. Only for JSON Lines and exported Parquet files.
     pub fn next_record(&mut self) -> anyhow::Result<Option<Result<Record, InvalidRow>>> {
-        match &mut self.rows {
-            RowSource::Jsonl(file) => file.next_record(),
-            RowSource::Parquet(file) => file.next_record(),
-            RowSource::Csv(_) | RowSource::Empty(_) => {
-                anyhow::bail!("whole records require JSON Lines, or Parquet written by `flotilla export`")
-            }
-        }
+        let Some(row) = self.read(RowSource::next_record)? else { return Ok(None) };
+        Ok(Some(row.and_then(
+            |mut record| match self.edits.apply(&mut record.payload, &self.folder_fields) {
+                Ok(()) => Ok(record),
+                Err(reason) => Err(InvalidRow::new(reason, json::record_to(&record).to_string().as_bytes())),
+            },
+        )))
     }
 
-    /// Returns the line at which the last row started, or `None` for formats without lines.
-    pub fn line(&self) -> Option<u64> {
-        match &self.rows {
-            RowSource::Jsonl(file) => Some(file.line()),
+    /// Returns the position of the last row.
+    pub fn position(&self) -> RowPosition {
+        let line = match &self.rows {
+            RowSource::Jsonl(file) => file.line(),
             RowSource::Csv(file) => Some(file.line()),
             RowSource::Parquet(_) | RowSource::Empty(_) => None,
-        }
+        };
+        RowPosition { row: self.row_count.saturating_sub(1), line, file: self.file.clone() }
     }
 }

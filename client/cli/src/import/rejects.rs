@@ -37,7 +37,7 @@ impl RejectsFile {
     /// # Errors
     /// Returns write errors, and an error if the file already contains the maximum number of rows.
     pub fn add(&mut self, reject: &RejectedRow) -> anyhow::Result<()> {
-        let (position, reason) = (reject.place, &reject.reason);
+        let RejectedRow { place: position, reason, .. } = reject;
         if self.count >= self.max {
             bail!("more than {} rows were rejected (--rejects-max); {position}: {reason}", self.max);
         }
@@ -47,7 +47,10 @@ impl RejectsFile {
             RowContent::Fields(payload) => json::payload_to(payload),
             RowContent::Whole(record) => json::record_to(record),
         };
-        let line = serde_json::json!({"line": position.line, "row": position.row, "reason": reason, "record": record});
+        let mut line = serde_json::json!({"line": position.line, "row": position.row_in_file(), "reason": reason, "record": record});
+        if let Some(file) = &position.file {
+            line["file"] = file.name.as_str().into();
+        }
         self.count += 1;
         self.is_synced = false;
         self.file.write_all(format!("{line}\n").as_bytes()).context("writing the rejects file")
@@ -71,7 +74,7 @@ mod tests {
     use super::*;
 
     fn reject(row: u64, line: Option<u64>, content: RowContent) -> RejectedRow {
-        RejectedRow { place: RowPosition { row, line }, reason: "invalid".to_owned(), content }
+        RejectedRow { place: RowPosition { row, line, file: None }, reason: "invalid".to_owned(), content }
     }
 
     #[test]

@@ -32,7 +32,7 @@ const HEAD_BYTES: u64 = 64 << 10;
 pub struct ImportIdentity {
     /// The target collection.
     pub collection: String,
-    /// The records file.
+    /// The records files.
     pub records: Option<Fingerprint>,
     /// The vectors file.
     pub vectors: Option<Fingerprint>,
@@ -57,6 +57,14 @@ impl Fingerprint {
         let (bytes, mut head) = (file.size()?, Vec::new());
         file.take(HEAD_BYTES).read_to_end(&mut head).with_context(|| path.display().to_string())?;
         Ok(Fingerprint { bytes, head: crc32fast::hash(&head) })
+    }
+
+    /// Returns the fingerprint of these files and a further one.
+    pub fn followed_by(self, next: Fingerprint) -> Fingerprint {
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.head);
+        hasher.update(&next.bytes.to_le_bytes());
+        hasher.update(&next.head.to_le_bytes());
+        Fingerprint { bytes: self.bytes.saturating_add(next.bytes), head: hasher.finalize() }
     }
 }
 

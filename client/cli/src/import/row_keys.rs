@@ -3,15 +3,14 @@
 //! A key consists of a hash of the input and the row number, such as `5f2c9a1be03d7714-0000000017`. A second file therefore adds
 //! records, and a repeated import of the same file replaces each record with itself. The keys of a file sort by row.
 
-use std::io::Read as _;
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::io::Read;
 
 use flotilla_proto::convert::record_to_encoded;
 use flotilla_proto::record::{Key, Record};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::records::RowPosition;
-use crate::files;
 
 const BUFFER_BYTES: usize = 1 << 18;
 
@@ -19,24 +18,46 @@ const BUFFER_BYTES: usize = 1 << 18;
 pub enum RowKeys {
     /// The row number, from 0.
     Numbers,
-    /// The hash of the whole file and the position of its first row, and the row number.
-    File(u64),
+    /// The hash of the file that contains the row, and the row number in this file.
+    Files(Vec<HashedFile>),
     /// For standard input, which can be read only once: the hash of all records up to the end of the batch, and the row number.
     Stream(Box<Xxh3>),
 }
 
-impl RowKeys {
-    /// Reads a file to compute its hash. `start` is the position of the first row, which distinguishes the datasets of a file.
-    pub fn of_file(path: &Path, start: u64) -> anyhow::Result<RowKeys> {
-        let (mut file, mut hasher) = (files::open(path)?, Xxh3::new());
-        hasher.update(&start.to_le_bytes());
+/// A file among those of an import.
+pub struct HashedFile {
+    /// Number of rows in the files before it.
+    first_row: u64,
+    hash: u64,
+}
+
+impl HashedFile {
+    /// Computes the hash of a file. `seed` distinguishes inputs with the same content, such as the datasets of a file.
+    pub fn read(mut content: impl Read, seed: u64, first_row: u64) -> anyhow::Result<HashedFile> {
+        let mut hasher = Xxh3::new();
+        hasher.update(&seed.to_le_bytes());
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
-            match file.read(&mut buffer)? {
-                0 => return Ok(RowKeys::File(hasher.digest())),
+            match content.read(&mut buffer)? {
+                0 => return Ok(HashedFile { first_row, hash: hasher.digest() }),
                 bytes => hasher.update(&buffer[..bytes]),
             }
         }
+    }
+
+    /// Changes the hash until it is not among `earlier`, and adds it. Equal files of one import then keep all their rows.
+    pub fn distinct_from(mut self, earlier: &mut BTreeSet<u64>) -> HashedFile {
+        while !earlier.insert(self.hash) {
+            self.hash = self.hash.wrapping_add(1);
+        }
+        self
+    }
+}
+
+impl RowKeys {
+    /// Computes the hash of a single file. `start` is the position of its first row in bytes.
+    pub fn of_file(content: impl Read, start: u64) -> anyhow::Result<RowKeys> {
+        Ok(RowKeys::Files(vec![HashedFile::read(content, start, 0)?]))
     }
 
     /// Creates the keys for standard input.
@@ -47,7 +68,10 @@ impl RowKeys {
     /// Returns the key of a row. For standard input, [`RowKeys::finish_batch`] replaces it.
     pub fn key(&self, row: u64) -> Key {
         match self {
-            RowKeys::File(hash) => hashed(*hash, row),
+            RowKeys::Files(files) => {
+                let started = &files[..files.partition_point(|file| file.first_row <= row)];
+                started.last().map_or(Key::Number(row), |file| hashed(file.hash, row - file.first_row))
+            }
             RowKeys::Numbers | RowKeys::Stream(_) => Key::Number(row),
         }
     }
@@ -73,7 +97,7 @@ mod tests {
         let (mut keys, mut row, mut found) = (RowKeys::of_stream(), 0, Vec::new());
         for batch in batches {
             let places: Vec<RowPosition> =
-                (row..).take(batch.len()).map(|row| RowPosition { row, line: None }).collect();
+                (row..).take(batch.len()).map(|row| RowPosition { row, ..RowPosition::default() }).collect();
             row += batch.len() as u64;
             let mut records: Vec<Record> = places
                 .iter()
@@ -92,7 +116,7 @@ mod tests {
         let keys = |name: &str, content: &str| {
             let path = dir.path().join(name);
             std::fs::write(&path, content).unwrap();
-            RowKeys::of_file(&path, 0).unwrap()
+            RowKeys::of_file(crate::files::open(&path).unwrap(), 0).unwrap()
         };
         let first = keys("a", "n\n1\n");
         assert_eq!(first.key(7), keys("b", "n\n1\n").key(7), "the name of the file has no effect");

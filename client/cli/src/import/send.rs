@@ -241,7 +241,7 @@ impl ImportSink {
 
     /// Writes the invalid rows of a batch to the rejects file, in the order of the input.
     fn add_rejects(&self, batch: &mut Batch) -> anyhow::Result<()> {
-        batch.rejects.sort_by_key(|reject| reject.place);
+        batch.rejects.sort_by_key(|reject| reject.place.row);
         std::mem::take(&mut batch.rejects).into_iter().try_for_each(|reject| self.add_reject(reject))
     }
 
@@ -272,7 +272,11 @@ pub fn reject_invalid_records(spec: &CollectionSpec, batch: Batch) -> Batch {
                 checked.places.push(position);
                 checked.records.push(record);
             }
-            Err(reason) => {
+            Err(mut reason) => {
+                // An export can contain values that were written before their field was declared.
+                if batch.whole && reason.contains(": declared as ") {
+                    reason.push_str("; a lenient field accepts it: see `flotilla collections update --help`");
+                }
                 checked.rejects.push(RejectedRow {
                     place: position,
                     reason,
@@ -407,7 +411,7 @@ mod tests {
         };
         let records =
             vec![Record::new(1).field("cpu", 8), Record::new(2).field("cpu", "many"), Record::new("")];
-        let places = [10, 11, 12].map(|row| RowPosition { row, line: None }).to_vec();
+        let places = [10, 11, 12].map(|row| RowPosition { row, ..RowPosition::default() }).to_vec();
         let batch =
             reject_invalid_records(&spec, Batch { rows: 10..13, places, records, ..Batch::default() });
         assert_eq!((batch.rows, batch.places.len(), batch.records.len()), (10..13, 1, 1));

@@ -1,4 +1,4 @@
-//! Opens the input of an import: a file or standard input, in one of several formats.
+//! Opens one source of an import: a file or standard input, in one of several formats, and possibly compressed.
 //!
 //! Files are read several times: all rows are counted and the CSV column types inferred before anything is written. Standard
 //! input can only be read once, so its types are inferred from the first [`SAMPLE_ROWS`] rows, which are buffered. Later
@@ -10,21 +10,26 @@
 use std::collections::BTreeMap;
 use std::io::{BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use anyhow::{Context as _, bail};
-use clap::{Args, ValueEnum};
+use anyhow::{Context as _, bail, ensure};
+use clap::ValueEnum;
+use flotilla_proto::record::Payload;
 use flotilla_proto::schema::FieldType;
 
-use super::csv::{
-    ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, decimal_mark, delimiter_name, detect_delimiter,
-};
+use super::compression::{decompressed, is_compressed, uncompressed_name};
+use super::csv::{ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, delimiter_name, detect_delimiter};
 use super::encoding::{Encoding, Utf8Converter};
+use super::folder::RecordFile;
+use super::json_layout::Layout;
 use super::jsonl::JsonlRecordReader;
 use super::parquet::ParquetRecordReader;
-use super::records::{Records, RowSource};
-use crate::csv;
+use super::read_options::ReadOptions;
+use super::records::RowSource;
 use crate::files;
 
+/// The path that means standard input.
+pub const STANDARD_INPUT: &str = "-";
 /// Number of rows used to infer types from standard input.
 pub const SAMPLE_ROWS: usize = 10_000;
 const BUFFER_BYTES: usize = 1 << 18;
@@ -55,95 +60,70 @@ impl Format {
             ),
         }
     }
-}
 
-/// Format options of the records.
-#[derive(Args, Debug, Default)]
-pub struct FormatArgs {
-    /// Format of the records [default: from the file extension; jsonl for standard input]
-    #[arg(long, value_enum)]
-    format: Option<Format>,
-    /// CSV delimiter: a character or `tab` [default: detected]
-    #[arg(long, value_name = "CHARACTER", value_parser = csv::delimiter)]
-    delimiter: Option<u8>,
-    /// Decimal mark of numbers in CSV: `.` or `,`. The other one then separates thousands [default: detected]
-    #[arg(long, value_name = "CHARACTER", value_parser = decimal_mark)]
-    decimal: Option<DecimalMark>,
-    /// Text that means a missing value in the number, boolean and datetime columns of CSV, such as `k.A.`; can be repeated. Empty
-    /// cells, `-`, `NA`, `N/A`, `NaN`, `NULL` and `None` are always missing values
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    missing: Vec<String>,
-    /// Encoding of CSV and JSON [default: detected]
-    #[arg(long, value_enum)]
-    encoding: Option<Encoding>,
-    /// Each line is a whole record: {"key": .., "payload": {..}, "vectors": {..}}. Files written by `flotilla export` are
-    /// recognized without this option
-    #[arg(long, conflicts_with_all = ["key", "vectors", "vector_field"])]
-    pub whole_records: bool,
+    /// Like [`Format::of`], for a file that can be compressed, such as `docs.csv.gz`.
+    pub fn of_input(path: &Path) -> anyhow::Result<Format> {
+        Format::of(&uncompressed_name(path)).or_else(|_| Format::of(path))
+    }
 }
 
 /// A records file or standard input.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ImportSource {
     /// `None` means standard input.
     path: Option<PathBuf>,
+    /// The fields that the names of its folders add to each record.
+    folder_fields: Payload,
     format: Format,
+    options: Arc<ReadOptions>,
     /// Options of the user, and detected values after [`ImportSource::prescan`].
     delimiter: Option<u8>,
-    decimal: Option<DecimalMark>,
     encoding: Option<Encoding>,
-    /// Words for missing values that the user adds.
-    missing: Vec<String>,
     column_types: ColumnTypes,
-    whole: bool,
+    /// Results of [`ImportSource::prescan`].
+    rows: Option<u64>,
+    has_whole_records: bool,
 }
 
 impl ImportSource {
-    /// Opens the file at `path`, or standard input if it is `-`.
-    pub fn new(path: &Path, args: &FormatArgs) -> anyhow::Result<ImportSource> {
-        let path = (path != Path::new("-")).then(|| path.to_owned());
+    /// Checks that a file can be read with these options. The path `-` is standard input.
+    pub fn new(file: RecordFile, options: Arc<ReadOptions>) -> anyhow::Result<ImportSource> {
+        let path = Some(file.path).filter(|path| path != Path::new(STANDARD_INPUT));
         if let Some(path) = path.as_deref().filter(|path| files::is_stream(path)) {
             bail!(
                 "{} is not a file but a stream, which can be read only once: redirect it to standard input and set --records -",
                 path.display()
             );
         }
-        let format = match (args.format, &path) {
+        let format = match (options.form.format, &path) {
             (Some(format), _) => format,
-            (None, Some(path)) => Format::of(path)?,
+            (None, Some(path)) => Format::of_input(path)?,
             (None, None) => Format::Jsonl,
         };
-        if path.is_none() && format == Format::Parquet {
-            bail!(
-                "Parquet cannot be read from standard input, since its index is at the end of the file; set --records to a file"
+        ensure!(
+            path.is_some() || format != Format::Parquet,
+            "Parquet cannot be read from standard input, since its index is at the end of the file; set --records to a file"
+        );
+        options.form.check(format)?;
+        if let Some(path) = &path {
+            let file = files::open(path)?;
+            ensure!(
+                format != Format::Parquet || !is_compressed(file)?,
+                "{}: unpack the file first; Parquet needs random access, and compresses its columns itself",
+                path.display()
             );
-        }
-        if args.whole_records && format == Format::Csv {
-            bail!("--whole-records requires JSON Lines");
-        }
-        if format != Format::Csv
-            && (args.delimiter.is_some() || args.decimal.is_some() || !args.missing.is_empty())
-        {
-            bail!("--delimiter, --decimal and --missing require CSV");
-        }
-        if format == Format::Parquet && args.encoding.is_some() {
-            bail!("--encoding requires CSV or JSON");
         }
         Ok(ImportSource {
             path,
+            folder_fields: file.fields,
             format,
-            delimiter: args.delimiter,
-            decimal: args.decimal,
-            encoding: args.encoding,
-            missing: args.missing.clone(),
+            delimiter: options.form.delimiter,
+            encoding: options.form.encoding,
+            options,
             column_types: ColumnTypes::default(),
-            whole: args.whole_records,
+            rows: None,
+            has_whole_records: false,
         })
-    }
-
-    /// Opens the file at `path`. Its extension determines the format.
-    pub fn of(path: &Path) -> anyhow::Result<ImportSource> {
-        ImportSource::new(path, &FormatArgs::default())
     }
 
     /// Returns the name for error messages.
@@ -168,39 +148,86 @@ impl ImportSource {
         let delimiter = self.delimiter.map(|byte| char::from(byte).escape_default().to_string());
         let encoding = self.encoding.map_or("", Encoding::name);
         let delimiter = delimiter.unwrap_or_default();
-        let mut key = format!("{format} {delimiter} {:?} {encoding} {}", self.decimal, self.whole);
-        for word in &self.missing {
-            key.push(' ');
-            key.push_str(word);
+        let form = &self.options.form;
+        format!(
+            "{format} {delimiter} {:?} {encoding} {}{}",
+            form.decimal,
+            form.whole_records,
+            form.conversion_key()
+        )
+    }
+
+    /// Returns the options of the import.
+    pub fn options(&self) -> &Arc<ReadOptions> {
+        &self.options
+    }
+
+    /// Returns the fields that the names of its folders add to each record.
+    pub fn folder_fields(&self) -> &Payload {
+        &self.folder_fields
+    }
+
+    /// Returns the number of rows after [`ImportSource::prescan`]. Returns `None` for standard input.
+    pub fn rows(&self) -> Option<u64> {
+        self.rows
+    }
+
+    /// Returns whether [`ImportSource::prescan`] has found records with their own keys and vectors.
+    pub fn has_whole_records(&self) -> bool {
+        self.has_whole_records
+    }
+
+    /// Returns the types of the CSV columns.
+    pub fn column_types(&mut self) -> &mut ColumnTypes {
+        &mut self.column_types
+    }
+
+    /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred ones.
+    pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<()> {
+        let missing = MissingWords::new(self.options.form.missing.clone());
+        self.column_types =
+            ColumnTypes::declared(declared).with_missing(missing).with_quoting(self.options.form.quotes);
+        if self.path.is_some() {
+            self.rows = Some(self.count().with_context(|| self.name())?);
         }
-        key
+        Ok(())
     }
 
-    /// Reads the file once to count its rows and to infer CSV column types. `declared` types override inferred ones.
-    /// Returns `None` for standard input.
-    pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<Option<u64>> {
-        let missing = MissingWords::new(self.missing.clone());
-        self.column_types = ColumnTypes::declared(declared).with_missing(missing);
-        let Some(path) = self.path.clone() else { return Ok(None) };
-        let rows = match self.format {
-            Format::Jsonl => self.file(&path).and_then(|file| JsonlRecordReader::new(file).count()),
-            Format::Parquet => ParquetRecordReader::open(&path).map(|file| file.count()),
-            Format::Csv => self.prescan_csv(&path),
-        };
-        rows.with_context(|| self.name()).map(Some)
+    fn count(&mut self) -> anyhow::Result<u64> {
+        if self.format == Format::Csv {
+            return self.prescan_csv();
+        }
+        let rows = self.open_rows()?;
+        self.has_whole_records = rows.has_whole_records();
+        self.print_layout(&rows);
+        rows.count()
     }
 
-    fn prescan_csv(&mut self, path: &Path) -> anyhow::Result<u64> {
+    /// Prints the layout of JSON if it is unusual and was not set by the user.
+    fn print_layout(&self, rows: &RowSource) {
+        if let RowSource::Jsonl(file) = rows
+            && file.layout() != Layout::Records
+            && self.options.form.layout.is_none()
+        {
+            eprintln!(
+                "{}: detected layout `{}`; --layout selects another one",
+                self.name(),
+                file.layout().name()
+            );
+        }
+    }
+
+    fn prescan_csv(&mut self) -> anyhow::Result<u64> {
         let detected = match self.encoding {
             Some(_) => None,
-            None => Some(Encoding::detect(files::open(path)?)?),
+            None => Some(Encoding::detect(self.content()?)?),
         };
         self.encoding = self.encoding.or(detected);
         let mut start = Vec::new();
-        self.file(path)?.take(START_BYTES).read_to_end(&mut start)?;
+        self.file()?.take(START_BYTES).read_to_end(&mut start)?;
         let delimiter = self.delimiter_of(&start)?;
         self.column_types = std::mem::take(&mut self.column_types).with_decimal(self.decimal_with(delimiter));
-        let input = self.file(path)?;
+        let input = self.file()?;
         let rows = self.column_types.infer(input, delimiter)?;
         self.print_notation(delimiter, detected, self.column_types.has_decimal_comma());
         self.print_notes(self.column_types.notes());
@@ -214,13 +241,14 @@ impl ImportSource {
     }
 
     fn default_delimiter(&self) -> u8 {
-        let extension = self.path.as_ref().and_then(|path| path.extension());
+        let name = self.path.as_deref().map(uncompressed_name);
+        let extension = name.as_deref().and_then(Path::extension);
         if extension.is_some_and(|extension| extension == "tsv") { b'\t' } else { b',' }
     }
 
     /// Returns the decimal mark, or `None` to detect it. With commas between the cells, a quoted `"1,22"` could also be a list.
     fn decimal_with(&self, delimiter: u8) -> Option<DecimalMark> {
-        self.decimal.or_else(|| (delimiter == b',').then_some(DecimalMark::Point))
+        self.options.form.decimal.or_else(|| (delimiter == b',').then_some(DecimalMark::Point))
     }
 
     /// Prints the properties of a CSV file that differ from the defaults and were not set by the user.
@@ -232,7 +260,7 @@ impl ImportSource {
         if let Some(encoding) = encoding.filter(|encoding| *encoding != Encoding::Utf8) {
             found.push(format!("encoding {}", encoding.name()));
         }
-        if self.decimal.is_none() && has_decimal_comma {
+        if self.options.form.decimal.is_none() && has_decimal_comma {
             found.push("decimal commas".to_owned());
         }
         if !found.is_empty() {
@@ -245,31 +273,29 @@ impl ImportSource {
     }
 
     /// Opens the records from the start. Uses the CSV column types inferred by [`ImportSource::prescan`].
-    pub fn open(&self) -> anyhow::Result<Records> {
-        self.rows().with_context(|| self.name())
+    pub(super) fn open(&self) -> anyhow::Result<RowSource> {
+        self.open_rows().with_context(|| self.name())
     }
 
-    fn rows(&self) -> anyhow::Result<Records> {
+    fn open_rows(&self) -> anyhow::Result<RowSource> {
+        let options = Arc::clone(&self.options);
         Ok(match (self.format, &self.path) {
-            (Format::Jsonl, path) => {
-                let input = match path {
-                    Some(path) => self.file(path)?,
-                    None => self.stdin()?.0,
-                };
-                let mut file = JsonlRecordReader::new(input);
-                let collection = file.take_collection()?;
-                Records::new(RowSource::Jsonl(file)).exported_from(collection)
+            (Format::Jsonl, Some(_)) => {
+                RowSource::Jsonl(Box::new(JsonlRecordReader::open(self.file()?, options)?))
+            }
+            (Format::Jsonl, None) => {
+                let rows = RowSource::Jsonl(Box::new(JsonlRecordReader::open(self.stdin()?.0, options)?));
+                self.print_layout(&rows);
+                rows
             }
             (Format::Parquet, Some(path)) => {
-                let file = ParquetRecordReader::open(path)?;
-                let collection = file.collection().cloned();
-                Records::new(RowSource::Parquet(Box::new(file))).exported_from(collection)
+                RowSource::Parquet(Box::new(ParquetRecordReader::open(path, &options)?))
             }
             (Format::Parquet, None) => bail!("Parquet cannot be read from standard input"),
-            (Format::Csv, Some(path)) => {
+            (Format::Csv, Some(_)) => {
                 let delimiter = self.delimiter.unwrap_or_else(|| self.default_delimiter());
-                let file = CsvRecordReader::open(self.file(path)?, delimiter, self.column_types.clone(), 0)?;
-                Records::new(RowSource::Csv(Box::new(file)))
+                let file = CsvRecordReader::open(self.file()?, delimiter, self.column_types.clone(), 0)?;
+                RowSource::Csv(Box::new(file))
             }
             (Format::Csv, None) => {
                 let (input, start, encoding) = self.stdin()?;
@@ -278,18 +304,26 @@ impl ImportSource {
                 let file = CsvRecordReader::open(input, delimiter, column_types, SAMPLE_ROWS)?;
                 self.print_notation(delimiter, encoding, file.has_decimal_comma());
                 self.print_notes(file.notes());
-                Records::new(RowSource::Csv(Box::new(file)))
+                RowSource::Csv(Box::new(file))
             }
         })
     }
 
+    /// Opens the uncompressed bytes.
+    pub fn content(&self) -> anyhow::Result<Box<dyn Read + Send>> {
+        Ok(match &self.path {
+            Some(path) => decompressed(files::open(path)?)?,
+            None => decompressed(std::io::stdin())?,
+        })
+    }
+
     /// Opens a text file and converts it to UTF-8.
-    fn file(&self, path: &Path) -> anyhow::Result<Input> {
+    fn file(&self) -> anyhow::Result<Input> {
         let encoding = match self.encoding {
             Some(encoding) => encoding,
-            None => Encoding::marked(files::open(path)?)?,
+            None => Encoding::marked(self.content()?)?,
         };
-        Ok(new_input(Utf8Converter::new(files::open(path)?, encoding)))
+        Ok(new_input(Utf8Converter::new(self.content()?, encoding)))
     }
 
     /// Opens standard input and converts it to UTF-8. For CSV, also returns its start, which determines the delimiter, and the
@@ -298,7 +332,8 @@ impl ImportSource {
         let (mut bytes, mut start) = (Vec::new(), Vec::new());
         // JSON only needs the byte order mark, and may come from a slow source.
         let length = if self.format == Format::Csv { START_BYTES } else { 3 };
-        std::io::stdin().take(length).read_to_end(&mut bytes)?;
+        let mut content = self.content()?;
+        (&mut content).take(length).read_to_end(&mut bytes)?;
         let detected = match self.format {
             Format::Csv if bytes.len() as u64 == length => Encoding::detect_start(&bytes)?,
             Format::Csv => Encoding::detect(&bytes[..])?,
@@ -306,7 +341,7 @@ impl ImportSource {
         };
         let encoding = self.encoding.unwrap_or(detected);
         Utf8Converter::new(&bytes[..], encoding).read_to_end(&mut start)?;
-        let source = Cursor::new(bytes).chain(std::io::stdin());
+        let source = Cursor::new(bytes).chain(content);
         let detected = self.encoding.is_none().then_some(encoding);
         Ok((new_input(Utf8Converter::new(source, encoding)), start, detected))
     }

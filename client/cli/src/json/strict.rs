@@ -16,14 +16,16 @@ const LONG_NUMBERS_START: f64 = 1e11;
 /// The error for a number that no float can contain.
 pub const NUMBER_TOO_LARGE: &str = "the number is too large; the maximum is about 1.8e308";
 
+/// Parses any value. Returns the position and the reason as error.
+pub fn exact_from(text: &[u8]) -> Result<Json, String> {
+    let UniqueNames(json) = serde_json::from_slice(text).map_err(|error| reason(text, &error))?;
+    check_numbers(&json, text)?;
+    Ok(json)
+}
+
 /// Parses an object. Returns the position and the reason as error.
 pub fn object_from(text: &[u8]) -> Result<Map<String, Json>, String> {
-    let json = match serde_json::from_slice(text) {
-        Ok(UniqueNames(json)) => json,
-        Err(error) => return Err(reason(text, &error)),
-    };
-    check_numbers(&json, text)?;
-    match json {
+    match exact_from(text)? {
         Json::Object(fields) => Ok(fields),
         _ => Err("not a JSON object".to_owned()),
     }

@@ -169,6 +169,11 @@ impl TypeCounts {
         }
     }
 
+    /// Returns whether the column has values that are not missing.
+    pub fn has_cells(&self) -> bool {
+        self.cells > 0
+    }
+
     /// Returns whether the column has any values, including words for missing ones.
     pub fn has_values(&self) -> bool {
         self.cells > 0 || !self.missing_words.is_empty()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use flotilla_proto::record::{Payload, Value};
 use parquet::schema::types::Type;
 
+use crate::import::batches::remove_field;
 use crate::import::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use crate::json;
 
@@ -70,17 +71,34 @@ fn parse_point(text: &str) -> Option<Value> {
     is_point.then(|| json::value_from(json))
 }
 
-/// Adds the values that `fields` lacks.
+/// Adds the values that `fields` lacks, and restores the form of values that their column has changed.
 fn add_missing(fields: &mut Payload, rest: Payload) {
     for (name, value) in rest {
+        // The column of a name with a dot has created a map.
+        if name.contains('.') && json::field(fields, &name) == Some(&value) {
+            remove_field(fields, &name);
+        }
         match fields.entry(name) {
             Entry::Vacant(entry) => _ = entry.insert(value),
-            Entry::Occupied(entry) => {
-                if let (Value::Map(fields), Value::Map(rest)) = (entry.into_mut(), value) {
-                    add_missing(fields, rest);
-                }
-            }
+            Entry::Occupied(entry) => match (entry.into_mut(), value) {
+                (Value::Map(fields), Value::Map(rest)) => add_missing(fields, rest),
+                (cell, original) if is_derived(cell, &original) => *cell = original,
+                _ => {}
+            },
         }
+    }
+}
+
+/// Returns whether the export has derived a cell from this value.
+fn is_derived(cell: &Value, original: &Value) -> bool {
+    match (cell, original) {
+        // Columns such as `disks.gb` contain only parts of a list.
+        (Value::Map(_), Value::List(_)) => true,
+        (Value::List(items), original) => items.as_slice() == std::slice::from_ref(original),
+        (Value::Text(text), original) => {
+            serde_json::from_str(text).is_ok_and(|json| json::value_from(json) == *original)
+        }
+        _ => false,
     }
 }
 

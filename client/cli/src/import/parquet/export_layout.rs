@@ -24,6 +24,9 @@ pub struct ExportLayout {
     pub expires_at: String,
     /// Names of the vectors by column name.
     pub vectors: BTreeMap<String, String>,
+    /// Whether the column of a field also repeats values in lists, and below names with a dot. Earlier versions omit them.
+    #[serde(default)]
+    pub has_all_values: bool,
 }
 
 impl ExportLayout {

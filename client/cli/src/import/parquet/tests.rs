@@ -54,7 +54,7 @@ fn column_types_are_converted() {
     group.close().unwrap();
     writer.close().unwrap();
 
-    let mut file = ParquetRecordReader::open(&path).unwrap();
+    let mut file = ParquetRecordReader::open(&path, &ReadOptions::default()).unwrap();
     assert_eq!(file.count(), 2);
     let first = file.next_row().unwrap().unwrap().unwrap();
     assert_eq!(
@@ -87,7 +87,7 @@ fn names_lose_final_dots() {
         column::<Int64Type>(&mut group, &[8], None);
         group.close().unwrap();
         writer.close().unwrap();
-        ParquetRecordReader::open(&path)
+        ParquetRecordReader::open(&path, &ReadOptions::default())
     };
     let mut file = open("required int64 Kd.Nr.; required group a { required int64 b.; }").unwrap();
     let row = file.next_row().unwrap().unwrap().unwrap();
@@ -108,7 +108,7 @@ fn unsupported_column_type_is_rejected() {
     let schema = Arc::new(parse_message_type(schema).unwrap());
     let writer = SerializedFileWriter::new(file, schema, Arc::new(WriterProperties::default())).unwrap();
     writer.close().unwrap();
-    let error = ParquetRecordReader::open(&path).err().unwrap().to_string();
+    let error = ParquetRecordReader::open(&path, &ReadOptions::default()).err().unwrap().to_string();
     assert!(error.starts_with("column `pause` contains an interval"), "{error}");
 }
 
@@ -142,7 +142,7 @@ fn decimals_uuids_and_times_are_read_with_each_compression() {
         column::<Int64Type>(&mut group, &[72_000_000_000_000, 0], None);
         group.close().unwrap();
         writer.close().unwrap();
-        let mut file = ParquetRecordReader::open(&path).unwrap();
+        let mut file = ParquetRecordReader::open(&path, &ReadOptions::default()).unwrap();
         let first = file.next_row().unwrap().unwrap().unwrap();
         assert_eq!(
             crate::json::payload_to(&first).to_string(),
@@ -194,7 +194,7 @@ fn invalid_parquet_file_is_an_error() {
     let path = dir.path().join("f.parquet");
     for bytes in [&b""[..], b"PAR1", b"not a parquet file, but longer than a footer"] {
         std::fs::write(&path, bytes).unwrap();
-        assert!(ParquetRecordReader::open(&path).is_err());
+        assert!(ParquetRecordReader::open(&path, &ReadOptions::default()).is_err());
     }
 }
 
@@ -236,7 +236,7 @@ fn timestamps_keep_microseconds_at_every_level() {
     }
     writer.close().unwrap();
 
-    let mut file = ParquetRecordReader::open(&path).unwrap();
+    let mut file = ParquetRecordReader::open(&path, &ReadOptions::default()).unwrap();
     let mut next =
         || file.next_row().unwrap().map(|row| row.map(|row| crate::json::payload_to(&row).to_string()));
     let full = concat!(
@@ -252,7 +252,10 @@ fn timestamps_keep_microseconds_at_every_level() {
     assert_eq!(next(), Some(Ok(full.to_owned())));
     assert_eq!(next(), Some(Ok(before_1970.to_owned())));
     let invalid = next().unwrap().unwrap_err();
-    assert_eq!(invalid.reason, "column `at`: a timestamp outside the years 0 to 9999");
+    assert_eq!(
+        invalid.reason,
+        "column `at`: a timestamp outside the years 0 to 9999; --skip-field at omits the column"
+    );
     assert_eq!(next(), Some(Ok(before_1970.to_owned())));
     assert_eq!(next(), None);
 }

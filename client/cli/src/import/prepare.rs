@@ -1,0 +1,286 @@
+//! Checks the input of an import before anything is written, and derives the schema of a new collection.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use anyhow::{Context as _, ensure};
+use flotilla_proto::schema::{CollectionSpec, FieldType, Strategy};
+
+use super::batches::{Batch, Batches, Vectors};
+use super::encoded_values::{self, TargetVector};
+use super::input::ImportInput;
+use super::named_fields::NamedFields;
+use super::new_collection::SchemaInference;
+use super::records::Records;
+use super::row_keys::RowKeys;
+use super::source::SAMPLE_ROWS;
+use super::undeclared_fields::UndeclaredFields;
+use super::vector_encoding::VectorEncoding;
+use super::write_mode::ModeArg;
+use super::{
+    ImportArgs, PreparedImport, SERVER_DEFAULT_PARTITIONS, forgotten_vectors, restored_schema, send,
+};
+use crate::progress::Progress;
+use crate::{files, vector_file};
+
+impl ImportArgs {
+    /// Checks the input and opens it. Infers the schema of a new collection.
+    pub(super) fn prepare(
+        &self,
+        mut source: Option<ImportInput>,
+        existing: Option<CollectionSpec>,
+    ) -> anyhow::Result<PreparedImport> {
+        let vectors = self.open_vectors()?.map(|(_, file)| file.rows());
+        let declared = &existing.as_ref().map(cell_types).unwrap_or_default();
+        let rows = match &mut source {
+            Some(source) => source.prescan(declared)?,
+            None => Some(vectors.context("nothing to import: set --records or --vectors")?),
+        };
+        if let (Some(records), Some(vectors)) = (rows, vectors) {
+            ensure!(records == vectors, "{records} records but {vectors} vectors: the numbers must match");
+        }
+        let (source, total) = (source.as_ref(), rows.or(vectors));
+        let open = || {
+            let no_records = || Ok(Records::empty(total.unwrap_or(0)));
+            self.batches(source.map_or_else(no_records, ImportInput::open)?, existing.as_ref())
+        };
+        let mut batches = open()?;
+        if !batches.is_whole() {
+            batches = batches.with_row_keys(self.row_keys(source)?);
+        }
+        let vectors_name =
+            || self.vectors.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
+        let name = source.map_or_else(vectors_name, ImportInput::name);
+        // Standard input can be read only once.
+        let is_file = source.is_none_or(ImportInput::is_file);
+        let survey = is_file.then(open).transpose()?;
+        self.check_named_fields(&mut batches, survey).with_context(|| name.clone())?;
+        let mut survey = is_file.then(open).transpose()?;
+        let first_rows = survey.as_mut().unwrap_or(&mut batches);
+        self.check_encoded_values(first_rows, existing.as_ref()).with_context(|| name.clone())?;
+        let mut undeclared = UndeclaredFields::default();
+        if let Some(spec) = &existing {
+            let all_rows = is_file.then(open).transpose()?;
+            self.check_forgotten_vectors(spec, &mut batches, all_rows).with_context(|| name.clone())?;
+            let is_csv = source.is_some_and(ImportInput::is_csv);
+            let first_rows = survey.as_mut().unwrap_or(&mut batches);
+            undeclared = UndeclaredFields::of_first(spec, first_rows, self.key.as_deref(), is_csv)
+                .with_context(|| name.clone())?;
+        }
+        let spec = match (&existing, batches.records().collection().cloned()) {
+            (Some(spec), _) => spec.clone(),
+            (None, Some(collection)) => {
+                self.exported_spec(collection, &mut batches, survey, total).with_context(|| name.clone())?
+            }
+            (None, None) => self.infer_spec(&mut batches, survey, total).with_context(|| name.clone())?,
+        };
+        Ok(PreparedImport { batches: batches.for_collection(&spec), spec, total, name, undeclared })
+    }
+
+    fn batches(&self, records: Records, existing: Option<&CollectionSpec>) -> anyhow::Result<Batches> {
+        let has_keys = self.key.is_some() || self.row_numbers;
+        let has_vectors = self.vectors.is_some() || self.vector_field.is_some();
+        ensure!(
+            records.collection().is_none() || !has_keys && !has_vectors,
+            "the file was written by `flotilla export` and contains keys and vectors: remove --key, --row-numbers, \
+             --vectors and --vector-field"
+        );
+        let is_whole = self.form.whole_records || records.has_whole_records();
+        ensure!(
+            !is_whole || !self.row_numbers && self.vectors.is_none() && self.form.vector_encoding.is_none(),
+            "the file contains records with their keys and vectors: remove --row-numbers, --vectors and --vector-encoding"
+        );
+        ensure!(
+            is_whole || self.key.is_some() || !records.starts_with_whole_record(),
+            "the file contains whole records: set --whole-records, or --key if `payload` is a field"
+        );
+        forgotten_vectors::check_export(&records, has_keys, has_vectors || self.without_vectors)?;
+        let field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
+        let key = self.key.clone().filter(|_| !is_whole);
+        let batches = Batches::new(records, self.open_vectors()?, key, self.batch as usize);
+        let batches = batches.with_vector_field(field).with_encoding(self.form.vector_encoding);
+        Ok(batches.without_vector_columns(existing).whole(self.form.whole_records))
+    }
+
+    /// Returns the keys of rows without a key field.
+    fn row_keys(&self, source: Option<&ImportInput>) -> anyhow::Result<RowKeys> {
+        match (source, self.vectors.as_deref()) {
+            _ if self.row_numbers || self.key.is_some() => Ok(RowKeys::Numbers),
+            (Some(source), _) => source.row_keys(),
+            (None, Some(vectors)) => {
+                let start = vector_file::open(vectors)?.start();
+                RowKeys::of_file(files::open(vector_file::split_dataset(vectors).0)?, start)
+            }
+            (None, None) => Ok(RowKeys::Numbers),
+        }
+    }
+
+    /// Checks the first rows for values that need an option, and for options that name no field.
+    fn check_encoded_values(
+        &self,
+        batches: &mut Batches,
+        existing: Option<&CollectionSpec>,
+    ) -> anyhow::Result<()> {
+        let Some((first, records)) = batches.first_batch()? else { return Ok(()) };
+        if self.form.vector_encoding.is_none() && !records.has_column_types() {
+            let vector = existing.and_then(|spec| spec.vectors.get(&self.vector_name));
+            let target = TargetVector {
+                datatype: vector.map(|vector| vector.form.datatype()).or(self.vector_args.datatype()),
+                dims: vector.map(|vector| vector.dims),
+            };
+            encoded_values::check_packed_bits(first, target, records.is_from_milvus())?;
+        }
+        if let Some(note) = encoded_values::json_text_note(first) {
+            eprintln!("{note}");
+        }
+        for field in records.unseen_fields() {
+            eprintln!(
+                "warning: --skip-field or --json-field names `{field}`, but the first rows have no such field"
+            );
+        }
+        Ok(())
+    }
+
+    /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each field, or else the first
+    /// rows of `batches`.
+    fn check_named_fields(&self, batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
+        let key = self.key.as_ref().filter(|_| !batches.removes_key() && !batches.is_whole());
+        NamedFields::new(key, self.vector_field.as_ref()).check_input(batches, survey)
+    }
+
+    /// Rejects records that lack vectors of the collection, unless an option allows them. Reads `survey` until a record has a
+    /// vector, or else the first rows of `batches`.
+    fn check_forgotten_vectors(
+        &self,
+        spec: &CollectionSpec,
+        batches: &mut Batches,
+        survey: Option<Batches>,
+    ) -> anyhow::Result<()> {
+        if self.without_vectors || spec.vectors.is_empty() {
+            return Ok(());
+        }
+        let has_vector = !batches.is_whole() && (self.vectors.is_some() || self.vector_field.is_some());
+        if !has_vector {
+            let check = |rows: &Batch| forgotten_vectors::check_fields(spec, rows).map(ControlFlow::Continue);
+            batches.read_ahead(1, check)?;
+        }
+        match self.mode {
+            // Existing records keep their vectors.
+            ModeArg::Insert | ModeArg::Merge => Ok(()),
+            _ if has_vector => forgotten_vectors::check_others(spec, &self.vector_name),
+            ModeArg::Upsert | ModeArg::Update => forgotten_vectors::check_records(batches, survey),
+        }
+    }
+
+    fn open_vectors(&self) -> anyhow::Result<Option<Vectors>> {
+        let Some(path) = &self.vectors else { return Ok(None) };
+        Ok(Some((self.vector_name.clone(), vector_file::open(path)?)))
+    }
+
+    /// Infers the schema of the new collection from all rows of `survey`, or else from the first rows of `batches`. Also
+    /// checks these rows, since the first invalid one would abort the import later.
+    fn infer_spec(
+        &self,
+        batches: &mut Batches,
+        survey: Option<Batches>,
+        total: Option<u64>,
+    ) -> anyhow::Result<CollectionSpec> {
+        let settings = self.vector_args.settings(self.form.vector_encoding)?;
+        let encoding = self.form.vector_encoding.unwrap_or(VectorEncoding::Numbers);
+        let vectors =
+            self.open_vectors()?.map(|(name, file)| (name, settings.dense(encoding.dims(file.columns()))));
+        let mut schema = SchemaInference::new(settings, vectors.into_iter().collect());
+        let accepts_invalid_rows =
+            self.run.rejects.is_some() || self.run.resume.is_some() || self.run.dry_run;
+        check_rows(batches, survey, total, |batch| {
+            schema.add(batch);
+            match schema.first_invalid(batch) {
+                Some((position, reason)) if !accepts_invalid_rows => {
+                    Err(send::invalid_row_error(position, &reason))
+                }
+                _ => Ok(()),
+            }
+        })?;
+        let (fields, vectors) = schema.finish();
+        ensure!(
+            !vectors.is_empty() || self.vector_args.is_empty(),
+            "--distance, --datatype and --index have no effect, because the records have no vectors: set --vectors or \
+             --vector-field"
+        );
+        settings.print_default_distance(&vectors);
+        let partitions = self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS);
+        Ok(CollectionSpec {
+            name: self.collection.clone(),
+            vectors,
+            fields,
+            partitions,
+            strategy: Strategy::SERVER_DEFAULT,
+            ..Default::default()
+        })
+    }
+
+    /// Returns the schema that an exported file contains, with the name and number of partitions from the options. Adapts it to all
+    /// rows of `survey`, or else to the first rows of `batches`.
+    fn exported_spec(
+        &self,
+        collection: serde_json::Value,
+        batches: &mut Batches,
+        survey: Option<Batches>,
+        total: Option<u64>,
+    ) -> anyhow::Result<CollectionSpec> {
+        ensure!(
+            self.vector_args.is_empty(),
+            "the file contains the settings of its vectors: remove --distance, --datatype and --index, or create the \
+             collection first and import without --create"
+        );
+        let mut spec: CollectionSpec = serde_json::from_value(collection).context(
+            "the file contains a schema of another version; create the collection with `flotilla collections create`, then \
+             import without --create",
+        )?;
+        let mut notes = Vec::new();
+        if spec.strict || spec.checked_fields().next().is_some() {
+            check_rows(batches, survey, total, |batch| {
+                notes.extend(
+                    batch.records.iter().flat_map(|record| restored_schema::admit(&mut spec, record)),
+                );
+                Ok(())
+            })?;
+        }
+        notes.iter().for_each(|note| eprintln!("{note}"));
+        let partitions = self.partitions.unwrap_or(spec.partitions);
+        Ok(CollectionSpec { name: self.collection.clone(), partitions, ..spec })
+    }
+}
+
+/// Calls `check` with all batches of `survey`, or else with the first ones of `batches`, and shows the progress.
+fn check_rows(
+    batches: &mut Batches,
+    survey: Option<Batches>,
+    total: Option<u64>,
+    mut check: impl FnMut(&Batch) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let progress = Progress::new("checking", total);
+    let mut visit = |batch: &Batch| {
+        progress.advance(batch.rows.end - batch.rows.start);
+        check(batch)
+    };
+    match survey {
+        Some(mut survey) => {
+            while let Some(batch) = survey.next_batch()? {
+                visit(&batch)?;
+            }
+        }
+        None => batches.read_ahead(SAMPLE_ROWS, |batch| visit(batch).map(ControlFlow::Continue))?,
+    }
+    progress.finish();
+    Ok(())
+}
+
+/// Returns the types of the cells for declared fields. A lenient field accepts any value, so its type only prevents that texts become numbers.
+fn cell_types(spec: &CollectionSpec) -> BTreeMap<String, FieldType> {
+    let mut types = spec.fields.clone();
+    types.retain(|path, kind| {
+        !spec.lenient_fields.contains(path) || *kind == FieldType::Keyword || kind.is_text()
+    });
+    types
+}
