@@ -130,7 +130,8 @@ impl Client {
         waits: impl Fn(&Error) -> bool,
     ) -> Result<PatchResult> {
         let patches = patches.into_iter().map(patch_to_wire).collect();
-        self.send_patch(collection, Target::Patches(v1::PatchList { patches }), waits).await
+        self.send_patch(collection, Target::Patches(v1::PatchList { patches, ..Default::default() }), waits)
+            .await
     }
 
     /// Changes all records that match `filter`. The call fails if more than 10,000 records of a partition match; that partition

@@ -232,11 +232,11 @@ impl MetaGroup {
     ) -> Result<CollectionPlacement, ApiError> {
         spec.check()?;
         let alive = self.reachable_nodes_for(spec.replication_factor).await;
-        let id = flotilla_env::random::uuid();
+        let id = flotilla_proto::ids::KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
         self.change_collection(Change::Create { id, spec, alive, owner }).await
     }
 
-    /// Grants requests to a tenant and returns them with the limits of its class. Only the leader does this. If the
+    /// Charges the `overdrawn` requests, grants further ones to a tenant and returns them with the limits of its class. Only the leader does this. If the
     /// collections of the tenant have another class, it also changes that.
     ///
     /// # Errors
@@ -246,6 +246,7 @@ impl MetaGroup {
         tenant: &str,
         class: TenantClass,
         wanted: u64,
+        overdrawn: u64,
     ) -> Result<(LeaseGrant, Limits), ApiError> {
         let group = self.group();
         if !group.is_leader() {
@@ -260,7 +261,7 @@ impl MetaGroup {
         if has_other_class && self.leases.may_change_class(tenant) {
             self.change(Change::SetTenantClass { tenant: tenant.to_owned(), class }).await?;
         }
-        Ok((self.leases.grant(tenant, limits.max_requests_per_minute, wanted), limits))
+        Ok((self.leases.grant(tenant, limits.max_requests_per_minute, wanted, overdrawn), limits))
     }
 
     /// Declares more fields and changes search defaults.

@@ -58,10 +58,10 @@ impl CheckedRecords {
         &self.0.map.collections[self.0.collection_index].spec
     }
 
-    /// Returns whether a remaining record has an expiry time.
-    pub fn has_expiry(&self) -> bool {
+    /// Calls `visit` with each remaining record.
+    pub fn for_each(&self, visit: impl FnMut(&Record)) {
         let records = self.0.records.lock().unwrap_or_else(PoisonError::into_inner);
-        records.iter().any(|(_, record)| record.as_ref().is_some_and(|record| record.expires_at_ms.is_some()))
+        records.iter().filter_map(|(_, record)| record.as_ref()).for_each(visit);
     }
 
     /// Takes the decoded records for `encoded`, a subsequence of the request's records. Returns `None` if one of them is missing.
@@ -100,7 +100,8 @@ mod tests {
         let records: Vec<Record> = (0..5_u64).map(|n| Record::new(n).field("n", n as i64)).collect();
         let encoded: Vec<Bytes> = records.iter().map(|record| record_to_encoded(record).into()).collect();
         let checked = CheckedRecords::new(map(), 0, &encoded).unwrap();
-        assert!(!checked.has_expiry() && checked.spec().name == "c");
+        assert_eq!(checked.spec().name, "c");
+        checked.for_each(|record| assert_eq!(record.expires_at_ms, None));
         let part = [encoded[1].clone(), encoded[4].clone()];
         assert_eq!(checked.take(&part), Some(vec![records[1].clone(), records[4].clone()]));
         assert_eq!(checked.take(&part), None, "already taken");

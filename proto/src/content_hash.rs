@@ -18,13 +18,17 @@ use crate::v1;
 pub fn content_hash(command: &Command) -> Result<u64, Violation> {
     let (kind, content) = match command {
         Command::Upsert(batch) => (1, hash_records(&batch.records)?),
-        Command::UpsertIf(batch) => {
+        Command::UpsertIf(batch) | Command::UpsertMatching(batch) => {
             let options = xxh3_64_with_seed(&batch.mode.to_le_bytes(), batch.ttl_ms);
-            (2, hash_records(&batch.records)?.wrapping_add(options))
+            let condition = batch.condition.as_ref().map_or(0, hash_message);
+            (2, hash_records(&batch.records)?.wrapping_add(options).wrapping_add(condition))
         }
         Command::Delete(list) => (3, list.keys.iter().map(hash_message).fold(0, u64::wrapping_add)),
         Command::DeleteFilter(filter) => (4, hash_message(filter)),
-        Command::Patch(list) => (5, list.patches.iter().map(hash_message).fold(0, u64::wrapping_add)),
+        Command::Patch(list) | Command::Change(list) => {
+            let options = list.condition.iter().map(hash_message).chain(list.change.iter().map(hash_message));
+            (5, list.patches.iter().map(hash_message).chain(options).fold(0, u64::wrapping_add))
+        }
         Command::PatchMatching(matching) => (6, hash_message(matching)),
         Command::Replace(step) => (7, hash_message(step)),
     };
@@ -96,7 +100,7 @@ mod tests {
         };
         let conditional = |mode: i32, ttl_ms: u64| {
             let Command::Upsert(shard::Records { records }) = upsert(&[record(1, 1)]) else { panic!() };
-            Command::UpsertIf(shard::RecordsIf { records, mode, indexes: vec![0], ttl_ms })
+            Command::UpsertIf(shard::RecordsIf { records, mode, indexes: vec![0], ttl_ms, condition: None })
         };
         let writes = [
             upsert(&[record(1, 1)]),

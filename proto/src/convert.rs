@@ -28,14 +28,16 @@ pub use collection_change::{
 };
 pub use encoded::{
     RecordWithoutPayload, decode_key, decode_record, decode_version, encode_record, record_from_encoded,
-    record_to_encoded,
+    record_to_encoded, with_key,
 };
 pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
 pub use filter::{filter_from_wire, filter_to_wire};
 pub use fulltext::{
     clause_to_wire, clauses_from_wire, expansion_to_wire, expansions_from_wire, text_query_from_wire,
 };
-pub use patch::{edit_from_wire, edit_to_wire, patch_from_wire, patch_to_wire};
+pub use patch::{
+    change_to_wire, edit_from_wire, edit_to_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
+};
 pub use placement::{
     map_from_wire, map_to_wire, node_from_wire, node_to_wire, placement_from_wire, placement_to_wire,
 };

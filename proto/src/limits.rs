@@ -28,6 +28,8 @@ pub const NESTING_MAX: usize = 64;
 pub const BATCH_MAX: usize = 1_000;
 /// Maximum number of paths that a patch sets and unsets.
 pub const PATCH_PATHS_MAX: usize = 256;
+/// Maximum number of JSON paths that a change of payloads removes.
+pub const REMOVED_PATHS_MAX: usize = 10_000;
 /// Maximum number of records per partition that a patch by filter may match. With more matches it changes nothing.
 pub const PATCH_MATCHES_MAX: usize = 10_000;
 /// Maximum total size of the records that a patch request changes in one partition, after the change, in bytes.

@@ -36,6 +36,9 @@ pub struct UpsertRequest {
     /// Time to live in milliseconds for records without an expiry time; 0: none.
     #[prost(uint64, tag = "5")]
     pub ttl_ms: u64,
+    /// An existing record is replaced only if it matches.
+    #[prost(message, optional, tag = "6")]
+    pub condition: Option<v1::Filter>,
 }
 
 /// [`v1::ReplaceRequest`].
@@ -303,7 +306,9 @@ mod tests {
         let bytes: Vec<Bytes> = records.iter().map(|record| record.encode_to_vec().into()).collect();
         let request = Some(v1::RequestId { client: 1, serial: 2 });
         let (mode, ttl_ms) = (v1::WriteMode::IfVersion.into(), 5);
+        let condition = Some(v1::Filter::default());
         let expected = v1::UpsertRequest {
+            condition: condition.clone(),
             collection: collection.clone(),
             records: records.clone(),
             request,
@@ -314,7 +319,14 @@ mod tests {
         let (decoded_records, decoded_collection) = (bytes.clone(), collection.clone());
         assert_eq!(
             decoded,
-            UpsertRequest { collection: decoded_collection, records: decoded_records, request, mode, ttl_ms }
+            UpsertRequest {
+                collection: decoded_collection,
+                records: decoded_records,
+                request,
+                mode,
+                ttl_ms,
+                condition
+            }
         );
         let filter = Some(v1::Filter::default());
         let expected =

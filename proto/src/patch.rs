@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api_error::Violation;
 use crate::limits::{PATCH_PATHS_MAX, PAYLOAD_BYTES_MAX, VECTORS_MAX};
+use crate::payload_change::PatchOptions;
 use crate::record::{Key, Payload, Value, Vector};
 use crate::schema::{CollectionSpec, check_key, check_max, check_path, check_values};
 
@@ -206,10 +207,25 @@ impl Patch {
 
     /// Rejects a patch that cannot apply to any record of the collection.
     pub fn check(&self, location: &str, spec: &CollectionSpec) -> Result<(), Violation> {
-        check_key(&format!("{location}.key"), &self.key)?;
+        self.check_parts(location, spec)?;
         if self.edit.is_empty() && self.vectors.is_empty() && self.unset_vectors.is_empty() {
             return Err(Violation::new(location, "changes nothing: set, unset or vectors is required"));
         }
+        Ok(())
+    }
+
+    /// Like [`Patch::check`], for a request with these options. With a change in the options, the patch may be empty.
+    pub fn check_with(
+        &self,
+        location: &str,
+        spec: &CollectionSpec,
+        options: &PatchOptions,
+    ) -> Result<(), Violation> {
+        if options.change.is_some() { self.check_parts(location, spec) } else { self.check(location, spec) }
+    }
+
+    fn check_parts(&self, location: &str, spec: &CollectionSpec) -> Result<(), Violation> {
+        check_key(&format!("{location}.key"), &self.key)?;
         self.edit.check(location)?;
         check_max(&format!("{location}.unset_vectors"), "names", VECTORS_MAX, self.unset_vectors.len())?;
         for name in &self.unset_vectors {

@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 /// The identity of a record within its collection. Numbers sort before texts, numbers by value and texts by bytes.
 ///
 /// **One rule for the type.** A key that is written as a decimal integer below 2^64 without leading zeros is a number. Every other
 /// key is a text. [`Key::from`] applies the rule to any text, so the key `"42"` is the number 42, and `"0042"` is another record.
 /// Requests, files, filters and the command line all convert their keys with it.
+///
+/// **One rule for UUIDs.** All notations of a UUID are one key. A `Key` keeps the notation of the request, and the router converts
+/// it to that of the stored record: see [`KeyRule`](crate::ids::KeyRule).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
     /// A 64-bit number.
@@ -23,6 +27,7 @@ pub const FLOAT_INTEGERS_END: u64 = 1 << 53;
 
 const NUMBER: u8 = 1;
 const TEXT: u8 = 2;
+const URN: &str = "urn:uuid:";
 
 impl Key {
     /// Returns the key of a cell in a file without types, such as CSV. Programs that read integers as floats write the number 42
@@ -33,6 +38,49 @@ impl Key {
             Some(number) => Key::Number(number),
             None => text.into(),
         }
+    }
+
+    /// Returns the UUID if the key is a notation of one.
+    pub fn uuid(&self) -> Option<Uuid> {
+        match self {
+            Key::Number(_) => None,
+            Key::Text(text) => parse_uuid(text),
+        }
+    }
+
+    /// Whether [`Key::canonical`] returns the same key.
+    pub fn is_canonical(&self) -> bool {
+        match self {
+            Key::Text(text) if text.len() != 36 || text.bytes().any(|byte| byte.is_ascii_uppercase()) => {
+                parse_uuid(text).is_none()
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns a UUID with hyphens and in lower case, and any other key unchanged.
+    pub fn canonical(&self) -> Key {
+        self.uuid().map_or_else(|| self.clone(), |id| Key::Text(id.hyphenated().to_string()))
+    }
+
+    /// Returns the keys that the record of this key can have, without repetitions. The first existing one is the record of the
+    /// key: this notation, then the canonical one, then the other notations in lower and in upper case.
+    pub fn notations(&self) -> Vec<Key> {
+        let mut keys = vec![self.clone()];
+        let Some(id) = self.uuid() else { return keys };
+        let lower = [
+            id.hyphenated().to_string(),
+            id.simple().to_string(),
+            id.braced().to_string(),
+            id.urn().to_string(),
+        ];
+        let upper = lower.each_ref().map(|text| text.to_ascii_uppercase().replace("URN:UUID:", URN));
+        for key in lower.into_iter().chain(upper).map(Key::Text) {
+            if !keys.contains(&key) {
+                keys.push(key);
+            }
+        }
+        keys
     }
 
     /// Whether the key starts with `prefix`, as it is written.
@@ -89,6 +137,20 @@ impl Key {
 fn number_from(text: &str) -> Option<u64> {
     let is_canonical = matches!(text.as_bytes(), [b'1'..=b'9', ..] | [b'0']);
     is_canonical.then(|| text.parse().ok())?
+}
+
+/// Parses 32 hexadecimal digits in any case: plain or with hyphens, also in braces or after `urn:uuid:`.
+pub fn parse_uuid(text: &str) -> Option<Uuid> {
+    if !(32..=URN.len() + 36).contains(&text.len()) {
+        return None;
+    }
+    let digits = if text.get(..URN.len()).is_some_and(|start| start.eq_ignore_ascii_case(URN)) {
+        text.get(URN.len()..)?
+    } else {
+        text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text)
+    };
+    // Reject nested braces, and braces after `urn:uuid:`.
+    matches!(digits.len(), 32 | 36).then(|| Uuid::try_parse(digits).ok())?
 }
 
 fn is_zeros(digits: &str) -> bool {

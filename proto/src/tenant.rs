@@ -233,12 +233,13 @@ impl Tenancy {
 #[derive(Clone, Copy, Debug)]
 pub struct TokenBucket {
     per_minute: u64,
-    /// Fill level. One request costs 60,000,000 units, so that the bucket gains `per_minute` units per microsecond.
-    level: u128,
+    /// Fill level. One request costs 60,000,000 units, so that the bucket gains `per_minute` units per microsecond. Negative
+    /// after an overdraft.
+    level: i128,
     updated_at: Duration,
 }
 
-const REQUEST: u128 = 60_000_000;
+const REQUEST: i128 = 60_000_000;
 
 impl TokenBucket {
     /// Creates a full bucket.
@@ -246,8 +247,8 @@ impl TokenBucket {
         TokenBucket { per_minute, level: TokenBucket::capacity(per_minute), updated_at: now }
     }
 
-    fn capacity(per_minute: u64) -> u128 {
-        u128::from((per_minute * BURST_SECONDS / 60).max(1)) * REQUEST
+    fn capacity(per_minute: u64) -> i128 {
+        i128::from((per_minute * BURST_SECONDS / 60).max(1)) * REQUEST
     }
 
     /// Changes the rate.
@@ -258,7 +259,8 @@ impl TokenBucket {
     }
 
     fn refill(&mut self, now: Duration) {
-        let gained = now.saturating_sub(self.updated_at).as_micros().saturating_mul(self.per_minute.into());
+        let micros = i128::try_from(now.saturating_sub(self.updated_at).as_micros()).unwrap_or(i128::MAX);
+        let gained = micros.saturating_mul(self.per_minute.into());
         self.level = self.level.saturating_add(gained).min(TokenBucket::capacity(self.per_minute));
         self.updated_at = self.updated_at.max(now);
     }
@@ -266,14 +268,20 @@ impl TokenBucket {
     /// Takes up to `wanted` requests from the bucket. Returns how many it took.
     pub fn take(&mut self, wanted: u64, now: Duration) -> u64 {
         self.refill(now);
-        let taken = u64::try_from(self.level / REQUEST).unwrap_or(u64::MAX).min(wanted);
-        self.level -= u128::from(taken) * REQUEST;
+        let taken = u64::try_from(self.level.max(0) / REQUEST).unwrap_or(u64::MAX).min(wanted);
+        self.level -= i128::from(taken) * REQUEST;
         taken
+    }
+
+    /// Takes `count` requests, even if the bucket contains fewer. It then grants none until it has regained the difference.
+    pub fn overdraw(&mut self, count: u64, now: Duration) {
+        self.refill(now);
+        self.level = self.level.saturating_sub(i128::from(count) * REQUEST);
     }
 
     /// Returns the time until the bucket contains `wanted` requests, if nothing else is taken.
     pub fn time_until(&self, wanted: u64) -> Duration {
-        let missing = (u128::from(wanted) * REQUEST).saturating_sub(self.level);
+        let missing = (i128::from(wanted) * REQUEST).saturating_sub(self.level).max(0).unsigned_abs();
         let micros = missing.div_ceil(u128::from(self.per_minute.max(1)));
         Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
     }

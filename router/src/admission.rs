@@ -115,6 +115,16 @@ impl Class {
     }
 }
 
+/// Whether limits can reject a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    /// A new request.
+    New,
+    /// A further step of an admitted request. It also waits in a full queue. This queue rejects new requests, which bounds the number
+    /// of steps.
+    Admitted,
+}
+
 /// Limits on the number of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -190,6 +200,16 @@ impl Admission {
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if the queue is full, `DEADLINE_EXCEEDED` if no permit is released in time.
     pub async fn acquire(&self, class: Class, deadline: Deadline) -> Result<Permit<'_>, Status> {
+        self.acquire_as(Arrival::New, class, deadline).await
+    }
+
+    /// Like [`Admission::acquire`], also for a step of an admitted request.
+    pub(crate) async fn acquire_as(
+        &self,
+        arrival: Arrival,
+        class: Class,
+        deadline: Deadline,
+    ) -> Result<Permit<'_>, Status> {
         if deadline.remaining().is_zero() {
             return Err(deadline_exceeded("deadline exceeded before the request started"));
         }
@@ -199,7 +219,7 @@ impl Admission {
                 return Ok(Permit { admission: self, class });
             }
             let waiting_max = state.limits.waiting_max;
-            if state.waiting[class as usize].len() >= waiting_max {
+            if arrival == Arrival::New && state.waiting[class as usize].len() >= waiting_max {
                 let reason = format!(
                     "the queue is full: {waiting_max} requests of class {} are waiting (server.thread_pool.queue_size)",
                     class.name()

@@ -21,10 +21,11 @@ use crate::unknown_fields::RequestFields;
 /// Computes the aggregations of a request.
 pub async fn aggregate(
     router: &Router,
-    request: v1::AggregateRequest,
+    mut request: v1::AggregateRequest,
     deadline: Deadline,
 ) -> Result<v1::AggregateResponse, Status> {
     let options = ReadOptions::new(request.read.as_ref())?;
+    crate::read::keys::convert_read(router, &mut request, &options, deadline).await?;
     let mut views = router.placement.views(&request.collection, deadline);
     loop {
         let view = views.next().await?;

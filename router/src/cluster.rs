@@ -152,6 +152,16 @@ async fn verify_one(
                 Err(CallError::StaleView) => {}
             }
         }
+        // The search needs all partitions.
+        let is_available = |partition: &Partition| {
+            response
+                .replicas
+                .iter()
+                .any(|replica| replica.partition == partition.id.0 && replica.error.is_empty())
+        };
+        if view.partitions.iter().all(is_available) {
+            crate::read::keys::find_duplicates(router, &view, &mut response, deadline).await?;
+        }
         return Ok(response);
     }
 }

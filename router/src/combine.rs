@@ -25,6 +25,8 @@ use futures::future::join_all;
 use tonic::Status;
 
 use crate::admission::Deadline;
+use crate::read::keys;
+use crate::read_options::ReadOptions;
 use crate::search::{SharedCalls, search_with_calls};
 use crate::{Router, search_batch};
 
@@ -54,6 +56,8 @@ pub(crate) async fn combine(
     deadline: Deadline,
 ) -> Result<passed::SearchResponse, Status> {
     let limit = check(&request)?;
+    let options = ReadOptions::new(request.read.as_ref())?;
+    keys::convert_read(router, &mut request, &options, deadline).await?;
     let view = router.placement.view(&request.collection, deadline).await?;
     let combination = Combination::new(request.scoring.take(), request.searches.len(), &view.spec)?;
     let needs_payload = matches!(&combination, Combination::Formula(formula, _) if formula.needs_payload);

@@ -18,6 +18,7 @@
 //! router                                   the parts of a router, and the steps that every request passes
 //! slow_queries                             log lines of slow requests
 //! scope, tenant                            access rights and limits of callers
+//! steps                                    requests of several calls: one admission, fixed collections
 //! unknown_fields, datetime_warning         warnings about unknown fields and implausible datetimes
 //! fanout                                   calls to partitions and to the meta group
 //! node_monitor                             lost quorums and the state of the nodes
@@ -82,6 +83,7 @@ mod search_batch;
 mod server_files;
 mod service;
 mod slow_queries;
+mod steps;
 mod task;
 mod tenant;
 mod unknown_fields;
@@ -91,6 +93,7 @@ mod write_queue;
 pub use router::{Options, Router};
 pub use server_files::ServerFiles;
 pub use service::PublicApi;
+pub use steps::RequestSteps;
 pub use tenant::TenantSettings;
 
 #[cfg(test)]

@@ -4,7 +4,9 @@
 //! them record by record and returns them as conflicts.
 
 use flotilla_proto::api_error::Violation;
-use flotilla_proto::convert::{edit_from_wire, filter_from_wire, patch_from_wire, patch_to_wire};
+use flotilla_proto::convert::{
+    edit_from_wire, filter_from_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
+};
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::limits::{BATCH_MAX, CONFLICTS_MAX};
 use flotilla_proto::schema::check_max;
@@ -16,7 +18,7 @@ use tonic::Status;
 use crate::Router;
 use crate::admission::Deadline;
 use crate::placement::CollectionView;
-use crate::write::{WriteContext, filter_warnings};
+use crate::write::{WriteContext, filter_warnings, patch_command};
 
 /// Patches the records that the request names, or all that match its filter.
 pub async fn patch(
@@ -28,7 +30,7 @@ pub async fn patch(
     let mut warnings = Vec::new();
     let command = match request.target {
         None => return Err(Violation::new("target", "is missing: set patches or matching").into()),
-        Some(Target::Patches(list)) => Command::Patch(check_patches(&view, list.patches)?),
+        Some(Target::Patches(list)) => patch_command(check_patches(&view, list)?),
         Some(Target::Matching(matching)) => {
             let matching = check_matching(&view, matching)?;
             if let Some(filter) = &matching.filter {
@@ -37,7 +39,7 @@ pub async fn patch(
             Command::PatchMatching(matching)
         }
     };
-    let context = WriteContext::new(router, &request.collection, request.request, deadline);
+    let context = WriteContext::new(router, &view, request.request, deadline);
     let mut result = context.write(command).await?;
     let mut conflicts = result.take_conflicts();
     let conflict_count = result.unlisted_conflicts() + conflicts.len() as u64;
@@ -46,22 +48,25 @@ pub async fn patch(
         patched: result.affected(),
         conflicts,
         conflict_count,
-        coverage: Some(v1::Coverage { warnings, ..result.covered.finish()? }),
+        coverage: Some(result.into_coverage(warnings)?),
     })
 }
 
 /// Checks the patches. The error names the first invalid one.
-fn check_patches(view: &CollectionView, patches: Vec<v1::Patch>) -> Result<shard::Patches, Violation> {
+fn check_patches(view: &CollectionView, list: v1::PatchList) -> Result<shard::Patches, Violation> {
+    let v1::PatchList { patches, condition, change } = list;
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
+    let options = patch_options_from_wire(condition.clone(), change.clone())?;
+    options.check(&view.spec, patches.len())?;
     let indexes = (0..).take(patches.len()).collect();
     let check = |(n, patch): (usize, v1::Patch)| {
         let path = format!("patches[{n}]");
         let patch = patch_from_wire(&path, patch)?;
-        patch.check(&path, &view.spec)?;
+        patch.check_with(&path, &view.spec, &options)?;
         Ok(patch_to_wire(patch))
     };
     let patches = patches.into_iter().enumerate().map(check).collect::<Result<_, Violation>>()?;
-    Ok(shard::Patches { patches, indexes })
+    Ok(shard::Patches { patches, indexes, condition, change })
 }
 
 fn check_matching(

@@ -76,7 +76,7 @@ async fn run_read(
         Some(Request::Aggregate(message)) => run!(Aggregate, "aggregate", message, aggregate::aggregate),
         Some(Request::Search(message)) => run!(Search, "search", message, search::search),
         Some(Request::SearchBatch(message)) => {
-            search_batch(router, scope.clone(), message, deadline).await.map(Answer::SearchBatch)
+            search_batch(router, scope, message, deadline).await.map(Answer::SearchBatch)
         }
         None => Err(Violation::new(
             "request",

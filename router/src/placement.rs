@@ -267,6 +267,11 @@ impl Placement {
         CollectionViews { placement: self, name: name.into(), deadline, last: None, backoff }
     }
 
+    /// Returns the views that follow `view`, for a request that has started with it.
+    pub fn views_after<'a>(&'a self, view: &'a CollectionView, deadline: Deadline) -> CollectionViews<'a> {
+        CollectionViews { last: Some(view_version(view)), ..self.views(&view.spec.name, deadline) }
+    }
+
     /// Installs a whole map if it is newer. Keeps the placement of collections that is newer than the map.
     pub fn install(&self, map: impl Into<Arc<PlacementMap>>) {
         let map = map.into();
@@ -509,6 +514,11 @@ pub struct CollectionViews<'a> {
 }
 
 impl CollectionViews<'_> {
+    /// Lets the next call return the current view without waiting for a newer one. It is a view of the same collection.
+    pub fn restart(&mut self) {
+        self.last = None;
+    }
+
     /// Returns the next view. If no newer one is available, requests the map; from the second time on, also pauses.
     pub async fn next(&mut self) -> Result<CollectionView, Status> {
         let mut view = self.placement.view(&self.name, self.deadline).await?;

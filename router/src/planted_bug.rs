@@ -1,5 +1,4 @@
-//! A deliberate bug, which verifies that the simulator detects bugs: it hides missing partitions from the coverage of responses.
-//! Compiled only with the feature `sim`.
+//! Deliberate bugs, which verify that the simulator detects bugs. Compiled only with the feature `sim`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,10 +9,20 @@ use crate::Router;
 use crate::coverage::CoverageBuilder;
 
 static HIDES_MISSING: AtomicBool = AtomicBool::new(false);
+static UNBINDS_ALIASES: AtomicBool = AtomicBool::new(false);
 
-/// Enables the bug: from now on, responses do not list missing partitions.
+/// Enables a bug: from now on, responses do not list missing partitions.
 pub fn hide_missing() {
     HIDES_MISSING.store(true, Ordering::Relaxed);
+}
+
+/// Enables a bug: from now on, each message of a stream resolves its alias again.
+pub fn unbind_aliases() {
+    UNBINDS_ALIASES.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn are_aliases_unbound() -> bool {
+    UNBINDS_ALIASES.load(Ordering::Relaxed)
 }
 
 impl Router {

@@ -3,6 +3,7 @@
 pub(crate) mod context;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub(crate) mod keys;
 pub mod scan;
 mod token;
 
@@ -47,10 +48,12 @@ pub(crate) fn records_per_call(view: &CollectionView, with_vectors: bool) -> usi
 /// Returns the records with these keys, in the requested order.
 pub async fn get(
     router: &Router,
-    request: v1::GetRequest,
+    mut request: v1::GetRequest,
     deadline: Deadline,
 ) -> Result<passed::GetResponse, Status> {
     check_max("keys", "keys", BATCH_MAX, request.keys.len())?;
+    let options = ReadOptions::new(request.read.as_ref())?;
+    let warnings = keys::convert_read(router, &mut request, &options, deadline).await?;
     let checked_key = |(n, key): (usize, &v1::Key)| {
         let key = key_from_wire("", Some(key.clone())).and_then(|key| check_key("", &key).map(|()| key));
         key.map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
@@ -58,13 +61,17 @@ pub async fn get(
     let keys: Vec<Key> =
         request.keys.iter().enumerate().map(checked_key).collect::<Result<_, Violation>>()?;
     Projection::new(&request.fields)?;
-    let options = ReadOptions::new(request.read.as_ref())?;
     let mut views = router.placement.views(&request.collection, deadline);
     loop {
         let view = views.next().await?;
         let context = ReadContext { router, view: &view, options: &options, deadline };
         match get_once(context, &request, &keys).await {
-            Ok(response) => return Ok(response),
+            Ok(mut response) => {
+                if let Some(coverage) = &mut response.coverage {
+                    coverage.warnings.extend(warnings);
+                }
+                return Ok(response);
+            }
             Err(CallError::StaleView) => {}
             Err(CallError::Failed(status)) => return Err(status),
         }
@@ -143,10 +150,11 @@ fn in_requested_order(keys: &[Key], records: impl Iterator<Item = Bytes>) -> Res
 /// Counts the records that match the filter.
 pub async fn count(
     router: &Router,
-    request: v1::CountRequest,
+    mut request: v1::CountRequest,
     deadline: Deadline,
 ) -> Result<v1::CountResponse, Status> {
     let options = ReadOptions::new(request.read.as_ref())?;
+    keys::convert_read(router, &mut request, &options, deadline).await?;
     let mut views = router.placement.views(&request.collection, deadline);
     loop {
         let view = views.next().await?;

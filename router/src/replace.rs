@@ -45,6 +45,9 @@ use crate::coverage::{CoverageBuilder, PartitionResponse};
 use crate::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
 use crate::node_client::NodeClient;
 use crate::placement::CollectionView;
+use crate::read::context::ReadContext;
+use crate::read::keys::{self, ContainsKeys};
+use crate::read_options::ReadOptions;
 use crate::write::filter_warnings;
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
@@ -85,6 +88,8 @@ struct Replacement {
     registration: Registration,
     view: CollectionView,
     filter: v1::Filter,
+    /// The hash of the filter as the client has sent it.
+    hash: ReplacementHash,
     /// The epoch from which on nodes know the replacement.
     epoch: u64,
     is_over: bool,
@@ -103,13 +108,15 @@ where
     let first = first.ok_or_else(|| Violation::new("collection", "is missing: the stream has no message"))?;
     let view = router.run_part(|deadline| router.placement.view(&first.collection, deadline)).await?;
     let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing"))?;
+    let hash = ReplacementHash::new(&filter);
+    let filter = with_stored_keys(router, &view, filter).await?;
     let condition = CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
     let find_warnings = |deadline| filter_warnings(router, &view, deadline, &filter).map(Ok);
     let warnings = router.run_part(find_warnings).await?;
     let (request, attempt) = (router.ids.acquire(first.request)?, router.ids.acquire(None)?);
     let registration =
         Registration { router: router.clone(), collection: view.id, id: attempt.id, request: request.id };
-    let mut replacement = Replacement { registration, view, filter, epoch: 0, is_over: true };
+    let mut replacement = Replacement { registration, view, filter, hash, epoch: 0, is_over: true };
     let committed_hash = replacement.open().await?;
     match committed_hash {
         None => {
@@ -127,6 +134,18 @@ where
         coverage.warnings = warnings;
     }
     Ok(response)
+}
+
+/// Returns a filter or records with the keys of the stored records.
+async fn with_stored_keys<M: ContainsKeys>(
+    router: &Router,
+    view: &CollectionView,
+    mut message: M,
+) -> Result<M, Status> {
+    let deadline = router.admission.within(None);
+    let context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
+    deadline.enforce(keys::convert(context, &mut message)).await?;
+    Ok(message)
 }
 
 /// Returns the next message of the client, or an error after [`MESSAGE_TIMEOUT`].
@@ -182,7 +201,7 @@ impl Replacement {
     where
         S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
     {
-        let mut hash = ReplacementHash::new(&self.filter);
+        let mut hash = self.hash;
         hash.add(&first)?;
         while let Some(message) = next(&mut messages).await? {
             hash.add(&message.records)?;
@@ -223,8 +242,8 @@ impl Replacement {
     {
         let mut buffers: BTreeMap<PartitionId, PartitionBuffer> =
             self.view.partitions.iter().map(|partition| (partition.id, PartitionBuffer::default())).collect();
-        let mut received = ReceivedSet { count: 0, hash: ReplacementHash::new(&self.filter) };
-        self.take(condition, first, &mut received, &mut buffers)?;
+        let mut received = ReceivedSet { count: 0, hash: self.hash };
+        self.take(condition, first, &mut received, &mut buffers).await?;
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         loop {
             for (partition, buffer) in &mut buffers {
@@ -250,7 +269,7 @@ impl Replacement {
                 let reason = "is only allowed in the first message, like `filter` and `request`";
                 return Err(Violation::new("collection", reason).into());
             }
-            self.take(condition, message.records, &mut received, &mut buffers)?;
+            self.take(condition, message.records, &mut received, &mut buffers).await?;
             if Instant::now() >= next_part_at {
                 self.send_all(&mut buffers).await?;
                 next_part_at = Instant::now() + PART_INTERVAL;
@@ -262,7 +281,7 @@ impl Replacement {
     }
 
     /// Checks the records and buffers them by partition.
-    fn take(
+    async fn take(
         &self,
         condition: &CompiledFilter,
         records: Vec<Bytes>,
@@ -272,10 +291,11 @@ impl Replacement {
         check_max("records", "records", BATCH_MAX, records.len())?;
         let count = received.count;
         received.count += records.len();
-        for (n, encoded) in records.into_iter().enumerate() {
+        let stored = with_stored_keys(&self.registration.router, &self.view, records.clone()).await?;
+        for (n, encoded) in stored.into_iter().enumerate() {
             let record = record_from_encoded(|| format!("records[{}]", count + n), &encoded)?;
             self.view.spec.check_record_at(count + n, &record)?;
-            received.hash.add(std::slice::from_ref(&encoded))?;
+            received.hash.add(&records[n..=n])?;
             let has_vector = |column: &str| {
                 record.vectors.contains_key(flotilla_proto::schema::VectorSlot::vector_name(column))
             };

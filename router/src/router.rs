@@ -1,9 +1,11 @@
 //! The [`Router`]: its options, its components, and the steps that every request passes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_port::{PortLimits, Ports};
+use flotilla_proto::ids::CollectionId;
 #[cfg(not(feature = "sim"))]
 use flotilla_proto::v1::Coverage;
 use flotilla_security::ClusterTrust;
@@ -13,7 +15,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use crate::admission::{Admission, Class, Deadline, Limits, with_unknown_outcome};
+use crate::admission::{Admission, Arrival, Class, Deadline, Limits, Permit, with_unknown_outcome};
 use crate::cluster_identity::ClusterIdentity;
 #[cfg(not(feature = "sim"))]
 use crate::coverage::CoverageBuilder;
@@ -129,6 +131,8 @@ pub struct Router {
     pub(crate) random: Arc<RandomSource>,
     pub(crate) server_files: ServerFiles,
     pub(crate) fields: FieldChecker,
+    /// The collections with duplicate keys that the log already mentions.
+    pub(crate) logged_duplicates: parking_lot::Mutex<BTreeSet<CollectionId>>,
     pub(crate) slow_queries: SlowQueries,
     deadline_default: Duration,
     is_draining: watch::Sender<bool>,
@@ -175,6 +179,7 @@ impl Router {
             random,
             server_files: options.server_files,
             fields: FieldChecker::default(),
+            logged_duplicates: parking_lot::Mutex::default(),
             slow_queries: SlowQueries::new(options.slow_query),
             map_task: tokio::spawn(placement.clone().follow()),
             monitor_task: tokio::spawn(monitor.clone().run()),
@@ -238,8 +243,54 @@ impl Router {
         scope: &Scope,
         deadline: Deadline,
     ) -> Result<Option<TenantPermit>, Status> {
-        self.tenants.count_request(scope.member(), &self.fanout, deadline).await?;
+        self.tenants.count_request(Arrival::New, scope.member(), &self.fanout, deadline).await?;
         self.acquire_tenant_permit(scope, deadline).await
+    }
+
+    /// Counts a call against the rate limit of its tenant, and waits for its permits. Limits reject only a new request, not its
+    /// further steps.
+    async fn admit(
+        &self,
+        scope: &Scope,
+        class: Class,
+        deadline: Deadline,
+    ) -> Result<(Option<TenantPermit>, Permit<'_>), Status> {
+        let mut pending = None;
+        let mut arrival = Arrival::New;
+        if let Some(steps) = scope.steps() {
+            pending = steps.begin().await?;
+            if pending.is_none() {
+                arrival = Arrival::Admitted;
+            }
+        }
+        let permits = async {
+            let mut tenant_permit = None;
+            if let member @ Some(_) = scope.member() {
+                self.tenants.count_request(arrival, member, &self.fanout, deadline).await?;
+                tenant_permit = self.tenants.acquire_permit(arrival, member, deadline).await?;
+            }
+            Ok((tenant_permit, self.admission.acquire_as(arrival, class, deadline).await?))
+        };
+        let permits = permits.await;
+        if let Some(pending) = pending {
+            pending.finish(&permits);
+        }
+        permits
+    }
+
+    /// Binds a step to the collection that its name had at the start of the request. Does nothing for a single call.
+    pub(crate) async fn bind<M: ScopedRequest>(
+        &self,
+        scope: &Scope,
+        message: &mut M,
+        deadline: Deadline,
+    ) -> Result<(), Status> {
+        let Some(steps) = scope.steps().filter(|_| M::RESOLVES_ALIAS) else { return Ok(()) };
+        let Some(name) = message.collection_name_mut() else { return Ok(()) };
+        match self.placement.map() {
+            Some(map) => steps.bind(name, &map),
+            None => steps.bind(name, &Box::pin(self.placement.wait_for_map(deadline)).await?),
+        }
     }
 
     /// Takes one of the tenant's concurrency permits. Returns `None` for callers without a tenant.
@@ -248,7 +299,7 @@ impl Router {
         scope: &Scope,
         deadline: Deadline,
     ) -> Result<Option<TenantPermit>, Status> {
-        self.tenants.acquire_permit(scope.member(), deadline).await
+        self.tenants.acquire_permit(Arrival::New, scope.member(), deadline).await
     }
 
     /// Rewrites a status for the caller (collection names without the tenant) and counts refusals caused by a tenant's limit.
@@ -288,9 +339,17 @@ impl Router {
         warnings
     }
 
-    /// Counts one message of a stream as a request of its tenant.
-    pub(crate) async fn count_message(&self, scope: &Scope) -> Result<(), Status> {
-        self.tenants.count_request(scope.member(), &self.fanout, Deadline::after(self.deadline_default)).await
+    /// Counts one message of a stream as a request of its tenant. The rate limit can reject the first message, and delays the others.
+    pub(crate) async fn count_message(&self, scope: &Scope, arrival: Arrival) -> Result<(), Status> {
+        match arrival {
+            Arrival::New => {
+                let deadline = Deadline::after(self.deadline_default);
+                self.tenants.count_request(arrival, scope.member(), &self.fanout, deadline).await
+            }
+            Arrival::Admitted => {
+                self.tenants.count_message(scope.member(), &self.fanout, self.deadline_default).await
+            }
+        }
     }
 
     /// Runs one request: checks the caller's rights, waits for admission, enforces the deadline and records metrics.
@@ -331,22 +390,29 @@ impl Router {
         let audited_collection = scope.audited_collection(&message);
         let measured = self.metrics.measure(name, async {
             scope.authorize(&mut message)?;
-            let _tenant_permit = self.enter_tenant(scope, deadline).await?;
-            let collection = match (class, message.target()) {
+            let mut collection = match (class, message.target()) {
                 (Class::Read | Class::Write, RequestTarget::Collection(name)) => Some(name.to_owned()),
                 _ => None,
             };
             let is_read = matches!(class, Class::Read);
+            let _permits = self.admit(scope, class, deadline).await?;
             let query = self.slow_queries.observe(name, is_read, &mut message);
-            let _permit = self.admission.acquire(class, deadline).await?;
+            self.bind(scope, &mut message, deadline).await?;
             // Boxed: each future around it would otherwise copy it once or twice.
             let mut result = deadline.enforce(Box::pin(work(message, deadline))).await;
             if let Some(query) = query {
                 self.slow_queries.finish(query, started.elapsed(), &mut result);
             }
             let response = result.map_err(|s| if is_write { self.write_error(s) } else { s })?;
-            if let Some(collection) = collection {
-                self.metrics.record_collection(&collection, class.name(), started.elapsed());
+            if let Some(collection) = &mut collection {
+                self.metrics.record_collection(collection, class.name(), started.elapsed());
+                // A read restarts by name, so it may have read a new collection with the same name.
+                if is_read
+                    && let Some(steps) = scope.steps()
+                    && let Some(map) = self.placement.map()
+                {
+                    steps.bind(collection, &map)?;
+                }
             }
             Ok(response)
         });

@@ -8,6 +8,7 @@
 //! [`Scope::authorize`] converts them to the names of the cluster, and responses contain the caller's names again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_proto::access::{AuthorizedCall, Right};
 use flotilla_proto::api_error::{self, ApiError, Violation};
@@ -15,6 +16,7 @@ use flotilla_proto::tenant::{SEPARATOR, qualified_name, split_qualified_name};
 use flotilla_proto::{passed, v1};
 use tonic::{Code, Request, Status};
 
+use crate::steps::RequestSteps;
 use crate::tenant::{TenantIdentity, TenantSettings};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +30,9 @@ pub(crate) enum RequestTarget<'a> {
 
 /// A request with a target.
 pub(crate) trait ScopedRequest {
+    /// Whether an alias stands for its collection.
+    const RESOLVES_ALIAS: bool = true;
+
     fn target(&self) -> RequestTarget<'_>;
 
     /// The name of the collection, if the request contains one.
@@ -190,7 +195,9 @@ impl_scoped_request!(
     AggregateRequest.collection.filter,
     CombineRequest.collection,
     CountRequest.collection.filter,
-    DeleteCollectionRequest.name,
+    DeleteCollectionRequest.name {
+        const RESOLVES_ALIAS: bool = false;
+    },
     GetCollectionRequest.name,
     GetRequest.collection,
     ScanRequest.collection.filter,
@@ -227,6 +234,8 @@ impl_scoped_request!(
 );
 
 impl ScopedRequest for v1::CreateCollectionRequest {
+    const RESOLVES_ALIAS: bool = false;
+
     fn target(&self) -> RequestTarget<'_> {
         RequestTarget::Collection(self.spec.as_ref().map_or("", |spec| &spec.name))
     }
@@ -255,6 +264,8 @@ impl ScopedRequest for v1::VerifyRequest {
 pub(crate) struct Scope {
     call: Option<AuthorizedCall>,
     member: Option<TenantIdentity>,
+    /// Set if the call is a step of a larger request.
+    steps: Option<Arc<RequestSteps>>,
 }
 
 impl Scope {
@@ -271,7 +282,17 @@ impl Scope {
             (Some(call), Some(settings)) => TenantIdentity::from_caller(&call.caller, settings)?,
             _ => None,
         };
-        Ok(Scope { call, member })
+        Ok(Scope { call, member, steps: request.extensions().get().cloned() })
+    }
+
+    /// Returns the scope for the steps of a call. If the call is a step itself, they belong to the same request.
+    pub(crate) fn for_steps(&self) -> Scope {
+        Scope { steps: Some(self.steps.clone().unwrap_or_default()), ..self.clone() }
+    }
+
+    /// The state of the whole request, if the call is one of its steps.
+    pub(crate) fn steps(&self) -> Option<&RequestSteps> {
+        self.steps.as_deref()
     }
 
     /// The caller's tenant, if it has one.

@@ -53,6 +53,7 @@ use crate::fanout::CallError;
 use crate::merge::{self, CandidateHit, Group};
 use crate::placement::CollectionView;
 use crate::read::context::ReadContext;
+use crate::read::keys;
 use crate::read_options::ReadOptions;
 use crate::unknown_fields::RequestFields;
 
@@ -74,11 +75,12 @@ pub fn search(
 /// Like [`search`], but can share its first node calls with the other searches of a batch.
 pub(crate) async fn search_with_calls(
     router: &Router,
-    request: v1::SearchRequest,
+    mut request: v1::SearchRequest,
     deadline: Deadline,
     shared: Option<&SharedCalls>,
 ) -> Result<passed::SearchResponse, Status> {
     let options = ReadOptions::new(request.read.as_ref())?;
+    keys::convert_read(router, &mut request, &options, deadline).await?;
     let mut views = router.placement.views(&request.collection, deadline);
     let mut vanished = 0;
     let mut attempts = 0;
@@ -97,7 +99,7 @@ pub(crate) async fn search_with_calls(
             Ok(ViewRead::Vanished(count)) => {
                 vanished = count;
                 attempts += 1;
-                views = router.placement.views(&request.collection, deadline);
+                views.restart();
             }
             Err(CallError::StaleView) => {}
             Err(CallError::Failed(status)) => return Err(status),

@@ -1,6 +1,6 @@
 //! Several searches in one call.
 //!
-//! Each search runs like a call of its own, with the caller's rights, admission and metrics. All of them have the deadline of the
+//! Each search is a [step](crate::steps) of the call, with the caller's rights and its own permits and metrics. All of them have the deadline of the
 //! call. The number of hits is limited for the whole call, so that its response is not larger than that of a single search.
 //! Consecutive searches share their calls to the partitions ([`SharedCalls`]).
 
@@ -33,11 +33,12 @@ const CONCURRENT_TASKS_MAX: usize = 4;
 /// The error of the first search that fails, with its position.
 pub(crate) async fn search_batch(
     router: &Arc<Router>,
-    scope: Arc<Scope>,
+    scope: &Scope,
     request: v1::SearchBatchRequest,
     deadline: Deadline,
 ) -> Result<passed::SearchBatchResponse, Status> {
     check(&request.searches)?;
+    let scope = Arc::new(scope.for_steps());
     let count = request.searches.len();
     let mut searches = request.searches.into_iter().enumerate();
     let mut groups: Vec<BoxFuture<'static, Result<Vec<passed::SearchResponse>, Status>>> = Vec::new();

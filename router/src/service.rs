@@ -18,7 +18,7 @@ use crate::placement::CollectionView;
 ///
 /// Other APIs of the same port call its methods directly, without messages. A request with an
 /// [`AuthorizedCall`](flotilla_proto::access::AuthorizedCall) in its extensions has the rights and the tenant of that caller. Without
-/// one, it has all rights.
+/// one, it has all rights. Calls with the same [`RequestSteps`](crate::RequestSteps) are admitted together, and use the same collections.
 #[derive(Clone, Debug)]
 pub struct PublicApi(pub(crate) Arc<Router>);
 
@@ -36,7 +36,10 @@ impl PublicApi {
         let deadline = self.0.deadline(request.metadata());
         let mut message = request.into_inner();
         scope.authorize(&mut message)?;
-        let view = self.0.placement.view(&message.name, deadline).await;
-        view.map_err(|status| scope.localize_status(status))
+        let view = async {
+            self.0.bind(&scope, &mut message, deadline).await?;
+            self.0.placement.view(&message.name, deadline).await
+        };
+        view.await.map_err(|status| scope.localize_status(status))
     }
 }

@@ -26,7 +26,7 @@ use tonic::Status;
 
 use self::rate_limit::{LeaseClient, RequestBudget};
 use self::tenant_metrics::TenantMetrics;
-use crate::admission::{Deadline, Limits, deadline_exceeded};
+use crate::admission::{Arrival, Deadline, Limits, deadline_exceeded};
 use crate::fanout::Fanout;
 
 /// Maximum number of tenants with stored state. Above it, the router drops the state of tenants without running requests.
@@ -162,9 +162,11 @@ impl Tenants {
     /// Counts a request of a tenant; does nothing for callers without a tenant.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED` if the request exceeds the rate limit. This error is returned after a delay.
+    /// `RESOURCE_EXHAUSTED` if a new request exceeds the rate limit. This error is returned after a delay. A step of an admitted
+    /// request overdraws the allowance instead.
     pub async fn count_request(
         &self,
+        arrival: Arrival,
         member: Option<&TenantIdentity>,
         fanout: &Fanout,
         deadline: Deadline,
@@ -173,12 +175,38 @@ impl Tenants {
         let state = self.tenant_state(&member.tenant);
         let limits = settings.classes.limits(member.class);
         let lease_client = LeaseClient { fanout, member, by: deadline };
-        if let Err(status) = state.request_budget.spend(lease_client, limits.max_requests_per_minute).await {
+        if arrival == Arrival::Admitted {
+            state.request_budget.overdraw(lease_client, limits.max_requests_per_minute).await?;
+        } else if let Err(status) =
+            state.request_budget.spend(lease_client, limits.max_requests_per_minute).await
+        {
             let delayed = WaitingCount::new(&state.delayed_refusals);
             if delayed.before < DELAYED_REFUSALS_MAX {
                 tokio::time::sleep(REFUSAL_DELAY.min(deadline.remaining() / 2)).await;
             }
             return Err(status);
+        }
+        self.metrics.record_request(&member.tenant);
+        Ok(())
+    }
+
+    /// Counts a further message of an admitted stream as a request, and waits until the rate limit allows it. A stream can be
+    /// endless, so it must not overdraw the allowance. `timeout` applies to each call to the meta group.
+    pub async fn count_message(
+        &self,
+        member: Option<&TenantIdentity>,
+        fanout: &Fanout,
+        timeout: Duration,
+    ) -> Result<(), Status> {
+        let (Some(member), Some(settings)) = (member, &self.settings) else { return Ok(()) };
+        let state = self.tenant_state(&member.tenant);
+        let per_minute = settings.classes.limits(member.class).max_requests_per_minute;
+        loop {
+            let lease_client = LeaseClient { fanout, member, by: Deadline::after(timeout) };
+            match state.request_budget.take(lease_client, per_minute).await? {
+                Ok(()) => break,
+                Err(retry_after) => tokio::time::sleep(retry_after).await,
+            }
         }
         self.metrics.record_request(&member.tenant);
         Ok(())
@@ -191,6 +219,7 @@ impl Tenants {
     /// `RESOURCE_EXHAUSTED` if too many requests of the tenant are waiting, `DEADLINE_EXCEEDED`.
     pub async fn acquire_permit(
         &self,
+        arrival: Arrival,
         member: Option<&TenantIdentity>,
         deadline: Deadline,
     ) -> Result<Option<TenantPermit>, Status> {
@@ -200,7 +229,7 @@ impl Tenants {
             return Ok(Some(TenantPermit(permit)));
         }
         let waiting = WaitingCount::new(&state.waiting);
-        if waiting.before >= self.share.1 {
+        if arrival == Arrival::New && waiting.before >= self.share.1 {
             let (limit, max) = (TenantLimit::Concurrency, self.share.0 as u64);
             let (tenant, retry_after) = (member.tenant.clone(), limit.retry_after());
             return Err(ApiError::TenantLimitReached { tenant, limit, max, retry_after }.into());

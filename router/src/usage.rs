@@ -71,7 +71,7 @@ async fn tenant_usage(
     names: Vec<String>,
     deadline: Deadline,
 ) -> Result<v1::TenantUsage, Status> {
-    let lease = LeaseClient { fanout: &router.fanout, member: &member, by: deadline }.lease(0).await?;
+    let lease = LeaseClient { fanout: &router.fanout, member: &member, by: deadline }.lease(0, 0).await?;
     let mut usage = v1::TenantUsage {
         class: member.class.name().to_owned(),
         tenant: member.tenant,

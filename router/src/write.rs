@@ -20,9 +20,9 @@ use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
 use flotilla_proto::content_hash::content_hash;
 use flotilla_proto::convert::{decode_key, filter_from_wire, key_from_wire, write_mode_from_wire};
 use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::PartitionId;
+use flotilla_proto::ids::{KeyRule, PartitionId};
 use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::record::Key;
+use flotilla_proto::record::{Key, Record};
 use flotilla_proto::schema::{check_key, check_max, check_ttl};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{passed, shard, v1};
@@ -35,6 +35,8 @@ use crate::admission::Deadline;
 use crate::coverage::{CoverageBuilder, PartitionResponse};
 use crate::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 use crate::placement::CollectionView;
+use crate::read::context::ReadContext;
+use crate::read::{check_filter, keys};
 use crate::read_options::ReadOptions;
 use crate::unknown_fields::RequestFields;
 
@@ -47,7 +49,9 @@ pub(crate) struct WriteResult {
     affected: BTreeMap<PartitionId, u64>,
     inserted: u64,
     unlisted_conflicts: BTreeMap<PartitionId, u64>,
-    pub(crate) covered: CoverageBuilder,
+    covered: CoverageBuilder,
+    /// Warnings about duplicate keys.
+    warnings: Vec<String>,
     /// By partition. The second response to a write with a filter includes the first one.
     conflicts: BTreeMap<PartitionId, Vec<v1::Conflict>>,
 }
@@ -93,6 +97,12 @@ impl WriteResult {
         conflicts
     }
 
+    /// Returns the coverage, with these further warnings.
+    pub(crate) fn into_coverage(self, mut warnings: Vec<String>) -> Result<v1::Coverage, Status> {
+        warnings.extend(self.warnings);
+        Ok(v1::Coverage { warnings, ..self.covered.finish()? })
+    }
+
     /// Number of further conflicts that the responses do not list.
     pub(crate) fn unlisted_conflicts(&self) -> u64 {
         self.unlisted_conflicts.values().sum()
@@ -107,40 +117,71 @@ pub async fn upsert(
 ) -> Result<v1::UpsertResponse, Status> {
     let view = router.placement.view(&request.collection, deadline).await?;
     let mode = write_mode_from_wire(request.mode)?;
-    let passed::UpsertRequest { records, ttl_ms, .. } = request;
+    let passed::UpsertRequest { records, ttl_ms, condition, .. } = request;
     check_ttl(ttl_ms)?;
-    let (has_expiry, checked) = check(&view, &records)?;
-    let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 {
+    check_filter(&view, condition.as_ref())?;
+    let BatchSummary { has_expiry, has_other_notations, checked } = check(&view, &records)?;
+    let has_stored_keys = !has_other_notations && condition.is_none();
+    let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 && condition.is_none() {
         Command::Upsert(shard::Records { records })
     } else {
         let indexes = (0..).take(records.len()).collect();
-        Command::UpsertIf(shard::RecordsIf { records, mode: mode.into(), indexes, ttl_ms })
+        upsert_command(shard::RecordsIf { records, mode: mode.into(), indexes, ttl_ms, condition })
     };
-    let context = WriteContext::new(router, &request.collection, request.request, deadline);
-    let context = WriteContext { checked: checked.as_ref(), ..context };
+    let context = WriteContext::new(router, &view, request.request, deadline);
+    let context = WriteContext { checked: checked.as_ref(), has_stored_keys, ..context };
     let mut result = context.write(command).await?;
     let conflicts = result.take_conflicts();
     Ok(v1::UpsertResponse {
         upserted: result.affected(),
         inserted: result.inserted(),
-        coverage: Some(result.covered.finish()?),
+        coverage: Some(result.into_coverage(Vec::new())?),
         conflicts,
     })
 }
 
-/// Rejects the first invalid record. Returns whether a record has an expiry time, and the decoded records if a node runs in
-/// this process.
-fn check(view: &CollectionView, records: &[Bytes]) -> Result<(bool, Option<CheckedRecords>), Violation> {
+/// Returns the command for a conditional upsert, or for one with a time to live.
+fn upsert_command(batch: shard::RecordsIf) -> Command {
+    if batch.condition.is_some() { Command::UpsertMatching(batch) } else { Command::UpsertIf(batch) }
+}
+
+/// Returns the command for a list of patches.
+pub(crate) fn patch_command(list: shard::Patches) -> Command {
+    if list.condition.is_some() || list.change.is_some() {
+        Command::Change(list)
+    } else {
+        Command::Patch(list)
+    }
+}
+
+/// The properties of valid records that determine how the router sends them.
+#[derive(Default)]
+struct BatchSummary {
+    has_expiry: bool,
+    /// Whether the stored key of a record can have another notation.
+    has_other_notations: bool,
+    /// The decoded records, if a node runs in this process.
+    checked: Option<CheckedRecords>,
+}
+
+/// Rejects the first invalid record.
+fn check(view: &CollectionView, records: &[Bytes]) -> Result<BatchSummary, Violation> {
     check_max("records", "records", BATCH_MAX, records.len())?;
+    let key_rule = KeyRule::of(view.id);
+    let mut summary = BatchSummary::default();
+    let mut add = |record: &Record| {
+        summary.has_expiry |= record.expires_at_ms.is_some();
+        summary.has_other_notations |= !key_rule.is_stored_form(&record.key);
+    };
     if view.is_in_process() {
         let checked = view.check_records(records)?;
-        return Ok((checked.has_expiry(), Some(checked)));
+        checked.for_each(add);
+        return Ok(BatchSummary { checked: Some(checked), ..summary });
     }
-    let mut has_expiry = false;
     for (n, record) in records.iter().enumerate() {
-        has_expiry |= decode_checked(&view.spec, n, record)?.expires_at_ms.is_some();
+        add(&decode_checked(&view.spec, n, record)?);
     }
-    Ok((has_expiry, None))
+    Ok(summary)
 }
 
 /// Applies the batches of a stream one after another.
@@ -215,10 +256,10 @@ pub async fn delete(
             Command::DeleteFilter(filter)
         }
     };
-    let context = WriteContext::new(router, &request.collection, request.request, deadline);
+    let context = WriteContext::new(router, &view, request.request, deadline);
     let result = context.write(command).await?;
     let deleted = result.affected();
-    let coverage = v1::Coverage { warnings, ..result.covered.finish()? };
+    let coverage = result.into_coverage(warnings)?;
     Ok(v1::DeleteResponse { deleted, coverage: Some(coverage) })
 }
 
@@ -238,7 +279,8 @@ pub(crate) async fn filter_warnings(
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteContext<'a> {
     pub(crate) router: &'a Router,
-    pub(crate) collection: &'a str,
+    /// The collection that the write was checked for.
+    view: &'a CollectionView,
     /// The client's request id, if it sent one.
     pub(crate) id: Option<v1::RequestId>,
     pub(crate) deadline: Deadline,
@@ -246,27 +288,35 @@ pub(crate) struct WriteContext<'a> {
     content_hash: u64,
     /// The decoded records, for a node in this process.
     checked: Option<&'a CheckedRecords>,
+    /// Whether the keys are known to need no conversion.
+    has_stored_keys: bool,
 }
 
 impl<'a> WriteContext<'a> {
     pub(crate) fn new(
         router: &'a Router,
-        collection: &'a str,
+        view: &'a CollectionView,
         id: Option<v1::RequestId>,
         deadline: Deadline,
     ) -> WriteContext<'a> {
-        WriteContext { router, collection, id, deadline, content_hash: 0, checked: None }
+        WriteContext { router, view, id, deadline, content_hash: 0, checked: None, has_stored_keys: false }
     }
 
     /// Splits the command, sends the parts, and resends the parts that were rejected as stale.
-    pub(crate) async fn write(self, command: Command) -> Result<WriteResult, Status> {
-        let WriteContext { router, collection, .. } = self;
+    pub(crate) async fn write(self, mut command: Command) -> Result<WriteResult, Status> {
+        let WriteContext { router, view, deadline, .. } = self;
+        let collection = &view.spec.name;
         let request_id = router.ids.acquire(self.id)?;
         let content_hash = if request_id.is_from_client() { content_hash(&command)? } else { 0 };
         let context = WriteContext { id: Some(request_id.id), content_hash, ..self };
-        let mut views = router.placement.views(collection, self.deadline);
         let mut result = WriteResult::default();
-        let mut view = views.next().await?;
+        // After the hash, because the result of the conversion can change between a write and its retry.
+        if !self.has_stored_keys {
+            let read_context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
+            result.warnings = keys::convert(read_context, &mut command).await?;
+        }
+        let mut views = router.placement.views_after(view, deadline);
+        let mut view = view.clone();
         let mut parts = split(&view, command)?;
         loop {
             parts = context.send(&view, parts, &mut result).await?;
@@ -350,15 +400,16 @@ fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand
             let part = |(p, records)| (p, Command::Upsert(shard::Records { records }));
             Ok(parts.into_iter().map(part).collect())
         }
-        Command::UpsertIf(shard::RecordsIf { records, mode, indexes, ttl_ms }) => {
+        Command::UpsertIf(batch) | Command::UpsertMatching(batch) => {
+            let shard::RecordsIf { records, mode, indexes, ttl_ms, condition } = batch;
+            let empty = shard::RecordsIf { mode, ttl_ms, condition, ..Default::default() };
             let mut parts: BTreeMap<PartitionId, shard::RecordsIf> = BTreeMap::new();
             for (record, position) in records.into_iter().zip(indexes) {
-                let part = parts.entry(owner_of_record(&record)?).or_default();
-                (part.mode, part.ttl_ms) = (mode, ttl_ms);
+                let part = parts.entry(owner_of_record(&record)?).or_insert_with(|| empty.clone());
                 part.records.push(record);
                 part.indexes.push(position);
             }
-            Ok(parts.into_iter().map(|(p, part)| (p, Command::UpsertIf(part))).collect())
+            Ok(parts.into_iter().map(|(p, part)| (p, upsert_command(part))).collect())
         }
         Command::Delete(list) => {
             let mut parts: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
@@ -367,14 +418,17 @@ fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand
             }
             Ok(parts.into_iter().map(|(p, keys)| (p, Command::Delete(v1::KeyList { keys }))).collect())
         }
-        Command::Patch(shard::Patches { patches, indexes }) => {
+        Command::Patch(list) | Command::Change(list) => {
+            let shard::Patches { patches, indexes, condition, change } = list;
+            let empty = shard::Patches { condition, change, ..Default::default() };
             let mut parts: BTreeMap<PartitionId, shard::Patches> = BTreeMap::new();
             for (patch, position) in patches.into_iter().zip(indexes) {
-                let part = parts.entry(owner("patches.key", patch.key.clone())?).or_default();
+                let part =
+                    parts.entry(owner("patches.key", patch.key.clone())?).or_insert_with(|| empty.clone());
                 part.patches.push(patch);
                 part.indexes.push(position);
             }
-            Ok(parts.into_iter().map(|(p, part)| (p, Command::Patch(part))).collect())
+            Ok(parts.into_iter().map(|(p, part)| (p, patch_command(part))).collect())
         }
         Command::PatchMatching(matching) => {
             Ok(view.partitions.iter().map(|p| (p.id, Command::PatchMatching(matching.clone()))).collect())
@@ -393,11 +447,13 @@ fn rejoin(parts: Vec<PartitionCommand>) -> Option<Command> {
     parts.into_iter().map(|(_, command)| command).reduce(|mut joined, part| {
         match (&mut joined, part) {
             (Command::Upsert(joined), Command::Upsert(part)) => joined.records.extend(part.records),
-            (Command::UpsertIf(joined), Command::UpsertIf(part)) => {
+            (Command::UpsertIf(joined), Command::UpsertIf(part))
+            | (Command::UpsertMatching(joined), Command::UpsertMatching(part)) => {
                 joined.records.extend(part.records);
                 joined.indexes.extend(part.indexes);
             }
-            (Command::Patch(joined), Command::Patch(part)) => {
+            (Command::Patch(joined), Command::Patch(part))
+            | (Command::Change(joined), Command::Change(part)) => {
                 joined.patches.extend(part.patches);
                 joined.indexes.extend(part.indexes);
             }

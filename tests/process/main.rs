@@ -14,6 +14,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod access;
+mod aliases;
 mod backup_docs;
 mod backups;
 mod bootstrap;
@@ -38,6 +39,7 @@ mod parquet_files;
 mod qdrant;
 mod qdrant_grpc;
 mod qdrant_points;
+mod qdrant_writers;
 mod quick_start;
 mod quiet_collections;
 mod record_keys;
@@ -52,6 +54,7 @@ mod security;
 mod startup;
 mod text_search;
 mod traces;
+mod uuid_keys;
 mod vector_kinds;
 mod wrapped_files;
 

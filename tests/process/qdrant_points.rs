@@ -1,71 +1,10 @@
 //! Points that the REST API of Qdrant and Flotilla's own API write together.
 
-use flotilla_tests::api;
 use flotilla_tests::process::{command, run};
 use flotilla_tests::server::Server;
 use serde_json::{Value, json};
 
 use crate::qdrant::Rest;
-
-/// In Qdrant, all notations of a UUID are the same id. Flotilla's own API stores each notation unchanged.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn points_are_found_by_any_notation_of_a_uuid() {
-    const UPPER: &str = "3CFB3C22-ACC7-468C-A6BC-EF9BCBAAA19B";
-    const SHORT: &str = "a36fe38a02ff488d8d1780e46b2d3fc5";
-    const CANONICAL: &str = "b1422b0f-c91b-4c06-83f9-aaeb34bd4749";
-    let dir = crate::folder();
-    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
-    let rest = Rest(server.address());
-    rest.result("PUT /collections/c", json!({"vectors": {"size": 1, "distance": "Dot"}}));
-    let record = |key: &str| api::record(api::key(key), vec![1.0], vec![]);
-    let records = ["0 first", UPPER, SHORT, CANONICAL].map(record).to_vec();
-    server.client().await.unwrap().upsert_records("c", records).await.unwrap();
-
-    let (mut listed, mut offset) = (Vec::new(), Value::Null);
-    loop {
-        let mut page =
-            rest.result("POST /collections/c/points/scroll", json!({"limit": 1, "offset": offset}));
-        listed.push(page["points"][0]["id"].take());
-        offset = page["next_page_offset"].take();
-        if offset.is_null() || listed.len() > 4 {
-            break;
-        }
-    }
-    assert_eq!(listed, ["0 first", UPPER, SHORT, CANONICAL]);
-
-    let ids = json!([UPPER, SHORT, CANONICAL.to_uppercase()]);
-    let all = json!({"filter": {"must": [{"has_id": ids}]}});
-    assert_eq!(rest.result("POST /collections/c/points/count", all), json!({"count": 3}));
-    // The first change is a patch, the second one rewrites the records.
-    for (change, entries) in [(json!({}), json!({"o": {}})), (json!({"key": "o"}), json!({"x": 1}))] {
-        let mut change = change;
-        (change["points"], change["payload"]) = (ids.clone(), entries);
-        rest.write("POST /collections/c/points/payload", change);
-    }
-    let vectors: Vec<Value> =
-        ids.as_array().unwrap().iter().map(|id| json!({"id": id, "vector": [2]})).collect();
-    rest.write("PUT /collections/c/points/vectors", json!({"points": vectors}));
-    let expected =
-        [UPPER, SHORT, CANONICAL].map(|id| json!({"id": id, "vector": [2.0], "payload": {"o": {"x": 1}}}));
-    let found = rest.result("POST /collections/c/points", json!({"ids": ids, "with_vector": true}));
-    assert_eq!(found, json!(expected));
-    assert_eq!(rest.get(&format!("/collections/c/points/{SHORT}"))["id"], SHORT);
-    // A query by ID returns all points except this one.
-    for id in ids.as_array().unwrap() {
-        let nearest = rest.result("POST /collections/c/points/query", json!({"query": id}));
-        assert_eq!(nearest["points"].as_array().map(Vec::len), Some(3), "{id}");
-    }
-
-    // An upsert replaces the existing record. A new point has the canonical notation.
-    let points = [SHORT, "C1422B0FC91B4C0683F9AAEB34BD4749"].map(|id| json!({"id": id, "vector": [3]}));
-    rest.write("PUT /collections/c/points", json!({"points": points}));
-    assert_eq!(rest.count("c"), 5);
-    rest.write("POST /collections/c/points/delete", json!({"points": ids}));
-    let rest_of_points = rest.result("POST /collections/c/points/scroll", json!({"with_payload": false}));
-    let expected = json!([{"id": "0 first"}, {"id": "c1422b0f-c91b-4c06-83f9-aaeb34bd4749"}]);
-    assert_eq!(rest_of_points["points"], expected);
-    server.terminate().unwrap();
-}
 
 /// In a patch of Flotilla's own API, the path `a.b` also leads to a field with the name `a.b`.
 #[test]

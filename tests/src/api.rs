@@ -87,6 +87,8 @@ impl Api {
         update: CollectionsClient.update(UpdateCollectionRequest) -> UpdateCollectionResponse;
         /// Deletes a collection.
         drop_collection: CollectionsClient.delete(DeleteCollectionRequest) -> DeleteCollectionResponse;
+        /// Changes aliases.
+        update_aliases: CollectionsClient.update_aliases(UpdateAliasesRequest) -> UpdateAliasesResponse;
         /// Upserts records.
         upsert: RecordsClient.upsert(UpsertRequest) -> UpsertResponse;
         /// Returns records by key.
@@ -102,6 +104,8 @@ impl Api {
         aggregate: RecordsClient.aggregate(AggregateRequest) -> AggregateResponse;
         /// Returns the nearest records.
         search: SearchClient.search(SearchRequest) -> SearchResponse;
+        /// Runs several searches.
+        search_batch: SearchClient.search_batch(SearchBatchRequest) -> SearchBatchResponse;
         /// Returns the placement map.
         describe: ClusterClient.describe(DescribeRequest) -> DescribeResponse;
         /// Computes the moves that a goal requires.

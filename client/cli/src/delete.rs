@@ -37,8 +37,11 @@ impl DeleteArgs {
         target::run(0, self.delete())
     }
 
-    async fn delete(self) -> anyhow::Result<()> {
+    async fn delete(mut self) -> anyhow::Result<()> {
         let client = self.target.client().await?;
+        if self.records.filter.is_some() {
+            target::bind_alias_for_writes(&client, &mut self.records.collection).await;
+        }
         let collection = &self.records.collection;
         let result = match &self.records.filter {
             Some(filter) => {

@@ -90,9 +90,12 @@ impl PatchArgs {
         }
     }
 
-    async fn patch(self) -> anyhow::Result<()> {
+    async fn patch(mut self) -> anyhow::Result<()> {
         let edit = self.edit()?;
         let client = self.target.client().await?;
+        if self.records.filter.is_some() {
+            target::bind_alias_for_writes(&client, &mut self.records.collection).await;
+        }
         let collection = &self.records.collection;
         self.check_unset(&client).await;
         let result = match &self.records.filter {

@@ -208,8 +208,11 @@ impl SearchArgs {
         target::run(0, self.search())
     }
 
-    async fn search(self) -> anyhow::Result<()> {
+    async fn search(mut self) -> anyhow::Result<()> {
         let client = self.read.client(&self.target).await?;
+        if self.query.key.is_some() {
+            target::bind_alias(&client, &mut self.collection).await;
+        }
         let query = self.build_query(&client).await?;
         let request = self.request(query);
         let started = Instant::now();

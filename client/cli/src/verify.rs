@@ -20,7 +20,8 @@ use crate::target::{self, Target};
   flotilla verify --deep --timeout-s 3600 --output json
 
 Each replica returns a digest of its data at the same log index. By default, the digest covers keys and versions and is
-precomputed; --deep reads every record. The exit code is 1 if replicas differ or do not respond.")]
+precomputed; --deep reads every record. The exit code is 1 if replicas differ or do not respond, or if several
+records have the same UUID as their key, in different notations.")]
 pub struct VerifyArgs {
     #[command(flatten)]
     target: Target,
@@ -91,7 +92,10 @@ fn describe_problem(responses: &[VerifyResponse]) -> Option<String> {
         responses.iter().flat_map(digest_matches).filter(|(_, digest_match)| *digest_match == wanted).count()
     };
     match (count(DigestMatch::Differs), count(DigestMatch::Unknown)) {
-        (0, 0) => None,
+        (0, 0) => match responses.iter().map(|response| response.duplicate_key_count).sum() {
+            0 => None,
+            count => Some(format!("{} with several records", crate::output::counted(count, "UUID"))),
+        },
         (0, unresponsive) => Some(format!("{unresponsive} replicas did not respond")),
         (divergent, 0) => Some(format!("{divergent} replicas differ")),
         (divergent, unresponsive) => {
@@ -122,7 +126,11 @@ fn table(responses: &[VerifyResponse]) -> String {
             table.row(cells.chain([replica.digest.clone(), equal]));
         }
     }
-    table.render()
+    let mut text = table.render();
+    for response in responses {
+        text.extend(response.duplicate_keys.iter().map(|keys| format!("{}: {keys}\n", response.collection)));
+    }
+    text
 }
 
 fn document(responses: &[VerifyResponse]) -> serde_json::Value {
@@ -141,7 +149,13 @@ fn document(responses: &[VerifyResponse]) -> serde_json::Value {
     let rows = responses.iter().flat_map(|response| {
         digest_matches(response).into_iter().map(|compared| (response.collection.as_str(), compared))
     });
-    json!({"equal": describe_problem(responses).is_none(), "replicas": rows.map(row).collect::<Vec<_>>()})
+    let is_equal = responses.iter().flat_map(digest_matches).all(|(_, found)| found == DigestMatch::Equal);
+    let mut document = json!({"equal": is_equal, "replicas": rows.map(row).collect::<Vec<_>>()});
+    for response in responses.iter().filter(|response| response.duplicate_key_count > 0) {
+        document["duplicate_keys"][&response.collection] =
+            json!({"count": response.duplicate_key_count, "listed": response.duplicate_keys});
+    }
+    document
 }
 
 #[cfg(test)]

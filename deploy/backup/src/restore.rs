@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use flotilla_env::clock;
 use flotilla_proto::convert::{schema_from_wire, schema_to_wire};
+use flotilla_proto::ids::KeyRule;
 use flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT;
 use flotilla_proto::placement::{PlacementMap, initial_slots};
 use flotilla_proto::tenant::{qualified_name, split_qualified_name};
@@ -167,7 +168,9 @@ fn plan(
         slots = initial_slots(&spec);
     }
     let identity = format!("{cut} {} {} {}", source.id, spec.name, spec.partitions);
-    let id = uuid::Uuid::from_u128(xxh3_128(identity.as_bytes()));
+    // The restored records have the keys of the source, so the collection needs its rule.
+    let key_rule = source.id.parse().map_or(KeyRule::AnyNotation, KeyRule::of);
+    let id = key_rule.collection_id(uuid::Uuid::from_u128(xxh3_128(identity.as_bytes())));
     let existing = map.resolve(&spec.name).map(|index| map.collections[index].id);
     ensure!(
         existing.is_none_or(|other| other == id),

@@ -204,6 +204,13 @@ impl Peers {
         self.with_peer(node, |peer| peer.append_queues[index].client())
     }
 
+    /// Returns the newest set of commands that `node` can apply, or `None` if it has not answered an append yet.
+    pub fn command_set(&self, node: NodeId) -> Option<u32> {
+        // After an upgrade of the node, an unused stream still has the former value.
+        self.with_peer(node, |peer| peer.append_queues.iter().filter_map(AppendQueue::command_set).max())
+            .ok()?
+    }
+
     /// Returns a client for the Raft service of `node`, for votes.
     pub fn raft(&self, node: NodeId) -> Result<RaftClient<AuthenticatedChannel>, ApiError> {
         let client = RaftClient::new(self.with_peer(node, |peer| peer.calls.clone())?);

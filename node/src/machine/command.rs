@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flotilla_proto::filter::Filter;
 use flotilla_proto::ids::{CollectionId, LogIndex};
 use flotilla_proto::patch::PayloadEdit;
+use flotilla_proto::payload_change::PatchOptions;
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::{FieldType, VectorSlot};
 use flotilla_storage::row::{StoredRow, StoredVector};
@@ -20,6 +21,9 @@ use crate::machine::moves::MoveStep;
 use crate::machine::replacements::ReplacementStep;
 
 const VERSION: u8 = 4;
+
+/// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
+pub const COMMAND_SET: u32 = 1;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -111,6 +115,33 @@ pub enum Operation {
         /// The rows to write, with or without conditions.
         rows: LimitedRows,
     },
+    /// Like [`Operation::Patch`], with a condition or a change for all records.
+    Change {
+        /// The changes of single records.
+        patches: Vec<PatchRow>,
+        /// Rules that the changed records must satisfy. The condition is interpreted with their fields.
+        rules: PayloadRules,
+        /// The condition and the change.
+        options: PatchOptions,
+    },
+    /// Like [`Operation::UpsertIf`], but replaces an existing record only if it matches the filter.
+    UpsertMatching {
+        /// The rows to write.
+        rows: Vec<(WriteCondition, StoredRow)>,
+        /// The condition on existing records.
+        filter: Filter,
+        /// The declared fields that the leader used to interpret the filter.
+        fields: BTreeMap<String, FieldType>,
+        /// Maximum number of records in the partition.
+        records_max: Option<u64>,
+    },
+}
+
+impl Operation {
+    /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
+    pub fn command_set(&self) -> u32 {
+        u32::from(matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. }))
+    }
 }
 
 /// Rows of a write with a record limit.
@@ -157,6 +188,8 @@ pub enum WriteCondition {
     Present,
     /// The key has a record with this version.
     Version(LogIndex),
+    /// The key has a record or none. Only in [`Operation::UpsertMatching`].
+    Any,
 }
 
 impl WriteCondition {
@@ -166,6 +199,7 @@ impl WriteCondition {
             WriteCondition::Absent => present.is_none(),
             WriteCondition::Present => present.is_some(),
             WriteCondition::Version(version) => present == Some(version),
+            WriteCondition::Any => true,
         }
     }
 

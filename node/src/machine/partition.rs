@@ -14,6 +14,7 @@ mod move_steps;
 mod patch;
 #[cfg(feature = "sim")]
 mod planted;
+mod record_condition;
 mod record_limit;
 mod replace;
 
@@ -24,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use flotilla_proto::filter::{CompiledFilter, Filter};
 use flotilla_proto::ids::{CollectionId, LogIndex};
+use flotilla_proto::payload_change::PatchOptions;
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::{CollectionSpec, FieldType, VectorSlot};
 use flotilla_storage::store::{RestoredState, Store};
@@ -150,8 +152,25 @@ impl PartitionMachine {
                 Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
             }
             Operation::Move(step) => self.apply_move_step(index, step),
-            Operation::UpsertIf(rows) => self.upsert_if(index, request, rows),
-            Operation::Patch { patches, rules } => self.patch(index, request, patches, rules),
+            Operation::UpsertIf(rows) => self.upsert_if(index, request, rows, None),
+            Operation::Patch { patches, rules } => {
+                self.patch(index, request, patches, rules, PatchOptions::default())
+            }
+            Operation::Change { patches, rules, options } => {
+                self.patch(index, request, patches, rules, options)
+            }
+            Operation::UpsertMatching { rows, filter, fields, records_max } => {
+                let condition = match self.record_condition(&filter, fields) {
+                    Ok(condition) => condition,
+                    Err(rejection) => return Ok(Reply::Rejected(rejection)),
+                };
+                if let Some(records_max) = records_max
+                    && self.exceeds_limit(request, records_max, record_limit::added_keys(&rows))?
+                {
+                    return Ok(Reply::Rejected(Rejection::PartitionFull));
+                }
+                self.upsert_if(index, request, rows, Some(&condition))
+            }
             Operation::PatchMatching { filter, edit, rules, layout } => {
                 self.patch_matching(index, request, &filter, &edit, rules, layout)
             }

@@ -50,12 +50,19 @@ impl Default for RequestLeases {
 }
 
 impl RequestLeases {
-    /// Grants up to `wanted` requests of the tenant.
-    pub fn grant(&self, tenant: &str, per_minute: u64, wanted: u64) -> LeaseGrant {
-        self.grant_at(tenant, per_minute, wanted, self.began.elapsed())
+    /// Charges the `overdrawn` requests of the tenant, which have already run. Then grants up to `wanted` further ones.
+    pub fn grant(&self, tenant: &str, per_minute: u64, wanted: u64, overdrawn: u64) -> LeaseGrant {
+        self.grant_at(tenant, per_minute, wanted, overdrawn, self.began.elapsed())
     }
 
-    fn grant_at(&self, tenant: &str, per_minute: u64, wanted: u64, now: Duration) -> LeaseGrant {
+    fn grant_at(
+        &self,
+        tenant: &str,
+        per_minute: u64,
+        wanted: u64,
+        overdrawn: u64,
+        now: Duration,
+    ) -> LeaseGrant {
         let mut tenants = self.tenants.lock();
         if tenants.len() >= TENANTS_MAX && !tenants.contains_key(tenant) {
             evict_least_recent(&mut tenants);
@@ -68,10 +75,11 @@ impl RequestLeases {
         });
         lease.last_request = now;
         lease.bucket.set_rate(per_minute, now);
+        lease.bucket.overdraw(overdrawn, now);
         let count = lease.bucket.take(wanted, now);
-        lease.count(count, now.as_secs());
+        lease.count(count.saturating_add(overdrawn), now.as_secs());
         let retry_after = if count == 0 { lease.bucket.time_until(wanted) } else { Duration::ZERO };
-        let last_minute = lease.granted.iter().map(|(_, count)| count).sum();
+        let last_minute = lease.granted.iter().map(|(_, count)| *count).fold(0, u64::saturating_add);
         LeaseGrant { count, retry_after, last_minute }
     }
 }
@@ -100,7 +108,7 @@ impl TenantLease {
         }
         match self.granted.back_mut() {
             _ if count == 0 => {}
-            Some((granted_at, counted)) if *granted_at == second => *counted += count,
+            Some((granted_at, counted)) if *granted_at == second => *counted = counted.saturating_add(count),
             _ => self.granted.push_back((second, count)),
         }
     }
@@ -119,10 +127,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn overdraft_delays_later_requests() {
+        let leases = RequestLeases::default();
+        // The bucket has 20 requests, and gains 10 per second.
+        let overdrawn = leases.grant_at("a", 600, 1, 49, Duration::ZERO);
+        assert_eq!(overdrawn, LeaseGrant { count: 0, retry_after: Duration::from_secs(3), last_minute: 49 });
+        assert_eq!(leases.grant_at("a", 600, 1, 0, Duration::from_millis(2_999)).count, 0);
+        assert_eq!(leases.grant_at("a", 600, 1, 0, Duration::from_secs(3)).count, 1);
+    }
+
+    #[test]
     fn requests_are_counted_per_tenant_and_minute() {
         let leases = RequestLeases::default();
         let grant = |tenant: &str, wanted: u64, millis: u64| {
-            leases.grant_at(tenant, 600, wanted, Duration::from_millis(millis))
+            leases.grant_at(tenant, 600, wanted, 0, Duration::from_millis(millis))
         };
         assert_eq!(grant("a", 15, 0).count, 15);
         let rest = grant("a", 15, 0);
@@ -139,7 +157,7 @@ mod tests {
     fn least_recent_tenant_is_evicted() {
         let leases = RequestLeases::default();
         for n in 0..TENANTS_MAX as u64 + 10 {
-            leases.grant_at(&n.to_string(), 60, 1, Duration::from_secs(n));
+            leases.grant_at(&n.to_string(), 60, 1, 0, Duration::from_secs(n));
         }
         let tenants = leases.tenants.lock();
         assert_eq!(tenants.len(), TENANTS_MAX);

@@ -4,6 +4,7 @@ use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::filter::{CompiledFilter, Filter};
 use flotilla_proto::limits::BATCH_MAX;
 use flotilla_proto::patch::Patch;
+use flotilla_proto::payload_change::PatchOptions;
 use flotilla_proto::record::{Key, Record};
 use flotilla_proto::schema::{CollectionSpec, check_key, check_max};
 use flotilla_storage::StoredRow;
@@ -32,12 +33,22 @@ pub(super) fn admit(
         WriteOperation::UpsertIf(conditions, batch) => {
             Operation::UpsertIf(conditions.into_iter().zip(batch_rows(spec, owned, &batch)?).collect())
         }
-        WriteOperation::Patch(patches) => {
+        WriteOperation::UpsertMatching(filter, conditions, batch) => {
+            CompiledFilter::new(&filter, spec)?;
+            let rows = conditions.into_iter().zip(batch_rows(spec, owned, &batch)?).collect();
+            Operation::UpsertMatching { rows, filter, fields: spec.fields.clone(), records_max: None }
+        }
+        WriteOperation::Patch(patches, options) => {
             check_max("patches", "patches", BATCH_MAX, patches.len())?;
-            let patches = (0..).zip(&patches).map(|(n, patch)| patch_row(spec, n, patch));
+            options.check(spec, patches.len())?;
+            let patches = (0..).zip(&patches).map(|(n, patch)| patch_row(spec, n, patch, &options));
             let patches: Vec<PatchRow> = patches.collect::<Result<_, _>>()?;
             owned.check(patches.iter().map(|patch| patch.key.as_slice()))?;
-            Operation::Patch { patches, rules: rules(spec) }
+            if options == PatchOptions::default() {
+                Operation::Patch { patches, rules: rules(spec) }
+            } else {
+                Operation::Change { patches, rules: rules(spec), options }
+            }
         }
         WriteOperation::PatchMatching(filter, edit) => {
             edit.check("matching")?;
@@ -69,7 +80,9 @@ pub(super) fn apply_tenant_limits(body: Operation, owned: &Ownership) -> Result<
         body,
         Operation::Upsert(_)
             | Operation::UpsertIf(_)
+            | Operation::UpsertMatching { .. }
             | Operation::Patch { .. }
+            | Operation::Change { .. }
             | Operation::PatchMatching { .. }
     );
     if is_write && tenancy.is_full {
@@ -81,6 +94,9 @@ pub(super) fn apply_tenant_limits(body: Operation, owned: &Ownership) -> Result<
         }
         (Operation::UpsertIf(rows), Some(records_max)) => {
             Operation::WithRecordLimit { records_max, rows: LimitedRows::Conditional(rows) }
+        }
+        (Operation::UpsertMatching { rows, filter, fields, .. }, records_max) => {
+            Operation::UpsertMatching { rows, filter, fields, records_max }
         }
         (body, _) => body,
     })
@@ -99,10 +115,15 @@ pub(super) fn added_bytes(body: &Operation) -> u64 {
             rows.iter().map(|row| row.size() as u64).sum()
         }
         Operation::UpsertIf(rows)
+        | Operation::UpsertMatching { rows, .. }
         | Operation::WithRecordLimit { rows: LimitedRows::Conditional(rows), .. } => {
             rows.iter().map(|(_, row)| row.size() as u64).sum()
         }
         Operation::Patch { patches, .. } => patches.iter().map(patch_size).sum(),
+        Operation::Change { patches, options, .. } => {
+            let change_bytes = options.change.as_ref().and_then(|change| change.bytes().ok()).unwrap_or(0);
+            patches.iter().map(|patch| patch_size(patch) + change_bytes as u64).sum()
+        }
         _ => 0,
     }
 }
@@ -130,8 +151,13 @@ fn rules(spec: &CollectionSpec) -> PayloadRules {
     }
 }
 
-fn patch_row(spec: &CollectionSpec, n: usize, patch: &Patch) -> Result<PatchRow, Violation> {
-    patch.check(&format!("patches[{n}]"), spec)?;
+fn patch_row(
+    spec: &CollectionSpec,
+    n: usize,
+    patch: &Patch,
+    options: &PatchOptions,
+) -> Result<PatchRow, Violation> {
+    patch.check_with(&format!("patches[{n}]"), spec, options)?;
     Ok(PatchRow {
         key: patch.key.to_bytes(),
         edit: patch.edit.clone(),

@@ -8,6 +8,7 @@ use flotilla_proto::content_hash::reused_id_error;
 use flotilla_proto::filter::Filter;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::patch::{Patch, PayloadEdit};
+use flotilla_proto::payload_change::PatchOptions;
 use flotilla_proto::record::{Key, Record};
 use tracing::Instrument as _;
 
@@ -38,8 +39,10 @@ pub enum WriteOperation {
     Upsert(RecordBatch),
     /// Inserts or replaces each record only if its condition holds. Contains one condition for each record.
     UpsertIf(Vec<WriteCondition>, RecordBatch),
+    /// Like `UpsertIf`, but replaces an existing record only if it matches the filter.
+    UpsertMatching(Filter, Vec<WriteCondition>, RecordBatch),
     /// Changes records.
-    Patch(Vec<Patch>),
+    Patch(Vec<Patch>, PatchOptions),
     /// Changes all records that match a filter.
     PatchMatching(Filter, PayloadEdit),
     /// Deletes records by key.
@@ -141,6 +144,7 @@ impl Replica {
         request: Option<RequestId>,
         body: Operation,
     ) -> Result<Reply, ApiError> {
+        self.check_command_set(body.command_set())?;
         let affected = match &body {
             Operation::Upsert(rows) => rows.len() as u64,
             _ => 1,
@@ -156,6 +160,21 @@ impl Replica {
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
         self.replicate(command, affected).instrument(span).await
+    }
+
+    /// Rejects a command while a replica runs a version that would skip it.
+    fn check_command_set(&self, command_set: u32) -> Result<(), ApiError> {
+        if command_set == 0 {
+            return Ok(());
+        }
+        let mut nodes = self.group.replica_nodes().into_iter();
+        match nodes.find(|node| self.peers.command_set(*node).is_some_and(|known| known < command_set)) {
+            None => Ok(()),
+            Some(node) => Err(ApiError::Unavailable(format!(
+                "node {node} runs an older version, which cannot apply this write to partition {}: upgrade the node",
+                self.id
+            ))),
+        }
     }
 
     /// Proposes a command and waits until it is committed and applied.

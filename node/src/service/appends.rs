@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::raft::{RaftGroups, check_target};
+use crate::machine::command::COMMAND_SET;
 
 /// Maximum number of unanswered appends per stream.
 const UNANSWERED_MAX: usize = 512;
@@ -66,7 +67,7 @@ async fn serve(
                 while let Some(Some(next)) = running.next().now_or_never() {
                     ready.push(next);
                 }
-                if results.send(Ok(peer::Appended { answers: ready })).await.is_err() {
+                if results.send(Ok(peer::Appended { answers: ready, command_set: COMMAND_SET })).await.is_err() {
                     return Ok(());
                 }
             }

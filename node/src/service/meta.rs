@@ -262,10 +262,11 @@ impl meta_server::Meta for MetaService {
         request: Request<shard::LeaseRequest>,
     ) -> Result<Response<shard::LeaseResponse>, Status> {
         let timeout = time_left(&request);
-        let shard::LeaseRequest { tenant, class, wanted } = request.into_inner();
+        let shard::LeaseRequest { tenant, class, wanted, overdrawn } = request.into_inner();
         check_tenant("tenant", &tenant)?;
         let class = TenantClass::from_name("class", &class)?;
-        let (granted, limits) = with_timeout(timeout, self.meta.lease(&tenant, class, wanted)).await?;
+        let (granted, limits) =
+            with_timeout(timeout, self.meta.lease(&tenant, class, wanted, overdrawn)).await?;
         Ok(Response::new(shard::LeaseResponse {
             granted: granted.count,
             retry_after_ms: u64::try_from(granted.retry_after.as_millis()).unwrap_or(u64::MAX),

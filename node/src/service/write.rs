@@ -5,7 +5,8 @@ use flotilla_env::clock;
 use flotilla_proto::api_error::Violation;
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{
-    edit_from_wire, filter_from_wire, key_to_wire, patch_from_wire, record_from_encoded, write_mode_from_wire,
+    edit_from_wire, filter_from_wire, key_to_wire, patch_from_wire, patch_options_from_wire,
+    record_from_encoded, write_mode_from_wire,
 };
 use flotilla_proto::limits::{BATCH_MAX, EXPIRES_AT_MS_MAX};
 use flotilla_proto::record::{Key, Record};
@@ -29,13 +30,13 @@ pub(super) fn records_from_wire(records: &[Bytes]) -> Result<Vec<Record>, Violat
     records.map(|(n, record)| record_from_encoded(|| format!("records[{n}]"), record)).collect()
 }
 
-/// Returns the condition that a record must satisfy in this write mode, if any.
-fn condition(mode: WriteMode, record: &Record) -> Option<WriteCondition> {
+/// Returns the condition that a record must satisfy in this write mode.
+fn condition(mode: WriteMode, record: &Record) -> WriteCondition {
     match (mode, record.version) {
-        (WriteMode::Upsert, _) => None,
-        (WriteMode::InsertOnly, _) | (WriteMode::IfVersion, 0) => Some(WriteCondition::Absent),
-        (WriteMode::UpdateOnly, _) => Some(WriteCondition::Present),
-        (WriteMode::IfVersion, version) => Some(WriteCondition::Version(version)),
+        (WriteMode::Upsert, _) => WriteCondition::Any,
+        (WriteMode::InsertOnly, _) | (WriteMode::IfVersion, 0) => WriteCondition::Absent,
+        (WriteMode::UpdateOnly, _) => WriteCondition::Present,
+        (WriteMode::IfVersion, version) => WriteCondition::Version(version),
     }
 }
 
@@ -55,28 +56,32 @@ fn upsert_if(
     command: shard::RecordsIf,
     checked: Option<CheckedRecords>,
 ) -> Result<ConvertedWrite, Violation> {
-    let shard::RecordsIf { records, mode, indexes: positions, ttl_ms } = command;
+    let shard::RecordsIf { records, mode, indexes: positions, ttl_ms, condition: filter } = command;
     check_max("records", "records", BATCH_MAX, records.len())?;
     check_positions(&positions, records.len())?;
     let mode = write_mode_from_wire(mode)?;
     let mut batch = record_batch(&records, checked)?;
     set_expiry(&mut batch.records, ttl_ms)?;
-    let conditions: Option<Vec<WriteCondition>> =
-        batch.records.iter().map(|record| condition(mode, record)).collect();
-    let write = match conditions {
-        Some(conditions) if mode != WriteMode::Upsert => WriteOperation::UpsertIf(conditions, batch),
-        _ => WriteOperation::Upsert(batch),
+    let conditions = batch.records.iter().map(|record| condition(mode, record)).collect();
+    let write = match filter {
+        Some(filter) => WriteOperation::UpsertMatching(filter_from_wire(filter)?, conditions, batch),
+        None if mode == WriteMode::Upsert => WriteOperation::Upsert(batch),
+        None => WriteOperation::UpsertIf(conditions, batch),
     };
     Ok(ConvertedWrite { write, positions })
 }
 
 fn patch(command: shard::Patches) -> Result<ConvertedWrite, Violation> {
-    let shard::Patches { patches, indexes: positions } = command;
+    let shard::Patches { patches, indexes: positions, condition, change } = command;
+    let options = patch_options_from_wire(condition, change)?;
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
     check_positions(&positions, patches.len())?;
     let patches = patches.into_iter().enumerate();
     let patches = patches.map(|(n, patch)| patch_from_wire(&format!("patches[{n}]"), patch));
-    Ok(ConvertedWrite { write: WriteOperation::Patch(patches.collect::<Result<_, _>>()?), positions })
+    Ok(ConvertedWrite {
+        write: WriteOperation::Patch(patches.collect::<Result<_, _>>()?, options),
+        positions,
+    })
 }
 
 fn patch_matching(command: v1::PatchMatching) -> Result<WriteOperation, Violation> {
@@ -114,8 +119,10 @@ pub(super) fn write_from_wire(
         }
         Some(Command::Delete(list)) => WriteOperation::Delete(keys_from_wire(list.keys)?),
         Some(Command::DeleteFilter(filter)) => WriteOperation::DeleteFilter(filter_from_wire(filter)?),
-        Some(Command::UpsertIf(command)) => return upsert_if(command, checked),
-        Some(Command::Patch(command)) => return patch(command),
+        Some(Command::UpsertIf(command) | Command::UpsertMatching(command)) => {
+            return upsert_if(command, checked);
+        }
+        Some(Command::Patch(command) | Command::Change(command)) => return patch(command),
         Some(Command::PatchMatching(command)) => patch_matching(command)?,
         Some(Command::Replace(_)) => return Err(Violation::new("command", "cannot be a replacement")),
         None => return Err(Violation::new("command", "is missing")),

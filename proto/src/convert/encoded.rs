@@ -142,6 +142,22 @@ pub fn decode_key(field: &str, record: &[u8]) -> Result<Key, Violation> {
     super::key_from_wire(field, Some(key))
 }
 
+/// Returns the record with another key. `field` is its path in error messages.
+pub fn with_key(field: &str, mut record: &[u8], key: &Key) -> Result<Vec<u8>, Violation> {
+    let invalid = |_| Violation::new(field, "is not a valid record");
+    let mut out = Vec::with_capacity(record.len() + key.encoded_len());
+    encode_key(key, &mut out);
+    while !record.is_empty() {
+        let start = record;
+        let (found, kind) = encoding::decode_key(&mut record).map_err(invalid)?;
+        encoding::skip_field(kind, found, &mut record, DecodeContext::default()).map_err(invalid)?;
+        if found != number::KEY {
+            out.extend_from_slice(&start[..start.len() - record.len()]);
+        }
+    }
+    Ok(out)
+}
+
 /// Decodes only the version of a record. `field` is its path in error messages.
 pub fn decode_version(field: &str, record: &[u8]) -> Result<u64, Violation> {
     let invalid = |_| Violation::new(field, "is not a valid record");

@@ -1,10 +1,17 @@
 //! Patches.
 
+use super::filter::filter_from_wire;
 use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
 use super::record::{vector_from_wire, vector_to_wire};
 use crate::api_error::Violation;
+use crate::checks::check_max;
+use crate::json_path::JsonPath;
+use crate::limits::REMOVED_PATHS_MAX;
 use crate::patch::{Patch, PayloadEdit};
+use crate::payload_change::{PatchOptions, PayloadChange};
+use crate::record::Payload;
 use crate::v1;
+use crate::v1::payload_change::Kind;
 
 /// Converts changes of a payload. `field` is their path in the request, for example `patches[3]`.
 pub fn edit_from_wire(
@@ -44,4 +51,58 @@ pub fn patch_to_wire(patch: Patch) -> v1::Patch {
 /// Converts changes of a payload to message fields: the values to set and the paths to remove.
 pub fn edit_to_wire(edit: PayloadEdit) -> (std::collections::BTreeMap<String, v1::Value>, Vec<String>) {
     (edit.set.iter().map(|(path, value)| (path.clone(), value_to_wire(value))).collect(), edit.unset)
+}
+
+/// Converts the settings that all patches of a request share.
+pub fn patch_options_from_wire(
+    condition: Option<v1::Filter>,
+    change: Option<v1::PayloadChange>,
+) -> Result<PatchOptions, Violation> {
+    Ok(PatchOptions {
+        condition: condition.map(filter_from_wire).transpose()?,
+        change: change.map(change_from_wire).transpose()?,
+    })
+}
+
+fn change_from_wire(change: v1::PayloadChange) -> Result<PayloadChange, Violation> {
+    match change.kind {
+        None => Err(Violation::new("change", "is empty: set replace, merge or remove")),
+        Some(Kind::Replace(payload)) => Ok(PayloadChange::Replace(map_from_wire("change.replace", payload)?)),
+        Some(Kind::Merge(v1::payload_change::Merge { path, entries })) => Ok(PayloadChange::Merge {
+            path: (!path.is_empty()).then(|| path_from_wire("change.merge.path", &path)).transpose()?,
+            entries: map_from_wire("change.merge.entries", entries.unwrap_or_default())?,
+        }),
+        Some(Kind::Remove(remove)) => {
+            check_max("change.remove.paths", "paths", REMOVED_PATHS_MAX, remove.paths.len())?;
+            let paths = remove.paths.iter().map(|path| path_from_wire("change.remove.paths", path));
+            Ok(PayloadChange::Remove(paths.collect::<Result<_, _>>()?))
+        }
+    }
+}
+
+fn path_from_wire(field: &str, path: &str) -> Result<JsonPath, Violation> {
+    JsonPath::parse(path).map_err(|reason| Violation::new(field, reason))
+}
+
+fn map_from_wire(field: &str, map: v1::MapValue) -> Result<Payload, Violation> {
+    map.fields.into_iter().map(|(name, value)| Ok((name, value_from_wire(field, value)?))).collect()
+}
+
+/// Converts a change of a payload to a message.
+pub fn change_to_wire(change: &PayloadChange) -> v1::PayloadChange {
+    let kind = match change {
+        PayloadChange::Replace(payload) => Kind::Replace(map_to_wire(payload)),
+        PayloadChange::Merge { path, entries } => Kind::Merge(v1::payload_change::Merge {
+            path: path.as_ref().map(JsonPath::to_string).unwrap_or_default(),
+            entries: Some(map_to_wire(entries)),
+        }),
+        PayloadChange::Remove(paths) => Kind::Remove(v1::payload_change::Remove {
+            paths: paths.iter().map(JsonPath::to_string).collect(),
+        }),
+    };
+    v1::PayloadChange { kind: Some(kind) }
+}
+
+fn map_to_wire(map: &Payload) -> v1::MapValue {
+    v1::MapValue { fields: map.iter().map(|(name, value)| (name.clone(), value_to_wire(value))).collect() }
 }

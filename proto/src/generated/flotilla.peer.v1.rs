@@ -43,6 +43,9 @@ pub struct Append {
 pub struct Appended {
     #[prost(message, repeated, tag = "1")]
     pub answers: ::prost::alloc::vec::Vec<AppendAnswer>,
+    /// the newest set of commands that the node can apply; 0: those of version 0.1.0
+    #[prost(uint32, tag = "2")]
+    pub command_set: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendAnswer {

@@ -35,7 +35,7 @@ pub struct WriteRequest {
     /// Hash of the whole write, the same in each part and retry. The node rejects another write with the same id. 0: unknown
     #[prost(uint64, tag = "10")]
     pub content_hash: u64,
-    #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "write_request::Command", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12")]
     pub command: ::core::option::Option<write_request::Command>,
 }
 /// Nested message and enum types in `WriteRequest`.
@@ -56,6 +56,14 @@ pub mod write_request {
         PatchMatching(super::super::super::v1::PatchMatching),
         #[prost(message, tag = "9")]
         Replace(super::ReplaceStep),
+        /// Separate commands, so that a node without support for conditions and changes rejects them instead of ignoring them.
+        ///
+        /// with a condition
+        #[prost(message, tag = "11")]
+        UpsertMatching(super::RecordsIf),
+        /// with a condition or a change
+        #[prost(message, tag = "12")]
+        Change(super::Patches),
     }
 }
 /// One step of Records.Replace. WriteRequest.request contains the id of the replacement.
@@ -102,7 +110,7 @@ pub struct Records {
 }
 /// A conditional upsert, or one with a time to live. It is a separate command, so that a node without support for it rejects it
 /// instead of ignoring the condition.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordsIf {
     /// encoded flotilla.v1.Record messages
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -115,6 +123,8 @@ pub struct RecordsIf {
     /// time to live in milliseconds for records without expires_at_ms; 0: none
     #[prost(uint64, tag = "4")]
     pub ttl_ms: u64,
+    #[prost(message, optional, tag = "5")]
+    pub condition: ::core::option::Option<super::super::v1::Filter>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Patches {
@@ -123,6 +133,10 @@ pub struct Patches {
     /// index of each patch in the request of the client
     #[prost(uint32, repeated, tag = "2")]
     pub indexes: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, optional, tag = "3")]
+    pub condition: ::core::option::Option<super::super::v1::Filter>,
+    #[prost(message, optional, tag = "4")]
+    pub change: ::core::option::Option<super::super::v1::PayloadChange>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteResponse {
@@ -663,6 +677,9 @@ pub struct LeaseRequest {
     /// number of requests to reserve; 0: only return limits and usage
     #[prost(uint64, tag = "3")]
     pub wanted: u64,
+    /// steps of admitted requests that ran without a reservation; charged first
+    #[prost(uint64, tag = "4")]
+    pub overdrawn: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseResponse {

@@ -2,6 +2,8 @@
 /// The identity of a record within its collection: a number or a text. A key that is written as a decimal integer below 2^64
 /// without leading zeros is a number; every other key is a text. The server applies this rule to all requests: the text "42" is
 /// the number 42, and responses contain the number. The text "0042" is another key.
+/// All notations of a UUID are one key: 32 hexadecimal digits in any case, plain or with hyphens, also in braces or after
+/// `urn:uuid:`. Responses contain it with hyphens and in lower case.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Key {
     #[prost(oneof = "key::Kind", tags = "1, 2")]
@@ -356,6 +358,7 @@ pub struct Coverage {
     /// * values that the metrics of an aggregation ignore, because they are not numbers
     /// * a word of a text query that matches too many words, so that hits may be missing
     /// * a text query with more than 64 different words: the search uses only the first ones
+    /// * a UUID that is the key of several records, in different notations
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -3221,6 +3224,9 @@ pub struct UpsertRequest {
     /// Time to live in milliseconds, at most 100 years, for records without expires_at_ms. 0: they do not expire.
     #[prost(uint64, tag = "5")]
     pub ttl_ms: u64,
+    /// replace an existing record only if it matches; other existing records are conflicts
+    #[prost(message, optional, tag = "6")]
+    pub condition: ::core::option::Option<Filter>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpsertResponse {
@@ -3366,6 +3372,47 @@ pub struct Patch {
 pub struct PatchList {
     #[prost(message, repeated, tag = "1")]
     pub patches: ::prost::alloc::vec::Vec<Patch>,
+    /// change a record only if it matches; other records are conflicts
+    #[prost(message, optional, tag = "2")]
+    pub condition: ::core::option::Option<Filter>,
+    /// Applies to the record of each patch, before the patch. A patch may then contain only a key. The size of the change times
+    /// the number of patches is at most 64 MiB.
+    #[prost(message, optional, tag = "3")]
+    pub change: ::core::option::Option<PayloadChange>,
+}
+/// A change of a payload by JSON paths, such as `offers\[\].price`, `offers\[0\]` or `"a.b".c`. Unlike a dotted path, a JSON path
+/// can enter lists, and a name with a dot is in double quotes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PayloadChange {
+    #[prost(oneof = "payload_change::Kind", tags = "1, 2, 3")]
+    pub kind: ::core::option::Option<payload_change::Kind>,
+}
+/// Nested message and enum types in `PayloadChange`.
+pub mod payload_change {
+    /// Sets the entries in the map at `path`, and removes those that are null. Other values on the path become maps and lists.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Merge {
+        #[prost(string, tag = "1")]
+        pub path: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub entries: ::core::option::Option<super::MapValue>,
+    }
+    /// Removes the values at these paths, at most 10,000. Missing paths and single elements of lists are ignored.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Remove {
+        #[prost(string, repeated, tag = "1")]
+        pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        /// the new payload
+        #[prost(message, tag = "1")]
+        Replace(super::MapValue),
+        #[prost(message, tag = "2")]
+        Merge(Merge),
+        #[prost(message, tag = "3")]
+        Remove(Remove),
+    }
 }
 /// Applies the same change to all records that match a filter.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3758,7 +3805,7 @@ pub mod records_client {
             self.inner.unary(req, path, codec).await
         }
         /// Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
-        /// and records written before.
+        /// and records written before. An alias stands for the collection that it had at the first message.
         pub async fn upsert_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::UpsertRequest>,
@@ -4015,7 +4062,7 @@ pub mod records_server {
             request: tonic::Request<super::UpsertRequest>,
         ) -> std::result::Result<tonic::Response<super::UpsertResponse>, tonic::Status>;
         /// Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
-        /// and records written before.
+        /// and records written before. An alias stands for the collection that it had at the first message.
         async fn upsert_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::UpsertRequest>>,
@@ -5161,6 +5208,12 @@ pub struct VerifyResponse {
     pub divergent: u64,
     #[prost(string, tag = "3")]
     pub collection: ::prost::alloc::string::String,
+    /// Number of UUIDs that are the key of several records, in different notations. Only version 0.1.0 has created such records.
+    #[prost(uint64, tag = "10")]
+    pub duplicate_key_count: u64,
+    /// a sentence for each of the first 1,000
+    #[prost(string, repeated, tag = "11")]
+    pub duplicate_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageRequest {

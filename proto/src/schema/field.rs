@@ -133,15 +133,7 @@ impl FieldType {
 
 /// Parses a UUID in any notation.
 pub fn uuid_of(value: &Value) -> Option<Uuid> {
-    const URN: &str = "urn:uuid:";
-    let Value::Text(text) = value else { return None };
-    let is_urn = text.get(..URN.len()).is_some_and(|start| start.eq_ignore_ascii_case(URN));
-    let digits = match is_urn {
-        true => text.get(URN.len()..)?,
-        false => text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text),
-    };
-    // Reject nested braces, and braces after `urn:uuid:`.
-    matches!(digits.len(), 32 | 36).then(|| Uuid::try_parse(digits).ok())?
+    if let Value::Text(text) = value { crate::record::parse_uuid(text) } else { None }
 }
 
 /// Returns the canonical text of a UUID: hyphenated, in lower case. It sorts like the 16 bytes.

@@ -11,8 +11,8 @@ use flotilla_proto::passed::search_server::Search;
 use flotilla_proto::v1::cluster_server::Cluster;
 use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
-use flotilla_router::PublicApi;
 use flotilla_router::placement::CollectionView;
+use flotilla_router::{PublicApi, RequestSteps};
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
@@ -33,6 +33,7 @@ pub(crate) struct Backend {
     /// The deadline for the whole request. `None`: each call has the default timeout of the router.
     deadline: Option<Instant>,
     coverage: Arc<LastCoverage>,
+    steps: Arc<RequestSteps>,
 }
 
 /// The number of partitions that the last response needed, and the number of those that answered.
@@ -104,7 +105,7 @@ impl Backend {
         deadline: Option<Instant>,
         coverage: Arc<LastCoverage>,
     ) -> Backend {
-        Backend { api, identity, deadline, coverage }
+        Backend { api, identity, deadline, coverage, steps: Arc::default() }
     }
 
     /// Returns the schema of a collection with this stored name. Calls no node.
@@ -130,6 +131,7 @@ impl Backend {
             let call = AuthorizedCall::new(authenticator, caller.clone(), method, right)?;
             request.extensions_mut().insert(call);
         }
+        request.extensions_mut().insert(self.steps.clone());
         Ok(request)
     }
 }

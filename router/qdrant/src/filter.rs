@@ -11,7 +11,6 @@ mod field_condition;
 use std::fmt;
 use std::marker::PhantomData;
 
-use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::limits::FILTER_VALUES_MAX;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1;
@@ -22,7 +21,7 @@ use serde::{Deserialize, Deserializer};
 
 use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
 use crate::failure::Failure;
-use crate::ids::GivenId;
+use crate::ids::PointId;
 use crate::json_path::{JsonPath, ListElement};
 use crate::list_memory::{ListMemory, read_elements, take_memory};
 use crate::names::stored_vector;
@@ -59,7 +58,7 @@ struct Condition {
     values_count: Option<ValuesCount>,
     is_empty: Option<Flag>,
     is_null: Option<Flag>,
-    has_id: Option<OneOrMany<GivenId>>,
+    has_id: Option<OneOrMany<PointId>>,
     has_vector: Option<String>,
     nested: Option<Box<Nested>>,
     slice: Option<IgnoredAny>,
@@ -162,7 +161,7 @@ impl Condition {
             return Err(Failure::bad_input(reason));
         }
         if let Some(ids) = self.has_id {
-            let stored: Vec<v1::Key> = ids.0.iter().flat_map(GivenId::keys).map(key_to_wire).collect();
+            let stored: Vec<v1::Key> = ids.0.iter().map(PointId::to_wire).collect();
             return Ok(any(stored.chunks(FILTER_VALUES_MAX).map(|chunk| keys(chunk.to_vec())).collect()));
         }
         if let Some(nested) = self.nested {

@@ -15,19 +15,18 @@
 //! collections, aliases                    collections and their other names
 //! payload_index, cluster                  indexes and the cluster
 //! write                                   carries out checked writes
-//! conditional_write                       writes of points that match a filter
-//! rewrite, pages                          changes that need the whole record; pages of records
+//! pages                                   pages of records
 //! call                                    path, parameters and body of a request
-//! notation                                keys of UUIDs in any notation
 //! selection, target                       requested parts of points, the collection of a request
 //! filter                                  filters
 //! body, answer, backend                   reading and writing JSON, calls of Flotilla's services
 //! body_value, messages                    bodies of gRPC calls, the generated messages
-//! vectors, payload, ids, json_path        values in JSON
+//! vectors, payload, ids                   values in JSON
 //! failure, names, list_memory             errors, names of collections and vectors, limited lists
 //! ```
 //!
 //! Invariants:
+//! - All calls for a request are its steps: the router admits them together, and binds them to the same collections.
 //! - A write is read and checked completely before its first part is written.
 //! - The server never confirms a request that it has not carried out. If Flotilla lacks a feature, the response names it. The only
 //!   exceptions are settings that affect storage and speed, but no results.
@@ -40,7 +39,6 @@ mod body_value;
 mod call;
 mod cluster;
 mod collections;
-mod conditional_write;
 mod endpoints;
 mod facet;
 mod failure;
@@ -49,17 +47,14 @@ mod filter;
 pub mod fuzz;
 mod grpc;
 mod ids;
-mod json_path;
 mod list_memory;
 mod names;
-mod notation;
 mod pages;
 mod payload;
 mod payload_index;
 mod points_read;
 mod points_write;
 mod query;
-mod rewrite;
 mod scroll;
 mod selection;
 mod target;
@@ -69,6 +64,7 @@ mod write;
 use std::sync::Arc;
 
 use flotilla_proto::access::Authenticator;
+use flotilla_proto::json_path;
 use flotilla_router::PublicApi;
 use flotilla_router::server::HttpApi;
 

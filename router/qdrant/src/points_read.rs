@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::convert::key_to_wire;
+use flotilla_proto::convert::decode_key;
 use flotilla_proto::limits::BATCH_MAX;
 use flotilla_proto::v1;
 use serde::Deserialize;
@@ -12,13 +12,12 @@ use crate::answer::Answer;
 use crate::call::{NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, OneOrMany};
-use crate::ids::{GivenId, PointId};
-use crate::notation::stored_ids;
+use crate::ids::PointId;
 use crate::selection::{Selection, WithPayload, WithVectors};
 
 #[derive(Debug, Deserialize)]
 struct RetrieveRequest {
-    ids: OneOrMany<GivenId>,
+    ids: OneOrMany<PointId>,
     with_payload: Option<WithPayload>,
     with_vector: Option<WithVectors>,
     #[serde(default, rename = "shard_key")]
@@ -31,9 +30,11 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
     let request: RetrieveRequest = call.json().await?;
     let selection = Selection::new(request.with_payload, request.with_vector, true);
     let (with_payload, fields) = selection.payload_request()?;
-    let mut seen = BTreeSet::new();
-    let mut ids = stored_ids(&call.backend, &collection, request.ids.0).await?;
-    ids.retain(|id| seen.insert(id.clone()));
+    let mut ids = request.ids.0;
+    let mut requested = BTreeSet::new();
+    ids.retain(|id| requested.insert(id.clone()));
+    // Several notations of a UUID can lead to the same record.
+    let mut shown = BTreeSet::new();
     let backend = call.backend;
     Answer::written(move |mut writer| async move {
         let mut separator = b'[';
@@ -48,6 +49,9 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
             };
             let mut json = Vec::new();
             for record in backend.get(get).await?.records {
+                if !shown.insert(decode_key("record", &record).map_err(Failure::internal)?) {
+                    continue;
+                }
                 json.push(std::mem::replace(&mut separator, b','));
                 serde_json::to_writer(&mut json, &selection.point(&record)?).map_err(Failure::internal)?;
             }
@@ -62,18 +66,18 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
 /// Returns one point with its payload and its vectors.
 pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let given = GivenId::from_text(call.path_part(1));
+    let id = PointId::from(call.path_part(1));
     let selection = Selection::new(None, Some(WithVectors::All(true)), true);
     let get = v1::GetRequest {
         collection: collection.name.clone(),
-        keys: given.keys().map(key_to_wire).collect(),
+        keys: vec![id.to_wire()],
         with_payload: true,
         with_vectors: true,
         ..Default::default()
     };
     match call.backend.get(get).await?.records.first() {
         Some(record) => Answer::json(&selection.point(record)?),
-        None => Err(Failure::not_found(format!("Point with id {} does not exists!", given.id.0))),
+        None => Err(Failure::not_found(format!("Point with id {} does not exists!", id.0.canonical()))),
     }
 }
 

@@ -60,10 +60,7 @@ pub(crate) async fn delete_payload(call: RestCall) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn clear_payload(call: RestCall) -> Result<Answer, Failure> {
-    change(call, |selector: PointSelector, collection| {
-        Ok(PointWrite::ClearPayload(selector.target(collection)?))
-    })
-    .await
+    change(call, PointSelector::clear_payload).await
 }
 
 pub(crate) async fn delete_vectors(call: RestCall) -> Result<Answer, Failure> {

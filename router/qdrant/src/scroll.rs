@@ -1,6 +1,5 @@
 //! Scrolls: points by id, or by the value of a field.
 
-use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::schema::FieldType;
 use flotilla_proto::v1;
 use serde::Deserialize;
@@ -10,9 +9,8 @@ use crate::answer::Answer;
 use crate::call::{NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, all};
-use crate::ids::GivenId;
+use crate::ids::PointId;
 use crate::json_path::JsonPath;
-use crate::notation::first_key;
 use crate::pages::{ListOptions, PointList, RecordPages};
 use crate::selection::{OrderField, Selection, WithPayload, WithVectors};
 use crate::target::TargetCollection;
@@ -23,7 +21,7 @@ pub(crate) const LIMIT_DEFAULT: usize = 10;
 #[derive(Debug, Deserialize)]
 struct ScrollRequest {
     /// The first point of the page.
-    offset: Option<GivenId>,
+    offset: Option<PointId>,
     limit: Option<usize>,
     filter: Option<FilterJson>,
     with_payload: Option<WithPayload>,
@@ -71,10 +69,7 @@ pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
         return PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await;
     }
     let mut scan = scan_request(&collection, filter, &selection)?;
-    if let Some(offset) = request.offset {
-        let first = first_key(&call.backend, &collection, offset).await?;
-        scan.from_key = Some(key_to_wire(&first));
-    }
+    scan.from_key = request.offset.as_ref().map(PointId::to_wire);
     let options = ListOptions { limit, has_next_offset: true, ..ListOptions::default() };
     PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await
 }

@@ -119,7 +119,9 @@ impl FakeNode {
                 let edit = edit_from_wire("m", matching.set, matching.unset)?;
                 matching_records.iter().filter(|record| store.edit(&record.key, &edit)).count()
             }
-            Command::Replace(_) => return Err(Status::unimplemented("not supported by the fake node")),
+            Command::Replace(_) | Command::UpsertMatching(_) | Command::Change(_) => {
+                return Err(Status::unimplemented("not supported by the fake node"));
+            }
             Command::DeleteFilter(_) => {
                 matching_records.iter().filter(|r| store.records.remove(&r.key).is_some()).count()
             }

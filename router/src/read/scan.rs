@@ -41,7 +41,7 @@ use tonic::Status;
 
 use super::context::ReadContext;
 use super::token::ScanPosition;
-use super::{check_filter, records_per_call, token};
+use super::{check_filter, keys, records_per_call, token};
 use crate::Router;
 use crate::admission::Deadline;
 use crate::coverage::{CoverageBuilder, PartitionResponse};
@@ -207,6 +207,9 @@ impl Scan {
         limit: usize,
         deadline: Deadline,
     ) -> Result<passed::ScanResponse, Status> {
+        if self.collection.is_none() {
+            keys::convert_read(router, &mut self.request, &self.options, deadline).await?;
+        }
         let mut page = self.read_page(router, limit, deadline).await?;
         if std::mem::take(&mut self.is_first)
             && let Some(Cursors { view, .. }) = &self.cursors

@@ -8,6 +8,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::PublicApi;
 use crate::Router;
+use crate::admission::Arrival;
 use crate::read::{self, scan};
 use crate::router::Operation;
 use crate::scope::{Scope, ScopedRequest};
@@ -31,7 +32,7 @@ impl Records for PublicApi {
         &self,
         request: Request<Streaming<passed::UpsertRequest>>,
     ) -> Result<Response<v1::UpsertStreamResponse>, Status> {
-        let scope = self.0.scope(&request)?;
+        let scope = self.0.scope(&request)?.for_steps();
         let (metadata, _, messages) = request.into_parts();
         let work = async {
             let _tenant_permit = self.0.acquire_tenant_permit(&scope, self.0.deadline(&metadata)).await?;
@@ -163,13 +164,18 @@ fn scoped_messages<'a, M: ScopedRequest + Send + 'a>(
     messages: Streaming<M>,
     check: ScopeCheck,
 ) -> impl Stream<Item = Result<M, Status>> + Unpin + 'a {
-    let state = (messages, false);
-    Box::pin(futures::stream::try_unfold(state, move |(mut messages, is_started)| async move {
+    let state = (messages, Arrival::New);
+    Box::pin(futures::stream::try_unfold(state, move |(mut messages, arrival)| async move {
         let Some(mut message) = messages.next().await.transpose()? else { return Ok(None) };
-        if check == ScopeCheck::EveryMessage || !is_started {
+        if check == ScopeCheck::EveryMessage || arrival == Arrival::New {
             scope.authorize(&mut message)?;
         }
-        router.count_message(scope).await?;
-        Ok(Some((message, (messages, true))))
+        router.count_message(scope, arrival).await?;
+        #[cfg(feature = "sim")]
+        if crate::planted_bug::are_aliases_unbound() {
+            return Ok(Some((message, (messages, Arrival::Admitted))));
+        }
+        router.bind(scope, &mut message, router.admission.within(None)).await?;
+        Ok(Some((message, (messages, Arrival::Admitted))))
     }))
 }

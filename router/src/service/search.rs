@@ -33,7 +33,7 @@ impl Search for PublicApi {
         request: Request<v1::SearchBatchRequest>,
     ) -> Result<Response<passed::SearchBatchResponse>, Status> {
         let (scope, deadline) = (self.0.scope(&request)?, self.0.deadline(request.metadata()));
-        crate::search_batch::search_batch(&self.0, scope.into(), request.into_inner(), deadline)
+        crate::search_batch::search_batch(&self.0, &scope, request.into_inner(), deadline)
             .await
             .map(Response::new)
     }

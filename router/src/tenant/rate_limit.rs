@@ -4,6 +4,9 @@
 //! advance and spends them. When the leader grants none, the router rejects requests for the time that the leader names. So the
 //! limit applies to all routers together, and most requests and refusals need no call to the leader.
 //!
+//! The steps of an admitted request run even without a lease. The router reports this overdraft to the leader, which then grants
+//! nothing to any router until the tenant has regained it.
+//!
 //! While the leader does not respond, each router enforces the limit alone. Requests are still served, but `n` routers may
 //! together admit up to `n` times the limit.
 
@@ -36,11 +39,11 @@ pub(crate) struct LeaseClient<'a> {
 }
 
 impl LeaseClient<'_> {
-    /// Requests a lease for `wanted` requests.
-    pub(crate) async fn lease(self, wanted: u64) -> Result<shard::LeaseResponse, Status> {
+    /// Reports `overdrawn` requests, and requests a lease for `wanted` further ones.
+    pub(crate) async fn lease(self, wanted: u64, overdrawn: u64) -> Result<shard::LeaseResponse, Status> {
         let LeaseClient { fanout, member, by: deadline } = self;
         let (tenant, class) = (member.tenant.clone(), member.class.name().to_owned());
-        let message = shard::LeaseRequest { tenant, class, wanted };
+        let message = shard::LeaseRequest { tenant, class, wanted, overdrawn };
         let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.lease(request).await };
         deadline.enforce(fanout.meta(deadline, ResendPolicy::Always, message, send)).await
     }
@@ -56,6 +59,8 @@ pub(super) struct RequestBudget {
 #[derive(Debug, Default)]
 struct BudgetState {
     requests: u64,
+    /// Number of steps that ran without a lease, and that no rate limiter has counted yet.
+    overdrawn: u64,
     /// No requests are available before this time.
     empty_until: Option<Instant>,
     /// The local rate limiter while the leader does not respond: the bucket, the origin of its time axis, and the time of the
@@ -67,8 +72,7 @@ struct BudgetState {
 impl BudgetState {
     /// Takes one request. Returns the time to wait if none is available, and `None` if the leader must be called.
     fn take(&mut self, now: Instant) -> Option<Result<(), Duration>> {
-        if let Some(remaining) = self.requests.checked_sub(1) {
-            self.requests = remaining;
+        if self.take_leased() {
             return Some(Ok(()));
         }
         if let Some(until) = self.empty_until.filter(|until| *until > now) {
@@ -80,6 +84,22 @@ impl BudgetState {
         }
         let taken = bucket.take(1, now - *since);
         Some(if taken > 0 { Ok(()) } else { Err(bucket.time_until(1)) })
+    }
+
+    fn take_leased(&mut self) -> bool {
+        let is_available = self.requests > 0;
+        self.requests -= u64::from(is_available);
+        is_available
+    }
+
+    /// Counts the overdraft in the local rate limiter, if it is in use. Returns whether the leader must count an overdraft.
+    fn has_unreported_overdraft(&mut self, now: Instant) -> bool {
+        if let Some((bucket, since, until)) = &mut self.local_limit
+            && *until > now
+        {
+            bucket.overdraw(std::mem::take(&mut self.overdrawn), now - *since);
+        }
+        self.overdrawn > 0
     }
 
     /// The limit that the leader sent last, or else `per_minute`.
@@ -110,12 +130,7 @@ impl RequestBudget {
     /// # Errors
     /// `RESOURCE_EXHAUSTED` with a retry delay if the limit is reached; `DEADLINE_EXCEEDED`.
     pub async fn spend(&self, lease_client: LeaseClient<'_>, per_minute: u64) -> Result<(), Status> {
-        let taken = self.state.lock().take(Instant::now());
-        let taken = match taken {
-            Some(taken) => taken,
-            // Boxed, because this future is rare and large, and every request would otherwise reserve space for it.
-            None => Box::pin(self.request_lease(lease_client, per_minute)).await?,
-        };
+        let taken = self.take(lease_client, per_minute).await?;
         taken.map_err(|retry_after| {
             let max = self.state.lock().limit_or(per_minute);
             let (tenant, limit) = (lease_client.member.tenant.clone(), TenantLimit::Requests);
@@ -123,36 +138,70 @@ impl RequestBudget {
         })
     }
 
-    /// Calls the leader. Concurrent callers wait and share the result.
-    async fn request_lease(
+    /// Takes one request. The inner error is the time until one is available.
+    pub async fn take(
         &self,
         lease_client: LeaseClient<'_>,
         per_minute: u64,
     ) -> Result<Result<(), Duration>, Status> {
-        let deadline = lease_client.by;
         loop {
-            let guard = tokio::time::timeout_at(deadline.at(), self.lease_lock.lock()).await;
-            let _guard = guard
-                .map_err(|_| deadline_exceeded("deadline exceeded while checking the tenant's rate limit"))?;
             if let Some(taken) = self.state.lock().take(Instant::now()) {
                 return Ok(taken);
             }
-            let per_minute = self.state.lock().limit_or(per_minute);
-            let response = LeaseClient { by: deadline.capped(LEASE_TIMEOUT), ..lease_client }
-                .lease(reservation_size(per_minute))
-                .await;
-            let now = Instant::now();
-            let mut state = self.state.lock();
-            match response {
-                Ok(response) => state.apply_lease(&response, now),
-                Err(status) => {
-                    tracing::warn!(error = %status.message(), "no response from the meta group: rate limits are local");
-                    state.per_minute = per_minute;
-                    state.start_local_limit(now);
-                }
-            }
-            if let Some(taken) = state.take(now) {
+            // Boxed, because this future is rare and large, and every request would otherwise reserve space for it.
+            let _guard = Box::pin(self.lock_lease(lease_client.by)).await?;
+            if let Some(taken) = self.state.lock().take(Instant::now()) {
                 return Ok(taken);
+            }
+            Box::pin(self.request_lease(lease_client, per_minute)).await;
+            if let Some(taken) = self.state.lock().take(Instant::now()) {
+                return Ok(taken);
+            }
+        }
+    }
+
+    /// Spends one request, even if none is available.
+    ///
+    /// # Errors
+    /// `DEADLINE_EXCEEDED`.
+    pub async fn overdraw(&self, lease_client: LeaseClient<'_>, per_minute: u64) -> Result<(), Status> {
+        {
+            let mut state = self.state.lock();
+            if state.take_leased() {
+                return Ok(());
+            }
+            state.overdrawn += 1;
+        }
+        let _guard = Box::pin(self.lock_lease(lease_client.by)).await?;
+        if self.state.lock().has_unreported_overdraft(Instant::now()) {
+            Box::pin(self.request_lease(lease_client, per_minute)).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until no other request calls the leader. So concurrent requests share one call.
+    async fn lock_lease(&self, deadline: Deadline) -> Result<tokio::sync::MutexGuard<'_, ()>, Status> {
+        let guard = tokio::time::timeout_at(deadline.at(), self.lease_lock.lock()).await;
+        guard.map_err(|_| deadline_exceeded("deadline exceeded while checking the tenant's rate limit"))
+    }
+
+    /// Calls the leader, and applies its lease. Starts the local rate limiter if the call fails.
+    async fn request_lease(&self, lease_client: LeaseClient<'_>, per_minute: u64) {
+        let per_minute = self.state.lock().limit_or(per_minute);
+        let overdrawn = std::mem::take(&mut self.state.lock().overdrawn);
+        let lease_client = LeaseClient { by: lease_client.by.capped(LEASE_TIMEOUT), ..lease_client };
+        let response = lease_client.lease(reservation_size(per_minute), overdrawn).await;
+        let now = Instant::now();
+        let mut state = self.state.lock();
+        match response {
+            Ok(response) => state.apply_lease(&response, now),
+            Err(status) => {
+                tracing::warn!(error = %status.message(), "no response from the meta group: rate limits are local");
+                state.per_minute = per_minute;
+                state.start_local_limit(now);
+                if let Some((bucket, since, _)) = &mut state.local_limit {
+                    bucket.overdraw(overdrawn, now - *since);
+                }
             }
         }
     }

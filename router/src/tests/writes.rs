@@ -89,7 +89,7 @@ async fn unknown_write_mode_is_rejected() {
 
 fn patches(patches: Vec<Patch>) -> v1::PatchRequest {
     let patches = patches.into_iter().map(patch_to_wire).collect();
-    let target = Some(Target::Patches(v1::PatchList { patches }));
+    let target = Some(Target::Patches(v1::PatchList { patches, ..Default::default() }));
     v1::PatchRequest { collection: "vms".into(), target, request: None }
 }
 

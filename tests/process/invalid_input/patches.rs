@@ -28,7 +28,7 @@ fn request(target: Option<Target>) -> Request {
 }
 
 fn after_valid(bad: v1::Patch) -> Request {
-    request(Some(Target::Patches(v1::PatchList { patches: vec![valid(), bad] })))
+    request(Some(Target::Patches(v1::PatchList { patches: vec![valid(), bad], ..Default::default() })))
 }
 
 fn matching(filter: Option<v1::Filter>, change: v1::Patch) -> Request {
@@ -52,7 +52,7 @@ pub(super) fn cases() -> Vec<InvalidCase> {
     let batch = (0..1_001).map(|_| valid()).collect();
     let unknown_collection = v1::PatchRequest {
         collection: "nowhere".to_owned(),
-        target: Some(Target::Patches(v1::PatchList { patches: vec![valid()] })),
+        target: Some(Target::Patches(v1::PatchList { patches: vec![valid()], ..Default::default() })),
         request: None,
     };
     let long = "p".repeat(256);
@@ -61,7 +61,7 @@ pub(super) fn cases() -> Vec<InvalidCase> {
         failing_with("unknown collection", Request::Patch(unknown_collection), Code::NotFound, &["nowhere"]),
         invalid(
             "1,001 patches",
-            request(Some(Target::Patches(v1::PatchList { patches: batch }))),
+            request(Some(Target::Patches(v1::PatchList { patches: batch, ..Default::default() }))),
             &["1001", "1000"],
         ),
         invalid("no key", after_valid(v1::Patch { key: None, ..valid() }), &["patches[1].key"]),

@@ -308,6 +308,65 @@ async fn overloading_tenant_does_not_block_others() {
     server.wait_for_drain();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_is_admitted_once_and_charged_in_full() {
+    let dir = crate::folder();
+    let keys = dir.path().join("keys.json");
+    let names = ["searches", "operations", "stream"];
+    let secrets = names.map(|tenant| create_key(&keys, tenant, &["admin"], &["--tenant", tenant]));
+    // The allowance is 4 requests, and grows by 2 per second.
+    let server = Process::up(dir.path(), &settings(&keys, "collection", 120));
+    let [searches, operations, stream] = secrets.each_ref().map(|key| Caller::new(&server, key));
+    for caller in [&searches, &operations, &stream] {
+        let limits_are_active = async || {
+            let request = caller.request(v1::UsageRequest::default());
+            let usage = ClusterClient::new(caller.channel.clone()).usage(request).await.ok()?.into_inner();
+            (usage.tenants[0].limits?.max_requests_per_minute == 120).then_some(())
+        };
+        eventually("the limits are active", RELOAD_TIMEOUT, limits_are_active).await.unwrap();
+        eventually("the collection exists", RELOAD_TIMEOUT, async || caller.create("docs").await.ok())
+            .await
+            .unwrap();
+    }
+
+    let batch = v1::SearchBatchRequest { searches: vec![api::search("docs", unit_vector(1, DIMS), 1); 400] };
+    let mut client = v1::search_client::SearchClient::new(searches.channel.clone());
+    let send_batch = async || client.search_batch(searches.request(batch.clone())).await.ok();
+    let responses = eventually("the batch is admitted", RELOAD_TIMEOUT, send_batch).await.unwrap();
+    assert_eq!(responses.into_inner().responses.len(), 400);
+
+    let list = serde_json::json!({"operations": vec![serde_json::json!({"delete": {"points": [1]}}); 300]})
+        .to_string();
+    let header = format!("api-key: {}\r\n", operations.key);
+    let send_list = async || {
+        let page = flotilla_tests::http::send_json(
+            server.address(),
+            "POST",
+            "/collections/docs/points/batch",
+            &header,
+            &list,
+        );
+        page.ok().filter(|page| page.status == 200)
+    };
+    eventually("the list is admitted", RELOAD_TIMEOUT, send_list).await.unwrap();
+
+    // Both tenants regain their overdraft only after minutes.
+    for caller in [&searches, &operations] {
+        let status = caller.count("docs").await.unwrap_err();
+        assert_eq!(tenant_limit(&status).as_deref(), Some("max_requests_per_minute"), "{status:?}");
+    }
+
+    // A stream waits for the allowance instead.
+    let batches = vec![v1::UpsertRequest { collection: "docs".into(), ..Default::default() }; 8];
+    let mut client = RecordsClient::new(stream.channel.clone());
+    let send_stream =
+        async || client.upsert_stream(stream.request(futures::stream::iter(batches.clone()))).await.ok();
+    let response = eventually("the stream is admitted", RELOAD_TIMEOUT, send_stream).await.unwrap();
+    assert_eq!(response.into_inner().batches, 8);
+    server.terminate();
+    server.wait_for_drain();
+}
+
 /// Duration of the overload on both routers.
 const FLOOD_DURATION: Duration = Duration::from_secs(12);
 

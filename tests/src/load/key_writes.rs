@@ -152,7 +152,10 @@ impl Client {
             let filter = Some(filter_by_keys(&keys[..1]));
             Target::Matching(v1::PatchMatching { filter, set, ..Default::default() })
         } else {
-            Target::Patches(v1::PatchList { patches: intended_writes.iter().map(patch).collect() })
+            Target::Patches(v1::PatchList {
+                patches: intended_writes.iter().map(patch).collect(),
+                ..Default::default()
+            })
         };
         let collection = self.work.collection.clone();
         let request = v1::PatchRequest { collection, target: Some(target), request };

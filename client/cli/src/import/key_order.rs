@@ -25,7 +25,8 @@ pub struct ReservedKeys {
 impl KeysInFlight {
     /// Waits until no other batch has one of the keys of these records, and reserves them. Blocks the thread.
     pub fn reserve(self: &Arc<KeysInFlight>, records: &[Record]) -> ReservedKeys {
-        let hashes: Vec<u64> = records.iter().map(|record| xxh3_64(&record.key.to_bytes())).collect();
+        let hashes: Vec<u64> =
+            records.iter().map(|record| xxh3_64(&record.key.canonical().to_bytes())).collect();
         let in_flight = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
         let has_conflict = |in_flight: &mut HashSet<u64>| hashes.iter().any(|hash| in_flight.contains(hash));
         let free = self.released.wait_while(in_flight, has_conflict);

@@ -8,6 +8,7 @@
 //! time.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer;
 use flotilla_proto::peer::raft_client::RaftClient;
 use flotilla_security::AuthenticatedChannel;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
@@ -35,7 +37,11 @@ const PENDING_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct AppendQueue {
     queue: mpsc::Sender<QueuedAppend>,
+    command_set: SharedCommandSet,
 }
+
+/// The command set in the last response of the other node; `None` before the first response.
+type SharedCommandSet = Arc<Mutex<Option<u32>>>;
 
 /// Log entries or a heartbeat of one group.
 #[derive(Debug)]
@@ -61,8 +67,14 @@ impl AppendQueue {
     /// Creates a queue over `channel` to the recipient `to`. Opens the stream with the first append.
     pub fn new(channel: AuthenticatedChannel, to: peer::To) -> AppendQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
-        task::spawn(run(channel, to, receiver));
-        AppendQueue { queue }
+        let command_set = SharedCommandSet::default();
+        task::spawn(run(channel, to, receiver, command_set.clone()));
+        AppendQueue { queue, command_set }
+    }
+
+    /// Returns the newest set of commands that the other node can apply, or `None` if it has not responded yet.
+    pub fn command_set(&self) -> Option<u32> {
+        *self.command_set.lock()
     }
 
     /// Returns a handle for appends. It remains valid after the queue is dropped.
@@ -88,12 +100,18 @@ impl AppendClient {
     }
 }
 
-async fn run(channel: AuthenticatedChannel, to: peer::To, mut queue: mpsc::Receiver<QueuedAppend>) {
+async fn run(
+    channel: AuthenticatedChannel,
+    to: peer::To,
+    mut queue: mpsc::Receiver<QueuedAppend>,
+    command_set: SharedCommandSet,
+) {
     let client = RaftClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     while let Some(first) = queue.recv().await {
-        let mut stream = OpenStream { waiting: vec![first], ..OpenStream::default() };
+        let mut stream =
+            OpenStream { waiting: vec![first], command_set: command_set.clone(), ..OpenStream::default() };
         let status = stream.run_stream(client.clone(), to.clone(), &mut queue).await;
         for queued in stream.waiting {
             let _ = queued.response.send(Err(status.clone()));
@@ -109,6 +127,7 @@ struct OpenStream {
     waiting: Vec<QueuedAppend>,
     pending: HashMap<u64, oneshot::Sender<Result<Bytes, Status>>>,
     last_ticket: u64,
+    command_set: SharedCommandSet,
 }
 
 impl OpenStream {
@@ -183,6 +202,7 @@ impl OpenStream {
     }
 
     fn deliver_responses(&mut self, appended: peer::Appended) {
+        *self.command_set.lock() = Some(appended.command_set);
         for result in appended.answers {
             if let Some(response) = self.pending.remove(&result.ticket) {
                 let _ = response.send(match Code::from_i32(result.code) {
@@ -252,7 +272,10 @@ mod tests {
                     }
                 };
                 // In reverse order, because responses may arrive in any order.
-                Ok(peer::Appended { answers: message.appends.into_iter().rev().map(respond).collect() })
+                Ok(peer::Appended {
+                    answers: message.appends.into_iter().rev().map(respond).collect(),
+                    command_set: 0,
+                })
             });
             Ok(Response::new(Box::pin(responses)))
         }

@@ -22,13 +22,16 @@
 //! fails, unless the two numbers are equal by chance. This cannot be detected. It affects clients that read a record, wait
 //! until a move ends, and then write with a condition.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use flotilla_proto::ids::LogIndex;
+use flotilla_proto::payload_change::CONDITION_FAILED;
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
 use super::PartitionMachine;
 use super::admit::AdmittedItems;
+use super::patch::find_row;
+use super::record_condition::RecordCondition;
 use crate::machine::command::{RequestId, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
 use crate::machine::{RejectedRecord, Rejection, Reply};
@@ -72,28 +75,41 @@ fn to_items<T>(changes: impl Iterator<Item = (Vec<u8>, T)>) -> Vec<CommandItem<T
 pub(super) type RejectedItems = Vec<(u32, RejectedRecord)>;
 
 impl PartitionMachine {
+    /// Writes each row if its condition holds. With `record_condition`, an existing record must also match it.
     pub(super) fn upsert_if(
         &mut self,
         index: LogIndex,
         request: Option<RequestId>,
         rows: Vec<(WriteCondition, StoredRow)>,
+        record_condition: Option<&RecordCondition>,
     ) -> Result<Reply, Fault> {
+        let matching = record_condition.map(|condition| (condition, self.view_before(index)));
         let changes = rows.into_iter().map(|(condition, row)| (row.key.clone(), (condition, row)));
         self.decide_items(index, request, changes, |machine, items| {
-            let (mut rows, mut rejected) = (Vec::new(), Vec::new());
-            let mut written = BTreeSet::new();
+            let mut rows: Vec<StoredRow> = Vec::new();
+            let mut rejected = Vec::new();
+            // The position in `rows` of the last row of each key.
+            let mut written: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
             for item in items {
-                let present = match written.contains(item.key()) {
-                    true => Some(index),
-                    false => machine.store.version_of(item.key())?,
-                };
+                let earlier = written.get(item.key()).map(|position| &rows[*position]);
+                let present =
+                    if earlier.is_some() { Some(index) } else { machine.store.version_of(item.key())? };
                 let condition = item.change.0;
-                if condition.holds(present) {
-                    written.insert(item.key().to_vec());
-                    rows.push(item.change.1);
-                } else {
+                if !condition.holds(present) {
                     rejected.push(item.refused(present, condition.rejection_reason(present)));
+                    continue;
                 }
+                if let Some((record_condition, view)) = &matching {
+                    let stored = find_row(view, item.key())?;
+                    let row = earlier.or(stored.as_ref().map(|(_, row)| row));
+                    let holds = row.map_or(Ok(true), |row| record_condition.holds(row));
+                    if !holds.map_err(|_| machine.undecodable_record(index, item.key()))? {
+                        rejected.push(item.refused(present, CONDITION_FAILED.to_owned()));
+                        continue;
+                    }
+                }
+                written.insert(item.key().to_vec(), rows.len());
+                rows.push(item.change.1);
             }
             Ok((machine.write(index, rows)?.inserted, rejected))
         })

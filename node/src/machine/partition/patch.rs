@@ -14,6 +14,7 @@ use flotilla_proto::filter::{CompiledFilter, Filter};
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::limits::{CONFLICTS_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
 use flotilla_proto::patch::PayloadEdit;
+use flotilla_proto::payload_change::{CONDITION_FAILED, PatchOptions, PayloadChange};
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_storage::row::StoredVector;
@@ -31,14 +32,18 @@ const REASON_BYTES_MAX: usize = 300;
 /// The reason why a record cannot be changed.
 struct PatchError(String);
 
-/// Returns the row after the edit, or the reason why it cannot be changed.
+/// Returns the row after the change and the edit, or the reason why it cannot be changed.
 fn apply_edit(
     mut row: StoredRow,
+    change: Option<&PayloadChange>,
     edit: &PayloadEdit,
     vectors: &[StoredVector],
     spec: &CollectionSpec,
 ) -> Result<Result<StoredRow, PatchError>, postcard::Error> {
     let mut payload = row.decode()?;
+    if let Some(Err(violation)) = change.map(|change| change.apply(&mut payload)) {
+        return Ok(Err(PatchError(violation.to_string())));
+    }
     if let Err(error) = edit.apply(&mut payload) {
         return Ok(Err(PatchError(error.to_string())));
     }
@@ -75,12 +80,12 @@ impl PartitionMachine {
     }
 
     /// Publishes all commands before `index`, and returns their view.
-    fn view_before(&self, index: LogIndex) -> View {
+    pub(super) fn view_before(&self, index: LogIndex) -> View {
         self.store.publish(index - 1);
         self.store.view()
     }
 
-    fn undecodable_record(&self, index: LogIndex, key: &[u8]) -> Fault {
+    pub(super) fn undecodable_record(&self, index: LogIndex, key: &[u8]) -> Fault {
         let reason = format!("cannot decode the record with key {key:02x?} for the command at {index}");
         Fault::damaged(self.store.manifest_path(), index, reason)
     }
@@ -92,7 +97,14 @@ impl PartitionMachine {
         request: Option<RequestId>,
         patches: Vec<PatchRow>,
         rules: PayloadRules,
+        options: PatchOptions,
     ) -> Result<Reply, Fault> {
+        let condition =
+            options.condition.as_ref().map(|filter| self.record_condition(filter, rules.fields.clone()));
+        let condition = match condition.transpose() {
+            Ok(condition) => condition,
+            Err(rejection) => return Ok(Reply::Rejected(rejection)),
+        };
         let spec = self.spec_with_rules(rules);
         let view = self.view_before(index);
         let changes = patches.into_iter().map(|patch| (patch.key.clone(), patch));
@@ -112,10 +124,15 @@ impl PartitionMachine {
                     );
                     continue;
                 };
-                row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
-                match apply_edit(row, edit, vectors, &spec)
-                    .map_err(|_| machine.undecodable_record(index, item.key()))?
+                let undecodable = |_| machine.undecodable_record(index, item.key());
+                if let Some(condition) = &condition
+                    && !condition.holds(&row).map_err(undecodable)?
                 {
+                    rejected.push(item.refused(version, CONDITION_FAILED.to_owned()));
+                    continue;
+                }
+                row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
+                match apply_edit(row, options.change.as_ref(), edit, vectors, &spec).map_err(undecodable)? {
                     Ok(row) => drop(changed.insert(item.key().to_vec(), row)),
                     Err(PatchError(reason)) => rejected.push(item.refused(version, truncate_reason(reason))),
                 }
@@ -190,7 +207,7 @@ impl PartitionMachine {
         let (mut rows, mut rejected) = (Vec::with_capacity(keys.len()), RejectedRecords::default());
         for key in keys.iter().map(Key::to_bytes) {
             let Some((version, row)) = find_row(view, &key)? else { continue };
-            match apply_edit(row, edit, &[], spec).map_err(|_| self.undecodable_record(index, &key))? {
+            match apply_edit(row, None, edit, &[], spec).map_err(|_| self.undecodable_record(index, &key))? {
                 Ok(row) => {
                     *bytes = bytes.saturating_add(row.size());
                     if *bytes > PATCH_BYTES_MAX {
@@ -259,7 +276,7 @@ impl PartitionMachine {
 }
 
 /// Returns the version and the row of a key.
-fn find_row(view: &View, key: &[u8]) -> Result<Option<(LogIndex, StoredRow)>, Fault> {
+pub(super) fn find_row(view: &View, key: &[u8]) -> Result<Option<(LogIndex, StoredRow)>, Fault> {
     let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
     match found.and_then(|(index, row)| Some((view.segment(index)?, row))) {
         Some((segment, row)) => Ok(Some((segment.version(row), view.stored(segment, row)?))),

@@ -4,11 +4,17 @@
 use std::collections::BTreeSet;
 
 use flotilla_proto::ids::LogIndex;
-use flotilla_storage::Fault;
+use flotilla_storage::{Fault, StoredRow};
 
 use super::PartitionMachine;
 use crate::machine::command::{LimitedRows, RequestId, WriteCondition};
 use crate::machine::{Rejection, Reply};
+
+/// Returns the keys of the rows that can add a record.
+pub(super) fn added_keys(rows: &[(WriteCondition, StoredRow)]) -> Vec<&[u8]> {
+    let adds = rows.iter().filter(|(condition, _)| condition.holds(None));
+    adds.map(|(_, row)| row.key.as_slice()).collect()
+}
 
 impl PartitionMachine {
     /// Writes the rows, unless they add records and exceed the limit.
@@ -21,22 +27,19 @@ impl PartitionMachine {
     ) -> Result<Reply, Fault> {
         let keys: Vec<&[u8]> = match &rows {
             LimitedRows::Unconditional(rows) => rows.iter().map(|row| row.key.as_slice()).collect(),
-            LimitedRows::Conditional(rows) => {
-                let adds = rows.iter().filter(|(condition, _)| *condition == WriteCondition::Absent);
-                adds.map(|(_, row)| row.key.as_slice()).collect()
-            }
+            LimitedRows::Conditional(rows) => added_keys(rows),
         };
         if self.exceeds_limit(request, records_max, keys)? {
             return Ok(Reply::Rejected(Rejection::PartitionFull));
         }
         match rows {
             LimitedRows::Unconditional(rows) => self.upsert(index, request, rows),
-            LimitedRows::Conditional(rows) => self.upsert_if(index, request, rows),
+            LimitedRows::Conditional(rows) => self.upsert_if(index, request, rows, None),
         }
     }
 
     /// Whether these keys would add records beyond the limit. Keys of a repeated request add none.
-    fn exceeds_limit(
+    pub(super) fn exceeds_limit(
         &self,
         request: Option<RequestId>,
         records_max: u64,

@@ -588,7 +588,7 @@ pub mod records_client {
             self.inner.unary(req, path, codec).await
         }
         /// Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
-        /// and records written before.
+        /// and records written before. An alias stands for the collection that it had at the first message.
         pub async fn upsert_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -869,7 +869,7 @@ pub mod records_server {
             tonic::Status,
         >;
         /// Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
-        /// and records written before.
+        /// and records written before. An alias stands for the collection that it had at the first message.
         async fn upsert_stream(
             &self,
             request: tonic::Request<tonic::Streaming<crate::passed::UpsertRequest>>,

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Number, Value};
 
 use super::response::ResponseMessage;
-use crate::ids::{GivenId, PointId};
+use crate::ids::PointId;
 use crate::messages::facet_value::Variant as FacetKind;
 use crate::messages::group_id::Kind as GroupKind;
 use crate::messages::order_value::Variant as OrderKind;
@@ -29,7 +29,7 @@ use crate::vectors::NamedVectors;
 /// A point in a result.
 #[derive(Deserialize)]
 pub(super) struct PointResult {
-    id: GivenId,
+    id: PointId,
     version: Option<u64>,
     score: Option<f32>,
     payload: Option<Map<String, Value>>,
@@ -41,7 +41,7 @@ pub(super) struct PointResult {
 #[derive(Deserialize)]
 pub(super) struct PointsResult {
     points: Vec<PointResult>,
-    next_page_offset: Option<GivenId>,
+    next_page_offset: Option<PointId>,
 }
 
 impl From<PointResult> for ScoredPoint {
@@ -69,8 +69,8 @@ impl From<PointResult> for RetrievedPoint {
 }
 
 /// Converts an id. Keeps its notation, so that clients can read and delete the point with it.
-fn id_message(GivenId { id: PointId(key), literal }: GivenId) -> messages::PointId {
-    let id = match literal.unwrap_or(key) {
+fn id_message(PointId(key): PointId) -> messages::PointId {
+    let id = match key {
         Key::Number(number) => PointIdOptions::Num(number),
         Key::Text(text) => PointIdOptions::Uuid(text),
     };
@@ -174,8 +174,8 @@ pub(super) struct PairsResult {
 
 #[derive(Deserialize)]
 struct PairResult {
-    a: GivenId,
-    b: GivenId,
+    a: PointId,
+    b: PointId,
     score: f32,
 }
 
@@ -195,7 +195,7 @@ pub(super) struct MatrixResult {
     offsets_row: Vec<u64>,
     offsets_col: Vec<u64>,
     scores: Vec<f32>,
-    ids: Vec<GivenId>,
+    ids: Vec<PointId>,
 }
 
 impl From<MatrixResult> for SearchMatrixOffsets {

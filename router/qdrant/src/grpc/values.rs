@@ -100,7 +100,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::ids::GivenId;
+    use crate::ids;
     use crate::vectors::NamedVectors as ReadVectors;
 
     #[test]
@@ -109,9 +109,9 @@ mod tests {
             [(PointIdOptions::Num(7), json!(7)), (PointIdOptions::Uuid("a".into()), json!("a"))]
         {
             let id = point_id(PointId { point_id_options: Some(id) });
-            assert_eq!(GivenId::deserialize(id).unwrap(), GivenId::deserialize(expected).unwrap());
+            assert_eq!(ids::PointId::deserialize(id).unwrap(), ids::PointId::deserialize(expected).unwrap());
         }
-        assert!(GivenId::deserialize(point_id(PointId::default())).is_err());
+        assert!(ids::PointId::deserialize(point_id(PointId::default())).is_err());
 
         let kind = |kind| messages::Value { kind: Some(kind) };
         let list = vec![kind(Kind::DoubleValue(1.0)), kind(Kind::NullValue(0)), kind(Kind::BoolValue(true))];

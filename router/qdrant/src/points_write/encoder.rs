@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer};
 use crate::call::NoShardKey;
 use crate::failure::{Failure, INVALID_BODY};
 use crate::filter::FilterJson;
-use crate::ids::GivenId;
+use crate::ids::PointId;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
 use crate::vectors::{NamedVectors, VectorJson};
@@ -25,7 +25,7 @@ const BATCH_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Deserialize)]
 struct PointJson {
-    id: GivenId,
+    id: PointId,
     vector: NamedVectors,
     payload: Option<PayloadJson>,
 }
@@ -33,7 +33,7 @@ struct PointJson {
 /// Points in columns.
 #[derive(Debug, Deserialize)]
 struct ColumnsJson {
-    ids: Vec<GivenId>,
+    ids: Vec<PointId>,
     vectors: VectorColumns,
     payloads: Option<Vec<Option<PayloadJson>>>,
 }
@@ -65,13 +65,7 @@ pub(super) struct EncodedPoints {
 impl From<EncodedPoints> for PointWrite {
     fn from(points: EncodedPoints) -> PointWrite {
         let EncodedPoints { mode, batches, update_filter } = points;
-        match update_filter {
-            Some(filter) if mode != WriteMode::InsertOnly => {
-                let is_update_only = mode == WriteMode::UpdateOnly;
-                PointWrite::UpsertMatching { filter, is_update_only, batches }
-            }
-            _ => PointWrite::Upsert { mode, batches },
-        }
+        PointWrite::Upsert { mode, batches, condition: update_filter }
     }
 }
 
@@ -164,8 +158,7 @@ impl<'de> Visitor<'de> for &mut PointEncoder {
 }
 
 impl PointEncoder {
-    fn add(&mut self, mut point: PointJson) {
-        let literal = point.id.literal.take();
+    fn add(&mut self, point: PointJson) {
         match self.encode(point) {
             Ok(record) => {
                 let is_full = |batch: &RecordBatch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES;
@@ -173,7 +166,7 @@ impl PointEncoder {
                     self.batches.push(RecordBatch::default());
                 }
                 if let Some(batch) = self.batches.last_mut() {
-                    batch.push(&record, literal);
+                    batch.push(&record);
                 }
                 self.count += 1;
             }
@@ -182,7 +175,7 @@ impl PointEncoder {
     }
 
     fn encode(&self, PointJson { id, vector, payload }: PointJson) -> Result<Vec<u8>, Failure> {
-        let mut record = Record::new(id.id.0);
+        let mut record = Record::new(id.0);
         for (name, vector) in vector.0 {
             let field = self.collection.vector(&name)?;
             field.check_dimensions(&vector)?;

@@ -1,9 +1,9 @@
 //! Changes of points in JSON, alone or in a list of operations.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use flotilla_proto::convert::vector_to_wire;
+use flotilla_proto::payload_change::PayloadChange;
 use flotilla_proto::record::{Payload, Value};
 use flotilla_proto::schema::FieldType;
 use flotilla_proto::v1;
@@ -14,19 +14,18 @@ use super::encoder::UpsertSeed;
 use crate::call::NoShardKey;
 use crate::failure::Failure;
 use crate::filter::{FilterJson, all};
-use crate::ids::GivenId;
+use crate::ids::PointId;
 use crate::json_path::JsonPath;
 use crate::list_memory::ListMemory;
 use crate::payload::PayloadJson;
-use crate::rewrite::Target;
 use crate::target::TargetCollection;
 use crate::vectors::NamedVectors;
-use crate::write::{PointWrite, VectorUpdate};
+use crate::write::{PointWrite, Target};
 
 /// The points to change: a list of ids, or a filter.
 #[derive(Debug, Deserialize)]
 pub(super) struct PointSelector {
-    points: Option<Vec<GivenId>>,
+    points: Option<Vec<PointId>>,
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
@@ -37,7 +36,7 @@ pub(super) struct SetPayloadJson {
     payload: PayloadJson,
     /// The map to change; absent: the payload itself.
     key: Option<JsonPath>,
-    points: Option<Vec<GivenId>>,
+    points: Option<Vec<PointId>>,
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
@@ -46,7 +45,7 @@ pub(super) struct SetPayloadJson {
 #[derive(Debug, Deserialize)]
 pub(super) struct DeletePayloadJson {
     keys: Vec<JsonPath>,
-    points: Option<Vec<GivenId>>,
+    points: Option<Vec<PointId>>,
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
@@ -56,7 +55,7 @@ pub(super) struct DeletePayloadJson {
 pub(super) struct DeleteVectorsJson {
     /// Names of vectors.
     vector: Vec<String>,
-    points: Option<Vec<GivenId>>,
+    points: Option<Vec<PointId>>,
     filter: Option<FilterJson>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
@@ -72,13 +71,13 @@ pub(super) struct UpdateVectorsJson {
 
 #[derive(Debug, Deserialize)]
 struct PointVectors {
-    id: GivenId,
+    id: PointId,
     vector: NamedVectors,
 }
 
 /// Returns the points to change. Without a condition, a filter selects all points.
 fn target(
-    points: Option<Vec<GivenId>>,
+    points: Option<Vec<PointId>>,
     filter: Option<FilterJson>,
     collection: &TargetCollection,
 ) -> Result<Target, Failure> {
@@ -108,6 +107,10 @@ impl PointSelector {
     pub(super) fn target(self, collection: &TargetCollection) -> Result<Target, Failure> {
         target(self.points, self.filter, collection)
     }
+
+    pub(super) fn clear_payload(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        PointWrite::change_payload(self.target(collection)?, PayloadChange::Replace(Payload::new()))
+    }
 }
 
 impl SetPayloadJson {
@@ -120,21 +123,21 @@ impl SetPayloadJson {
             }
         };
         checked.map_err(|violation| collection.violation(&violation))?;
-        Ok(PointWrite::SetPayload { target, at: self.key, entries: self.payload.0 })
+        PointWrite::change_payload(target, PayloadChange::Merge { path: self.key, entries: self.payload.0 })
     }
 
     pub(super) fn overwrite(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
         let target = target(self.points, self.filter, collection)?;
         let checked = collection.check_payload("request", &self.payload.0);
         checked.map_err(|violation| collection.violation(&violation))?;
-        Ok(PointWrite::OverwritePayload { target, payload: self.payload.0 })
+        PointWrite::change_payload(target, PayloadChange::Replace(self.payload.0))
     }
 }
 
 impl DeletePayloadJson {
     pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
         let target = target(self.points, self.filter, collection)?;
-        Ok(PointWrite::DeletePayload { target, paths: self.keys })
+        PointWrite::change_payload(target, PayloadChange::Remove(self.keys))
     }
 }
 
@@ -149,31 +152,27 @@ impl DeleteVectorsJson {
 
 impl UpdateVectorsJson {
     pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
-        let filter = self.update_filter.unwrap_or_default().convert(collection)?;
-        let (mut ids, mut patches) = (Vec::new(), Vec::with_capacity(self.points.len()));
-        let mut removed: BTreeMap<String, BTreeSet<GivenId>> = BTreeMap::new();
-        for PointVectors { id, vector } in self.points {
-            let mut vectors = BTreeMap::new();
+        let condition = self.update_filter.unwrap_or_default().convert(collection)?;
+        let mut patches = Vec::with_capacity(self.points.len());
+        for PointVectors { id, vector } in self.points.into_iter().filter(|point| !point.vector.0.is_empty())
+        {
+            let mut patch = v1::Patch { key: Some(id.to_wire()), ..Default::default() };
             for (name, vector) in vector.0 {
                 let field = collection.vector(&name)?;
                 field.check_dimensions(&vector)?;
+                // If a point has a vector several times, the last one counts.
+                patch.vectors.remove(field.stored);
+                patch.unset_vectors.retain(|name| name != field.stored);
                 if field.is_left_out(&vector) {
-                    removed.entry(field.stored.to_owned()).or_default().insert(id.clone());
-                    continue;
-                }
-                field.check("vector", &vector)?;
-                vectors.insert(field.stored.to_owned(), vector_to_wire(vector));
-                // If a point occurs several times, its last vector counts.
-                if let Some(ids) = removed.get_mut(field.stored) {
-                    ids.remove(&id);
+                    patch.unset_vectors.push(field.stored.to_owned());
+                } else {
+                    field.check("vector", &vector)?;
+                    patch.vectors.insert(field.stored.to_owned(), vector_to_wire(vector));
                 }
             }
-            if !vectors.is_empty() {
-                ids.push(id);
-                patches.push(v1::Patch { vectors, ..Default::default() });
-            }
+            patches.push(patch);
         }
-        Ok(PointWrite::UpdateVectors(VectorUpdate { filter, ids, patches, removed }))
+        Ok(PointWrite::UpdateVectors { patches, condition })
     }
 }
 
@@ -270,9 +269,7 @@ impl<'de> Visitor<'de> for OperationSeed<'_> {
             "set_payload" => map.next_value::<SetPayloadJson>()?.set(collection),
             "overwrite_payload" => map.next_value::<SetPayloadJson>()?.overwrite(collection),
             "delete_payload" => map.next_value::<DeletePayloadJson>()?.prepare(collection),
-            "clear_payload" => {
-                map.next_value::<PointSelector>()?.target(collection).map(PointWrite::ClearPayload)
-            }
+            "clear_payload" => map.next_value::<PointSelector>()?.clear_payload(collection),
             "update_vectors" => map.next_value::<UpdateVectorsJson>()?.prepare(collection),
             "delete_vectors" => map.next_value::<DeleteVectorsJson>()?.prepare(collection),
             kind => return Err(A::Error::custom(format!("unknown operation `{kind}`"))),

@@ -19,7 +19,7 @@ use super::{QueryRequest, shown_hit, with_selected_parts};
 use crate::answer::Answer;
 use crate::backend::Backend;
 use crate::failure::Failure;
-use crate::ids::GivenId;
+use crate::ids::PointId;
 use crate::payload::ShownValue;
 use crate::selection::{Selection, ShownPoint, WithPayload, WithVectors};
 use crate::target::TargetCollection;
@@ -95,7 +95,7 @@ pub(super) async fn answer(
     };
     let mut shown = Vec::with_capacity(groups.len());
     for PointGroup { value, points } in &groups {
-        let record = group_id(value).and_then(|id| id.keys().find_map(|key| records.get(key)));
+        let record = group_id(value).and_then(|id| id.find_in(&records));
         shown.push(ShownGroup {
             id: ShownValue(value),
             hits: points.iter().map(|hit| shown_hit(hit, &selection)).collect::<Result<_, Failure>>()?,
@@ -106,11 +106,11 @@ pub(super) async fn answer(
 }
 
 /// Returns the point in another collection that belongs to a group.
-fn group_id(value: &Value) -> Option<GivenId> {
+fn group_id(value: &Value) -> Option<PointId> {
     match value {
-        Value::Int(number) => u64::try_from(*number).ok().map(GivenId::from),
+        Value::Int(number) => u64::try_from(*number).ok().map(PointId::from),
         Value::Unsigned(number) => Some((*number).into()),
-        Value::Text(text) => Some(GivenId::from_text(text)),
+        Value::Text(text) => Some(text.as_str().into()),
         _ => None,
     }
 }
@@ -137,8 +137,8 @@ impl WithLookup {
         };
         let collection = TargetCollection::open(backend, &name).await?;
         let selection = Selection::new(payload, vectors, true);
-        let ids: Vec<GivenId> = groups.iter().filter_map(|group| group_id(&group.value)).collect();
-        let keys: Vec<Key> = ids.iter().flat_map(GivenId::keys).cloned().collect();
+        let keys: Vec<Key> =
+            groups.iter().filter_map(|group| group_id(&group.value)).map(|id| id.0).collect();
         let reader = RecordReader { backend, collection: &collection };
         let mut records = BTreeMap::new();
         for record in reader.records(&keys, &selected_parts(&selection)?).await? {
@@ -285,7 +285,7 @@ mod tests {
             (Value::from(uuid.replace('-', "")), Some(Key::Text(uuid.to_owned()))),
             (Value::Bool(true), None),
         ] {
-            assert_eq!(group_id(&value).map(|given| given.id.0), expected);
+            assert_eq!(group_id(&value).map(|id| id.0.canonical()), expected);
         }
     }
 

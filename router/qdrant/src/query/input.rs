@@ -15,7 +15,7 @@ use super::diversity::Diversity;
 use super::examples::{ExampleQuery, Objective};
 use super::fusion::{Fusion, RANK_CONSTANT_DEFAULT};
 use crate::filter::OneOrMany;
-use crate::ids::GivenId;
+use crate::ids::PointId;
 use crate::payload::PayloadJson;
 use crate::scroll::OrderBy;
 use crate::vectors::{VectorJson, read_list, sparse_vector};
@@ -25,7 +25,7 @@ use crate::vectors::{VectorJson, read_list, sparse_vector};
 pub(super) enum QueryInput {
     Vector(Vector),
     /// The vector of this point, without the point itself.
-    Point(GivenId),
+    Point(PointId),
     /// The points that are nearest to the example, but not similar to each other.
     Diverse(Example, Diversity),
     /// The mean of examples.
@@ -47,15 +47,15 @@ pub(super) enum QueryInput {
 }
 
 impl QueryInput {
-    /// Returns the keys that the points in the query can have.
+    /// Returns the keys of the points in the query.
     pub(super) fn example_keys(&self) -> Vec<&Key> {
         match self {
-            QueryInput::Point(given) => given.keys().collect(),
-            QueryInput::Diverse(example, _) => example.keys().collect(),
+            QueryInput::Point(id) => vec![&id.0],
+            QueryInput::Diverse(example, _) => example.key().into_iter().collect(),
             QueryInput::Mean { positive, negative } => {
-                positive.iter().chain(negative).flat_map(Example::keys).collect()
+                positive.iter().chain(negative).filter_map(Example::key).collect()
             }
-            QueryInput::Examples(query) => query.examples.iter().flat_map(Example::keys).collect(),
+            QueryInput::Examples(query) => query.examples.iter().filter_map(Example::key).collect(),
             _ => Vec::new(),
         }
     }
@@ -65,29 +65,21 @@ impl QueryInput {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Example {
     Vector(Vector),
-    Point(GivenId),
+    Point(PointId),
 }
 
 impl Example {
-    /// Returns the keys that the record of the point can have.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
-        let given = match self {
+    pub(super) fn key(&self) -> Option<&Key> {
+        match self {
             Example::Vector(_) => None,
-            Example::Point(given) => Some(given),
-        };
-        given.into_iter().flat_map(GivenId::keys)
+            Example::Point(id) => Some(&id.0),
+        }
     }
 
-    /// Whether the record of the point can have one of several keys.
-    pub(super) fn has_several_keys(&self) -> bool {
-        self.keys().count() > 1
-    }
-
-    /// Converts the example. A point has the canonical notation of its id.
     pub(super) fn into_wire(self) -> v1::Example {
         let kind = match self {
             Example::Vector(vector) => Kind::Vector(vector_to_wire(vector)),
-            Example::Point(given) => Kind::Key(given.id.to_wire()),
+            Example::Point(id) => Kind::Key(id.to_wire()),
         };
         v1::Example { kind: Some(kind) }
     }
@@ -269,7 +261,7 @@ impl<'de> Deserialize<'de> for QueryInput {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<QueryInput, E> {
-                Ok(QueryInput::Point(GivenId::from_text(text)))
+                Ok(QueryInput::Point(PointId::from(text)))
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<QueryInput, A::Error> {

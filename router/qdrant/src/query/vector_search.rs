@@ -107,12 +107,10 @@ impl<'a> VectorSearch<'a> {
         self.check_examples(positive.iter().chain(&negative))?;
         let is_numeric =
             matches!(self.field.spec.form, VectorForm::Dense(datatype) if datatype != Datatype::Bit);
-        // The router finds a point only by its stored key.
-        let has_other_keys = positive.iter().chain(&negative).any(Example::has_several_keys);
         // The router scales all examples to unit length. In Qdrant, only those of points have it.
         let has_lengths = self.field.spec.distance == Distance::Cosine
             && positive.iter().chain(&negative).any(|example| matches!(example, Example::Vector(_)));
-        if is_numeric && self.lookup.is_none() && !has_other_keys && !has_lengths {
+        if is_numeric && self.lookup.is_none() && !has_lengths {
             let to_wire = |examples: Vec<Example>| -> Vec<v1::Example> {
                 examples.into_iter().map(Example::into_wire).collect()
             };
@@ -180,7 +178,7 @@ impl<'a> VectorSearch<'a> {
         examples: impl Iterator<Item = &'b Example>,
     ) -> v1::SearchRequest {
         let mut request = self.request.clone();
-        let excluded: Vec<v1::Key> = examples.flat_map(Example::keys).map(key_to_wire).collect();
+        let excluded: Vec<v1::Key> = examples.filter_map(Example::key).map(key_to_wire).collect();
         if !excluded.is_empty()
             && !self.lookup.as_ref().is_some_and(|lookup| lookup.is_outside(self.collection))
         {
@@ -195,15 +193,15 @@ impl<'a> VectorSearch<'a> {
         backend: &Backend,
         examples: &[Example],
     ) -> Result<Vec<Vector>, Failure> {
-        let points: BTreeSet<Key> = examples.iter().flat_map(Example::keys).cloned().collect();
+        let points: BTreeSet<Key> = examples.iter().filter_map(Example::key).cloned().collect();
         let points: Vec<Key> = points.into_iter().collect();
         let mut found =
             if points.is_empty() { BTreeMap::new() } else { self.point_vectors(backend, &points).await? };
         found.values_mut().for_each(|vector| normalize(self.field.spec.distance, vector));
         let vector = |example: &Example| match example {
             Example::Vector(vector) => Ok(vector.clone()),
-            Example::Point(given) => given.keys().find_map(|key| found.get(key)).cloned().ok_or_else(|| {
-                let id = &given.id.0;
+            Example::Point(id) => id.find_in(&found).cloned().ok_or_else(|| {
+                let id = &id.0;
                 Failure::not_found(format!("No point with id {id} found that has the vector of the query"))
             }),
         };

@@ -1,12 +1,14 @@
 //! Paths into payloads, such as `metadata.author`, `offers[].price` or `"a.b"[0]`. `[]` selects all elements of a list.
 //!
-//! A path without `[]` does not enter lists in Qdrant. Conditions of Flotilla always do, so both forms are the same there.
+//! Changes of payloads and the Qdrant API use them. Unlike a dotted path, a JSON path enters a list only with brackets, and each step
+//! is exactly one name. Conditions always enter lists, so both forms are the same there.
 
 use std::fmt;
 
-use flotilla_proto::record::{Payload, Value};
 use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::record::{Payload, Value};
 
 /// Maximum number of names and brackets in a path. Payloads have fewer levels.
 const STEPS_MAX: usize = 128;
@@ -24,18 +26,18 @@ enum PathStep {
 
 /// A path into a payload. Starts with the name of a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct JsonPath {
+pub struct JsonPath {
     text: String,
     steps: Vec<PathStep>,
 }
 
 /// One element of a list on a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ListElement {
+pub struct ListElement {
     /// The dotted path of the list.
-    pub(crate) list: String,
+    pub list: String,
     /// The position of the element, from 0.
-    pub(crate) index: u32,
+    pub index: u32,
 }
 
 impl JsonPath {
@@ -43,7 +45,7 @@ impl JsonPath {
     ///
     /// # Errors
     /// A description for the client.
-    pub(crate) fn parse(text: &str) -> Result<JsonPath, String> {
+    pub fn parse(text: &str) -> Result<JsonPath, String> {
         let invalid = || format!("invalid JSON path {text:?}");
         let too_long = || format!("a JSON path has more than {STEPS_MAX} steps");
         let (mut steps, mut rest) = (Vec::new(), text);
@@ -77,7 +79,7 @@ impl JsonPath {
 
     /// Returns the dotted path of Flotilla without the indexes of elements, and these elements. `list` is the dotted path of the list in
     /// whose elements this path starts, if any.
-    pub(crate) fn with_elements(&self, list: Option<&str>) -> (String, Vec<ListElement>) {
+    pub fn with_elements(&self, list: Option<&str>) -> (String, Vec<ListElement>) {
         let (mut names, mut elements) = (Vec::from_iter(list), Vec::new());
         for step in &self.steps {
             match step {
@@ -93,26 +95,18 @@ impl JsonPath {
     }
 
     /// Returns the dotted path of Flotilla. Returns `None` if the path contains the index of an element.
-    pub(crate) fn dotted(&self) -> Option<String> {
+    pub fn dotted(&self) -> Option<String> {
         let (path, elements) = self.with_elements(None);
         elements.is_empty().then_some(path)
     }
 
-    /// Returns the name of the field if the path has no further steps. Returns `None` if the name contains a dot.
-    pub(crate) fn field(&self) -> Option<&str> {
-        match self.steps.as_slice() {
-            [PathStep::Field(name)] if !name.contains('.') => Some(name),
-            _ => None,
-        }
-    }
-
     /// Returns the name of the field at which the path starts.
-    pub(crate) fn first_field(&self) -> &str {
+    pub fn first_field(&self) -> &str {
         if let Some(PathStep::Field(name)) = self.steps.first() { name } else { "" }
     }
 
     /// Returns a payload that only contains these entries, in the map at this path. Each list on the path has one element.
-    pub(crate) fn payload_with(&self, entries: Payload) -> Payload {
+    pub fn payload_with(&self, entries: Payload) -> Payload {
         let value = self.steps.iter().rfold(Value::Map(entries), |value, step| match step {
             PathStep::Field(name) => Value::Map(Payload::from([(name.clone(), value)])),
             PathStep::Index(_) | PathStep::Elements => Value::List(vec![value]),
@@ -121,19 +115,48 @@ impl JsonPath {
         if let Value::Map(payload) = value { payload } else { Payload::new() }
     }
 
+    /// Returns the number of places in the payload that the path leads to, or at which it ends early. At least 1.
+    pub fn branch_count(&self, payload: &Payload) -> usize {
+        let value = payload.get(self.first_field());
+        value.map_or(1, |value| count_branches(value, self.steps.get(1..).unwrap_or_default()))
+    }
+
+    /// Returns the size of the names that a merge can add to each element of a list, in bytes.
+    pub fn bytes_per_element(&self) -> usize {
+        let steps = self.steps.iter().skip_while(|step| **step != PathStep::Elements);
+        steps.map(|step| if let PathStep::Field(name) = step { name.len() + 2 } else { 0 }).sum()
+    }
+
     /// Merges `entries` into the map at this path. Creates missing maps, and replaces other values by maps and lists.
-    pub(crate) fn merge_into(&self, payload: &mut Payload, entries: &Payload) {
+    pub fn merge_into(&self, payload: &mut Payload, entries: &Payload) {
         merge_below(payload, &self.steps, entries);
     }
 
     /// Removes the value at this path, if there is one.
-    pub(crate) fn remove_from(&self, payload: &mut Payload) {
+    pub fn remove_from(&self, payload: &mut Payload) {
         remove_below(payload, &self.steps);
     }
 }
 
+fn count_branches(value: &Value, steps: &[PathStep]) -> usize {
+    let Some((step, rest)) = steps.split_first() else { return 1 };
+    let count = match (value, step) {
+        (Value::Map(fields), PathStep::Field(name)) => {
+            fields.get(name).map(|value| count_branches(value, rest))
+        }
+        (Value::List(items), PathStep::Index(index)) => {
+            items.get(*index).map(|item| count_branches(item, rest))
+        }
+        (Value::List(items), PathStep::Elements) => {
+            Some(items.iter().map(|item| count_branches(item, rest)).sum())
+        }
+        _ => None,
+    };
+    count.unwrap_or(0).max(1)
+}
+
 /// Removes all values that are neither at one of these paths nor on the way to it. The paths contain no indexes of elements.
-pub(crate) fn keep_only(payload: &mut Payload, paths: &[JsonPath]) {
+pub fn keep_only(payload: &mut Payload, paths: &[JsonPath]) {
     keep_below(payload, &paths.iter().map(|path| path.steps.as_slice()).collect::<Vec<_>>());
 }
 
@@ -170,7 +193,7 @@ fn after_step<'a>(paths: &[&'a [PathStep]], is_wanted: impl Fn(&PathStep) -> boo
 }
 
 /// Sets the entries of a payload, and removes those that are null.
-pub(crate) fn merge(payload: &mut Payload, entries: &Payload) {
+pub fn merge(payload: &mut Payload, entries: &Payload) {
     for (name, value) in entries {
         match value {
             Value::Null => drop(payload.remove(name)),
@@ -257,6 +280,12 @@ impl fmt::Display for JsonPath {
     }
 }
 
+impl Serialize for JsonPath {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.text)
+    }
+}
+
 impl<'de> Deserialize<'de> for JsonPath {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<JsonPath, D::Error> {
         JsonPath::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
@@ -268,28 +297,45 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::payload::{PayloadJson, ShownPayload};
 
     fn path(text: &str) -> JsonPath {
         JsonPath::parse(text).unwrap()
     }
 
+    fn value(json: serde_json::Value) -> Value {
+        match json {
+            serde_json::Value::Object(_) => Value::Map(payload(json)),
+            serde_json::Value::Array(items) => Value::List(items.into_iter().map(value).collect()),
+            scalar => scalar.as_i64().map_or(Value::Null, Value::Int),
+        }
+    }
+
     fn payload(json: serde_json::Value) -> Payload {
-        serde_json::from_value::<PayloadJson>(json).unwrap().0
+        json.as_object().unwrap().iter().map(|(name, field)| (name.clone(), value(field.clone()))).collect()
+    }
+
+    #[test]
+    fn branches_are_counted() {
+        let payload = payload(json!({"l": [{"m": [1, 2, 3]}, {"m": []}, 7], "n": 1}));
+        for (at, expected) in
+            [("none", 1), ("n[]", 1), ("l", 1), ("l[]", 3), ("l[].m[].x", 5), ("l[0].m[]", 3)]
+        {
+            assert_eq!(path(at).branch_count(&payload), expected, "{at}");
+        }
     }
 
     #[test]
     fn paths_are_parsed() {
-        for (text, dotted, field) in [
-            ("a", Some("a"), Some("a")),
-            ("a.b-c.ö", Some("a.b-c.ö"), None),
-            ("a[]", Some("a"), None),
-            ("\"a.b\"", Some("a.b"), None),
-            ("\"a.b\".c", Some("a.b.c"), None),
-            ("\"a\"", Some("a"), Some("a")),
-            ("a[0].b[][]", None, None),
+        for (text, dotted) in [
+            ("a", Some("a")),
+            ("a.b-c.ö", Some("a.b-c.ö")),
+            ("a[]", Some("a")),
+            ("\"a.b\"", Some("a.b")),
+            ("\"a.b\".c", Some("a.b.c")),
+            ("\"a\"", Some("a")),
+            ("a[0].b[][]", None),
         ] {
-            assert_eq!((path(text).dotted().as_deref(), path(text).field()), (dotted, field), "{text}");
+            assert_eq!(path(text).dotted().as_deref(), dotted, "{text}");
         }
         for text in
             ["", ".", "a.", "a..b", "[]", "a[", "a[x]", "a[-1]", "a]b[", "\"a", "a\"b\"", "a[]b", "\"\""]
@@ -321,7 +367,7 @@ mod tests {
             path(at).merge_into(&mut after, &payload(entries));
             let mut expected_payload = before.clone();
             expected_payload[changed] = expected;
-            assert_eq!(serde_json::to_value(ShownPayload(&after)).unwrap(), expected_payload, "{at}");
+            assert_eq!(after, payload(expected_payload), "{at}");
         }
     }
 
@@ -333,7 +379,7 @@ mod tests {
             ("a[].\"b.c\"[0][]", json!({"a": [{"b.c": [[{"x": 1}]]}]})),
         ] {
             let created = path(at).payload_with(payload(json!({"x": 1})));
-            assert_eq!(serde_json::to_value(ShownPayload(&created)).unwrap(), expected, "{at}");
+            assert_eq!(created, payload(expected), "{at}");
         }
     }
 
@@ -353,7 +399,7 @@ mod tests {
         ] {
             let mut after = payload(before.clone());
             path(at).remove_from(&mut after);
-            assert_eq!(serde_json::to_value(ShownPayload(&after)).unwrap(), expected, "{at}");
+            assert_eq!(after, payload(expected), "{at}");
         }
     }
 }

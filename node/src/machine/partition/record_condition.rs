@@ -1,0 +1,45 @@
+//! The condition of a write on the stored records that it changes.
+
+use std::collections::BTreeMap;
+
+use flotilla_proto::filter::{CompiledFilter, Filter};
+use flotilla_proto::record::Key;
+use flotilla_proto::schema::{FieldType, VectorSlot};
+use flotilla_storage::StoredRow;
+
+use super::PartitionMachine;
+use crate::machine::Rejection;
+
+/// A filter for single rows.
+pub(super) struct RecordCondition {
+    filter: CompiledFilter,
+    /// The vectors of the collection, by ordinal.
+    vector_slots: Vec<VectorSlot>,
+}
+
+impl RecordCondition {
+    /// Whether the row matches. Returns an error if its payload cannot be decoded.
+    pub(super) fn holds(&self, row: &StoredRow) -> Result<bool, postcard::Error> {
+        let key = Key::from_bytes(&row.key).ok_or(postcard::Error::DeserializeBadEncoding)?;
+        let has_vector = |column: &str| {
+            let mut slots =
+                row.vectors.iter().filter_map(|vector| self.vector_slots.get(usize::from(vector.ordinal)));
+            slots.any(|slot| slot.column == column)
+        };
+        Ok(self.filter.matches_record(&key, &row.decode()?, &has_vector))
+    }
+}
+
+impl PartitionMachine {
+    /// Compiles a filter that the leader has checked with these fields.
+    pub(super) fn record_condition(
+        &self,
+        filter: &Filter,
+        fields: BTreeMap<String, FieldType>,
+    ) -> Result<RecordCondition, Rejection> {
+        let spec = self.spec_for_filter(fields);
+        let filter =
+            CompiledFilter::new(filter, &spec).map_err(|error| Rejection::Unreadable(error.to_string()))?;
+        Ok(RecordCondition { filter, vector_slots: spec.vector_slots })
+    }
+}

@@ -1,0 +1,70 @@
+//! Requests that consist of several calls of the services: batches, streams of writes, and the requests of other APIs.
+//!
+//! Such a request is admitted once, with its first step. Further steps count against the tenant's rate limit, but no limit rejects
+//! them, because a request that stops halfway could never succeed. And all steps use the collections that the names had at the start,
+//! so that a switch of an alias cannot move values from one collection to another.
+
+use std::sync::{Arc, OnceLock};
+
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::placement::PlacementMap;
+use tokio::sync::{Mutex, MutexGuard};
+use tonic::Status;
+
+/// The state that the steps of one request share. A call is a step if its extensions contain an `Arc<RequestSteps>`.
+#[derive(Debug, Default)]
+pub struct RequestSteps {
+    /// The result of the admission; `None` before the first step has one.
+    admission: Mutex<Option<Result<(), Status>>>,
+    /// The placement map at the first step.
+    first_map: OnceLock<Arc<PlacementMap>>,
+}
+
+/// The admission of a request, held by its first step. The other steps wait for it.
+pub(crate) struct PendingAdmission<'a>(MutexGuard<'a, Option<Result<(), Status>>>);
+
+impl PendingAdmission<'_> {
+    /// Stores the result for the other steps.
+    pub(crate) fn finish<T>(mut self, result: &Result<T, Status>) {
+        *self.0 = Some(result.as_ref().map(drop).map_err(Status::clone));
+    }
+}
+
+impl RequestSteps {
+    /// Begins a step. Returns `None` if the request is admitted.
+    ///
+    /// # Errors
+    /// The rejection of the request.
+    pub(crate) async fn begin(&self) -> Result<Option<PendingAdmission<'_>>, Status> {
+        let admission = self.admission.lock().await;
+        match admission.clone() {
+            None => Ok(Some(PendingAdmission(admission))),
+            Some(result) => result.map(|()| None),
+        }
+    }
+
+    /// Replaces an alias by the name of the collection that it had at the first step. `map` is the current placement map. A name
+    /// that did not exist at the first step stays unchanged.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if that collection was deleted, or `ABORTED` if another collection has its name now.
+    pub(crate) fn bind(&self, name: &mut String, map: &Arc<PlacementMap>) -> Result<(), Status> {
+        let first_map = self.first_map.get_or_init(|| map.clone());
+        let Some(index) = first_map.resolve(name) else { return Ok(()) };
+        let bound = &first_map.collections[index];
+        if *name != bound.spec.name {
+            name.clone_from(&bound.spec.name);
+        }
+        if Arc::ptr_eq(first_map, map) {
+            return Ok(());
+        }
+        match map.resolve(name) {
+            Some(index) if map.collections[index].id == bound.id => Ok(()),
+            Some(_) => {
+                let reason = format!("collection `{name}` was deleted and recreated during the request");
+                Err(ApiError::Aborted(reason).into())
+            }
+            None => Err(ApiError::NotFound("collection", name.clone()).into()),
+        }
+    }
+}
