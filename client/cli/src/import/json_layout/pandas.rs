@@ -47,11 +47,11 @@ pub fn has_numbered_rows(object: &Object) -> bool {
     !object.is_empty() && object.keys().all(|name| integer(name).is_some())
 }
 
-/// Returns whether an object contains only lists, or two lists of the same length, and they can be columns.
+/// Returns whether an object consists of several lists, or has two lists of the same length.
 pub fn has_parallel_lists(object: &Object) -> bool {
     let lengths: Vec<usize> = object.values().filter_map(Json::as_array).map(Vec::len).collect();
     let mut seen = BTreeSet::new();
-    !lengths.is_empty() && lengths.len() == object.len()
+    lengths.len() > 1 && lengths.len() == object.len()
         || lengths.iter().any(|length| *length > 1 && !seen.insert(length))
 }
 
