@@ -81,6 +81,11 @@ impl Scan {
         self
     }
 
+    /// Orders by descending key. Each page reads all keys, so it takes longer than one in ascending order.
+    pub fn order_by_descending_key(self) -> Scan {
+        self.order_by_descending("")
+    }
+
     /// Orders by the largest value of this field, descending. Records without a value come last.
     pub fn order_by_descending(mut self, field: &str) -> Scan {
         self.wire.order_by = field.to_owned();
@@ -251,6 +256,8 @@ pub struct UpsertResult {
     pub inserted: u64,
     /// Records not written because their condition was not met, in request order.
     pub conflicts: Vec<Conflict>,
+    /// Warnings about integers for datetimes that are probably not milliseconds.
+    pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
 }
@@ -294,12 +301,14 @@ impl Client {
                 Client::encoded_records(channel).upsert_stream(messages).await
             }
         };
-        let response = self.call_first_reachable(send).await?.into_inner();
+        let mut response = self.call_first_reachable(send).await?.into_inner();
+        let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(UpsertResult {
             upserted: response.upserted,
             inserted: response.inserted,
             conflicts: Vec::new(),
+            warnings,
             tokens,
         })
     }

@@ -9,6 +9,7 @@ use flotilla_proto::{passed, v1};
 use futures::{Stream, StreamExt as _, stream};
 use tonic::Status;
 
+use crate::records::take_warnings;
 use crate::{Client, Result, Tokens, request_id};
 
 /// Response of an acknowledged replacement.
@@ -20,6 +21,8 @@ pub struct ReplaceResult {
     pub inserted: u64,
     /// Number of old records that matched the filter and are not in the new set.
     pub removed: u64,
+    /// Warnings about unknown fields of the filter, and about implausible datetimes.
+    pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
 }
@@ -67,12 +70,14 @@ impl Client {
                 Client::encoded_records(channel).replace(messages).await
             }
         };
-        let response = self.call_first_reachable(send).await?.into_inner();
+        let mut response = self.call_first_reachable(send).await?.into_inner();
+        let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(ReplaceResult {
             written: response.written,
             inserted: response.inserted,
             removed: response.removed,
+            warnings,
             tokens,
         })
     }

@@ -36,7 +36,7 @@ pub struct PatchResult {
     pub conflicts: Vec<Conflict>,
     /// Total number of records left unchanged.
     pub conflict_count: u64,
-    /// Warnings about fields of the filter that neither the schema nor any record has.
+    /// Warnings about fields of the filter that neither the schema nor any record has, and about implausible datetimes.
     pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
@@ -96,12 +96,14 @@ impl Client {
         drop(records);
         let message = passed::UpsertRequest { mode: mode.into(), ttl_ms, ..request };
         let send = |channel, request| async move { Client::encoded_records(channel).upsert(request).await };
-        let response = self.call_despite_overload(message, ReadPreference::Master, waits, send).await?;
+        let mut response = self.call_despite_overload(message, ReadPreference::Master, waits, send).await?;
+        let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(UpsertResult {
             upserted: response.upserted,
             inserted: response.inserted,
             conflicts: conflicts_from_response(response.conflicts)?,
+            warnings,
             tokens,
         })
     }

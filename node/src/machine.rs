@@ -13,6 +13,7 @@ mod dedup;
 mod digests;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod long_words;
 pub mod moves;
 mod partition;
 pub(crate) mod persisted_state;

@@ -82,7 +82,7 @@ use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::peers::Peers;
 use flotilla_raft::{self, Group, GroupStart, snapshot_receiver};
 use flotilla_storage::store::{self, Store, StoreStatus};
-use flotilla_storage::{Fault, Quarantine, SegmentView};
+use flotilla_storage::{Fault, Quarantine, SegmentView, cancellation};
 
 /// Maximum time that opening a replica waits for log replay. Later calls wait on their own.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -440,7 +440,7 @@ impl Replica {
         let callers = Arc::downgrade(&alive);
         let work = move || {
             let _guards = (permit, running);
-            work(&|| callers.strong_count() == 0)
+            cancellation::while_awaited(callers, || work(&cancellation::is_requested))
         };
         let done = if is_short { task::run_short(work).await } else { task::spawn_cpu(work).await };
         drop(alive);

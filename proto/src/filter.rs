@@ -318,7 +318,7 @@ fn compile(
         Filter::Match { field, query, any: false } => leaf(field, spec, |kind| {
             needs_text(field, "match", kind)?;
             let location = format!("filter.{field}.match");
-            let words = query_words(&location, query, analyzer_of(kind), MatchMode::All, false)?;
+            let words = query_words(&location, query, analyzer_of(kind), MatchMode::All, true)?;
             Ok(Predicate::Match { words: distinct(words), any: false })
         })?,
         Filter::Phrase(field, query) => leaf(field, spec, |kind| {
@@ -356,7 +356,7 @@ fn region(
 fn match_any(field: &str, query: &str, kind: Option<FieldType>) -> Result<Vec<Predicate>, Violation> {
     needs_text(field, "match", kind)?;
     let (location, mut words, mut tests) = (format!("filter.{field}.match"), Vec::new(), Vec::new());
-    for mut run in query_runs(&location, query, analyzer_of(kind), false)? {
+    for mut run in query_runs(&location, query, analyzer_of(kind))? {
         check_max(&location, "characters of a word", TEXT_WORDS_MAX, run.len())?;
         // The pair of two characters is sufficient.
         run.truncate(if run.len() == 2 { 1 } else { run.len() });

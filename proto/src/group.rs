@@ -9,11 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::aggregate::time_value;
 use crate::api_error::Violation;
 use crate::filter::{CompiledFilter, FieldCondition, Predicate};
 use crate::limits::{GROUP_SIZE_DEFAULT, GROUP_SIZE_MAX, LIMIT_MAX};
 use crate::record::{Payload, Value, visit_values};
-use crate::schema::{CollectionSpec, FieldType};
+use crate::schema::{CollectionSpec, FieldType, datetime_period};
 
 pub use crate::scalar::GroupKey;
 
@@ -61,6 +62,12 @@ impl GroupBy {
                 // Return UUIDs in canonical form, independent of the notation in the record.
                 let returned = match &key {
                     GroupKey::Text(text) => Value::Text(text.clone()),
+                    // In a filter, a date without a time would select its whole day, month or year.
+                    GroupKey::Time(micros)
+                        if datetime_period(value).is_some_and(|period| period.end() > micros) =>
+                    {
+                        time_value(*micros)
+                    }
                     _ => value.clone(),
                 };
                 groups.entry(key).or_insert(returned);

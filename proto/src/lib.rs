@@ -14,6 +14,7 @@ pub mod aggregate;
 mod analyzer;
 pub mod api_error;
 pub mod call_timeout;
+pub mod cancellation;
 pub mod checked_records;
 mod checks;
 pub mod codec;

@@ -106,8 +106,8 @@ pub const GLOB_BYTES_MAX: usize = 256;
 pub const TEXT_QUERY_BYTES_MAX: usize = 4_096;
 /// Maximum number of words in a full-text query.
 pub const TEXT_WORDS_MAX: usize = 64;
-/// Maximum length of an indexed word, in characters without their marks. Longer words are not indexed.
-pub const TEXT_WORD_CHARS_MAX: usize = 39;
+/// Maximum size of an indexed word, in bytes. Longer words are not indexed.
+pub const TEXT_WORD_BYTES_MAX: usize = 255;
 /// Maximum number of terms that prefix and fuzzy matching add to a full-text query.
 pub const TEXT_EXPANSIONS_MAX: usize = 1_000;
 /// Maximum number of such terms that a partition lists for one query. It lists the most frequent ones.

@@ -4,6 +4,8 @@
 //! with equal values sort by key. Records without a value come last in both directions. Booleans sort before numbers, numbers
 //! before text, and text before datetimes. Numbers compare exactly, text by its first [`ORDER_BYTES_MAX`] bytes.
 //!
+//! An order can have a **start**: values before it do not count. The descending order of keys uses the escaped key as the value.
+//!
 //! A **position** is the encoded value, followed by the encoded key. Comparing the bytes of two positions compares the records.
 //! Routers, nodes and scan tokens exchange positions, so the encoding must not change.
 //!
@@ -20,7 +22,7 @@ use std::borrow::Cow;
 use crate::aggregate::Datum;
 use crate::api_error::Violation;
 use crate::limits::ORDER_BYTES_MAX;
-use crate::record::{Key, Payload, visit_values};
+use crate::record::{Key, Payload, Value, visit_values};
 use crate::schema::{CollectionSpec, FieldType, uuid_text};
 
 /// First byte of the position of a record without a value.
@@ -33,7 +35,7 @@ pub type PositionParts<'a> = (Option<Cow<'a, [u8]>>, &'a [u8]);
 /// A checked `order_by`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OrderBy {
-    /// The path as given in the request.
+    /// The path as given in the request. Empty for the descending order of keys.
     pub field: String,
     /// The steps of the path.
     pub path: Vec<String>,
@@ -41,6 +43,8 @@ pub struct OrderBy {
     pub kind: Option<FieldType>,
     /// Sort the greatest value first.
     pub is_descending: bool,
+    /// The first encoded value that counts; `None`: all values count.
+    pub start: Option<Vec<u8>>,
 }
 
 impl OrderBy {
@@ -57,7 +61,44 @@ impl OrderBy {
             ));
         }
         let path = field.split('.').map(str::to_owned).collect();
-        Ok(OrderBy { field: field.to_owned(), path, kind, is_descending })
+        Ok(OrderBy { field: field.to_owned(), path, kind, is_descending, start: None })
+    }
+
+    /// Returns the order of a scan; `None` for the ascending order of keys. An empty `field` sorts by key.
+    ///
+    /// # Errors
+    /// See [`OrderBy::new`]. Also if `start` is set without a field, or is not a single value of the field's type.
+    pub fn of_scan(
+        field: &str,
+        is_descending: bool,
+        start: Option<&Value>,
+        spec: &CollectionSpec,
+    ) -> Result<Option<OrderBy>, Violation> {
+        if field.is_empty() {
+            if start.is_some() {
+                return Err(Violation::new("order_from", "requires order_by"));
+            }
+            let by_key =
+                OrderBy { field: String::new(), path: Vec::new(), kind: None, is_descending, start: None };
+            return Ok(is_descending.then_some(by_key));
+        }
+        let mut order = OrderBy::new(field, is_descending, spec)?;
+        if let Some(start) = start {
+            let encoded = Datum::of(start, order.kind).and_then(|datum| order.encode(datum));
+            order.start = Some(encoded.ok_or_else(|| {
+                let reason = format!(
+                    "expected a single value of `{field}`, got a value of type {}",
+                    start.type_name()
+                );
+                Violation::new("order_from", reason)
+            })?);
+        }
+        Ok(Some(order))
+    }
+
+    /// Whether the order reads payloads. Otherwise it sorts by key.
+    pub fn needs_payload(&self) -> bool {
+        !self.path.is_empty()
     }
 
     /// Returns the encoded value of a record with this payload.
@@ -65,6 +106,7 @@ impl OrderBy {
         let mut min: Option<Vec<u8>> = None;
         visit_values(payload, &self.path, &mut |value| {
             let bytes = Datum::of(value, self.kind).and_then(|datum| self.encode(datum));
+            let bytes = bytes.filter(|bytes| self.start.as_ref().is_none_or(|start| bytes >= start));
             if let Some(bytes) = bytes.filter(|bytes| min.as_ref().is_none_or(|min| bytes < min)) {
                 min = Some(bytes);
             }
@@ -75,36 +117,35 @@ impl OrderBy {
 
     /// Returns the position of a record.
     pub fn position(&self, payload: &Payload, key: &Key) -> Vec<u8> {
-        let mut position = self.value_of(payload);
+        let mut position = if self.needs_payload() {
+            self.value_of(payload)
+        } else {
+            self.directed(escaped(&key.to_bytes()))
+        };
         position.extend(key.to_bytes());
         position
     }
 
     /// Encodes a value. Returns `None` for maps, which have no order.
     pub fn encode(&self, datum: Datum<'_>) -> Option<Vec<u8>> {
-        let mut bytes = match datum {
+        let bytes = match datum {
             Datum::Truth(boolean) => vec![1, u8::from(boolean)],
             Datum::Whole(int) => fixed_size(2, &sortable_number(Datum::Whole(int)).to_be_bytes()),
             Datum::Float(float) => fixed_size(2, &sortable_number(Datum::Float(float)).to_be_bytes()),
-            Datum::Text(text) => {
-                let mut bytes = vec![3];
-                for byte in &text.as_bytes()[..text.len().min(ORDER_BYTES_MAX)] {
-                    bytes.push(*byte);
-                    if *byte == 0 {
-                        bytes.push(0xff);
-                    }
-                }
-                bytes.extend([0, 0]);
-                bytes
-            }
+            Datum::Text(text) => escaped(&text.as_bytes()[..text.len().min(ORDER_BYTES_MAX)]),
             Datum::Time(micros) => fixed_size(4, &sortable_time(micros).to_be_bytes()),
             Datum::Uuid(id) => return self.encode(Datum::Text(&uuid_text(id))),
             Datum::Map => return None,
         };
+        Some(self.directed(bytes))
+    }
+
+    /// Converts an encoded value from its ascending form.
+    fn directed(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if self.is_descending {
             bytes.iter_mut().for_each(|byte| *byte = !*byte);
         }
-        Some(bytes)
+        bytes
     }
 
     /// Splits a position into its parts. Returns `None` for invalid bytes.
@@ -160,6 +201,19 @@ pub fn sortable_number(datum: Datum<'_>) -> u128 {
 /// Encodes a datetime so that the results sort like the datetimes.
 pub fn sortable_time(micros: i64) -> u64 {
     micros as u64 ^ SIGN
+}
+
+/// Encodes the bytes of a text.
+fn escaped(text: &[u8]) -> Vec<u8> {
+    let mut bytes = vec![3];
+    for byte in text {
+        bytes.push(*byte);
+        if *byte == 0 {
+            bytes.push(0xff);
+        }
+    }
+    bytes.extend([0, 0]);
+    bytes
 }
 
 fn fixed_size(class: u8, rank: &[u8]) -> Vec<u8> {
@@ -255,7 +309,6 @@ mod tests {
 
     #[test]
     fn min_or_max_value_determines_the_position() {
-        use crate::record::Value;
         let payload = |value: Value| Payload::from([("f".to_owned(), value)]);
         let list = payload(Value::List(vec![5.into(), 2.into(), 9.into()]));
         let (up, down) = (by(false), by(true));

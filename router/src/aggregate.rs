@@ -16,6 +16,7 @@ use crate::fanout::CallError;
 use crate::read::check_filter;
 use crate::read::context::ReadContext;
 use crate::read_options::ReadOptions;
+use crate::task::TimeSlice;
 use crate::unknown_fields::RequestFields;
 
 /// Computes the aggregations of a request.
@@ -67,7 +68,9 @@ async fn attempt(
     let mut coverage = CoverageBuilder::default();
     let mut merged = PartialResult::new(aggregations);
     let invalid_result = |error| Status::from(ApiError::Internal(format!("{error}")));
+    let mut slice = TimeSlice::start();
     for (partition, result) in partitions.iter().zip(results) {
+        slice.yield_if_over().await;
         let response = coverage
             .record_result(partition.id, result, |response: &shard::AggregateResponse| response.log_index);
         let Some(response) = response else { continue };

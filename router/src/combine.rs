@@ -20,7 +20,7 @@ use flotilla_proto::record::{Key, Payload, Record};
 use flotilla_proto::schema::{CollectionSpec, check_max};
 use flotilla_proto::tenant::split_qualified_name;
 use flotilla_proto::v1::combine_request::Scoring;
-use flotilla_proto::{passed, v1};
+use flotilla_proto::{cancellation, passed, v1};
 use futures::future::join_all;
 use tonic::Status;
 
@@ -28,6 +28,7 @@ use crate::admission::Deadline;
 use crate::read::keys;
 use crate::read_options::ReadOptions;
 use crate::search::{SharedCalls, search_with_calls};
+use crate::task::{TimeSlice, run_cancellable};
 use crate::{Router, search_batch};
 
 const RANK_CONSTANT_DEFAULT: u32 = 60;
@@ -71,19 +72,18 @@ pub(crate) async fn combine(
     });
     let responses = run_searches(router, searches.collect(), deadline).await?;
     let coverage = combined_coverage(&responses);
-    let mut hits = Vec::new();
-    for (key, hit) in combination.collect(responses)? {
-        let score = combination.score(&key, &hit)?;
-        if request.score_threshold.is_none_or(|threshold| score >= threshold) {
-            hits.push(passed::Hit { record: hit.record, score, highlights: Vec::new() });
-        }
-    }
+    let is_formula = matches!(combination, Combination::Formula(..));
+    let score_hits = move || combination.scored_hits(responses);
+    let mut hits = if is_formula { run_cancellable(score_hits).await?? } else { score_hits()? };
+    hits.retain(|hit| request.score_threshold.is_none_or(|threshold| hit.score >= threshold));
     // The sort is stable, so equal scores keep the order of the keys.
     hits.sort_by(|a, b| b.score.total_cmp(&a.score));
     let mut hits: Vec<passed::Hit> = hits.into_iter().skip(request.offset as usize).take(limit).collect();
     let projection = Projection::new(&request.fields)?;
     if needs_payload && (projection.is_some() || !request.with_payload) {
+        let mut slice = TimeSlice::start();
         for hit in &mut hits {
+            slice.yield_if_over().await;
             let mut record = decoded(&hit.record)?;
             record.payload =
                 projection.as_ref().map(|fields| fields.apply(record.payload)).unwrap_or_default();
@@ -213,6 +213,16 @@ impl Combination {
                 Ok(Combination::Formula(formula::parse(&expression, searches, &conditions)?, defaults))
             }
         }
+    }
+
+    /// Returns the hits of all searches with their combined scores, by key. Omits hits after a cancellation.
+    fn scored_hits(&self, responses: Vec<passed::SearchResponse>) -> Result<Vec<passed::Hit>, Violation> {
+        let mut hits = Vec::new();
+        for (key, hit) in self.collect(responses)?.into_iter().take_while(|_| !cancellation::is_requested()) {
+            let score = self.score(&key, &hit)?;
+            hits.push(passed::Hit { record: hit.record, score, highlights: Vec::new() });
+        }
+        Ok(hits)
     }
 
     /// Returns the hits of all searches by key.

@@ -19,7 +19,8 @@
 //! slow_queries                             log lines of slow requests
 //! scope, tenant                            access rights and limits of callers
 //! steps                                    requests of several calls: one admission, fixed collections
-//! unknown_fields, datetime_warning         warnings about unknown fields and implausible datetimes
+//! unknown_fields                           warnings about unknown fields
+//! datetime_warning, pattern_warning        warnings about implausible datetimes and patterns
 //! fanout                                   calls to partitions and to the meta group
 //! node_monitor                             lost quorums and the state of the nodes
 //! placement, read_options, request_ids     placement map, read consistency, ids of writes
@@ -74,6 +75,7 @@ mod health;
 mod hedge;
 mod node_monitor;
 mod node_wait;
+mod pattern_warning;
 mod pipeline;
 mod random;
 mod request_ids;

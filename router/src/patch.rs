@@ -17,6 +17,7 @@ use tonic::Status;
 
 use crate::Router;
 use crate::admission::Deadline;
+use crate::datetime_warning;
 use crate::placement::CollectionView;
 use crate::write::{WriteContext, filter_warnings, patch_command};
 
@@ -27,14 +28,14 @@ pub async fn patch(
     deadline: Deadline,
 ) -> Result<v1::PatchResponse, Status> {
     let view = router.placement.view(&request.collection, deadline).await?;
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(datetime_warning::find_in_patch(&view.spec, &request));
     let command = match request.target {
         None => return Err(Violation::new("target", "is missing: set patches or matching").into()),
         Some(Target::Patches(list)) => patch_command(check_patches(&view, list)?),
         Some(Target::Matching(matching)) => {
             let matching = check_matching(&view, matching)?;
             if let Some(filter) = &matching.filter {
-                warnings = filter_warnings(router, &view, deadline, filter).await;
+                warnings.extend(filter_warnings(router, &view, deadline, filter).await);
             }
             Command::PatchMatching(matching)
         }

@@ -42,6 +42,7 @@ use tonic::{Code, Status};
 use crate::Router;
 use crate::admission::{Deadline, deadline_exceeded};
 use crate::coverage::{CoverageBuilder, PartitionResponse};
+use crate::datetime_warning;
 use crate::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
 use crate::node_client::NodeClient;
 use crate::placement::CollectionView;
@@ -81,6 +82,8 @@ struct Registration {
 struct ReceivedSet {
     count: usize,
     hash: ReplacementHash,
+    /// Describes the first implausible datetime.
+    warning: Option<String>,
 }
 
 /// A running replacement. Closed at the meta group if it is dropped before its end.
@@ -118,11 +121,13 @@ where
         Registration { router: router.clone(), collection: view.id, id: attempt.id, request: request.id };
     let mut replacement = Replacement { registration, view, filter, hash, epoch: 0, is_over: true };
     let committed_hash = replacement.open().await?;
+    let mut record_warning = None;
     match committed_hash {
         None => {
             let settled = replacement.begin().await?;
-            let content_hash = replacement.stream(&condition, first.records, messages).await?;
-            replacement.commit(settled, content_hash).await?;
+            let received = replacement.stream(&condition, first.records, messages).await?;
+            replacement.commit(settled, received.hash.value()).await?;
+            record_warning = received.warning;
         }
         Some(committed_hash) => replacement.check_retry(committed_hash, first.records, messages).await?,
     }
@@ -132,6 +137,9 @@ where
         response.coverage.as_mut().filter(|_| response.written == 0 || response.removed > 0)
     {
         coverage.warnings = warnings;
+    }
+    if let Some(coverage) = &mut response.coverage {
+        coverage.warnings.extend(record_warning);
     }
     Ok(response)
 }
@@ -230,19 +238,19 @@ impl Replacement {
         Ok(responses.iter().map(|(_, response)| response.value.generation).min().unwrap_or(0))
     }
 
-    /// Sends every record to its partition. Returns the hash of the filter and all records.
+    /// Sends every record to its partition.
     async fn stream<S>(
         &self,
         condition: &CompiledFilter,
         first: Vec<Bytes>,
         mut messages: S,
-    ) -> Result<u64, Status>
+    ) -> Result<ReceivedSet, Status>
     where
         S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
     {
         let mut buffers: BTreeMap<PartitionId, PartitionBuffer> =
             self.view.partitions.iter().map(|partition| (partition.id, PartitionBuffer::default())).collect();
-        let mut received = ReceivedSet { count: 0, hash: self.hash };
+        let mut received = ReceivedSet { count: 0, hash: self.hash, warning: None };
         self.take(condition, first, &mut received, &mut buffers).await?;
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         loop {
@@ -277,7 +285,7 @@ impl Replacement {
         }
         buffers.retain(|_, buffer| !buffer.records.is_empty());
         self.send_all(&mut buffers).await?;
-        Ok(received.hash.value())
+        Ok(received)
     }
 
     /// Checks the records and buffers them by partition.
@@ -295,6 +303,9 @@ impl Replacement {
         for (n, encoded) in stored.into_iter().enumerate() {
             let record = record_from_encoded(|| format!("records[{}]", count + n), &encoded)?;
             self.view.spec.check_record_at(count + n, &record)?;
+            if received.warning.is_none() {
+                received.warning = datetime_warning::find_in_record(&self.view.spec, &record);
+            }
             received.hash.add(&records[n..=n])?;
             let has_vector = |column: &str| {
                 record.vectors.contains_key(flotilla_proto::schema::VectorSlot::vector_name(column))

@@ -321,7 +321,7 @@ impl Router {
         self.metrics.finish_coverage(operation, coverage)
     }
 
-    /// Returns a warning for each of `fields` that neither the schema nor any record has, and for an implausible datetime.
+    /// Returns a warning for each of `fields` that neither the schema nor any record has, and for implausible conditions.
     pub(crate) async fn field_warnings(
         &self,
         view: &CollectionView,
@@ -336,6 +336,7 @@ impl Router {
             warnings.extend(search.await);
         }
         warnings.extend(fields.datetime_warning(&view.spec));
+        warnings.extend(fields.pattern_warning());
         warnings
     }
 

@@ -55,6 +55,7 @@ use crate::placement::CollectionView;
 use crate::read::context::ReadContext;
 use crate::read::keys;
 use crate::read_options::ReadOptions;
+use crate::task::TimeSlice;
 use crate::unknown_fields::RequestFields;
 
 /// Warning for a text query with a prefix or edits that matches too many words.
@@ -181,7 +182,12 @@ async fn attempt(
     };
     // The aggregations lack the hits of partitions that no longer respond.
     fetched.retain(|fetched| state.is_available(&fetched.hit));
-    Ok(ViewRead::Complete(build_response(context.router, &plan, winners, fetched, state)?))
+    let mut response = build_response(context.router, &plan, winners, fetched, state)?;
+    if let Some(highlighter) = plan.highlighter() {
+        // Boxed, so that other searches do not reserve space for it.
+        Box::pin(add_highlights(&plan, &highlighter, &mut response)).await?;
+    }
+    Ok(ViewRead::Complete(response))
 }
 
 /// The hits or groups of the response.
@@ -324,17 +330,14 @@ fn build_response(
     fetched: Vec<FetchedHit>,
     state: SearchState,
 ) -> Result<passed::SearchResponse, Status> {
-    let highlighter = plan.highlighter();
-    let to_hit = |FetchedHit { hit, record }: FetchedHit| {
-        let (record, highlights) = match &highlighter {
-            Some(highlighter) => highlight(plan, highlighter, &record)?,
-            None => (record, Vec::new()),
-        };
-        Ok::<_, Status>(passed::Hit { record, score: plan.score(hit.distance), highlights })
+    let to_hit = |FetchedHit { hit, record }: FetchedHit| passed::Hit {
+        record,
+        score: plan.score(hit.distance),
+        highlights: Vec::new(),
     };
     let (mut hits, mut groups) = (Vec::new(), Vec::new());
     match winners {
-        Winners::Hits(_) => hits = fetched.into_iter().map(to_hit).collect::<Result<_, Status>>()?,
+        Winners::Hits(_) => hits = fetched.into_iter().map(to_hit).collect(),
         Winners::Groups(winners) => {
             let records: BTreeMap<Key, Bytes> =
                 fetched.into_iter().map(|fetched| (fetched.hit.key, fetched.record)).collect();
@@ -343,8 +346,7 @@ fn build_response(
                     let record = records.get(&hit.key)?.clone();
                     Some(to_hit(FetchedHit { hit, record }))
                 };
-                let hits: Vec<passed::Hit> =
-                    group.hits.into_iter().filter_map(fetched_hit).collect::<Result<_, Status>>()?;
+                let hits: Vec<passed::Hit> = group.hits.into_iter().filter_map(fetched_hit).collect();
                 // Leave out groups without hits: all of them were in partitions that no longer respond.
                 if !hits.is_empty() {
                     groups.push(passed::HitGroup { value: Some(group.value), hits });
@@ -362,6 +364,7 @@ fn build_response(
              Japanese, Korean and similar scripts, each pair of characters is a word"
         ));
     }
+    coverage.warnings.extend(plan.text_warning.clone());
     Ok(passed::SearchResponse {
         hits,
         coverage: Some(coverage),
@@ -373,14 +376,27 @@ fn build_response(
     })
 }
 
-/// Returns the record with the requested part of its payload, and its highlights. `record` contains the whole payload.
-fn highlight(
+/// Adds the highlights to the hits, and reduces their whole payloads to the requested parts.
+async fn add_highlights(
     plan: &SearchPlan,
     highlighter: &Highlighter,
-    record: &[u8],
-) -> Result<(Bytes, Vec<String>), Status> {
-    let mut record = decode_record("records", record).map_err(invalid_response)?;
-    let highlights = highlighter.passages(&record.payload);
-    record.payload = plan.visible_payload(record.payload);
-    Ok((record.encode_to_vec().into(), highlights))
+    response: &mut passed::SearchResponse,
+) -> Result<(), Status> {
+    let mut slice = TimeSlice::start();
+    for hits in response
+        .groups
+        .iter_mut()
+        .map(|group| &mut group.hits)
+        .chain([&mut response.hits])
+        .collect::<Vec<_>>()
+    {
+        for hit in hits {
+            slice.yield_if_over().await;
+            let mut record = decode_record("records", &hit.record).map_err(invalid_response)?;
+            hit.highlights = highlighter.passages(&record.payload);
+            record.payload = plan.visible_payload(record.payload);
+            hit.record = record.encode_to_vec().into();
+        }
+    }
+    Ok(())
 }

@@ -1,7 +1,49 @@
-//! Tasks that end when their caller drops them.
+//! Tasks and long loops that end when their caller drops them.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_proto::cancellation;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tonic::Status;
+
+/// Time for which a loop computes before its task yields.
+const TIME_SLICE: Duration = Duration::from_millis(2);
+
+/// Interrupts a long loop of a request. A deadline or a closed connection can only end a request while its task yields.
+#[derive(Debug)]
+pub(crate) struct TimeSlice {
+    started: Instant,
+}
+
+impl TimeSlice {
+    /// Starts the first slice.
+    pub(crate) fn start() -> TimeSlice {
+        TimeSlice { started: Instant::now() }
+    }
+
+    /// Yields to the runtime and starts the next slice, if this one is over.
+    pub(crate) async fn yield_if_over(&mut self) {
+        if self.started.elapsed() >= TIME_SLICE {
+            tokio::task::yield_now().await;
+            self.started = Instant::now();
+        }
+    }
+}
+
+/// Runs a long computation on a thread for blocking work. Dropping the returned future requests its [`cancellation`].
+///
+/// # Errors
+/// `INTERNAL` if the computation panics.
+pub(crate) async fn run_cancellable<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let caller = Arc::new(());
+    let callers = Arc::downgrade(&caller);
+    let result = tokio::task::spawn_blocking(move || cancellation::while_awaited(callers, work)).await;
+    result.map_err(|error| Status::internal(format!("the work did not finish: {error}")))
+}
 
 /// A task that is aborted when its caller drops the call.
 pub(crate) struct AbortOnDrop<T>(pub(crate) JoinHandle<T>);
@@ -38,6 +80,17 @@ mod tests {
     async fn result_or_panic_reaches_caller() {
         assert_eq!(run_on_task(async { Ok(7_u32) }).await.unwrap(), 7);
         assert_eq!(run_on_task(fail()).await.unwrap_err().code(), Code::Internal);
+    }
+
+    #[tokio::test]
+    async fn deadline_ends_a_loop_with_time_slices() {
+        let endless = async {
+            let mut slice = TimeSlice::start();
+            loop {
+                slice.yield_if_over().await;
+            }
+        };
+        assert!(tokio::time::timeout(TIME_SLICE, endless).await.is_err());
     }
 
     #[tokio::test]

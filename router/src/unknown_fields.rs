@@ -21,10 +21,10 @@ use tokio::time::Instant;
 
 use crate::admission::Deadline;
 use crate::coverage::PartitionResponse;
-use crate::datetime_warning;
 use crate::fanout::{CallError, Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
 use crate::placement::CollectionView;
 use crate::read_options::ReadOptions;
+use crate::{datetime_warning, pattern_warning};
 
 /// Maximum time for the calls to the partitions.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,7 +76,12 @@ impl<'a> RequestFields<'a> {
     /// Returns a warning if a condition contains an implausible datetime.
     pub(crate) fn datetime_warning(&self, spec: &CollectionSpec) -> Option<String> {
         let in_filter = self.filter.and_then(|filter| datetime_warning::find(spec, filter));
-        in_filter.or_else(|| datetime_warning::find_in_having(spec, self.aggregations?))
+        in_filter.or_else(|| datetime_warning::find_in_aggregations(spec, self.aggregations?))
+    }
+
+    /// Returns a warning if a pattern probably uses the syntax of another language.
+    pub(crate) fn pattern_warning(&self) -> Option<String> {
+        pattern_warning::find(self.filter?)
     }
 
     fn add(&mut self, path: &'a str, is_negated: bool) {

@@ -33,6 +33,7 @@ use tonic::Status;
 use crate::Router;
 use crate::admission::Deadline;
 use crate::coverage::{CoverageBuilder, PartitionResponse};
+use crate::datetime_warning;
 use crate::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 use crate::placement::CollectionView;
 use crate::read::context::ReadContext;
@@ -120,7 +121,7 @@ pub async fn upsert(
     let passed::UpsertRequest { records, ttl_ms, condition, .. } = request;
     check_ttl(ttl_ms)?;
     check_filter(&view, condition.as_ref())?;
-    let BatchSummary { has_expiry, has_other_notations, checked } = check(&view, &records)?;
+    let BatchSummary { has_expiry, has_other_notations, warning, checked } = check(&view, &records)?;
     let has_stored_keys = !has_other_notations && condition.is_none();
     let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 && condition.is_none() {
         Command::Upsert(shard::Records { records })
@@ -135,7 +136,7 @@ pub async fn upsert(
     Ok(v1::UpsertResponse {
         upserted: result.affected(),
         inserted: result.inserted(),
-        coverage: Some(result.into_coverage(Vec::new())?),
+        coverage: Some(result.into_coverage(warning.into_iter().collect())?),
         conflicts,
     })
 }
@@ -154,12 +155,14 @@ pub(crate) fn patch_command(list: shard::Patches) -> Command {
     }
 }
 
-/// The properties of valid records that determine how the router sends them.
+/// The properties of valid records that determine how the router sends them, and its response.
 #[derive(Default)]
 struct BatchSummary {
     has_expiry: bool,
     /// Whether the stored key of a record can have another notation.
     has_other_notations: bool,
+    /// Describes the first implausible datetime.
+    warning: Option<String>,
     /// The decoded records, if a node runs in this process.
     checked: Option<CheckedRecords>,
 }
@@ -172,6 +175,9 @@ fn check(view: &CollectionView, records: &[Bytes]) -> Result<BatchSummary, Viola
     let mut add = |record: &Record| {
         summary.has_expiry |= record.expires_at_ms.is_some();
         summary.has_other_notations |= !key_rule.is_stored_form(&record.key);
+        if summary.warning.is_none() {
+            summary.warning = datetime_warning::find_in_record(&view.spec, record);
+        }
     };
     if view.is_in_process() {
         let checked = view.check_records(records)?;
@@ -194,6 +200,7 @@ where
 {
     let mut response = v1::UpsertStreamResponse::default();
     let mut indexes: BTreeMap<u64, v1::PartitionIndex> = BTreeMap::new();
+    let mut warnings = Vec::new();
     while let Some(batch) = batches.next().await {
         let applied = match batch {
             Ok(batch) => router.run_part(|deadline| upsert(router, batch, deadline)).await,
@@ -204,7 +211,12 @@ where
         response.inserted += batch_response.inserted;
         response.conflict_count += batch_response.conflicts.len() as u64;
         response.batches += 1;
-        for index in batch_response.coverage.unwrap_or_default().indexes {
+        let coverage = batch_response.coverage.unwrap_or_default();
+        // A stream can have any number of batches, so the response contains only the first warning.
+        if warnings.is_empty() {
+            warnings = coverage.warnings;
+        }
+        for index in coverage.indexes {
             let newest = indexes.entry(index.partition).or_insert(index);
             if index.log_index > newest.log_index {
                 *newest = index;
@@ -217,7 +229,7 @@ where
         partitions_answered: count,
         indexes: indexes.into_values().collect(),
         missing: Vec::new(),
-        warnings: Vec::new(),
+        warnings,
     });
     Ok(response)
 }

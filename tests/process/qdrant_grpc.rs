@@ -32,11 +32,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const COLLECTION: &str = "my notes";
 
 /// A client of the API.
-struct Grpc(Channel);
+pub(crate) struct Grpc(pub(crate) Channel);
 
 impl Grpc {
     /// Calls a method, for example `Points/Upsert`.
-    async fn call<R: Message + Default>(&self, method: &str, request: impl Message) -> Result<R, Status> {
+    pub(crate) async fn call<R: Message + Default>(
+        &self,
+        method: &str,
+        request: impl Message,
+    ) -> Result<R, Status> {
         let method = format!("qdrant.{method}");
         let response = rpc::call(&self.0, &method, request.encode_to_vec(), CALL_TIMEOUT).await?;
         Ok(R::decode(response.unwrap().as_slice()).unwrap())

@@ -9,7 +9,7 @@ use anyhow::ensure;
 use clap::Args;
 use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult, Unit};
 use flotilla_proto::filter::Filter;
-use flotilla_proto::limits::{GROUP_BYTES_MAX, LIMIT_MAX};
+use flotilla_proto::limits::LIMIT_MAX;
 use flotilla_proto::record::Value;
 
 use crate::output::{self, OutputFormat};
@@ -20,10 +20,12 @@ use crate::{field_arg, filter_arg, json};
 
 mod group_metric;
 mod json_output;
+mod omitted_records;
 mod similar_field;
 
 use group_metric::{GroupOrder, Having};
 use json_output::document;
+use omitted_records::OmittedRecords;
 use similar_field::with_similar_field;
 
 /// Maximum number of nested groupings.
@@ -304,7 +306,9 @@ impl AggregateArgs {
         let mut rows: Vec<GroupRow> = Vec::new();
         let mut omitted = [OmittedRecords::default(); LEVELS_MAX];
         match result.results.get(GROUPS_NAME) {
-            Some(groups) => flatten(groups, self.limit() as usize, &mut Vec::new(), &mut rows, &mut omitted),
+            Some(groups) => {
+                flatten(groups, result.count, self.limit() as usize, &mut Vec::new(), &mut rows, &mut omitted)
+            }
             None => rows.push((vec![result.count.to_string()], metric_cells(&result.results))),
         }
         let mut names: Vec<String> = Vec::new();
@@ -325,7 +329,10 @@ impl AggregateArgs {
         let mut text = table.render();
         let coverage = output::format_coverage(&result.coverage);
         text.push_str(&format!("  {} records match; {coverage}; {ms} ms\n", result.count));
-        for ((omitted, by), scope) in omitted.into_iter().zip(&self.by).zip(["", " of these groups"]) {
+        let [outer, inner] = omitted;
+        for ((omitted, by), scope) in
+            [outer, inner.within(outer)].into_iter().zip(&self.by).zip(["", " of these groups"])
+        {
             omitted.notes(by, scope).iter().for_each(|note| text.push_str(&format!("  {note}\n")));
         }
         text
@@ -352,90 +359,29 @@ impl MetricArgs {
     }
 }
 
-/// Records that the groups of one level do not show.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct OmittedRecords {
-    /// Records in groups beyond the limit.
-    over_limit: u64,
-    /// Records in groups of texts that are too long.
-    long_text: u64,
-    /// Records without a group.
-    missing: u64,
-    /// Maximum amount by which a count may be too low.
-    count_error_max: u64,
-}
-
-/// Converts nested groups to rows, and adds the omitted records of each level.
+/// Converts nested groups to rows, and adds the omitted records of each level. The groups divide `records` records.
 fn flatten(
     groups: &AggregationResult,
+    records: u64,
     limit: usize,
     parents: &mut Vec<String>,
     rows: &mut Vec<GroupRow>,
     omitted: &mut [OmittedRecords; LEVELS_MAX],
 ) {
-    let AggregationResult::Buckets { buckets, other_count, count_error_max, missing_count } = groups else {
-        return;
-    };
+    let AggregationResult::Buckets { buckets, .. } = groups else { return };
     if let Some(omitted) = omitted.get_mut(parents.len()) {
-        let is_full = buckets.len() >= limit;
-        *(if is_full { &mut omitted.over_limit } else { &mut omitted.long_text }) += other_count;
-        omitted.missing += missing_count;
-        omitted.count_error_max = omitted.count_error_max.max(*count_error_max);
+        omitted.add(groups, records, limit);
     }
     for bucket in buckets {
         parents.push(format_group(&bucket.value));
         match bucket.results.get(GROUPS_NAME) {
-            Some(inner) => flatten(inner, limit, parents, rows, omitted),
+            Some(inner) => flatten(inner, bucket.count, limit, parents, rows, omitted),
             None => {
                 let head = parents.iter().cloned().chain([bucket.count.to_string()]);
                 rows.push((head.collect(), metric_cells(&bucket.results)));
             }
         }
         parents.pop();
-    }
-}
-
-impl OmittedRecords {
-    /// Describes the omitted records of a grouping. `scope` is empty or limits the records to those of the outer groups.
-    fn notes(self, by: &Grouping, scope: &str) -> Vec<String> {
-        let field = &by.field;
-        let (value, step) = match by.kind {
-            GroupingKind::Values | GroupingKind::Prefix(_) => ("value", None),
-            GroupingKind::Every(step) => ("number", Some(step)),
-            GroupingKind::Date(_) => ("datetime", None),
-        };
-        let records = |count: u64, [singular, plural]: [&str; 2]| match count {
-            1 => format!("1 record{scope} {singular}"),
-            _ => format!("{count} records{scope} {plural}"),
-        };
-        let mut notes = Vec::new();
-        if self.over_limit > 0 {
-            let hidden = records(self.over_limit, ["is", "are"]);
-            let groups = if scope.is_empty() { "groups" } else { "subgroups" };
-            notes.push(format!("{hidden} in {groups} not shown; increase --limit"));
-        }
-        if self.missing > 0 {
-            let missing = records(self.missing, ["has", "have"]);
-            // The server does not distinguish missing numbers from those that are too large for the step.
-            let in_steps = step.map(|step| format!(" in steps of {}", format_group(&step.into())));
-            let in_steps = in_steps.unwrap_or_default();
-            notes.push(format!("{missing} no {value} in `{field}` to group by{in_steps}"));
-        }
-        if self.long_text > 0 {
-            let long = records(self.long_text, ["has", "have"]);
-            notes.push(format!(
-                "{long} a text of more than {GROUP_BYTES_MAX} bytes in `{field}`, which forms no group; use --by \
-                 {field}:prefix=N"
-            ));
-        }
-        if self.count_error_max > 0 {
-            notes.push(format!(
-                "counts may be up to {} too low, and metrics may lack as many records, since partitions only return their \
-                 largest groups; --order with a metric is exact",
-                self.count_error_max
-            ));
-        }
-        notes
     }
 }
 
@@ -551,9 +497,9 @@ mod tests {
             missing_count: 4,
         };
         let inner = buckets(vec![bucket("on", 2, metric(1.25)), bucket("off", 1, metric(3.0))]);
-        let outer = buckets(vec![bucket("a", 3, [(GROUPS_NAME.to_owned(), inner)].into())]);
+        let outer = buckets(vec![bucket("a", 14, [(GROUPS_NAME.to_owned(), inner)].into())]);
         let (mut rows, mut omitted) = (Vec::new(), [OmittedRecords::default(); LEVELS_MAX]);
-        flatten(&outer, 2, &mut Vec::new(), &mut rows, &mut omitted);
+        flatten(&outer, 25, 2, &mut Vec::new(), &mut rows, &mut omitted);
         let cells = |row: &[&str]| row.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
         assert_eq!(rows[0], (cells(&["a", "on", "2"]), vec![("avg(cpu)".to_owned(), "1.25".to_owned())]));
         assert_eq!(rows[1].0, cells(&["a", "off", "1"]));

@@ -45,7 +45,7 @@ impl DeleteArgs {
         let collection = &self.records.collection;
         let result = match &self.records.filter {
             Some(filter) => {
-                let count = self.records.count(&client, filter).await?;
+                let count = self.records.count(&client, filter).await?.count;
                 let records = output::counted(count, "record");
                 ensure!(self.yes, "this would delete {records}; use --yes to confirm");
                 client.delete_filter(collection, filter).await?

@@ -29,6 +29,7 @@ pub mod import;
 pub mod json;
 pub mod keys;
 mod moves;
+mod order_args;
 pub mod output;
 pub mod patch;
 pub mod plan;

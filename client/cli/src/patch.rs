@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use flotilla_client::{Client, Patch, PayloadEdit, Scan};
+use flotilla_client::{Client, Coverage, Patch, PayloadEdit, Scan};
 use flotilla_proto::limits::PROJECTION_MAX;
 use flotilla_proto::record::Value;
 use serde_json::json;
@@ -98,9 +98,10 @@ impl PatchArgs {
         }
         let collection = &self.records.collection;
         self.check_unset(&client).await;
+        let mut printed_warnings = Vec::new();
         let result = match &self.records.filter {
             Some(filter) => {
-                self.records.count(&client, filter).await?;
+                printed_warnings = self.records.count(&client, filter).await?.coverage.warnings;
                 client.patch_filter(collection, filter, edit).await?
             }
             None => {
@@ -111,6 +112,8 @@ impl PatchArgs {
                 client.patch(collection, self.records.keys().map(patch_record).collect()).await?
             }
         };
+        let warnings = result.warnings.iter().filter(|warning| !printed_warnings.contains(warning));
+        read_args::print_warnings(&Coverage { warnings: warnings.cloned().collect(), ..Coverage::default() });
         let conflicts = result.conflicts.iter().map(|conflict| {
             json!({"key": json::key_to(&conflict.key), "version": conflict.version, "reason": conflict.reason})
         });

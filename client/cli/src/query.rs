@@ -21,6 +21,7 @@ use serde_json::json;
 use crate::cells::{cell, for_each_leaf, value_at};
 use crate::csv::write_row;
 use crate::field_arg::FieldList;
+use crate::order_args::OrderArgs;
 use crate::output;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
 use crate::target::{self, Target};
@@ -65,17 +66,13 @@ pub struct QueryArgs {
     /// maximum if the output is a file or a pipe]
     #[arg(long, value_name = "N")]
     limit: Option<u32>,
-    /// Sort by this field; records without it come last
-    #[arg(long, value_name = "FIELD", conflicts_with = "count", value_parser = field_arg::parse)]
-    order_by: Option<String>,
-    /// Sort in descending order
-    #[arg(long, requires = "order_by")]
-    descending: bool,
+    #[command(flatten)]
+    order: OrderArgs,
     /// Output format; json prints one object per line
     #[arg(long, value_enum, default_value = "table")]
     output: QueryFormat,
     /// Print the number of matching records instead of the records
-    #[arg(long)]
+    #[arg(long, conflicts_with = "order_by")]
     count: bool,
     /// Show on standard error which partitions responded, and at which log index
     #[arg(long)]
@@ -258,11 +255,7 @@ impl QueryArgs {
         // Above the server's limit, the server returns all fields and the client selects them.
         let fields = self.fields();
         let scan = if fields.len() <= PROJECTION_MAX { scan.fields(fields) } else { scan };
-        let scan = match &self.order_by {
-            Some(field) if self.descending => scan.order_by_descending(field),
-            Some(field) => scan.order_by(field),
-            None => scan,
-        };
+        let scan = self.order.apply(scan);
         self.filter().fold(scan, |scan, filter| scan.filter(filter.clone()))
     }
 

@@ -39,10 +39,10 @@ impl RecordSelector {
     ///
     /// # Errors
     /// Fails if neither the schema nor any record has a field of the filter, unless the user accepts this.
-    pub async fn count(&self, client: &Client, filter: &Filter) -> anyhow::Result<u64> {
-        let CountResult { count, coverage } = client.count(&self.collection, Some(filter)).await?;
-        check_warnings(&coverage, self.allow_unknown_fields)?;
-        Ok(count)
+    pub async fn count(&self, client: &Client, filter: &Filter) -> anyhow::Result<CountResult> {
+        let result = client.count(&self.collection, Some(filter)).await?;
+        check_warnings(&result.coverage, self.allow_unknown_fields)?;
+        Ok(result)
     }
 }
 

@@ -10,10 +10,11 @@ use flotilla_proto::filter::Filter;
 use futures::StreamExt as _;
 use serde_json::json;
 
+use crate::order_args::OrderArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
 use crate::target::{self, Target};
-use crate::{field_arg, filter_arg, json};
+use crate::{filter_arg, json};
 
 /// Default number of records in a page.
 const PAGE_RECORDS: u32 = 100;
@@ -50,12 +51,8 @@ pub struct ScanArgs {
     /// Token from the previous page
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     next: String,
-    /// Sort by this field; records without it come last
-    #[arg(long, value_name = "FIELD", value_parser = field_arg::parse)]
-    order_by: Option<String>,
-    /// Sort in descending order
-    #[arg(long, requires = "order_by")]
-    descending: bool,
+    #[command(flatten)]
+    order: OrderArgs,
     /// Read all pages. This is the default if the output is a file or a pipe, unless --limit or --next is set
     #[arg(long)]
     all: bool,
@@ -109,11 +106,7 @@ impl ScanArgs {
     fn request(&self) -> Scan {
         let parts = RecordParts { payload: true, vectors: self.with_vectors };
         let request = Scan::new().after(self.next.clone()).with(parts);
-        let request = match &self.order_by {
-            Some(field) if self.descending => request.order_by_descending(field),
-            Some(field) => request.order_by(field),
-            None => request,
-        };
+        let request = self.order.apply(request);
         let request = match &self.key_prefix {
             Some(prefix) => request.key_prefix(prefix),
             None => request,

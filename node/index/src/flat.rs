@@ -10,27 +10,38 @@ use super::{
     VectorIndex, VectorQuery,
 };
 
+/// Number of rows between two checks for a cancellation. A multiple of 4.
+const CANCEL_CHECK_ROWS: u64 = 1_024;
+
 impl VectorQuery<'_> {
     /// Adds every accepted row to `top` and returns their number. To scan a large block in parts, pass the number of the first
     /// row of the part as `base_row`: [`VectorQuery::filter`] and the neighbours then use `base_row + i` for row `i`.
     pub fn scan(&self, base_row: u32, top: &mut TopK) -> u64 {
+        self.scan_until(base_row, top, || false)
+    }
+
+    /// Like [`VectorQuery::scan`], but omits the remaining rows once `is_cancelled` returns true.
+    pub fn scan_until(&self, base_row: u32, top: &mut TopK, is_cancelled: fn() -> bool) -> u64 {
         let all = 0..self.rows.len() as u32;
         match self.filter {
-            RowFilter::All => self.offer(all, base_row, top),
+            RowFilter::All => self.offer(all, base_row, top, is_cancelled),
             RowFilter::Bits(bits) if base_row == 0 => {
                 let rows = bits.iter().take_while(|row| (*row as usize) < self.rows.len());
-                self.offer(rows, base_row, top)
+                self.offer(rows, base_row, top, is_cancelled)
             }
-            RowFilter::Bits(bits) => {
-                self.offer(all.filter(|row| bits.contains(base_row.saturating_add(*row))), base_row, top)
-            }
+            RowFilter::Bits(bits) => self.offer(
+                all.filter(|row| bits.contains(base_row.saturating_add(*row))),
+                base_row,
+                top,
+                is_cancelled,
+            ),
             RowFilter::Live { deleted_at, at } => {
                 let is_live = |row: &u32| is_live(deleted_at, at, base_row.saturating_add(*row));
-                self.offer(all.filter(is_live), base_row, top)
+                self.offer(all.filter(is_live), base_row, top, is_cancelled)
             }
             RowFilter::AllExcept(excluded) => {
                 let is_accepted = |row: &u32| excluded.binary_search(&base_row.saturating_add(*row)).is_err();
-                self.offer(all.filter(is_accepted), base_row, top)
+                self.offer(all.filter(is_accepted), base_row, top, is_cancelled)
             }
         }
     }
@@ -43,7 +54,13 @@ impl VectorQuery<'_> {
     }
 
     /// Computes the distances of `row_ids`, which must exist, four rows at a time, and adds them to `top`.
-    fn offer(&self, row_ids: impl Iterator<Item = u32>, base_row: u32, top: &mut TopK) -> u64 {
+    fn offer(
+        &self,
+        row_ids: impl Iterator<Item = u32>,
+        base_row: u32,
+        top: &mut TopK,
+        is_cancelled: fn() -> bool,
+    ) -> u64 {
         if top.k() == 0 {
             return 0;
         }
@@ -51,7 +68,7 @@ impl VectorQuery<'_> {
         let mut push = |row: u32, distance: f32| {
             top.push(Neighbor { row: base_row.saturating_add(row), distance });
         };
-        let mut count = 0;
+        let mut count = 0_u64;
         let kernel = distance.kernel();
         let (mut batch, mut batch_len) = ([0u32; 4], 0);
         for row in row_ids {
@@ -63,6 +80,9 @@ impl VectorQuery<'_> {
                 let distances = kernel.four(vector, &rows.four(batch));
                 batch.into_iter().zip(distances).for_each(|(row, distance)| push(row, distance));
                 batch_len = 0;
+                if count.is_multiple_of(CANCEL_CHECK_ROWS) && is_cancelled() {
+                    break;
+                }
             }
         }
         for row in &batch[..batch_len] {

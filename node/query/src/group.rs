@@ -19,7 +19,7 @@ use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::group::{GroupBy, GroupKey};
 use flotilla_proto::record::Value;
 use flotilla_proto::schema::CollectionSpec;
-use flotilla_storage::{Fault, SegmentView};
+use flotilla_storage::{Fault, SegmentView, cancellation};
 
 use super::{PartialHit, PartitionSearch, PlanReport, RoundFilter, SearchResult, SearchRound, run_round};
 
@@ -146,6 +146,7 @@ impl GroupCollector<'_> {
         };
         let mut round: BTreeMap<GroupKey, (Value, Vec<PartialHit>)> = BTreeMap::new();
         for hit in hits {
+            cancellation::check()?;
             for (key, value) in self.grouping.by.groups(&segments[hit.segment].payload(hit.row)?) {
                 if let Some((_, hits)) = round.get_mut(&key) {
                     if hits.len() < self.grouping.size {

@@ -10,7 +10,8 @@ use flotilla_proto::aggregate::Datum;
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::limits::ORDER_BYTES_MAX;
 use flotilla_proto::order::{NO_VALUE, OrderBy, sortable_number, sortable_time};
-use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView};
+use flotilla_proto::record::Payload;
+use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView, cancellation};
 
 /// Number of rows read at a time.
 const BLOCK_ROWS: usize = 1_024;
@@ -56,6 +57,8 @@ struct FirstRows<'a> {
     column: Option<FieldColumn>,
     /// The ranks that are after the previous page.
     bound: Bound,
+    /// The ranks that count: see [`OrderBy::start`].
+    start: Bound,
     ranked: BinaryHeap<(u128, Vec<u8>, u32)>,
     decoded: BinaryHeap<(Vec<u8>, u32)>,
 }
@@ -66,6 +69,17 @@ enum Bound {
     None,
     /// Greater ranks; for an equal rank, rows with a greater key.
     Above(u128, Vec<u8>),
+}
+
+impl Bound {
+    /// Whether a row with this rank can be after the sort key.
+    fn includes(&self, rank: u128) -> bool {
+        match self {
+            Bound::All => true,
+            Bound::None => false,
+            Bound::Above(bound, _) => rank >= *bound,
+        }
+    }
 }
 
 impl<'a> FirstRows<'a> {
@@ -80,8 +94,12 @@ impl<'a> FirstRows<'a> {
             (Some(after), Some(column)) => bound(order, column, after)?,
             _ => Bound::All,
         };
+        let start = match (&order.start, &column) {
+            (Some(start), Some(column)) => self::bound(order, column, start)?,
+            _ => Bound::All,
+        };
         let (ranked, decoded) = (BinaryHeap::new(), BinaryHeap::new());
-        Ok(FirstRows { segment, order, after, wanted, column, bound, ranked, decoded })
+        Ok(FirstRows { segment, order, after, wanted, column, bound, start, ranked, decoded })
     }
 
     fn find(
@@ -113,7 +131,7 @@ impl<'a> FirstRows<'a> {
             best.clear();
             best.resize(block.len(), None);
             column.read(&block, &mut scratch, |position, cell| {
-                let rank = rank(cell, self.order.is_descending);
+                let rank = rank(cell, self.order.is_descending).filter(|rank| self.start.includes(*rank));
                 if let (Some(best), Some(rank)) = (best.get_mut(position as usize), rank) {
                     *best = Some(best.map_or(rank, |best| best.min(rank)));
                 }
@@ -165,7 +183,9 @@ impl<'a> FirstRows<'a> {
 
     /// Adds a row whose value must be decoded from the payload.
     fn add_decoded(&mut self, row: u32) -> Result<(), Fault> {
-        let sort_key = self.order.position(&self.segment.payload(row)?, &self.segment.key(row)?);
+        cancellation::check()?;
+        let payload = if self.order.needs_payload() { self.segment.payload(row)? } else { Payload::new() };
+        let sort_key = self.order.position(&payload, &self.segment.key(row)?);
         self.add_sort_key(sort_key, row);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Random samples. The score of a record is a hash of its key, so the best records of all partitions are a uniform sample.
 
 use flotilla_index::{Neighbor, TopK};
-use flotilla_storage::{Fault, SegmentView};
+use flotilla_storage::{Fault, SegmentView, cancellation};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{PlanReport, SearchRound, SegmentPlan};
@@ -21,6 +21,7 @@ pub(super) fn segment(
     };
     let mut top = TopK::new(round.limit);
     for row in rows {
+        cancellation::check()?;
         // A 32-bit float represents 24 bits exactly.
         let random = xxh3_64_with_seed(&segment.key(row)?.to_bytes(), seed) >> 40;
         top.push(Neighbor { row, distance: -(random as f32) / (1 << 24) as f32 });

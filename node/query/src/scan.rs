@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::record::Key;
-use flotilla_storage::{Fault, FilterMatches, PrefetchPart, SegmentView};
+use flotilla_storage::{Fault, FilterMatches, PrefetchPart, SegmentView, cancellation};
 
 /// Number of rows whose payload is decoded to check the filter, before the filter is evaluated for the whole segment. The
 /// evaluation is too expensive if most records pass, and cheaper if few do.
@@ -121,6 +121,7 @@ fn add_adjacent(
         }
     }
     while let Some(Reverse((key, number, row))) = heads.pop() {
+        cancellation::check()?;
         if !range.has_prefix(Some(&key)) {
             return Ok(Some(key));
         }

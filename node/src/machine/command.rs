@@ -16,11 +16,13 @@ use flotilla_proto::schema::{FieldType, VectorSlot};
 use flotilla_storage::row::{StoredRow, StoredVector};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Rejection;
 use crate::machine::moves::MoveStep;
 use crate::machine::replacements::ReplacementStep;
+use crate::machine::{Rejection, long_words};
 
 const VERSION: u8 = 4;
+/// The version of commands with a filter in which [`long_words`] count. The layout is the same.
+const VERSION_WITH_LONG_WORDS: u8 = 5;
 
 /// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
 pub const COMMAND_SET: u32 = 1;
@@ -140,7 +142,31 @@ pub enum Operation {
 impl Operation {
     /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
     pub fn command_set(&self) -> u32 {
-        u32::from(matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. }))
+        let is_new = matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. });
+        u32::from(is_new || self.has_long_words())
+    }
+
+    fn has_long_words(&self) -> bool {
+        self.filter().is_some_and(long_words::are_in)
+    }
+
+    /// Returns the filter of an operation that version 0.1.0 also has.
+    fn filter(&self) -> Option<&Filter> {
+        match self {
+            Operation::DeleteMatching { filter, .. }
+            | Operation::PatchMatching { filter, .. }
+            | Operation::Replace(ReplacementStep::Begin { filter, .. }) => Some(filter),
+            _ => None,
+        }
+    }
+
+    fn filter_mut(&mut self) -> Option<&mut Filter> {
+        match self {
+            Operation::DeleteMatching { filter, .. }
+            | Operation::PatchMatching { filter, .. }
+            | Operation::Replace(ReplacementStep::Begin { filter, .. }) => Some(filter),
+            _ => None,
+        }
     }
 }
 
@@ -226,18 +252,45 @@ impl Command {
         // A buffer that grows would copy the records of a large command again.
         let size: usize = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())?;
         let mut bytes = Vec::with_capacity(1 + size);
-        bytes.push(VERSION);
+        bytes.push(if self.body.has_long_words() { VERSION_WITH_LONG_WORDS } else { VERSION });
         Ok(postcard::to_extend(self, bytes)?.into())
     }
 
     /// Decodes a command. All replicas reject a command that they cannot decode.
     pub fn decode(bytes: &[u8]) -> Result<Command, Rejection> {
         match bytes.split_first() {
-            Some((&VERSION, body)) => {
-                postcard::from_bytes(body).map_err(|e| Rejection::Unreadable(e.to_string()))
+            Some((&version @ (VERSION | VERSION_WITH_LONG_WORDS), body)) => {
+                let mut command: Command =
+                    postcard::from_bytes(body).map_err(|e| Rejection::Unreadable(e.to_string()))?;
+                if let Some(filter) = command.body.filter_mut().filter(|_| version == VERSION) {
+                    long_words::remove_from(filter);
+                }
+                Ok(command)
             }
             Some((version, _)) => Err(Rejection::Unreadable(format!("unknown command version {version}"))),
             None => Err(Rejection::Unreadable("empty command".to_owned())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_words_count_only_in_commands_of_the_newer_version() {
+        let delete = |query: String| {
+            let words = Filter::Match { field: "t".to_owned(), query, any: false };
+            let filter = Filter::All(vec![Filter::Not(Box::new(words))]);
+            let body = Operation::DeleteMatching { filter, fields: BTreeMap::new(), layout: 0 };
+            Command::new(CollectionId::from_u128(1), None, body)
+        };
+        assert_eq!(delete("a".repeat(39)).encode().unwrap()[0], VERSION, "older replicas can decode it");
+        let command = delete(format!("commit {}", "a".repeat(40)));
+        assert_eq!(command.body.command_set(), 1, "the leader waits until all replicas are upgraded");
+        let mut bytes = command.encode().unwrap().to_vec();
+        assert_eq!(Command::decode(&bytes).unwrap(), command);
+        bytes[0] = VERSION;
+        assert_eq!(Command::decode(&bytes).unwrap(), delete(format!("commit {}", " ".repeat(40))));
     }
 }

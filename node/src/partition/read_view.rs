@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::LogIndex;
 use flotilla_query::KeyMask;
-use flotilla_storage::{Fault, SegmentView, View};
+use flotilla_storage::{Fault, SegmentView, View, cancellation};
 
 use super::freshness::ReadFreshness;
 use super::{Ownership, Replica};
@@ -39,7 +39,9 @@ impl ReadView {
         work: impl FnOnce(&[&dyn SegmentView]) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         let segments: Vec<&dyn SegmentView> = self.view.segments().collect();
-        KeyMask::apply(self.ownership_filter.as_deref(), &segments, work)
+        let result = KeyMask::apply(self.ownership_filter.as_deref(), &segments, work)?;
+        // Loops end early after a cancellation. Their results must not reach the query cache.
+        cancellation::check().map(|()| result)
     }
 }
 

@@ -8,7 +8,7 @@ use flotilla_proto::record::{Key, Vector};
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::ROWS_AHEAD;
 use flotilla_storage::payload_reader::{self, FieldCallback, InvalidPayload, ValueHead, for_each_field};
-use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, encode_payload};
+use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, cancellation, encode_payload};
 
 use super::RecordParts;
 
@@ -77,6 +77,7 @@ impl<'a> RecordEncoder<'a> {
 
     /// Encodes the record in this row.
     pub fn add(&mut self, segment: &dyn SegmentView, row: u32, key: &Key) -> Result<(), Fault> {
+        cancellation::check()?;
         let record = RecordWithoutPayload {
             key,
             vectors: self.parts.vectors.then(|| self.vectors(segment, row)).transpose()?,

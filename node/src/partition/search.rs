@@ -21,7 +21,7 @@ use flotilla_proto::ids::LogIndex;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::{PartitionSearch, SearchResult, TextStats, TextStatsRequest};
-use flotilla_storage::{Fault, SegmentView, SparseStats, View};
+use flotilla_storage::{Fault, SegmentView, SparseStats, View, cancellation};
 
 use super::query_cache::{CacheKey, CacheLookup, CachedState, InFlight};
 use super::read_view::ReadView;
@@ -178,7 +178,10 @@ impl Replica {
         let (log_index, mut stats) = (read.view.at, SparseStats::new(indices));
         self.compute(move |_| {
             read.with_segments(|segments| {
-                segments.iter().try_for_each(|segment| segment.add_sparse_stats(&column, &mut stats))
+                segments.iter().try_for_each(|segment| {
+                    cancellation::check()?;
+                    segment.add_sparse_stats(&column, &mut stats)
+                })
             })?;
             Ok((stats, log_index))
         })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use flotilla_env::clock::{self, Instant};
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::checked_records::CheckedRecords;
-use flotilla_proto::convert::{aggregations_from_wire, key_from_wire, placement_to_wire};
+use flotilla_proto::convert::{aggregations_from_wire, key_from_wire, placement_to_wire, value_from_wire};
 use flotilla_proto::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_proto::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
 use flotilla_proto::order::OrderBy;
@@ -189,18 +189,25 @@ fn empty_status(partition: u64) -> shard::StatusResponse {
 
 /// Converts the order and the first position of a page.
 fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result<ScanStart, Violation> {
-    let shard::ScanRequest { order_by, descending, after, after_position: after_place, key_prefix, .. } =
-        request;
-    if order_by.is_empty() {
+    let shard::ScanRequest {
+        order_by,
+        descending,
+        order_from,
+        after,
+        after_position: after_place,
+        key_prefix,
+        ..
+    } = request;
+    let order_from = order_from.map(|value| value_from_wire("order_from", value)).transpose()?;
+    let Some(order) = OrderBy::of_scan(&order_by, descending, order_from.as_ref(), spec)? else {
         let after = after.map(|key| key_from_wire("after", Some(key))).transpose()?;
         let prefix = Some(key_prefix).filter(|prefix| !prefix.is_empty());
         prefix.iter().try_for_each(|prefix| check_key_prefix("key_prefix", prefix))?;
         return Ok(ScanStart::Key(KeyRange { after, prefix }));
-    }
+    };
     if !key_prefix.is_empty() {
         return Err(Violation::new("key_prefix", "cannot be combined with order_by"));
     }
-    let order = OrderBy::new(&order_by, descending, spec)?;
     Ok(ScanStart::Field(order, Some(after_place).filter(|position| !position.is_empty())))
 }
 

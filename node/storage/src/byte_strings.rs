@@ -91,6 +91,11 @@ impl SharedByteStrings {
         SharedByteStrings { parts, len: left.len + right.len }
     }
 
+    /// Total size of the strings, in bytes.
+    pub fn total(&self) -> usize {
+        self.parts.iter().map(|(_, part)| part.total()).sum()
+    }
+
     /// Returns one of the byte strings; empty after the last one.
     pub fn get(&self, position: u32) -> &[u8] {
         let after = self.parts.partition_point(|(first, _)| *first <= position);

@@ -13,7 +13,8 @@ use flotilla_proto::schema::VectorForm;
 use super::lazy_codes::{CODED_ROWS, LazyCodes};
 use super::row::StoredVector;
 use super::shape::VectorShape;
-use super::{NearestQuery, vectors};
+use super::{Fault, NearestQuery, vectors};
+use crate::cancellation;
 
 /// The borrowed values of one vector.
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +88,11 @@ pub(super) fn stored_vectors<'a>(
     (0..).zip(columns).filter_map(stored_vector).collect()
 }
 
+/// Returns the result of a search, or [`Fault::Cancelled`] if a cancellation may have shortened it.
+pub(super) fn unless_cancelled(found: Vec<Neighbor>) -> Result<Vec<Neighbor>, Fault> {
+    cancellation::check().map(|()| found)
+}
+
 impl<'a> VectorColumn<'a> {
     /// Returns the slot of a row; `None` if the row lacks the vector.
     pub fn slot(&self, row: u32) -> Option<u32> {
@@ -137,7 +143,7 @@ impl<'a> VectorColumn<'a> {
         self.norms.and_then(|norms| norms.get(slot as usize)).copied().unwrap_or(1.0)
     }
 
-    /// Adds every accepted row to `top`, as a row of the segment.
+    /// Adds every accepted row to `top`, as a row of the segment. Omits rows after a cancellation.
     pub fn scan(&self, query: &[f32], visibility: &RowVisibility<'_>, top: &mut TopK, stats: &mut Stats) {
         let mut nearest = TopK::new(top.k());
         if let Some(ends) = self.ends {
@@ -149,14 +155,20 @@ impl<'a> VectorColumn<'a> {
         }
         let query = VectorQuery::new(self.rows, self.distance, query);
         let scanned = match (self.slot_rows, visibility.rows) {
-            (Some(map), _) => {
-                query.with_filter(RowFilter::Bits(&visibility.slots(map))).scan(0, &mut nearest)
-            }
+            (Some(map), _) => query.with_filter(RowFilter::Bits(&visibility.slots(map))).scan_until(
+                0,
+                &mut nearest,
+                cancellation::is_requested,
+            ),
             // These are already rows of the segment, so they need no conversion.
-            (None, Some(rows)) => query.with_filter(RowFilter::Bits(rows)).scan(visibility.base, top),
+            (None, Some(rows)) => query.with_filter(RowFilter::Bits(rows)).scan_until(
+                visibility.base,
+                top,
+                cancellation::is_requested,
+            ),
             (None, None) => {
                 let live = RowFilter::Live { deleted_at: visibility.deleted_at, at: visibility.at };
-                query.with_filter(live).scan(0, &mut nearest)
+                query.with_filter(live).scan_until(0, &mut nearest, cancellation::is_requested)
             }
         };
         stats.visited += scanned;
@@ -211,7 +223,8 @@ impl<'a> VectorColumn<'a> {
         nearest: &mut TopK,
         stats: &mut Stats,
     ) {
-        let (accepts, spec) = (|slot| visibility.accepts(self.row_of(slot)), &self.shape.spec);
+        let accepts = |slot| visibility.accepts(self.row_of(slot)) && !cancellation::is_requested();
+        let spec = &self.shape.spec;
         match (spec.form, Rows::new(query, self.rows.dims())) {
             (VectorForm::Multi(_), Ok(query)) => {
                 let similarity = |distance| spec.distance.score(distance);

@@ -5,6 +5,7 @@ use flotilla_proto::filter::{CompiledFilter, FieldCondition, StructureCondition}
 use flotilla_proto::record::{Key, Payload};
 
 use super::Fault;
+use crate::cancellation;
 
 /// Indexes that evaluate a condition on one field without reading each row.
 pub(super) trait FilterIndex {
@@ -82,7 +83,8 @@ impl PartialMatch {
         self.sure.count() == self.sure.len()
     }
 
-    /// Returns the rows that satisfy the condition. Calls `decide` for each undecided row, in ascending order.
+    /// Returns the rows that satisfy the condition. Calls `decide` for each undecided row, in ascending order. Returns
+    /// [`Fault::Cancelled`] after a cancellation, even if `decide` has returned.
     pub(super) fn resolve_undecided(
         self,
         mut decide: impl FnMut(u32) -> Result<bool, Fault>,
@@ -94,6 +96,7 @@ impl PartialMatch {
                 if decide(row)? {
                     rows.insert(row);
                 }
+                cancellation::check()?;
             }
         }
         Ok(rows)
@@ -171,6 +174,7 @@ impl<'a> FilterNode<'a> {
             CompiledFilter::Keys(keys) => {
                 let mut rows = Vec::new();
                 for key in keys {
+                    cancellation::check()?;
                     rows.extend((lookup.row_of)(key)?);
                 }
                 rows.sort_unstable();
@@ -181,6 +185,10 @@ impl<'a> FilterNode<'a> {
 
     /// Evaluates the filter with the indexes. Stores at most one pair of sets per nesting level at a time.
     pub(super) fn known<I: FilterIndex>(&self, indexes: &I) -> Result<PartialMatch, I::Error> {
+        if cancellation::is_requested() {
+            // Always a correct result. The caller reports the cancellation at the first undecided row.
+            return Ok(PartialMatch::undecided(indexes.rows()));
+        }
         Ok(match self {
             FilterNode::All(parts) => {
                 let mut parts = cheapest_first(parts, indexes)?.into_iter();
@@ -240,7 +248,7 @@ impl<'a> FilterNode<'a> {
         })
     }
 
-    /// Whether a row with this payload passes.
+    /// Whether a row with this payload passes. After a cancellation, the result has no meaning.
     pub(super) fn matches(&self, row: u32, payload: &Payload) -> bool {
         match self {
             FilterNode::All(parts) => parts.iter().all(|part| part.matches(row, payload)),

@@ -26,7 +26,7 @@ pub(super) use chunk::Chunk;
 
 use flotilla_index::{Bitset, Neighbor, RowFilter, Stats, TopK};
 
-use super::column::{RowVisibility, VectorColumn, stored_vectors};
+use super::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use super::evaluate::{FilterNode, RowLookup};
 use super::payload_filter::{self, PayloadFilter};
 use super::payload_reader::FieldCallback;
@@ -194,6 +194,9 @@ pub(super) struct GrowingView {
     shapes: Shapes,
 }
 
+/// Number of payload bytes that a condition reads in the time of one index value.
+const PAYLOAD_BYTES_PER_COST: u64 = 32;
+
 /// Returns the error for invalid data in memory. This should be impossible, but is reported as damage instead of a panic.
 fn invalid_row(row: u32) -> Fault {
     Fault::damaged("growing segment", u64::from(row), "the row in memory is invalid")
@@ -319,8 +322,16 @@ impl SegmentView for GrowingView {
     }
 
     fn cost(&self, filter: &CompiledFilter) -> u64 {
-        let row_cost = |chunk: &Chunk| if chunk.lazy_indexes().is_indexed(filter) { 1 } else { ROW_COST };
-        self.chunks.list.iter().map(|chunk| u64::from(chunk.len()) * row_cost(chunk)).sum()
+        let conditions = filter.condition_count() as u64;
+        let chunk_cost = |chunk: &Chunk| {
+            let rows = u64::from(chunk.len());
+            if chunk.lazy_indexes().is_indexed(filter) {
+                return rows * conditions;
+            }
+            // In the worst case, each condition reads each payload completely.
+            (rows * ROW_COST).max(chunk.payload_bytes() as u64 * conditions / PAYLOAD_BYTES_PER_COST)
+        };
+        self.chunks.list.iter().map(|chunk| chunk_cost(chunk)).sum()
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
@@ -363,7 +374,7 @@ impl SegmentView for GrowingView {
                 }
             }
         }
-        Ok(top.into_sorted())
+        unless_cancelled(top.into_sorted())
     }
 
     fn add_sparse_stats(&self, vector: &str, stats: &mut crate::SparseStats) -> Result<(), Fault> {

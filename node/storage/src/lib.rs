@@ -19,6 +19,7 @@
 
 pub mod backup;
 mod byte_strings;
+pub mod cancellation;
 mod column;
 mod compression;
 pub mod digest;
@@ -285,7 +286,7 @@ pub trait SegmentView: Send + Sync {
     ) -> Result<(), Fault> {
         text::expand_terms(self, field, expansion, rows, top_words)
     }
-    /// Passes each live row (or each of `rows`) that satisfies `mode` to `each`, in row order.
+    /// Passes each live row (or each of `rows`) that satisfies `mode` to `each`, in any order.
     fn occurrences(
         &self,
         field: &TextField,

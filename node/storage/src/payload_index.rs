@@ -26,6 +26,7 @@ mod directory;
 mod fields;
 mod leaf;
 mod numbers;
+mod outdated_words;
 mod payload_file;
 mod points;
 mod terms;
@@ -205,6 +206,16 @@ impl PayloadIndex {
     /// written.
     pub(super) fn tokens(&self, field: &str, analyzer: Analyzer) -> Option<&TextIndex> {
         self.leaves.tokens(field, analyzer)
+    }
+
+    /// Returns the rows for which the index of a text field may lack words, if there are any: see [`outdated_words`].
+    pub(super) fn outdated_rows(&self, field: &str) -> Option<&Bitset> {
+        self.leaves.outdated_rows.get(field)
+    }
+
+    /// Whether any text field has [outdated rows](PayloadIndex::outdated_rows).
+    pub(super) fn has_outdated_rows(&self) -> bool {
+        !self.leaves.outdated_rows.is_empty()
     }
 
     /// Converts an error of the index to a [`Fault`].

@@ -217,6 +217,11 @@ impl SealedSegment {
         Ok(graph)
     }
 
+    /// Whether an older version wrote the payload index, and may have omitted words.
+    pub fn has_outdated_words(&self) -> bool {
+        self.files.payloads.has_outdated_rows()
+    }
+
     /// The declared fields that the payload index contains.
     pub fn fields(&self) -> &BTreeMap<String, FieldType> {
         &self.files.header.fields

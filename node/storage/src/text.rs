@@ -19,6 +19,7 @@ use flotilla_proto::record::{Payload, Value, is_on_path, visit_values};
 use rustc_hash::FxHashMap;
 
 use super::{Fault, FilterMatches, SegmentView};
+use crate::cancellation;
 
 /// A field with full-text search, and the analyzer of its words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +78,7 @@ impl TextField {
         wanted: &mut WordMarks<'_>,
         each: &mut MarkedWordsCallback<'_>,
     ) -> Result<(), Fault> {
+        cancellation::check()?;
         let (mut count, mut marked) = (0, Vec::new());
         self.words(payload, &mut |position, word| {
             count += 1;

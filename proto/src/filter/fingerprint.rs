@@ -1,8 +1,8 @@
-//! Hashes of compiled filters, for lookups in caches.
+//! Hashes of compiled filters, for lookups in caches, and their sizes, for estimates of their cost.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher};
 
-use super::{CompiledFilter, Predicate, Scalar};
+use super::{CompiledFilter, Predicate, Scalar, StructureTest};
 
 impl Scalar {
     fn hash_into(&self, hasher: &mut impl Hasher) {
@@ -42,6 +42,21 @@ impl Predicate {
 }
 
 impl CompiledFilter {
+    /// Returns the number of single conditions. A condition on the elements of a list counts with its inner ones.
+    pub fn condition_count(&self) -> usize {
+        match self {
+            CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
+                parts.iter().map(CompiledFilter::condition_count).sum()
+            }
+            CompiledFilter::Not(part) => part.condition_count(),
+            CompiledFilter::Structure(condition) => match &condition.test {
+                StructureTest::Element(_, inner) => 1 + inner.condition_count(),
+                StructureTest::HasNull | StructureTest::Count(_) => 1,
+            },
+            CompiledFilter::Leaf(_) | CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => 1,
+        }
+    }
+
     /// Returns a hash of the filter. Equal filters have equal hashes. Different filters can collide, so compare them after the
     /// lookup.
     pub fn fingerprint(&self) -> u64 {

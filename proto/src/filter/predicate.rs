@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use super::glob::Glob;
+use crate::cancellation;
 use crate::fulltext::{self, Analyzer, PhrasePositions, count_phrases};
 use crate::geo::{Region, visit_points};
 use crate::limits::TEXT_WORDS_MAX;
@@ -142,14 +143,16 @@ fn has_words(text: &str, analyzer: Analyzer, words: &[String], any: bool) -> boo
 }
 
 impl FieldCondition {
-    /// Returns whether any value at the path passes the test.
+    /// Returns whether any value at the path passes the test. After a [`cancellation`], the result has no meaning.
     pub fn matches(&self, payload: &Payload) -> bool {
         if let Predicate::Within(region) = &self.test {
             return visit_points(payload, &self.path, &mut |point| {
-                point.is_ok_and(|point| region.contains(point))
+                cancellation::is_requested() || point.is_ok_and(|point| region.contains(point))
             });
         }
-        visit_values(payload, &self.path, &mut |value| self.test.matches(value, self.kind))
+        visit_values(payload, &self.path, &mut |value| {
+            cancellation::is_requested() || self.test.matches(value, self.kind)
+        })
     }
 }
 

@@ -132,8 +132,8 @@ fn words_match_within_one_text() {
     }
     assert!(error_of(match_words("?!", true)).contains("filter.name.match: at least one word is needed"));
     assert!(error_of(phrase("")).contains("filter.name.phrase: at least one word is needed"));
-    assert!(error_of(phrase(&"a".repeat(40))).contains("filter.name.phrase: at least one word"));
-    assert!(error_of(phrase(&format!("b {}", "a".repeat(40)))).contains("at most 39 characters"));
+    assert!(error_of(phrase(&"a".repeat(256))).contains("filter.name.phrase: a word has at most"));
+    assert!(error_of(phrase(&format!("b {}", "a".repeat(256)))).contains("at most 255 bytes"));
     assert!(error_of(match_words(&"a ".repeat(65), true)).contains("65 words, the limit is 64"));
     assert!(error_of(match_words(&" ".repeat(5_000), true)).contains("5000 bytes, the limit is 4096"));
     let number = Filter::Match { field: "cpu".into(), query: "four".into(), any: false };

@@ -36,12 +36,12 @@ fn runs_without_spaces_contain_characters_and_pairs() {
     assert_eq!(query("東京都", MatchMode::Any), ["東京", "京都"]);
     assert_eq!(query("東京都 tower", MatchMode::Phrase), ["東京", "京都", "都", "tower"]);
     assert_eq!(query("猫", MatchMode::All), ["猫"]);
-    assert_eq!(query_runs("q", "東京都 猫 a", Analyzer::default(), false).unwrap().len(), 3);
+    assert_eq!(query_runs("q", "東京都 猫 a", Analyzer::default()).unwrap().len(), 3);
 }
 
 #[test]
 fn long_words_are_skipped_but_counted() {
-    let (longest, too_long) = ("a".repeat(TEXT_WORD_CHARS_MAX), "a".repeat(TEXT_WORD_CHARS_MAX + 1));
+    let (longest, too_long) = ("a".repeat(TEXT_WORD_BYTES_MAX), "a".repeat(TEXT_WORD_BYTES_MAX + 1));
     assert_eq!(
         words_of(&format!("x {too_long} {longest} y")),
         [(0, "x".into()), (2, longest), (3, "y".into())]
@@ -51,13 +51,13 @@ fn long_words_are_skipped_but_counted() {
     assert!(query_words(&format!("x {too_long} y"), false).is_ok());
     for query in [format!("x {too_long} y"), format!("{too_long} y"), format!("x {too_long}")] {
         let error = query_words(&query, true).unwrap_err().to_string();
-        assert!(error.contains("at most 39 characters"), "{error}");
+        assert!(error.contains("at most 255 bytes, got one of 256 bytes"), "{error}");
     }
 }
 
 #[test]
 fn texts_with_hidden_parts_are_recognised() {
-    let long = "a".repeat(TEXT_WORD_CHARS_MAX + 1);
+    let long = "a".repeat(TEXT_WORD_BYTES_MAX + 1);
     let hides_parts = |text: &str| hides_parts(text, Analyzer::default());
     for text in ["re\u{301}sume\u{301}", "a 東京", "猫", "oﬃce e\u{301}", &long] {
         assert!(hides_parts(text), "{text}");
@@ -73,7 +73,7 @@ fn invalid_queries_are_rejected() {
     let query_words =
         |query: &str, match_mode| query_words("text.query", query, Analyzer::default(), match_mode, false);
     let error_of = |query: &str| query_words(query, MatchMode::Any).unwrap_err().to_string();
-    for query in ["", "   ", "?!…", &"é".repeat(40)] {
+    for query in ["", "   ", "?!…"] {
         assert!(error_of(query).contains("text.query: at least one word is needed"), "{query}");
     }
     let many = "a ".repeat(TEXT_WORDS_MAX + 1);

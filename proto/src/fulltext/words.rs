@@ -14,10 +14,12 @@ use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::Analyzer;
 use crate::analyzer::{is_accent, is_ignorable};
-use crate::limits::TEXT_WORD_CHARS_MAX;
+use crate::limits::TEXT_WORD_BYTES_MAX;
 
-/// Maximum size of a word in bytes per character, with its marks.
-const CHAR_BYTES_MAX: usize = 16;
+/// Maximum length of a short word, in characters without their marks. Version 0.1.0 indexed only short words.
+const SHORT_WORD_CHARS_MAX: usize = 39;
+/// Maximum size of a short word in bytes, with its marks.
+const SHORT_WORD_BYTES_MAX: usize = SHORT_WORD_CHARS_MAX * 16;
 
 /// A word in a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,13 +61,25 @@ impl WordSpan<'_> {
         term
     }
 
-    /// Whether the word is too long to be indexed.
+    /// Whether the word is too long to be indexed. A short word with many marks can exceed the limit: older segments contain it.
     pub(super) fn is_too_long(&self) -> bool {
-        let is_char = |char: &char| !matches!(class_of(*char), Some(CharClass::Mark));
-        self.text.len() > TEXT_WORD_CHARS_MAX
-            && (self.text.len() > TEXT_WORD_CHARS_MAX * CHAR_BYTES_MAX
-                || self.text.chars().filter(is_char).count() > TEXT_WORD_CHARS_MAX)
+        self.text.len() > TEXT_WORD_BYTES_MAX && !self.is_short()
     }
+
+    fn is_short(&self) -> bool {
+        let chars = self.text.chars().filter(|char| class_of(*char) != Some(CharClass::Mark));
+        self.text.len() <= SHORT_WORD_BYTES_MAX && chars.count() <= SHORT_WORD_CHARS_MAX
+    }
+}
+
+/// Returns a query without the words that version 0.1.0 ignored. Returns `None` if the query contains no such word.
+pub fn without_long_words(query: &str) -> Option<String> {
+    let mut shortened: Option<String> = None;
+    for word in spans(query).filter(|word| !word.is_short()) {
+        let blanks = " ".repeat(word.text.len());
+        shortened.get_or_insert_with(|| query.to_owned()).replace_range(word.range(), &blanks);
+    }
+    shortened
 }
 
 /// Returns the words of a text in order.
@@ -93,7 +107,7 @@ pub fn fold_part(part: &str, analyzer: Analyzer) -> String {
 /// Returns whether the forms of the text's words may lack some of its parts. If not, each run of letters and digits in the text,
 /// converted by [`fold_part`], is a part of the form of a word.
 pub fn hides_parts(text: &str, analyzer: Analyzer) -> bool {
-    if text.is_ascii() && text.len() <= TEXT_WORD_CHARS_MAX {
+    if text.is_ascii() && text.len() <= TEXT_WORD_BYTES_MAX {
         return false;
     }
     let (analyzer, mut form) = (analyzer.unstemmed(), String::new());

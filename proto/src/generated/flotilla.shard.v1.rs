@@ -444,6 +444,7 @@ pub struct ScanRequest {
     pub view: u64,
     #[prost(string, tag = "8")]
     pub order_by: ::prost::alloc::string::String,
+    /// without order_by: by descending key, with positions
     #[prost(bool, tag = "9")]
     pub descending: bool,
     /// with order_by, instead of `after`: the last of ScanResponse.positions
@@ -458,6 +459,9 @@ pub struct ScanRequest {
     /// only records with a key that starts with it; empty: all
     #[prost(string, tag = "13")]
     pub key_prefix: ::prost::alloc::string::String,
+    /// with order_by: values that precede this one in the order do not count
+    #[prost(message, optional, tag = "14")]
+    pub order_from: ::core::option::Option<super::super::v1::Value>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScanResponse {

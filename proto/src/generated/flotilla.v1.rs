@@ -358,6 +358,9 @@ pub struct Coverage {
     /// * values that the metrics of an aggregation ignore, because they are not numbers
     /// * a word of a text query that matches too many words, so that hits may be missing
     /// * a text query with more than 64 different words: the search uses only the first ones
+    /// * a text query with a word of more than 255 bytes, or a hybrid search with a text without words
+    /// * a pattern that is probably written for LIKE or as a regular expression
+    /// * an integer for a datetime, in a condition or in a write, that is probably not a number of milliseconds
     /// * a UUID that is the key of several records, in different notations
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -3522,7 +3525,7 @@ pub struct ScanRequest {
     /// Records without a value come last. Text sorts by its first 32,768 bytes. Empty: sort by key.
     #[prost(string, tag = "8")]
     pub order_by: ::prost::alloc::string::String,
-    /// only with order_by
+    /// without order_by: sort by descending key. Not with key_prefix or from_key
     #[prost(bool, tag = "9")]
     pub descending: bool,
     /// return only these payload fields: at most 64 dotted paths; overrides with_payload
@@ -3535,6 +3538,10 @@ pub struct ScanRequest {
     /// start at this key, or at the next one if it does not exist. Not with order_by
     #[prost(message, optional, tag = "12")]
     pub from_key: ::core::option::Option<Key>,
+    /// Only with order_by: values that precede this one in the order do not count, so a list sorts by its first value from here on.
+    /// Records without such a value come last; a filter with the same bound omits them.
+    #[prost(message, optional, tag = "13")]
+    pub order_from: ::core::option::Option<Value>,
 }
 /// A page of a scan. All pages show each partition in the state of the first page. A node keeps that state for 60 s after each
 /// page, for at most 32 scans per partition.

@@ -19,8 +19,6 @@ use crate::failure::Failure;
 const START: &str = "{\"result\":";
 /// Size up to which the start of a result is kept in memory, in bytes. An error before it has its own status code.
 const FIRST_BYTES: usize = 4 << 20;
-/// The header with the number of partitions that answered, and the number of those that the request needed.
-pub(crate) const COVERAGE: &str = "flotilla-coverage";
 
 /// The response to a successful request.
 pub(crate) enum Answer {

@@ -1,9 +1,10 @@
 //! Calls of Flotilla's own services within the process. Each call has the identity and the deadline of the request that causes it, so access
 //! rights, tenants, limits and slow-query logs apply as to a gRPC call.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use axum::http::{HeaderMap, HeaderValue};
 use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Rights, check_port};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::passed::records_server::Records;
@@ -13,10 +14,16 @@ use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
 use flotilla_router::placement::CollectionView;
 use flotilla_router::{PublicApi, RequestSteps};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use crate::failure::Failure;
+
+/// The header with the number of partitions that answered, and the number of those that the request needed.
+const COVERAGE: &str = "flotilla-coverage";
+/// The header with a warning about the request.
+const WARNING: &str = "flotilla-warning";
 
 /// The authenticated caller of a request.
 #[derive(Clone, Debug)]
@@ -36,9 +43,10 @@ pub(crate) struct Backend {
     steps: Arc<RequestSteps>,
 }
 
-/// The number of partitions that the last response needed, and the number of those that answered.
+/// The number of partitions that the last response needed, and the number of those that answered. Also the first warning of any
+/// response.
 #[derive(Debug, Default)]
-pub(crate) struct LastCoverage(AtomicU64);
+pub(crate) struct LastCoverage(AtomicU64, OnceLock<String>);
 
 impl LastCoverage {
     fn set(&self, coverage: Option<&v1::Coverage>) {
@@ -46,11 +54,26 @@ impl LastCoverage {
             let numbers =
                 (u64::from(coverage.partitions_answered) << 32) | u64::from(coverage.partitions_total);
             self.0.store(numbers, Ordering::Relaxed);
+            if let Some(warning) = coverage.warnings.first() {
+                self.1.get_or_init(|| warning.clone());
+            }
         }
     }
 
-    /// Returns the value of the header, or `None` if no call needed a partition.
-    pub(crate) fn header(&self) -> Option<String> {
+    /// Adds the coverage and the warning to a response. Qdrant's messages have no members for them.
+    pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
+        if let Some(value) = self.header().and_then(|value| HeaderValue::try_from(value).ok()) {
+            headers.insert(COVERAGE, value);
+        }
+        // gRPC metadata contains only printable ASCII.
+        let printable = self.1.get().map(|text| utf8_percent_encode(text, CONTROLS).to_string());
+        if let Some(value) = printable.and_then(|value| HeaderValue::try_from(value).ok()) {
+            headers.insert(WARNING, value);
+        }
+    }
+
+    /// Returns the value of the header for the coverage, or `None` if no call needed a partition.
+    fn header(&self) -> Option<String> {
         let numbers = self.0.load(Ordering::Relaxed);
         let (answered, total) = (numbers >> 32, numbers & u64::from(u32::MAX));
         (total > 0).then(|| format!("{answered}/{total}"))
@@ -112,6 +135,15 @@ impl Backend {
     pub(crate) async fn collection(&self, stored_name: &str) -> Result<CollectionView, Failure> {
         let message = v1::GetCollectionRequest { name: stored_name.to_owned() };
         Ok(self.api.collection(self.request("flotilla.v1.Collections/Get", message)?).await?)
+    }
+
+    /// Runs a long computation until the deadline: see [`PublicApi::compute`].
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let timeout = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        Ok(self.api.compute(timeout, work).await?)
     }
 
     fn request<M>(&self, method: &str, message: M) -> Result<Request<M>, Status> {

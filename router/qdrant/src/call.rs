@@ -100,6 +100,20 @@ impl<'de> Deserialize<'de> for NoShardKey {
     }
 }
 
+/// A filter under a name that other interfaces use, such as the arguments of the Python client. Unknown members have no effect, as in
+/// Qdrant, so the request would apply to all points.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NoMisnamedFilter;
+
+impl<'de> Deserialize<'de> for NoMisnamedFilter {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<NoMisnamedFilter, D::Error> {
+        match Option::<IgnoredAny>::deserialize(deserializer)? {
+            None => Ok(NoMisnamedFilter),
+            Some(_) => Err(D::Error::custom("the member for a filter has the name `filter`")),
+        }
+    }
+}
+
 /// The result of a write. Flotilla always commits a write before it responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct UpdateResult {

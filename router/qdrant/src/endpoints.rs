@@ -7,18 +7,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::any;
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Right};
 use flotilla_proto::api_error::ApiError;
 use flotilla_router::PublicApi;
+use flotilla_router::admission::{deadline_exceeded, with_unknown_outcome};
 use futures::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::answer::{Answer, COVERAGE};
+use crate::answer::Answer;
 use crate::backend::{Backend, Identity, LastCoverage};
 use crate::body::BodyReader;
 use crate::call::{CallBody, Parameters, RestCall};
@@ -40,7 +41,20 @@ pub(crate) struct Endpoint {
     /// The method and the path.
     name: &'static str,
     pub(crate) right: Right,
-    pub(crate) answer: Handler,
+    answer: Handler,
+}
+
+impl Endpoint {
+    /// Answers a call. The timeout also applies between the calls of Flotilla's services: to the body, and to computations.
+    pub(crate) async fn call(&self, call: RestCall, timeout: Option<Duration>) -> Result<Answer, Failure> {
+        let answer = (self.answer)(call);
+        let Some(timeout) = timeout else { return answer.await };
+        tokio::time::timeout(timeout.min(TIMEOUT_MAX), answer).await.unwrap_or_else(|_| {
+            let status = deadline_exceeded("deadline exceeded");
+            Err(if matches!(self.right, Write | Admin) { with_unknown_outcome(status) } else { status }
+                .into())
+        })
+    }
 }
 
 const fn endpoint(name: &'static str, right: Right, answer: Handler) -> Endpoint {
@@ -180,9 +194,7 @@ impl RestServer {
             Ok(answer) => answer.into_response(started),
             Err(failure) => failure.into_response(started),
         };
-        if let Some(value) = coverage.header().and_then(|value| HeaderValue::try_from(value).ok()) {
-            response.headers_mut().insert(COVERAGE, value);
-        }
+        coverage.add_headers(response.headers_mut());
         response
     }
 
@@ -191,8 +203,9 @@ impl RestServer {
         let identity = self.identify(endpoint.name, endpoint.right, &request)?;
         let (head, body) = request.into_parts();
         let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
+        let timeout = parameters.timeout.map(Duration::from_secs);
         let call = RestCall {
-            backend: self.backend(identity, parameters.timeout.map(Duration::from_secs), coverage),
+            backend: self.backend(identity, timeout, coverage),
             path,
             parameters,
             headers: head.headers,
@@ -200,7 +213,7 @@ impl RestServer {
             reader: self.reader.clone(),
             encode_hits: None,
         };
-        (endpoint.answer)(call).await
+        endpoint.call(call, timeout).await
     }
 
     /// Identifies the caller of `method`, and checks that it has the right on any collection.

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::answer::Answer;
-use crate::call::{NoShardKey, RestCall};
+use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::FilterJson;
 use crate::json_path::JsonPath;
@@ -22,6 +22,8 @@ struct FacetRequest {
     key: JsonPath,
     limit: Option<u32>,
     filter: Option<FilterJson>,
+    #[serde(default, rename = "filters", alias = "facet_filter")]
+    _misnamed_filter: NoMisnamedFilter,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
 }

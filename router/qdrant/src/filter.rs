@@ -15,8 +15,8 @@ use flotilla_proto::limits::FILTER_VALUES_MAX;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::value::{MapAccessDeserializer, StrDeserializer};
+use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
@@ -47,7 +47,7 @@ struct MinShould {
 /// A condition in JSON. Its kind depends on the members that are present. An unknown member is an error: without it, a misspelled condition
 /// would be always true.
 #[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 struct Condition {
     key: Option<JsonPath>,
     r#match: Option<Match>,
@@ -126,9 +126,58 @@ impl FilterJson {
     }
 }
 
+impl<'de> Deserialize<'de> for Condition {
+    /// Rejects an object such as `{"has_id": null}`. Without its null members, it would be an empty filter, which always holds.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Condition, D::Error> {
+        struct ConditionVisitor;
+        impl<'de> Visitor<'de> for ConditionVisitor {
+            type Value = Condition;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a condition")
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<Condition, A::Error> {
+                let mut members = ConditionMembers { members, first_test: None };
+                let condition = Condition::deserialize(MapAccessDeserializer::new(&mut members))?;
+                match members.first_test {
+                    Some(name) if !condition.kinds().contains(&true) => {
+                        Err(A::Error::custom(format!("the member `{name}` of a condition is null")))
+                    }
+                    _ => Ok(condition),
+                }
+            }
+        }
+        deserializer.deserialize_map(ConditionVisitor)
+    }
+}
+
+/// Passes the members of a condition on, and keeps the first name that does not belong to a filter.
+struct ConditionMembers<A> {
+    members: A,
+    first_test: Option<String>,
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConditionMembers<A> {
+    type Error = A::Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
+        let Some(name) = self.members.next_key::<String>()? else { return Ok(None) };
+        let key = seed.deserialize(StrDeserializer::<A::Error>::new(&name))?;
+        if !matches!(name.as_str(), "must" | "should" | "must_not" | "min_should") {
+            self.first_test.get_or_insert(name);
+        }
+        Ok(Some(key))
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
+        self.members.next_value_seed(seed)
+    }
+}
+
 impl Condition {
-    /// Whether the object contains several kinds of conditions. All but one of them would be ignored.
-    fn has_several_kinds(&self) -> bool {
+    /// Returns for each kind of condition whether the object contains it.
+    fn kinds(&self) -> [bool; 8] {
         let flags = [&self.is_empty, &self.is_null];
         let is_on_field = self.key.is_some()
             || self.r#match.is_some()
@@ -143,7 +192,7 @@ impl Condition {
             || self.must_not.is_some()
             || self.min_should.is_some();
         let [is_empty, is_null] = flags.map(|flag| matches!(flag, Some(Flag::Of(_))));
-        has_several(&[
+        [
             is_on_field,
             is_filter,
             is_empty,
@@ -152,11 +201,12 @@ impl Condition {
             self.has_vector.is_some(),
             self.nested.is_some(),
             self.slice.is_some(),
-        ])
+        ]
     }
 
     fn convert(self, scope: ConditionScope<'_>) -> Result<v1::Filter, Failure> {
-        if self.has_several_kinds() {
+        // All kinds but one would be ignored.
+        if has_several(&self.kinds()) {
             let reason = "an object in a filter has one kind of condition: use one object for each of them";
             return Err(Failure::bad_input(reason));
         }

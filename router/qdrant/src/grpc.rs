@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
@@ -38,7 +38,7 @@ use tower::service_fn;
 use self::codec::EncodedCodec;
 use self::request::{EndpointRequest, RequestMessage};
 use self::response::ResponseMessage;
-use crate::answer::{Answer, COVERAGE};
+use crate::answer::Answer;
 use crate::backend::{Identity, LastCoverage};
 use crate::body::parse_blocking;
 use crate::call::{CallBody, RestCall};
@@ -163,9 +163,7 @@ async fn answer(server: Arc<RestServer>, request: Request) -> Response {
     let service = service_fn(move |message| call.clone().run(message));
     let mut grpc = Grpc::new(EncodedCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut response = grpc.unary(service, request).await.map(Body::new);
-    if let Some(value) = coverage.header().and_then(|value| HeaderValue::try_from(value).ok()) {
-        response.headers_mut().insert(COVERAGE, value);
-    }
+    coverage.add_headers(response.headers_mut());
     response
 }
 
@@ -211,7 +209,7 @@ impl MethodCall {
             reader: server.reader.clone(),
             encode_hits: Some(hits::encode),
         };
-        let result = match (endpoint.answer)(call).await? {
+        let result = match endpoint.call(call, timeout).await? {
             Answer::Encoded(points) => {
                 return Ok(tonic::Response::new(hits::with_time(points, started.elapsed())));
             }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::answer::Answer;
-use crate::call::{NoShardKey, RestCall};
+use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, OneOrMany};
 use crate::ids::PointId;
@@ -18,7 +18,9 @@ use crate::selection::{Selection, WithPayload, WithVectors};
 #[derive(Debug, Deserialize)]
 struct RetrieveRequest {
     ids: OneOrMany<PointId>,
+    #[serde(alias = "with_payloads")]
     with_payload: Option<WithPayload>,
+    #[serde(alias = "with_vectors")]
     with_vector: Option<WithVectors>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
@@ -84,6 +86,8 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
 #[derive(Debug, Deserialize)]
 struct CountRequest {
     filter: Option<FilterJson>,
+    #[serde(default, rename = "filters", alias = "count_filter")]
+    _misnamed_filter: NoMisnamedFilter,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
 }

@@ -35,7 +35,7 @@ use self::vector_search::LookupLocation;
 use crate::answer::{Answer, ResultWriter};
 use crate::backend::Backend;
 use crate::body::parse_in_place;
-use crate::call::{NoShardKey, RestCall};
+use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, OneOrMany};
 use crate::json_path::JsonPath;
@@ -55,11 +55,17 @@ struct QueryRequest {
     using: Option<String>,
     lookup_from: Option<LookupLocation>,
     filter: Option<FilterJson>,
+    #[serde(default, rename = "filters", alias = "query_filter")]
+    _misnamed_filter: NoMisnamedFilter,
+    #[serde(alias = "search_params")]
     params: Option<SearchParams>,
     score_threshold: Option<f32>,
+    #[serde(alias = "top")]
     limit: Option<usize>,
     offset: Option<usize>,
+    #[serde(alias = "with_payloads")]
     with_payload: Option<WithPayload>,
+    #[serde(alias = "with_vectors")]
     with_vector: Option<WithVectors>,
     /// Only for a result with groups. Then `limit` is their number.
     group_by: Option<JsonPath>,
@@ -88,11 +94,17 @@ struct QuantizationParams {
 struct SearchRequest {
     vector: SearchedVector,
     filter: Option<FilterJson>,
+    #[serde(default, rename = "filters", alias = "query_filter")]
+    _misnamed_filter: NoMisnamedFilter,
+    #[serde(alias = "search_params")]
     params: Option<SearchParams>,
     score_threshold: Option<f32>,
+    #[serde(alias = "top")]
     limit: usize,
     offset: Option<usize>,
+    #[serde(alias = "with_payloads")]
     with_payload: Option<WithPayload>,
+    #[serde(alias = "with_vectors")]
     with_vector: Option<WithVectors>,
     group_by: Option<JsonPath>,
     group_size: Option<u32>,

@@ -1,12 +1,15 @@
 //! Scrolls: points by id, or by the value of a field.
 
-use flotilla_proto::schema::FieldType;
+use flotilla_proto::aggregate::time_value;
+use flotilla_proto::convert::value_to_wire;
+use flotilla_proto::record::Value;
+use flotilla_proto::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::v1;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Value as Json, json};
 
 use crate::answer::Answer;
-use crate::call::{NoShardKey, RestCall};
+use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, all};
 use crate::ids::PointId;
@@ -24,7 +27,11 @@ struct ScrollRequest {
     offset: Option<PointId>,
     limit: Option<usize>,
     filter: Option<FilterJson>,
+    #[serde(default, rename = "filters", alias = "scroll_filter")]
+    _misnamed_filter: NoMisnamedFilter,
+    #[serde(alias = "with_payloads")]
     with_payload: Option<WithPayload>,
+    #[serde(alias = "with_vectors")]
     with_vector: Option<WithVectors>,
     order_by: Option<OrderBy>,
     #[serde(default, rename = "shard_key")]
@@ -33,14 +40,14 @@ struct ScrollRequest {
 
 /// A field by which points are sorted, alone or with a direction.
 #[derive(Debug, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, deny_unknown_fields)]
 pub(crate) enum OrderBy {
     Key(JsonPath),
     Directed {
         key: JsonPath,
         direction: Option<Direction>,
-        /// The first value.
-        start_from: Option<Value>,
+        /// The first value. For datetimes, a number is in microseconds since 1970, like `order_value`.
+        start_from: Option<Json>,
     },
 }
 
@@ -117,16 +124,79 @@ pub(crate) fn ordered_scan(
             return Err(Failure::bad_input(reason));
         }
     };
-    let in_range = |range| json!({"key": key.to_string(), "range": range});
-    let (number, datetime) = (in_range(json!({})), in_range(json!({"gte": "0001-01-01T00:00:00Z"})));
-    let mut conditions = vec![if has_datetimes { datetime } else { json!({"should": [number, datetime]}) }];
-    if let Some(start) = start_from.filter(|start| !start.is_null()) {
-        let bound = if is_descending { "lte" } else { "gte" };
-        conditions.push(in_range(json!({bound: start})));
+    let order = OrderField { path: path.clone(), is_descending, has_datetimes, start: None };
+    let start = start_from.map(|start| start_value(&order, &start)).transpose()?;
+    let with_value = match &start {
+        Some(start) => Some(from_start(&order, start)),
+        None => with_any_value(collection, &key, has_datetimes)?,
+    };
+    let filters = filter.into_iter().chain(with_value).collect();
+    // Booleans and texts in a list must not determine its position among numbers.
+    let first_number = if is_descending { f64::MAX } else { f64::MIN };
+    let order_from = start.clone().or_else(|| (!has_datetimes).then_some(Value::Float(first_number)));
+    let selection = selection.ordered_by(OrderField { start, ..order });
+    let scan = v1::ScanRequest {
+        order_by: path,
+        descending: is_descending,
+        order_from: order_from.as_ref().map(value_to_wire),
+        ..scan_request(collection, Some(all(filters)), &selection)?
+    };
+    Ok((scan, selection))
+}
+
+/// Returns the condition that the field has a number or a datetime.
+fn with_any_value(
+    collection: &TargetCollection,
+    key: &JsonPath,
+    has_datetimes: bool,
+) -> Result<Option<v1::Filter>, Failure> {
+    let number = json!({"key": key.to_string(), "range": {}});
+    let datetime = json!({"key": key.to_string(), "range": {"gte": "0001-01-01T00:00:00Z"}});
+    let conditions = if has_datetimes { vec![datetime] } else { vec![number, datetime] };
+    serde_json::from_value::<FilterJson>(json!({"should": conditions}))?.convert(collection)
+}
+
+/// Returns the condition that the field has a value from `start` on.
+fn from_start(order: &OrderField, start: &Value) -> v1::Filter {
+    let mut range = v1::filter::Range { field: order.path.clone(), ..Default::default() };
+    *(if order.is_descending { &mut range.lte } else { &mut range.gte }) = Some(value_to_wire(start));
+    v1::Filter { kind: Some(v1::filter::Kind::Range(range)) }
+}
+
+/// Converts `start_from` to a value of the field.
+fn start_value(order: &OrderField, start: &Json) -> Result<Value, Failure> {
+    let invalid = || {
+        Failure::invalid(
+            "order_by.start_from",
+            format!("value {start} invalid, must be a number or a datetime"),
+        )
+    };
+    match start {
+        Json::String(text) => {
+            let micros = datetime_text_micros(text).ok_or_else(invalid)?;
+            if order.has_datetimes { Ok(time_value(micros)) } else { Err(order.missing_index()) }
+        }
+        Json::Number(number) if order.has_datetimes => {
+            // Some clients convert all numbers to floats. The cast saturates.
+            let micros = number.as_i64().or_else(|| number.as_f64().map(|micros| micros as i64));
+            micros.map(time_value).ok_or_else(invalid)
+        }
+        Json::Number(number) => {
+            let integer = number.as_i64().map(Value::Int).or_else(|| number.as_u64().map(Value::unsigned));
+            integer.or_else(|| Some(float_start(number.as_f64()?, order.is_descending))).ok_or_else(invalid)
+        }
+        _ => Err(invalid()),
     }
-    let with_value: FilterJson = serde_json::from_value(json!({"must": conditions}))?;
-    let filters = filter.into_iter().chain(with_value.convert(collection)?).collect();
-    let selection = selection.ordered_by(OrderField { path: path.clone(), is_descending, has_datetimes });
-    let scan = scan_request(collection, Some(all(filters)), &selection)?;
-    Ok((v1::ScanRequest { order_by: path, descending: is_descending, ..scan }, selection))
+}
+
+/// The gRPC API returns integers from 2^63 on as floats. For such a float, returns the first integer that is rounded to it, so that the
+/// next page omits no point.
+fn float_start(float: f64, is_descending: bool) -> Value {
+    /// Half the distance between two floats of this size.
+    const ROUNDING_MAX: i128 = 1_024;
+    if !(i64::MAX as f64..=u64::MAX as f64).contains(&float) {
+        return Value::Float(float);
+    }
+    let first = if is_descending { float as i128 + ROUNDING_MAX } else { float as i128 - ROUNDING_MAX };
+    u64::try_from(first).map_or(Value::Float(float), Value::unsigned)
 }

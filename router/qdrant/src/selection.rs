@@ -1,11 +1,13 @@
 //! The parts of points that a response contains: `with_payload` and `with_vector`.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use flotilla_proto::convert::record_from_encoded;
+use flotilla_proto::filter::Scalar;
 use flotilla_proto::limits::PROJECTION_MAX;
 use flotilla_proto::record::{Record, Value, visit_values};
-use flotilla_proto::schema::datetime_text_micros;
+use flotilla_proto::schema::{FieldType, datetime_text_micros};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap as _;
@@ -113,6 +115,8 @@ pub(crate) struct OrderField {
     pub(crate) is_descending: bool,
     /// Whether the field is declared as `datetime`. Otherwise, Flotilla sorts its texts by their bytes.
     pub(crate) has_datetimes: bool,
+    /// The first value that counts; `None`: all values count.
+    pub(crate) start: Option<Value>,
 }
 
 impl Selection {
@@ -194,28 +198,39 @@ fn check_count(member: &str, count: usize) -> Result<(), Failure> {
 }
 
 impl OrderField {
-    /// Returns the least value of the record, or the greatest one in a descending order.
+    /// Returns the first value of the record in this order, from the start on.
     fn value_of(&self, record: &Record) -> Result<Option<OrderValue>, Failure> {
         let path: Vec<String> = self.path.split('.').map(str::to_owned).collect();
-        let mut found: Option<OrderValue> = None;
-        let lacks_index = visit_values(&record.payload, &path, &mut |value| {
-            let is_text = matches!(value, Value::Text(_));
-            let value = OrderValue::of(value);
-            let is_first = |other: &OrderValue| match self.is_descending {
-                true => value.is_some_and(|value| value.float() > other.float()),
-                false => value.is_some_and(|value| value.float() < other.float()),
-            };
-            if found.as_ref().is_none_or(is_first) {
-                found = value;
+        let kind = self.has_datetimes.then_some(FieldType::Datetime);
+        let start = self.start.as_ref().and_then(|start| Scalar::of(start, kind));
+        let mut first: Option<Scalar> = None;
+        let lacks_index = visit_values(&record.payload, &path, &mut |value| match Scalar::of(value, kind) {
+            Some(Scalar::Text(text)) => datetime_text_micros(&text).is_some(),
+            None | Some(Scalar::Bool(_)) => false,
+            Some(value) => {
+                let counts = start.as_ref().is_none_or(|start| !self.precedes(&value, start));
+                if counts && first.as_ref().is_none_or(|first| self.precedes(&value, first)) {
+                    first = Some(value);
+                }
+                false
             }
-            is_text && value.is_some() && !self.has_datetimes
         });
         if lacks_index {
-            let reason =
-                format!("`order_by` needs a payload index with the type `datetime` for `{}`", self.path);
-            return Err(Failure::bad_input(reason));
+            return Err(self.missing_index());
         }
-        Ok(found)
+        Ok(first.and_then(OrderValue::of))
+    }
+
+    fn precedes(&self, value: &Scalar, other: &Scalar) -> bool {
+        value.compare(other) == Some(if self.is_descending { Ordering::Greater } else { Ordering::Less })
+    }
+
+    /// Returns the failure for datetimes in a field that is not declared as `datetime`.
+    pub(crate) fn missing_index(&self) -> Failure {
+        Failure::bad_input(format!(
+            "`order_by` needs a payload index with the type `datetime` for `{}`",
+            self.path
+        ))
     }
 }
 
@@ -247,25 +262,17 @@ impl ShownPoint<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 enum OrderValue {
-    Integer(i64),
+    Integer(i128),
     Float(f64),
 }
 
 impl OrderValue {
-    fn of(value: &Value) -> Option<OrderValue> {
+    fn of(value: Scalar) -> Option<OrderValue> {
         match value {
-            Value::Int(integer) => Some(OrderValue::Integer(*integer)),
-            Value::Unsigned(integer) => Some(OrderValue::Float(*integer as f64)),
-            Value::Float(float) => Some(OrderValue::Float(*float)),
-            Value::Text(text) => datetime_text_micros(text).map(OrderValue::Integer),
-            _ => None,
-        }
-    }
-
-    fn float(self) -> f64 {
-        match self {
-            OrderValue::Integer(integer) => integer as f64,
-            OrderValue::Float(float) => float,
+            Scalar::Int(integer) => Some(OrderValue::Integer(integer)),
+            Scalar::Time(micros) => Some(OrderValue::Integer(micros.into())),
+            Scalar::Float(float) => Some(OrderValue::Float(float)),
+            Scalar::Bool(_) | Scalar::Text(_) => None,
         }
     }
 }
@@ -353,7 +360,7 @@ mod tests {
         let values = Value::List(vec![3.into(), 1.5.into()]);
         let encoded = record_to_encoded(&Record::new(7).field("n", values).field("a", "b"));
         for (is_descending, value) in [(false, json!(1.5)), (true, json!(3))] {
-            let order = OrderField { path: "n".to_owned(), is_descending, has_datetimes: false };
+            let order = OrderField { path: "n".to_owned(), is_descending, has_datetimes: false, start: None };
             let selection = selection(json!({"with_payload": ["a"]})).unwrap().ordered_by(order);
             assert_eq!(selection.payload_request(), Ok((true, vec![])));
             let shown = serde_json::to_value(selection.point(&encoded).unwrap()).unwrap();

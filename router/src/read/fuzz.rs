@@ -5,8 +5,13 @@ use flotilla_proto::record::Key;
 
 use super::token;
 
-const BY_KEY: token::ScanIdentity<'_> =
-    token::ScanIdentity { filter: None, order_by: "", is_descending: false, key_prefix: None };
+const BY_KEY: token::ScanIdentity<'_> = token::ScanIdentity {
+    filter: None,
+    order_by: "",
+    is_descending: false,
+    order_from: None,
+    key_prefix: None,
+};
 const COLLECTION: CollectionId = CollectionId::from_u128(7);
 
 /// Input: `t` and a token, or any other byte and the text of a key.

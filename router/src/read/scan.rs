@@ -24,8 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::convert::key_from_wire;
-use flotilla_proto::convert::{decode_key, key_to_wire};
+use flotilla_proto::convert::{decode_key, key_from_wire, key_to_wire, value_from_wire};
 use flotilla_proto::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_proto::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
 use flotilla_proto::order::OrderBy;
@@ -170,17 +169,14 @@ struct Cursors {
 impl Scan {
     fn new(request: v1::ScanRequest) -> Result<Scan, Violation> {
         let options = ReadOptions::new(request.read.as_ref())?;
-        if request.descending && request.order_by.is_empty() {
-            return Err(Violation::new("descending", "requires order_by"));
-        }
-        if request.from_key.is_some() && !request.order_by.is_empty() {
-            return Err(Violation::new("from_key", "cannot be combined with order_by"));
+        if request.from_key.is_some() && has_positions(&request) {
+            return Err(Violation::new("from_key", "cannot be combined with order_by or descending"));
         }
         Projection::new(&request.fields)?;
         if let Some(prefix) = &request.key_prefix {
             check_key_prefix("key_prefix", prefix)?;
-            if !request.order_by.is_empty() {
-                return Err(Violation::new("key_prefix", "cannot be combined with order_by"));
+            if has_positions(&request) {
+                return Err(Violation::new("key_prefix", "cannot be combined with order_by or descending"));
             }
         }
         let left_out = BTreeMap::new();
@@ -298,17 +294,16 @@ impl Scan {
     /// Starts the scan with `view`, or restarts it after the last returned record.
     fn open(&mut self, view: CollectionView) -> Result<Cursors, Status> {
         check_filter(&view, self.request.filter.as_ref())?;
-        if !self.request.order_by.is_empty() {
-            OrderBy::new(&self.request.order_by, self.request.descending, &view.spec)?;
-        }
+        let v1::ScanRequest { order_by, descending, order_from, .. } = &self.request;
+        let order_from = order_from.clone().map(|value| value_from_wire("order_from", value)).transpose()?;
+        OrderBy::of_scan(order_by, *descending, order_from.as_ref(), &view.spec)?;
         match self.collection {
             None if !self.request.next.is_empty() => {
                 let position = token::decode(&self.request.next, view.id, (&self.request).into())?;
-                self.last = Some(match self.request.order_by.is_empty() {
-                    true => {
-                        RecordPosition::Key(Key::from_bytes(&position.last).ok_or_else(token::invalid_token)?)
-                    }
-                    false => RecordPosition::Opaque(position.last),
+                self.last = Some(if has_positions(&self.request) {
+                    RecordPosition::Opaque(position.last)
+                } else {
+                    RecordPosition::Key(Key::from_bytes(&position.last).ok_or_else(token::invalid_token)?)
                 });
                 (self.shown, self.shown_layout) = (position.shown, position.layout);
                 self.has_changed = position.has_changed;
@@ -392,6 +387,11 @@ impl Scan {
     }
 }
 
+/// Whether the nodes return sort positions: in each order except the ascending one of keys.
+fn has_positions(request: &v1::ScanRequest) -> bool {
+    !request.order_by.is_empty() || request.descending
+}
+
 /// The parameters of the calls to each partition.
 #[derive(Clone, Copy)]
 struct ScanParameters<'a> {
@@ -428,7 +428,7 @@ impl Cursors {
         deadline: Deadline,
     ) -> Result<Vec<(PartitionId, Status)>, CallError> {
         let limit = self.partition_limit(request.with_vectors, capacity.records);
-        let is_ordered = !request.order_by.is_empty();
+        let is_ordered = has_positions(request);
         let (after, after_place) = match last {
             None => (None, Vec::new()),
             Some(RecordPosition::Key(key)) => (Some(key_to_wire(key)), Vec::new()),
@@ -459,6 +459,7 @@ impl Cursors {
                     fields: request.fields.clone(),
                     order_by: request.order_by.clone(),
                     descending: request.descending,
+                    order_from: request.order_from.clone(),
                     key_prefix: request.key_prefix.clone().unwrap_or_default(),
                     after_position: after_place.clone(),
                 });

@@ -30,6 +30,7 @@ pub(super) struct ScanIdentity<'a> {
     pub(super) filter: Option<&'a v1::Filter>,
     pub(super) order_by: &'a str,
     pub(super) is_descending: bool,
+    pub(super) order_from: Option<&'a v1::Value>,
     pub(super) key_prefix: Option<&'a str>,
 }
 
@@ -39,6 +40,7 @@ impl<'a> From<&'a v1::ScanRequest> for ScanIdentity<'a> {
             filter: request.filter.as_ref(),
             order_by: &request.order_by,
             is_descending: request.descending,
+            order_from: request.order_from.as_ref(),
             key_prefix: request.key_prefix.as_deref(),
         }
     }
@@ -163,11 +165,16 @@ fn decode_body(mut rest: &[u8]) -> Option<ScanPosition> {
     (rest.is_empty() && !last.is_empty()).then_some(ScanPosition { last, layout, shown, has_changed })
 }
 
-fn fingerprint(ScanIdentity { filter, order_by, is_descending, key_prefix }: ScanIdentity<'_>) -> u64 {
+fn fingerprint(
+    ScanIdentity { filter, order_by, is_descending, order_from, key_prefix }: ScanIdentity<'_>,
+) -> u64 {
     let filter = filter.map_or(0, |filter| fnv(&filter.encode_to_vec()));
     let ordered = match order_by {
-        "" => filter,
-        field => fnv(&[&filter.to_le_bytes(), field.as_bytes(), &[u8::from(is_descending)]].concat()),
+        "" if !is_descending => filter,
+        field => {
+            let start = order_from.map(v1::Value::encode_to_vec).unwrap_or_default();
+            fnv(&[&filter.to_le_bytes(), field.as_bytes(), &start, &[u8::from(is_descending)]].concat())
+        }
     };
     match key_prefix {
         None => ordered,
@@ -223,7 +230,7 @@ mod tests {
     }
 
     fn identity(filter: Option<&v1::Filter>) -> ScanIdentity<'_> {
-        ScanIdentity { filter, order_by: "", is_descending: false, key_prefix: None }
+        ScanIdentity { filter, order_by: "", is_descending: false, order_from: None, key_prefix: None }
     }
 
     #[test]

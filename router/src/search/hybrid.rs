@@ -31,7 +31,7 @@ pub(super) async fn page(
     parts: Vec<PartitionHits>,
     state: &mut SearchState,
 ) -> Result<Vec<merge::CandidateHit>, CallError> {
-    let (Some(fusion), Some(text_request)) = (plan.fusion, &plan.text_request) else { return Ok(vec![]) };
+    let Some(fusion) = plan.fusion else { return Ok(vec![]) };
     let depth = plan.offset + plan.limit;
     let mut ranking = Ranking::default();
     let (mut count, mut first_parts) = (fusion.candidates, Some(parts));
@@ -40,13 +40,16 @@ pub(super) async fn page(
             Some(parts) => parts,
             None => search_again(context, plan, &with_limit(&plan.vector_request, count), state).await?,
         };
-        let text = search_again(context, plan, &with_limit(text_request, count), state).await?;
+        let text = match &plan.text_request {
+            Some(request) => search_again(context, plan, &with_limit(request, count), state).await?,
+            None => Vec::new(),
+        };
         let mut candidates = Candidates::new(
             scored(vector, count, |distance| plan.vector_score(distance)),
             scored(text, count, |distance| -distance),
             count as usize,
         );
-        if fusion.needs_all_scores() {
+        if let Some(text_request) = plan.text_request.as_ref().filter(|_| fusion.needs_all_scores()) {
             let (by_vector, by_text) = candidates.missing_scores();
             let request = score_request(&plan.vector_request);
             let vector = search_records(context, plan, &request, by_vector, state).await?;

@@ -8,9 +8,9 @@ use flotilla_proto::convert::{
     value_to_wire, vector_from_wire, vector_to_wire,
 };
 use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::fulltext::TextQuery;
+use flotilla_proto::fulltext::{TextQuery, has_too_long_word, words};
 use flotilla_proto::group::{GroupBy, GroupKey, group_size};
-use flotilla_proto::limits::{LIMIT_DEFAULT, LIMIT_MAX};
+use flotilla_proto::limits::{LIMIT_DEFAULT, LIMIT_MAX, TEXT_WORD_BYTES_MAX};
 use flotilla_proto::projection::Projection;
 use flotilla_proto::schema::{IndexKind, VectorForm, VectorSpec};
 use flotilla_proto::{shard, v1};
@@ -30,6 +30,8 @@ pub(super) struct SearchPlan {
     vector: Option<VectorSpec>,
     /// The full-text query.
     pub(super) text: Option<TextQuery>,
+    /// Describes words of the full-text query that the search ignores.
+    pub(super) text_warning: Option<String>,
     /// How to combine vector hits and full-text hits, in a hybrid search.
     pub(super) fusion: Option<Fusion>,
     /// Whether this is a later page of an approximate vector search: see [`pages`](super::pages).
@@ -43,7 +45,7 @@ pub(super) struct SearchPlan {
     threshold: Option<f32>,
     /// The request to each partition, without target and view. In a hybrid search: its vector part.
     pub(super) vector_request: shard::SearchRequest,
-    /// The full-text part of a hybrid search.
+    /// The full-text part of a hybrid search, unless its text has no word.
     pub(super) text_request: Option<shard::SearchRequest>,
     /// The request for the records of the hits, without target, keys and view.
     pub(super) record_request: shard::GetRequest,
@@ -69,7 +71,7 @@ impl SearchPlan {
         if request.score_threshold.is_some_and(f32::is_nan) {
             return Err(Violation::new("score_threshold", "is NaN, but must be a number"));
         }
-        let text = request.text.as_ref().map(|text| text_query_from_wire(text, &view.spec)).transpose()?;
+        let (text, text_warning) = text_query(view, request)?;
         let depth = depth as u32;
         let fusion = request.fusion.as_ref().map(|fusion| Fusion::new(fusion, depth)).transpose()?;
         check_parts(request)?;
@@ -90,7 +92,7 @@ impl SearchPlan {
         if let Some(filter) = &request.filter {
             CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
         }
-        let record_request = record_request(request);
+        let record_request = record_request(request, highlight.is_some() && text.is_some());
         // Every hit of a single partition is a winner, so the search also returns the records.
         let returns_records =
             view.partitions.len() == 1 && fusion.is_none() && !is_later_page && request.group_by.is_empty();
@@ -113,11 +115,13 @@ impl SearchPlan {
             fields: returned.fields,
             ..request.clone()
         };
-        let text_search = fusion.map(|_| {
+        let text_search = fusion.and_then(|_| {
             // The combined scores are known only after the fusion, which applies the threshold.
             search.score_threshold = None;
-            let text = search.text.take();
-            v1::SearchRequest { text, vector: None, vector_name: String::new(), ..search.clone() }
+            let query = search.text.take();
+            let text_search =
+                v1::SearchRequest { text: query, vector: None, vector_name: String::new(), ..search.clone() };
+            text.is_some().then_some(text_search)
         });
         let to_shard_request = |search| shard::SearchRequest { search: Some(search), ..Default::default() };
         Ok(SearchPlan {
@@ -125,6 +129,7 @@ impl SearchPlan {
             limit: limit as usize,
             vector: searched_field.map(|(_, vector)| *vector),
             text,
+            text_warning,
             fusion,
             is_later_page,
             highlight,
@@ -223,10 +228,31 @@ impl SearchPlan {
     }
 }
 
+/// Returns the checked full-text query, and a warning if the search ignores words. A hybrid search has no full-text part if its text
+/// contains no word.
+fn text_query(
+    view: &CollectionView,
+    request: &v1::SearchRequest,
+) -> Result<(Option<TextQuery>, Option<String>), Violation> {
+    let Some(text) = &request.text else { return Ok((None, None)) };
+    let has_too_long_word = has_too_long_word(&text.query);
+    if request.fusion.is_some() && !has_too_long_word && words(&text.query).next().is_none() {
+        // The other options must be valid with any text.
+        let with_word = v1::TextQuery { query: "word".to_owned(), ..text.clone() };
+        text_query_from_wire(&with_word, &view.spec)?;
+        let warning = "the text query contains no word: the search used only the vector";
+        return Ok((None, Some(warning.to_owned())));
+    }
+    let query = text_query_from_wire(text, &view.spec)?;
+    let warning = has_too_long_word.then(|| {
+        format!("the text query has a word of more than {TEXT_WORD_BYTES_MAX} bytes: the search used only the other words")
+    });
+    Ok((Some(query), warning))
+}
+
 /// Returns the request for the records of the hits, without target, keys and view. Highlights need the whole payload, even if the
 /// caller requests only a part of it.
-fn record_request(request: &v1::SearchRequest) -> shard::GetRequest {
-    let needs_whole_payload = request.highlight.is_some();
+fn record_request(request: &v1::SearchRequest, needs_whole_payload: bool) -> shard::GetRequest {
     let with_payload = request.with_payload || !request.fields.is_empty() || needs_whole_payload;
     let fields = if needs_whole_payload { Vec::new() } else { request.fields.clone() };
     shard::GetRequest { with_payload, with_vectors: request.with_vectors, fields, ..Default::default() }

@@ -148,7 +148,6 @@ pub(super) fn cases() -> Vec<InvalidCase> {
         invalid("65 aggregations", many_aggregations(65), &["65", "64"]),
         invalid("aggregate an undeclared field", aggregate(STRICT, undeclared), &["undeclared", "strict"]),
         invalid("order by an invalid path", scan_ordered_by(OPEN, ".", false), &["order_by"]),
-        invalid("descending without a field", scan_ordered_by(OPEN, "", true), &["descending", "order_by"]),
         invalid(
             "order by an undeclared field in a strict collection",
             scan_ordered_by(STRICT, "undeclared", false),

@@ -202,7 +202,7 @@ fn documented_limits_are_correct() {
         GLOB_BYTES_MAX as u64,
         TEXT_QUERY_BYTES_MAX as u64,
         TEXT_WORDS_MAX as u64,
-        TEXT_WORD_CHARS_MAX as u64,
+        TEXT_WORD_BYTES_MAX as u64,
         TEXT_EXPANSIONS_MAX as u64,
         u64::from(FUZZY_EDITS_MAX),
         u64::from(HIGHLIGHT_FRAGMENTS_MAX),

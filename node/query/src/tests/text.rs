@@ -61,11 +61,9 @@ fn key(rng: &mut TestRandom) -> Key {
 fn text(rng: &mut TestRandom) -> Value {
     let words_max = if rng.one_in(6) { 90 } else { 7 };
     let mut text: Vec<&str> = (0..rng.below(words_max)).map(|_| WORDS[rng.below(WORDS.len())]).collect();
+    let long_words = format!("a-word-of-{}-and-one-that-is-too-long-{}", "a".repeat(255), "a".repeat(256));
     if rng.one_in(8) {
-        text.insert(
-            0,
-            "a-word-of-nothing-but-letters-that-is-too-longaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
-        );
+        text.insert(0, &long_words);
     }
     Value::Text(text.join(if rng.one_in(2) { " " } else { ", " }))
 }

@@ -127,6 +127,11 @@ impl Chunk {
         self.payloads.get(row)
     }
 
+    /// Total size of the stored payloads, in bytes.
+    pub fn payload_bytes(&self) -> usize {
+        self.payloads.total()
+    }
+
     /// Returns when a row of the chunk expires; `None` if it never does.
     pub fn expires_at_ms(&self, row: u32) -> Option<u64> {
         split_expiry(self.payload(row)).0

@@ -21,6 +21,7 @@ use rustc_hash::FxHashMap;
 
 use super::Chunk;
 use crate::Fault;
+use crate::cancellation;
 use crate::evaluate::{FilterIndex, PartialMatch};
 use crate::payload_filter;
 use crate::payload_index::TermCache;
@@ -234,6 +235,9 @@ impl FieldValues {
             // The index does not contain the text of datetimes.
             Predicate::Prefix(_) | Predicate::Glob(_) if leaf.kind != Some(FieldType::Datetime) => {
                 for (value, row) in sorted {
+                    if cancellation::is_requested() {
+                        return None;
+                    }
                     if matches!(value, Scalar::Text(text) if leaf.test.matches_text(text, leaf.kind)) {
                         matching.insert(*row);
                     }
@@ -363,6 +367,7 @@ impl FieldWords {
         };
         let mut marked = Vec::new();
         for row in rows {
+            cancellation::check()?;
             let range = self.occurrence_range(row - base);
             let count = range.len();
             marked.clear();
@@ -466,6 +471,8 @@ impl LazyIndexes {
             CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.iter().all(|part| self.is_indexed(part))
             }
+            // A pattern reads all texts, also in an index.
+            CompiledFilter::Leaf(FieldCondition { test: Predicate::Glob(_), .. }) => false,
             CompiledFilter::Not(part) => self.is_indexed(part),
             CompiledFilter::Leaf(leaf) => self.is_field_indexed(leaf),
             CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,

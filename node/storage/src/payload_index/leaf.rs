@@ -16,6 +16,7 @@ use tantivy::{SegmentReader, TantivyError, Term};
 
 use super::fields::{DeclaredField, IndexLayout};
 use super::numbers::{AcceptedValues, scan};
+use super::outdated_words;
 use super::points::Points;
 use super::terms::KeywordTerms;
 use super::text_index::{TextIndex, WordMatches};
@@ -34,6 +35,8 @@ pub(super) struct FieldIndexes {
     is_regular: BTreeSet<u64>,
     hidden: OrdinalField,
     several: OrdinalField,
+    /// By field: see [`outdated_words`].
+    pub(super) outdated_rows: BTreeMap<String, Bitset>,
     fields: BTreeMap<String, (DeclaredField, FieldStructure)>,
 }
 
@@ -63,6 +66,7 @@ impl FieldIndexes {
         let ordinals = |field| -> tantivy::Result<_> {
             Ok(OrdinalField { field, terms: reader.inverted_index(field)? })
         };
+        let outdated_rows = outdated_words::rows_by_field(reader, &layout)?;
         let columns = reader.fast_fields();
         let mut fields = BTreeMap::new();
         for (path, declared) in layout.declared {
@@ -98,7 +102,7 @@ impl FieldIndexes {
                 is_regular.insert(declared.ordinal);
             }
         }
-        Ok(FieldIndexes { rows, exists, unindexed, is_regular, hidden, several, fields })
+        Ok(FieldIndexes { rows, exists, unindexed, is_regular, hidden, several, outdated_rows, fields })
     }
 
     /// Returns the words of a field, if it is indexed as text with this analyzer.
@@ -250,7 +254,11 @@ impl FilterIndex for FieldIndexes {
         if leaf.kind == Some(declared.kind)
             && let Some((sure, possible)) = self.evaluate_regular(declared, values, &leaf.test)?
         {
-            return Ok(match (self.unindexed_rows_if_any(declared)?, possible) {
+            let mut unindexed = self.unindexed_rows_if_any(declared)?;
+            if let Some(outdated) = self.outdated_rows.get(&leaf.field) {
+                unindexed.get_or_insert_with(|| Bitset::new(self.rows())).or(outdated);
+            }
+            return Ok(match (unindexed, possible) {
                 (None, None) => PartialMatch::decided(sure),
                 (None, Some(possible)) => PartialMatch::with_undecided(sure, possible),
                 (Some(mut maybe), possible) => {

@@ -20,6 +20,7 @@ use tantivy::{SegmentReader, Term};
 use super::fields::DeclaredField;
 use super::leaf::{Postings, TERM_COST, add_term};
 use super::numbers::{AcceptedValues, scan};
+use crate::cancellation;
 
 /// Maximum number of terms in a range for which posting lists are used; for more, the column is scanned.
 const LISTS_MAX: u64 = 64;
@@ -149,6 +150,9 @@ impl KeywordTerms {
                 while let Some((term, info)) = stream.next() {
                     if !term.starts_with(prefix.as_bytes()) {
                         break;
+                    }
+                    if cancellation::is_requested() {
+                        return Ok(false);
                     }
                     match std::str::from_utf8(term) {
                         Ok(text) if test.matches_text(text, None) => postings.add(info, found)?,

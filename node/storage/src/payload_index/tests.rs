@@ -118,19 +118,8 @@ fn boolean() -> impl Strategy<Value = Value> {
 
 /// Returns texts with few distinct words, some of them repeated. The last word is too long for the index.
 fn text() -> impl Strategy<Value = Value> {
-    let words = select(vec![
-        "a",
-        "A",
-        "b",
-        "ab",
-        "ä",
-        "A\u{308}",
-        "日本語日",
-        "7",
-        "",
-        "!",
-        "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
-    ]);
+    let short = ["a", "A", "b", "ab", "ä", "A\u{308}", "日本語日", "7", "", "!"].map(str::to_owned);
+    let words = select([&short[..], &["a".repeat(40), "a".repeat(256)]].concat());
     prop::collection::vec(words, 0..7).prop_map(|words| Value::from(words.join(" ")))
 }
 

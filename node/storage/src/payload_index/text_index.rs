@@ -32,6 +32,7 @@ use super::automaton::ExpansionAutomaton;
 use super::fields::DeclaredField;
 use super::leaf::{Postings, add_term};
 use crate::Fault;
+use crate::cancellation;
 use crate::text::{TermOccurrences, TermQuery, TermStats, TopWords};
 
 /// Number of rows per window.
@@ -377,7 +378,7 @@ impl TextIndex {
         if expansion.is_prefix() {
             let mut stream = postings.terms().range().ge(prefix).into_stream()?;
             while let Some((term, info)) = stream.next() {
-                if !term.starts_with(prefix.as_bytes()) {
+                if !term.starts_with(prefix.as_bytes()) || cancellation::is_requested() {
                     break;
                 }
                 count(term, info)?;
@@ -385,7 +386,7 @@ impl TextIndex {
         }
         if expansion.edits_max() > 0 {
             let mut stream = postings.terms().search(ExpansionAutomaton(expansion)).into_stream()?;
-            while let Some((term, info)) = stream.next() {
+            while let Some((term, info)) = stream.next().filter(|_| !cancellation::is_requested()) {
                 if !(expansion.is_prefix() && term.starts_with(prefix.as_bytes())) {
                     count(term, info)?;
                 }
@@ -418,6 +419,7 @@ impl TextIndex {
             }
             occurrences.length = lengths.of(row);
             if let Some(positions) = positions.as_mut() {
+                cancellation::check()?;
                 occurrences.phrases = count_phrases(positions.of(row), query.len());
             }
             if occurrences.satisfies(mode) { each(row, &occurrences) } else { Ok(()) }
@@ -428,6 +430,7 @@ impl TextIndex {
         }
         let mut window = TallyWindow::new(cursors, query.len());
         while window.fill() {
+            cancellation::check()?;
             for (row, shares) in window.rows() {
                 visit(row, shares)?;
             }

@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn cached_term_is_the_same() {
-        let long = "internationalizationsdisksinternationalizations".to_owned();
+        let long = "internationalizations".repeat(13);
         let text = format!("Running runs disks, running DISKS; {long} disk {long}");
         let mut analyzer = analyzers().get("text:english").unwrap();
         let mut stems = || {

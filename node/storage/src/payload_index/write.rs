@@ -29,7 +29,7 @@ use super::block_checksums::BlockChecksums;
 use super::directory::TantivyFolder;
 use super::fields::{DeclaredField, IndexLayout, IndexValue};
 use super::tokenizer::analyzers;
-use super::{VerifyMode, damaged, fault, io_fault, payload_file};
+use super::{VerifyMode, damaged, fault, io_fault, outdated_words, payload_file};
 
 /// Memory in bytes at which the next part is started.
 const PART_BYTES_MAX: usize = 24 << 20;
@@ -63,7 +63,7 @@ pub fn write(
 }
 
 /// Merges the indexes of complete segments into one in `dir`. Returns false and writes nothing if they do not all match the
-/// current layout.
+/// current layout, or if one may lack words.
 pub(super) fn merge_complete(dir: &Path, layout: &IndexLayout, sources: &[PathBuf]) -> Result<bool, Fault> {
     // All files are read and verified before tantivy uses them.
     let open = |from: &PathBuf| {
@@ -76,6 +76,11 @@ pub(super) fn merge_complete(dir: &Path, layout: &IndexLayout, sources: &[PathBu
         |index: &Index| index.schema() == layout.schema && index.settings() == first.settings();
     if !indices.iter().all(is_compatible) {
         return Ok(false);
+    }
+    for (index, from) in indices.iter().zip(sources) {
+        if outdated_words::are_in(index, layout).map_err(|error| fault(from, error))? {
+            return Ok(false);
+        }
     }
     merge(dir, &indices)?;
     Ok(true)
@@ -241,6 +246,9 @@ fn add_field(
         if is_marked {
             document.add_u64(field, declared.ordinal);
         }
+    }
+    if has_hidden {
+        document.add_u64(layout.hidden, outdated_words::current_term(declared.ordinal));
     }
 }
 

@@ -16,7 +16,8 @@ use rustc_hash::FxHashMap;
 
 use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
-use crate::column::{RowVisibility, VectorColumn, stored_vectors};
+use crate::cancellation;
+use crate::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use crate::evaluate::RowLookup;
 use crate::payload_index::{AcceptedRows, TextIndex};
 use crate::shape::ordinal;
@@ -97,11 +98,29 @@ impl SealedView {
         self.sealed.files.payloads.tokens(&field.name, field.analyzer)
     }
 
-    /// Calls `work` with the accepted rows: `rows`, or all live rows.
-    fn with_accepted<T>(&self, rows: Option<&FilterMatches>, work: impl FnOnce(&AcceptedRows<'_>) -> T) -> T {
-        let is_accepted = |row| rows.map_or_else(|| self.is_live(row), |rows| rows.contains(row));
-        let is_all = rows.is_none() && self.live == self.rows();
+    /// Calls `work` with the accepted rows that the index of `field` contains completely. Accepts `rows`, or all live rows.
+    fn with_accepted<T>(
+        &self,
+        field: &TextField,
+        rows: Option<&FilterMatches>,
+        work: impl FnOnce(&AcceptedRows<'_>) -> T,
+    ) -> T {
+        let outdated = self.sealed.files.payloads.outdated_rows(&field.name);
+        let is_accepted =
+            |row| self.is_accepted(rows, row) && outdated.is_none_or(|outdated| !outdated.contains(row));
+        let is_all = rows.is_none() && self.live == self.rows() && outdated.is_none();
         work(&AcceptedRows { is_accepted: &is_accepted, is_all })
+    }
+
+    /// Returns the accepted rows that [`SealedView::with_accepted`] omits, if the segment has such rows.
+    fn accepted_outdated(&self, field: &TextField, rows: Option<&FilterMatches>) -> Option<FilterMatches> {
+        let outdated = self.sealed.files.payloads.outdated_rows(&field.name)?;
+        let accepted = outdated.iter().filter(|row| self.is_accepted(rows, *row));
+        Some(Bitset::with_rows(outdated.len(), accepted).into())
+    }
+
+    fn is_accepted(&self, rows: Option<&FilterMatches>, row: u32) -> bool {
+        rows.map_or_else(|| self.is_live(row), |rows| rows.contains(row))
     }
 
     fn dead(&self) -> Option<&Bitset> {
@@ -208,7 +227,7 @@ impl SealedView {
         // Minimum advantage of a record, summed over the query's vectors, over a record that no graph search found; and the last
         // vector of the query that was added.
         let mut gains: FxHashMap<u32, (f32, u32)> = FxHashMap::default();
-        for index in 0..query.len() as u32 {
+        for index in (0..query.len() as u32).take_while(|_| !cancellation::is_requested()) {
             let vector = query.row(index);
             let vector_query = VectorQuery::new(column.rows, column.distance, vector).with_filter(row_filter);
             let neighbors = graph.search_distinct(&vector_query, ef, ef, stats);
@@ -231,7 +250,7 @@ impl SealedView {
         let mut top = TopK::new(request.limit);
         // The distance of each re-ranked record, by its vectors. Copies of a record do not count again.
         let mut distances: FxHashMap<Vec<u32>, f32> = FxHashMap::default();
-        for (slot, _) in best {
+        for (slot, _) in best.into_iter().take_while(|_| !cancellation::is_requested()) {
             let (start, end) = lists.bounds(slot);
             let vectors = (start..end).map(|row| graph.duplicates().first(row)).collect();
             let is_full = distances.len() >= rerank_count;
@@ -371,8 +390,12 @@ impl SegmentView for SealedView {
         rows: Option<&FilterMatches>,
     ) -> Result<TermStats, Fault> {
         let Some(tokens) = self.tokens(field) else { return text::term_stats(self, field, query, rows) };
-        let stats = self.with_accepted(rows, |rows| tokens.term_stats(query, rows));
-        stats.map_err(|error| self.sealed.files.payloads.fault(error))
+        let stats = self.with_accepted(field, rows, |rows| tokens.term_stats(query, rows));
+        let mut stats = stats.map_err(|error| self.sealed.files.payloads.fault(error))?;
+        if let Some(outdated) = self.accepted_outdated(field, rows) {
+            stats.add(&text::term_stats(self, field, query, Some(&outdated))?);
+        }
+        Ok(stats)
     }
 
     fn expand_terms(
@@ -385,8 +408,13 @@ impl SegmentView for SealedView {
         let Some(tokens) = self.tokens(field) else {
             return text::expand_terms(self, field, expansion, rows, top_words);
         };
-        let result = self.with_accepted(rows, |rows| tokens.expand_terms(expansion, rows, top_words));
-        result.map_err(|error| self.sealed.files.payloads.fault(error))
+        if let Some(outdated) = self.accepted_outdated(field, rows) {
+            text::expand_terms(self, field, expansion, Some(&outdated), top_words)?;
+        }
+        let result = self.with_accepted(field, rows, |rows| tokens.expand_terms(expansion, rows, top_words));
+        result.map_err(|error| self.sealed.files.payloads.fault(error))?;
+        // The index ends its work early after a cancellation.
+        cancellation::check()
     }
 
     fn occurrences(
@@ -397,10 +425,13 @@ impl SegmentView for SealedView {
         rows: Option<&FilterMatches>,
         each: &mut dyn FnMut(u32, &TermOccurrences<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        match self.tokens(field) {
-            Some(tokens) => self.with_accepted(rows, |rows| tokens.occurrences(query, mode, rows, each)),
-            None => text::occurrences(self, field, query, mode, rows, each),
+        let Some(tokens) = self.tokens(field) else {
+            return text::occurrences(self, field, query, mode, rows, each);
+        };
+        if let Some(outdated) = self.accepted_outdated(field, rows) {
+            text::occurrences(self, field, query, mode, Some(&outdated), each)?;
         }
+        self.with_accepted(field, rows, |rows| tokens.occurrences(query, mode, rows, each))
     }
 
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault> {
@@ -412,13 +443,13 @@ impl SegmentView for SealedView {
             return Err(Fault::damaged(path, 0, "a vector file has a wrong length"));
         };
         if let Some(inverted) = self.sealed.inverted(ordinal) {
-            return Ok(self.search_inverted(inverted, &column, request, stats));
+            return unless_cancelled(self.search_inverted(inverted, &column, request, stats));
         }
         let graph = self.sealed.graphs[ordinal].as_ref().map(|(_, graph)| graph);
         if let Some(found) =
             graph.and_then(|graph| self.search_graph(graph, ordinal, &column, request, stats))
         {
-            return Ok(found);
+            return unless_cancelled(found);
         }
         let mut top = TopK::new(request.limit);
         let visibility = self.visibility(request.rows.map(|rows| &**rows));
@@ -427,7 +458,7 @@ impl SegmentView for SealedView {
         } else {
             column.scan(request.query, &visibility, &mut top, stats);
         }
-        Ok(top.into_sorted())
+        unless_cancelled(top.into_sorted())
     }
 
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {

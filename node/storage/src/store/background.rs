@@ -367,6 +367,7 @@ impl State {
                 is_extensible: segment.has_extensible_graphs(kept),
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
                 is_stale: *segment.fields() != self.spec.fields
+                    || segment.has_outdated_words()
                     || segment.has_dropped_values(&self.durable_shapes),
             }
         };

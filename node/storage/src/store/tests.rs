@@ -1,5 +1,6 @@
 //! Tests that compare a store with a simple map of records.
 
+mod cancelled_reads;
 mod compat;
 mod copies;
 mod crash;
@@ -9,6 +10,7 @@ mod edge_cases;
 mod expiry;
 mod fields;
 mod load;
+mod long_words;
 mod power_cuts;
 mod quantized;
 mod random_history;

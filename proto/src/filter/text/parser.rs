@@ -367,7 +367,7 @@ impl<'a> Parser<'a> {
         let (analyzer, any) = (Analyzer::default(), quantifier == Some("any"));
         let match_mode = if is_phrase { MatchMode::Phrase } else { MatchMode::All };
         let checked = match any {
-            true => query_runs("", &query, analyzer, false).map(drop),
+            true => query_runs("", &query, analyzer).map(drop),
             false => query_words("", &query, analyzer, match_mode, false).map(drop),
         };
         checked.map_err(|violation| {

@@ -5,7 +5,6 @@ use std::fmt;
 
 use flotilla_proto::convert::value_to_wire;
 use flotilla_proto::filter::Scalar;
-use flotilla_proto::fulltext;
 use flotilla_proto::limits::FILTER_VALUES_MAX;
 use flotilla_proto::record::Value;
 use flotilla_proto::schema::{FieldType, datetime_text_micros};
@@ -333,19 +332,14 @@ impl Match {
             return Err(Failure::bad_input("`match` has one member: use one condition for each test"));
         }
         let path = || field.path.clone();
-        let words = |query: String, any: bool| {
-            if fulltext::words(&query).next().is_none() {
-                return never();
-            }
-            field.test_texts(Kind::Match(v1::filter::Match { field: path(), query, any }))
-        };
+        let words =
+            |query, any| field.test_texts(Kind::Match(v1::filter::Match { field: path(), query, any }));
         Ok(match self {
             Match { value: Some(value), .. } => field.one_of(&[value]),
             Match { any: Some(values), .. } => field.one_of(&values.0),
             Match { except: Some(values), .. } => field.except(&values.0),
             Match { text: Some(query), .. } => words(query, false),
             Match { text_any: Some(query), .. } => words(query, true),
-            Match { phrase: Some(query), .. } if fulltext::words(&query).next().is_none() => never(),
             Match { phrase: Some(query), .. } => {
                 field.test_texts(Kind::Phrase(v1::filter::Phrase { field: path(), query }))
             }

@@ -85,7 +85,6 @@ fn conditions_match_the_same_points_as_in_qdrant() {
             &[5, 6],
         ),
         (json!({"must": [{"key": "t", "match": {"text": "brown QUICK"}}]}), &[5, 6]),
-        (json!({"must": [{"key": "t", "match": {"text": ""}}]}), &[]),
         (json!({"must": [{"key": "t", "match": {"text_any": "fox x"}}]}), &[5, 7]),
         (json!({"must": [{"key": "t", "match": {"phrase": "quick Brown"}}]}), &[5]),
         (json!({"must": [{"key": "t", "match": {"substring": "uic"}}]}), &[5, 6, 7]),

@@ -71,7 +71,9 @@ fn field_condition(field: FieldCondition) -> BodyValue {
     BodyValue::object([
         ("key", Some(field.key.into())),
         ("match", field.r#match.map(match_value)),
-        ("range", numbers.or(datetimes)),
+        // With both ranges, the member occurs twice, and the endpoint rejects the condition.
+        ("range", numbers),
+        ("range", datetimes),
         ("values_count", counts),
         ("geo_bounding_box", geo_box),
         ("geo_radius", geo_radius),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_proto::cancellation;
 use flotilla_proto::record::{Key, Vector};
 use flotilla_proto::schema::Distance;
 use serde::Deserialize;
@@ -42,6 +43,7 @@ impl Diversity {
     }
 
     /// Selects `wanted` candidates. Each has the score of its similarity to the query. Leaves out candidates without a vector.
+    /// Returns fewer candidates after a cancellation.
     pub(super) fn select(
         &self,
         distance: Distance,
@@ -68,6 +70,9 @@ impl Diversity {
                 .fold(0, |best, index| if score(index) > score(best) { index } else { best });
             let chosen = remaining.remove(best);
             for other in &mut remaining {
+                if cancellation::is_requested() {
+                    return selected;
+                }
                 let similarity = similarity(distance, &other.vector, &chosen.vector);
                 other.redundancy = if is_first { similarity } else { other.redundancy.max(similarity) };
             }

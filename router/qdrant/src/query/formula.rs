@@ -3,13 +3,14 @@
 mod expression;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_proto::convert::record_from_encoded;
 use flotilla_proto::formula::{Expression, ScoredRecord};
 use flotilla_proto::limits::{BATCH_MAX, PROJECTION_MAX};
 use flotilla_proto::record::{Key, Payload, Record};
 use flotilla_proto::schema::CollectionSpec;
-use flotilla_proto::v1;
+use flotilla_proto::{cancellation, v1};
 use serde_json::Value;
 
 use self::expression::ExpressionParser;
@@ -17,6 +18,9 @@ use super::candidate::{Candidate, RecordReader};
 use super::fusion::RankedList;
 use crate::failure::Failure;
 use crate::payload::PayloadJson;
+
+/// By key: the oldest version of a point, and its scores with the indexes of their prefetches.
+type PrefetchedPoints = BTreeMap<Key, (u64, Vec<(usize, f32)>)>;
 
 /// A formula.
 pub(super) struct Formula {
@@ -47,11 +51,11 @@ impl Formula {
 
     /// Computes the scores of all points in the lists.
     pub(super) async fn score(
-        &self,
+        self: &Arc<Self>,
         reader: RecordReader<'_>,
         lists: Vec<RankedList>,
     ) -> Result<Vec<Candidate>, Failure> {
-        let mut points: BTreeMap<Key, (u64, Vec<(usize, f32)>)> = BTreeMap::new();
+        let mut points: PrefetchedPoints = BTreeMap::new();
         for (index, list) in lists.into_iter().enumerate() {
             for Candidate { key, score, version } in list.points {
                 let (oldest, scores) = points.entry(key).or_insert_with(|| (version, Vec::new()));
@@ -60,24 +64,39 @@ impl Formula {
             }
         }
         let keys: Vec<Key> = points.keys().cloned().collect();
+        let points = Arc::new(points);
+        let fields = self.fields.clone();
+        let parts = v1::GetRequest { with_payload: fields.is_empty(), fields, ..Default::default() };
         let mut scored = Vec::with_capacity(keys.len());
-        let mut add = |record: Record| -> Result<(), Failure> {
-            let Some((oldest, scores)) = points.get(&record.key) else { return Ok(()) };
+        for keys in keys.chunks(BATCH_MAX) {
+            let records: Vec<Record> = if self.needs_payload {
+                let encoded = reader.records(keys, &parts).await?;
+                let decoded =
+                    encoded.iter().map(|record| record_from_encoded(|| "record".to_owned(), record));
+                decoded.collect::<Result<_, _>>().map_err(Failure::internal)?
+            } else {
+                keys.iter().cloned().map(Record::new).collect()
+            };
+            // The conditions of a formula can take seconds for a single large payload.
+            let formula = self.clone();
+            let points = points.clone();
+            scored.extend(reader.backend.compute(move || formula.score_records(records, &points)).await??);
+        }
+        Ok(scored)
+    }
+
+    /// Computes the scores of these records. Omits records after a cancellation.
+    fn score_records(
+        &self,
+        records: Vec<Record>,
+        points: &PrefetchedPoints,
+    ) -> Result<Vec<Candidate>, Failure> {
+        let mut scored = Vec::with_capacity(records.len());
+        for record in records.into_iter().take_while(|_| !cancellation::is_requested()) {
+            let Some((oldest, scores)) = points.get(&record.key) else { continue };
             let version = if self.needs_payload { record.version } else { *oldest };
             let score = self.evaluate(&record, scores)?;
             scored.push(Candidate { key: record.key, score, version });
-            Ok(())
-        };
-        if !self.needs_payload {
-            keys.into_iter().try_for_each(|key| add(Record::new(key)))?;
-            return Ok(scored);
-        }
-        let fields = self.fields.clone();
-        let parts = v1::GetRequest { with_payload: fields.is_empty(), fields, ..Default::default() };
-        for keys in keys.chunks(BATCH_MAX) {
-            for record in reader.records(keys, &parts).await? {
-                add(record_from_encoded(|| "record".to_owned(), &record).map_err(Failure::internal)?)?;
-            }
         }
         Ok(scored)
     }

@@ -8,7 +8,7 @@ use super::candidate::{Candidate, RecordReader};
 use super::stage::is_one_of;
 use super::vector_search::VectorSearch;
 use crate::answer::Answer;
-use crate::call::{NoShardKey, RestCall};
+use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, has_vector, restricted};
 use crate::ids::ShownId;
@@ -24,6 +24,8 @@ struct MatrixRequest {
     /// Number of nearest points for each point.
     limit: Option<usize>,
     filter: Option<FilterJson>,
+    #[serde(default, rename = "filters", alias = "query_filter")]
+    _misnamed_filter: NoMisnamedFilter,
     using: Option<String>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,

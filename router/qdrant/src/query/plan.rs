@@ -185,7 +185,7 @@ impl QueryRequest {
                 return Err(Failure::bad_input("cannot apply Formula without prefetches"));
             }
             Some(QueryInput::Formula { formula, defaults }) => {
-                Scoring::Formula(Box::new(Formula::new(&formula, defaults, collection)?))
+                Scoring::Formula(Formula::new(&formula, defaults, collection)?.into())
             }
             Some(QueryInput::Unsupported(feature)) => return Err(Failure::unsupported(feature)),
         };

@@ -4,6 +4,7 @@
 //! scores belong together.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::limits::{FILTER_VALUES_MAX, LIMIT_MAX};
@@ -56,7 +57,7 @@ pub(super) enum Scoring<'a> {
     Diverse(Box<VectorSearch<'a>>, Diversity),
     Examples(Box<VectorSearch<'a>>, ExampleQuery),
     Fusion(Fusion),
-    Formula(Box<Formula>),
+    Formula(Arc<Formula>),
 }
 
 /// The condition that prefetches found a point.
@@ -171,9 +172,7 @@ impl Stage<'_> {
         let keys: Vec<Key> = candidates.iter().map(|candidate| candidate.key.clone()).collect();
         let vectors = reader.vectors(search.field.stored, &keys).await?;
         let distance = search.field.spec.distance;
-        let selection =
-            tokio::task::spawn_blocking(move || diversity.select(distance, candidates, vectors, wanted));
-        selection.await.map_err(Failure::internal)
+        reader.backend.compute(move || diversity.select(distance, candidates, vectors, wanted)).await
     }
 
     /// Returns the points that a query by several examples scores.

@@ -1,0 +1,11 @@
+//! The [cancellation](flotilla_proto::cancellation) of a read as a [`Fault`].
+
+pub use flotilla_proto::cancellation::{is_requested, while_awaited};
+
+use crate::Fault;
+
+/// Returns [`Fault::Cancelled`] if the work on this thread is cancelled.
+#[inline]
+pub fn check() -> Result<(), Fault> {
+    if is_requested() { Err(Fault::Cancelled) } else { Ok(()) }
+}

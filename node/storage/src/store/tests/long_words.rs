@@ -1,0 +1,58 @@
+//! Long words in a segment of a version that indexed only words of up to 39 characters.
+//!
+//! That version wrote `tests/compat/short-words/`, with the text field `t`. Rows 0 to 5 contain `commit HASH`, `commit early`,
+//! `revert HASH today` with the hash in upper case, `commit` with another hash, `東京 commit`, and `commit` with a word of 256 bytes.
+//! The other 94 rows contain `other`.
+
+use flotilla_proto::filter::text;
+use flotilla_proto::fulltext::{Analyzer, Clause, MatchMode, TermExpansion};
+use flotilla_proto::schema::FieldType;
+
+use super::*;
+use crate::{TermQuery, TermStats, TextField, TopWords};
+
+const HASH: &str = "0123456789abcdef0123456789abcdef01234567";
+
+fn assert_long_words_are_found(store: &Store, spec: &CollectionSpec) {
+    let view = store.view();
+    let segment = view.segments().find(|segment| segment.rows() == 100).unwrap();
+    for (filter, expected) in [
+        (format!("t match 'commit {HASH}'"), vec![0]),
+        (format!("t match '{HASH}'"), vec![0, 2]),
+        (format!("t phrase 'revert {HASH} today'"), vec![2]),
+        (format!("t match 'commit' and not t match '{HASH}'"), vec![1, 3, 4, 5]),
+    ] {
+        let compiled = CompiledFilter::new(&text::parse(&filter).unwrap(), spec).unwrap();
+        assert_eq!(segment.matching(&compiled).unwrap().iter().collect::<Vec<_>>(), expected, "{filter}");
+    }
+    let field = TextField::new("t", Analyzer::default());
+    let clauses =
+        ["commit", HASH].map(|word| Clause { terms: vec![(word.to_owned(), 0)], ..Clause::default() });
+    let query = TermQuery::new(&clauses);
+    let stats = segment.term_stats(&field, &query, None).unwrap();
+    assert_eq!(stats, TermStats { records: 100, words: 108, containing: vec![5, 2] });
+    let mut lengths = BTreeMap::new();
+    segment
+        .occurrences(&field, &query, MatchMode::Any, None, &mut |row, found| {
+            assert_eq!(lengths.insert(row, found.length), None, "row {row} occurs once");
+            Ok(())
+        })
+        .unwrap();
+    assert_eq!(lengths, [(0, 2), (1, 2), (2, 3), (3, 2), (4, 4), (5, 1)].into());
+    let mut words = TopWords::new(10);
+    segment.expand_terms(&field, &TermExpansion::new("0123", true, 0), None, &mut words).unwrap();
+    assert_eq!(words.finish().0, [(HASH.to_owned(), 2), (format!("{}8", &HASH[..39]), 1)]);
+}
+
+#[test]
+fn long_words_are_found_before_and_after_the_rewrite_of_an_old_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    compat::copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/short-words"), dir.path());
+    let fields = [("t".to_owned(), FieldType::Text)].into();
+    let spec = Arc::new(CollectionSpec { fields, ..CollectionSpec::default() });
+    let (store, _) = Store::open(dir.path(), spec.clone(), options()).unwrap();
+    assert_long_words_are_found(&store, &spec);
+    assert!(store.compact(&Progress::new()).unwrap(), "the segment is rewritten");
+    assert_long_words_are_found(&store, &spec);
+    assert!(!store.compact(&Progress::new()).unwrap(), "only once");
+}
