@@ -24,7 +24,11 @@ const FAILED_HOST_PENALTY: Duration = Duration::from_secs(2);
 /// Weight of the newest sample in the moving average of the latency.
 const LATENCY_SMOOTHING: f64 = 0.2;
 
-/// Router addresses by role, such as `http://router-0:15010`.
+/// Port of an address that has neither a scheme nor a port: that of `flotilla up`.
+const PORT_DEFAULT: u16 = 15_002;
+
+/// Router addresses by role, such as `http://router-0:15010`. An address without a scheme, such as `localhost:15002`, uses TLS if the
+/// credentials contain a CA file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hosts {
     /// Preferred for writes and for reads from masters.
@@ -74,7 +78,10 @@ impl HostChannels {
         let urls = urls.chain(hosts.replicas.iter().map(|url| (url, false)));
         let mut endpoints = Vec::new();
         for (url, is_master) in urls {
-            endpoints.push((url, endpoint(url)?, credentials.dialer(url)?, is_master));
+            let url = complete_url(url, credentials.has_ca())?;
+            let endpoint = endpoint(&url)?;
+            let dialer = credentials.dialer(&url)?;
+            endpoints.push((url, endpoint, dialer, is_master));
         }
         let mut result =
             Err(Error::new(ErrorKind::FixRequest, "no router address given: add one to `hosts`"));
@@ -158,12 +165,35 @@ impl HostChannels {
     }
 }
 
+fn invalid_address(address: &str, reason: impl std::fmt::Display) -> Error {
+    let message = format!("`{address}` is not a valid address (host:port or http://host:port): {reason}");
+    Error::new(ErrorKind::FixRequest, message)
+}
+
+/// Returns the URL of an address that may lack the scheme and the port.
+fn complete_url(address: &str, uses_tls: bool) -> Result<String> {
+    if let Some((scheme, _)) = address.split_once("://") {
+        if !["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
+            return Err(invalid_address(address, "the scheme must be http or https"));
+        }
+        return Ok(address.to_owned());
+    }
+    let authority = address.trim_end_matches('/');
+    if authority.is_empty() || authority.starts_with(['.', ':']) || authority.contains('/') {
+        return Err(invalid_address(address, "expected the name or the IP address of a host"));
+    }
+    let scheme = if uses_tls { "https" } else { "http" };
+    // An IPv6 address contains colons between its brackets.
+    match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
+        None => Ok(format!("{scheme}://{authority}:{PORT_DEFAULT}")),
+        Some((_, port)) if port.parse::<u16>().is_ok() => Ok(format!("{scheme}://{authority}")),
+        Some((_, port)) => Err(invalid_address(address, format!("the port must be 0 to 65535, got `{port}`"))),
+    }
+}
+
 fn endpoint(url: &str) -> Result<Endpoint> {
-    let invalid = |e| {
-        Error::new(ErrorKind::FixRequest, format!("`{url}` is not a valid address (http://host:port): {e}"))
-    };
     Ok(Endpoint::from_shared(url.to_owned())
-        .map_err(invalid)?
+        .map_err(|error| invalid_address(url, error))?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(10))
@@ -188,6 +218,23 @@ fn rejected_connection(url: &str, reason: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn address_may_lack_scheme_and_port() {
+        for (address, uses_tls, url) in [
+            ("localhost:15010", false, "http://localhost:15010"),
+            ("localhost:15010/", true, "https://localhost:15010"),
+            ("db", false, "http://db:15002"),
+            ("[::1]", false, "http://[::1]:15002"),
+            ("[::1]:7", false, "http://[::1]:7"),
+            ("http://db", true, "http://db"),
+        ] {
+            assert_eq!(complete_url(address, uses_tls).unwrap(), url);
+        }
+        for address in ["", "./backups", "/var/backups", "s3://bucket", ":15002", "db:70000"] {
+            assert_eq!(complete_url(address, false).unwrap_err().kind(), &ErrorKind::FixRequest, "{address}");
+        }
+    }
 
     fn channels(roles: &[bool]) -> HostChannels {
         let host = |is_master: &bool| {

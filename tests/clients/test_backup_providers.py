@@ -84,7 +84,7 @@ def test_gs_markers_continue_after_restart(repository, proxy, service_account, t
     repository.environment["GOOGLE_SERVICE_ACCOUNT"] = str(tmp_path / "account.json")
     environment = repository.environment | {"FLOTILLA_BACKUP_TO": repository.url, "FLOTILLA_BACKUP_CONTINUOUS": "true"}
     with running_server(tmp_path) as server:
-        backup = repository.succeed(["backup", "create", "--to", repository.url, "--server", server.url])
+        backup = repository.succeed(["backup", "create", "--into", repository.url, "--to", server.url])
     # A schedule that continues a backup or a marker writes its first marker at once.
     with running_server(tmp_path, environment) as server:
         wait_until(lambda: repository.names("markers/"), "the first marker")

@@ -195,7 +195,7 @@ class Repository:
         self.environment["FLOTILLA_BACKUP_KEY_FILE"] = str(folder / "backup.key")
 
     def create_command(self, *options):
-        return ["backup", "create", "--to", self.url, "--server", self.source.server.url, *options]
+        return ["backup", "create", "--into", self.url, "--to", self.source.server.url, *options]
 
     def restore_command(self, collection, name, *options):
         return ["restore", "--from", self.url, "--to", self.target.url, "--collection", collection, "--as", name, *options]

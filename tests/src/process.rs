@@ -135,6 +135,8 @@ impl OutputTail {
 pub enum Signal {
     /// SIGTERM: the process drains and exits.
     Terminate,
+    /// SIGHUP: the process reloads its files.
+    Hangup,
     /// SIGSTOP: all threads stop until SIGCONT.
     Stop,
     /// SIGCONT.
@@ -256,6 +258,7 @@ impl Service {
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let name = match signal {
             Signal::Terminate => "TERM",
+            Signal::Hangup => "HUP",
             Signal::Stop => "STOP",
             Signal::Continue => "CONT",
         };

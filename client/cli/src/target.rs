@@ -45,21 +45,16 @@ impl AccessArgs {
 
     /// Connects to the server at this address.
     pub async fn client(&self, url: &str) -> anyhow::Result<Client> {
-        self.client_of("--to", url).await
-    }
-
-    /// Like [`AccessArgs::client`], for the value of the option `flag`.
-    pub async fn client_of(&self, flag: &str, url: &str) -> anyhow::Result<Client> {
         let hosts = Hosts { master: vec![url.to_owned()], replicas: Vec::new() };
         let client = Client::connect_with(&hosts, ReadPreference::Master, &self.credentials()?).await;
-        client.with_context(|| format!("cannot connect; check {flag} and whether `flotilla up` is running"))
+        client.context("cannot connect; check --to and whether `flotilla up` is running")
     }
 }
 
 /// The server address and its credentials.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// Address of the server
+    /// Address of the server, as HOST:PORT or as a URL
     #[arg(long, value_name = "URL", env = "FLOTILLA_URL", default_value = DEFAULT_URL, global = true)]
     pub to: String,
     /// Authentication and TLS options.

@@ -38,11 +38,19 @@ fn parse(url: &str) -> anyhow::Result<Location<'_>> {
                 prefix: Path::parse(prefix).context("invalid path in the bucket")?,
             })
         }
+        None if is_folder(url) => Ok(Location::Folder(url)),
         _ => bail!(
-            "must be file:///FOLDER, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, got `{}`",
+            "must be a folder, file:///FOLDER, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, got `{}`",
             without_secrets(url)
         ),
     }
+}
+
+/// Whether a text without a scheme is a path. A server's address, a mistyped URL such as `s3:/bucket`, and a `~` that no shell has
+/// expanded must not become the name of a new folder.
+fn is_folder(text: &str) -> bool {
+    let first_part = text.split('/').next().unwrap_or_default();
+    !text.is_empty() && !first_part.contains(':') && !first_part.starts_with('~')
 }
 
 /// Checks the form of a repository's URL, without any call.
@@ -153,11 +161,14 @@ mod tests {
 
     #[test]
     fn invalid_urls_are_rejected_without_their_credentials() {
-        for url in ["file:///tmp/b", "file://./b", "s3://b", "gs://b/x/y/", "az://c/x"] {
+        for url in ["file:///tmp/b", "file://./b", "/tmp/b", "./b:1", "../b", "b", "s3://b", "gs://b/x/y/", "az://c/x"] {
             check_location(url).unwrap();
         }
         for url in [
-            "/tmp/b",
+            "",
+            "~/b",
+            "s3:/b",
+            "localhost:15002",
             "http://localhost:15002",
             "file://",
             "file://host/b",

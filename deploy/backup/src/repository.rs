@@ -61,7 +61,7 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// Opens the repository at `file:///FOLDER`, `s3://BUCKET/PATH`, `gs://BUCKET/PATH` or `az://CONTAINER/PATH`.
+    /// Opens the repository in a folder, or at `file:///FOLDER`, `s3://BUCKET/PATH`, `gs://BUCKET/PATH` or `az://CONTAINER/PATH`.
     ///
     /// # Errors
     /// If the store is not reachable, contains no repository or one of a newer version, or if the key does not match.

@@ -18,16 +18,16 @@ use flotilla_cli::table::{Align, Table};
 use flotilla_cli::{datetime, target};
 use serde_json::json;
 
-use self::arguments::{RepositoryArgs, ServerArgs, size_text, time_text, with_progress};
+use self::arguments::{DestinationArgs, RepositoryArgs, size_text, time_text, with_progress};
 
 /// Arguments of `flotilla backup`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  flotilla backup create --to file:///var/backups/flotilla
+  flotilla backup create --into ./backups
   flotilla backup list --from s3://acme-backups/prod
   flotilla backup prune --from s3://acme-backups/prod --keep-daily 7 --keep-weekly 4
 
-A repository is file:///FOLDER, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. This process accesses it, with the
+A repository is a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. This process accesses it, with the
 standard environment variables of its provider, such as AWS_ACCESS_KEY_ID. `flotilla restore` restores a backup.")]
 pub struct BackupArgs {
     #[command(subcommand)]
@@ -38,23 +38,20 @@ pub struct BackupArgs {
 enum BackupAction {
     /// Copies all or some collections at one instant, while the server runs. Sends only data that the repository lacks
     #[command(after_help = "Examples:
-  flotilla backup create --to file:///var/backups/flotilla
-  flotilla backup create --to s3://acme-backups/prod --server http://router:15010 --key-file backup.key
-  flotilla backup create --to gs://acme-backups/prod --collection docs --bytes-per-second 50000000
+  flotilla backup create --into ./backups
+  flotilla backup create --into s3://acme-backups/prod --to router:15010 --key-file backup.key
+  flotilla backup create --into gs://acme-backups/prod --collection docs --bytes-per-second 50000000
 
 After an interruption, run it again: it reuses the data that it has sent.")]
     Create {
-        /// The repository; created if it does not exist
-        #[arg(long, value_name = "URL", env = "FLOTILLA_BACKUP_TO")]
-        to: String,
+        #[command(flatten)]
+        destination: DestinationArgs,
         /// Collection or alias; can be repeated [default: all]
         #[arg(long, value_name = "NAME")]
         collection: Vec<String>,
         /// Also send the data that the repository has. This replaces damaged objects
         #[arg(long)]
         resend: bool,
-        #[command(flatten)]
-        server: ServerArgs,
         #[command(flatten)]
         repository: RepositoryArgs,
     },
@@ -152,7 +149,7 @@ impl DeletionArgs {
 #[derive(Args, Debug)]
 struct SourceArgs {
     /// The repository
-    #[arg(long, value_name = "URL", env = "FLOTILLA_BACKUP_TO")]
+    #[arg(long, value_name = "REPOSITORY", env = "FLOTILLA_BACKUP_TO")]
     from: String,
     #[command(flatten)]
     repository: RepositoryArgs,
@@ -182,11 +179,10 @@ impl BackupArgs {
 impl BackupAction {
     async fn run(self) -> anyhow::Result<()> {
         match self {
-            BackupAction::Create { to, collection, resend, server, repository: args } => {
-                flotilla_backup::check_location(&to)
-                    .context("--to (the repository; the server is --server)")?;
-                let (server, repository) =
-                    (server.connect(args.timeout).await?, args.open("--to", &to, true).await?);
+            BackupAction::Create { destination, collection, resend, repository: args } => {
+                let location = destination.location()?;
+                let server = destination.connect(args.timeout).await?;
+                let repository = args.open("--into", location, true).await?;
                 let options = CreateOptions { collections: collection, sends_all: resend };
                 let create = async |progress: &_| {
                     flotilla_backup::create(&server, &repository, &options, progress).await

@@ -5,7 +5,7 @@
 //! network or the data folder.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -404,6 +404,7 @@ fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
             Ok(Setting::Text(text.to_owned()))
         }
         ValueKind::Address { .. } if text.parse::<IpAddr>().is_ok() => Ok(Setting::Text(text.to_owned())),
+        ValueKind::Address { .. } if text == "localhost" => Ok(Setting::Text(Ipv4Addr::LOCALHOST.to_string())),
         ValueKind::Path | ValueKind::Text if !text.is_empty() => Ok(Setting::Text(text.to_owned())),
         ValueKind::Shards => member::shards(text).map(Setting::Shards),
         ValueKind::Word { .. }

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use self::port::Readiness;
 use self::scale_in::ScaleInPolicy;
 use crate::config::member::{self, BOOTSTRAP_AFTER, Member};
-use crate::config::reload::WatchedConfig;
+use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
 use crate::{backup, embedded, up};
@@ -201,8 +201,7 @@ impl NodeArgs {
 /// Adds the members that the router returns to the seeds. A node that may create the cluster stops trying after
 /// [`BOOTSTRAP_AFTER`].
 async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
-    let Some(router) = &member.router else { return Ok(()) };
-    let url = if router.contains("://") { router.clone() } else { format!("http://{router}") };
+    let Some(url) = member.router.clone() else { return Ok(()) };
     let may_bootstrap = member.bootstrap != Bootstrap::Never;
     let timeout = if may_bootstrap { BOOTSTRAP_AFTER } else { READY_TIMEOUT };
     let deadline = tokio::time::Instant::now() + timeout;
@@ -257,6 +256,7 @@ async fn serve(
     policy: Option<ScaleInPolicy>,
 ) -> anyhow::Result<()> {
     let stop = up::stop_signal()?;
+    let reloads = reload_signal()?;
     let config = watched.config();
     let is_replica = member.kind == member::MemberRole::Replica;
     let bind = config.server.bind;
@@ -316,7 +316,7 @@ async fn serve(
     let start_backups =
         |schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page());
     let backups = config.backup.clone().map(start_backups).transpose()?;
-    let config_watcher = tokio::spawn(watched.follow(move |config| ports.set(config.server.bounds())));
+    let config_watcher = tokio::spawn(watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.server.bounds())));
     let data_server =
         tokio::spawn(port.clone().serve(data_port, data, node.clone(), wait_until_closed(closed)));
     let policy_updater = policy.map(|policy| tokio::spawn(policy.follow(node.clone())));

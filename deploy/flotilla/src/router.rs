@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 
 use crate::config::Config;
 use crate::config::member::{self, MemberRole};
-use crate::config::reload::WatchedConfig;
+use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::listen_for_qdrant;
 use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
@@ -98,6 +98,7 @@ impl RouterArgs {
 
     async fn serve(self, watched: WatchedConfig, nodes: Vec<String>) -> anyhow::Result<()> {
         let stop = up::stop_signal()?;
+    let reloads = reload_signal()?;
         let config = watched.config();
         let identity = MemberIdentity { role: CertificateRole::Router, host: None };
         let security = Security::open(&config.security, Some(&identity))?;
@@ -146,7 +147,7 @@ impl RouterArgs {
             configured_router.set_limits(config.limits(), config.server.bounds());
             configured_router.set_slow_query(config.log.slow_query);
         };
-        let config_watcher = tokio::spawn(watched.follow(apply_live_keys));
+        let config_watcher = tokio::spawn(watched.follow(reloads, security.reload_trigger(), apply_live_keys));
         let serve = |listener| {
             server::listen(listener, router.clone(), server_options.clone(), shutdown_signal.clone())
         };

@@ -15,7 +15,7 @@ use flotilla_router::server as front;
 use flotilla_security::audit::{AuditLog, AuditRecorder};
 use flotilla_security::credentials::Keys;
 use flotilla_security::jwt::TokenValidator;
-use flotilla_security::reload::{Reload, ReloadTask, start_reloading};
+use flotilla_security::reload::{Reload, ReloadTask, ReloadTrigger, start_reloading};
 use flotilla_security::tls::{
     CertificatePair, CertificateRole, ClientCertificates, MemberCertificate, TlsClient, TlsClientOptions,
     TlsServer, role_in_file,
@@ -194,7 +194,7 @@ pub struct Security {
     /// Whether `/metrics` is served without credentials.
     pub metrics_open: bool,
     metrics: SecurityMetrics,
-    _reload_task: ReloadTask,
+    reload_task: ReloadTask,
 }
 
 impl Security {
@@ -208,8 +208,9 @@ impl Security {
         let (mut watched, mut problems) = (Vec::new(), ProblemList::default());
         let audit = options.audit_file.as_deref();
         let audit = audit.map(|path| AuditLog::open(path, options.audit_bytes_max, &metrics)).transpose();
-        let audit = problems.record(audit.context("security.audit_file")).flatten();
-        let recorder = AuditRecorder::new(audit.map(Arc::new), metrics.clone());
+        let audit = problems.record(audit.context("security.audit_file")).flatten().map(Arc::new);
+        watched.extend(audit.clone().map(|audit| audit as Arc<dyn Reload>));
+        let recorder = AuditRecorder::new(audit, metrics.clone());
         let is_public = member.is_none_or(|member| member.role != CertificateRole::Node);
         let callers = if is_public {
             callers(options, &recorder, &mut watched)
@@ -233,8 +234,13 @@ impl Security {
             member_tls,
             metrics_open,
             metrics,
-            _reload_task: reload_task,
+            reload_task,
         })
+    }
+
+    /// Returns the trigger that reloads all keys and certificates, and opens the audit log again.
+    pub fn reload_trigger(&self) -> ReloadTrigger {
+        self.reload_task.trigger()
     }
 
     /// Registers the metrics.

@@ -188,11 +188,13 @@ impl Telemetry {
 }
 
 fn exporter(endpoint: &str, options: &Options, role: &'static str) -> anyhow::Result<SpanExporter> {
-    if !endpoint.starts_with("http://") {
-        anyhow::bail!("telemetry.otlp_endpoint: must begin with http://, got `{endpoint}`");
-    }
+    let url = match endpoint.split_once("://") {
+        None => format!("http://{endpoint}"),
+        Some(("http", _)) => endpoint.to_owned(),
+        Some(_) => anyhow::bail!("telemetry.otlp_endpoint: must be HOST:PORT or begin with http://, got `{endpoint}`"),
+    };
     let exporter =
-        SpanExporter::builder().with_tonic().with_endpoint(endpoint).with_timeout(EXPORT_TIMEOUT).build();
+        SpanExporter::builder().with_tonic().with_endpoint(url).with_timeout(EXPORT_TIMEOUT).build();
     let mut exporter = exporter.with_context(|| format!("telemetry.otlp_endpoint: `{endpoint}`"))?;
     let name = options.service_name.clone().unwrap_or_else(|| role.to_owned());
     let version = KeyValue::new("service.version", env!("CARGO_PKG_VERSION"));

@@ -16,11 +16,12 @@ use flotilla_node::server::is_join_fault;
 use flotilla_node::storage::Fault;
 
 use crate::config::member;
-use crate::config::reload::WatchedConfig;
+use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
 use crate::node::NodeArgs;
 use crate::router::RouterArgs;
-use crate::{security, telemetry};
+use crate::security::{self, Security};
+use crate::telemetry;
 
 /// Arguments of `flotilla up`.
 #[derive(Args, Debug)]
@@ -31,7 +32,8 @@ use crate::{security, telemetry};
                                                        cluster if cluster.enabled or replication.enabled is true
   FLOTILLA_LOG_LANES=8 flotilla up --data ./data       environment variables override the file, flags override both
 
-Stops on Ctrl-C or SIGTERM: finishes running requests, flushes, exits with 0.")]
+Stops on Ctrl-C or SIGTERM: finishes running requests, flushes, exits with 0. SIGHUP reloads the configuration file, the keys
+and the certificates.")]
 pub struct UpArgs {
     /// Data folder; created if it does not exist
     #[arg(long, value_name = "DIR")]
@@ -91,18 +93,20 @@ impl UpArgs {
 
 async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
     let stop = stop_signal()?;
+    let reloads = reload_signal()?;
     let config = watched.config();
     let listen = SocketAddr::new(config.server.bind, config.server.port);
     let options = Options::from_config(&config, &folder)?;
     let scheme =
         security::scheme(options.security.as_ref().and_then(|security| security.public_tls.as_ref()));
+    let reload_trigger = options.security.as_ref().map(Security::reload_trigger).unwrap_or_default();
     tokio::pin!(stop);
     let running = tokio::select! {
         running = start(options, listen, &folder) => running?,
         () = &mut stop => return Ok(()),
     };
     let address = running.address().unwrap_or(listen);
-    let config_watcher = tokio::spawn(watched.follow(running.config_updater()));
+    let config_watcher = tokio::spawn(watched.follow(reloads, reload_trigger, running.config_updater()));
     announce(&format!("{scheme}://{address}"), &folder)?;
     stop.await;
     tracing::info!("stopping");

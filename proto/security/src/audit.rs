@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
@@ -19,6 +20,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::reload::Reload;
 use crate::{FileError, SecurityMetrics};
 
 /// Maximum number of lines in the queue.
@@ -43,6 +45,8 @@ struct AuditLine<'a> {
 pub struct AuditLog {
     queue: Mutex<Option<SyncSender<String>>>,
     writer: Mutex<Option<JoinHandle<()>>>,
+    /// Whether the writer must open the path again before its next line.
+    must_reopen: Arc<AtomicBool>,
 }
 
 impl AuditLog {
@@ -55,10 +59,12 @@ impl AuditLog {
         let (queue, lines) = sync_channel(QUEUE_MAX);
         let metrics = metrics.clone();
         let writer = std::thread::Builder::new().name("audit".to_owned());
+        let must_reopen = Arc::<AtomicBool>::default();
+        let writer_must_reopen = must_reopen.clone();
         let writer = writer
-            .spawn(move || write(file, &lines, &metrics))
+            .spawn(move || write(file, &lines, &writer_must_reopen, &metrics))
             .map_err(|error| FileError::new(path, error))?;
-        Ok(AuditLog { queue: Mutex::new(Some(queue)), writer: Mutex::new(Some(writer)) })
+        Ok(AuditLog { queue: Mutex::new(Some(queue)), writer: Mutex::new(Some(writer)), must_reopen })
     }
 
     fn enqueue(&self, line: String, metrics: &SecurityMetrics) {
@@ -66,6 +72,15 @@ impl AuditLog {
         if !is_queued {
             metrics.audit_lost();
         }
+    }
+}
+
+/// Tools such as logrotate rename the file, and then request a reload.
+impl Reload for AuditLog {
+    fn refresh(&self, _: &SecurityMetrics) {}
+
+    fn invalidate(&self) {
+        self.must_reopen.store(true, Ordering::SeqCst);
     }
 }
 
@@ -79,10 +94,15 @@ impl Drop for AuditLog {
     }
 }
 
-fn write(mut log: LogFile, lines: &Receiver<String>, metrics: &SecurityMetrics) {
+fn write(mut log: LogFile, lines: &Receiver<String>, must_reopen: &AtomicBool, metrics: &SecurityMetrics) {
     while let Ok(first) = lines.recv() {
         let mut next = Some(first);
         while let Some(line) = next {
+            if must_reopen.swap(false, Ordering::SeqCst)
+                && let Err(error) = log.reopen()
+            {
+                tracing::error!(%error, "cannot open the audit log again, the previous file remains in use");
+            }
             if let Err(error) = log.add(&line) {
                 tracing::error!(%error, "writing a line of the audit log failed");
                 metrics.audit_lost();
@@ -109,6 +129,12 @@ impl LogFile {
         let file = File::options().create(true).append(true).mode(0o600).open(path)?;
         let bytes = file.metadata()?.len();
         Ok(LogFile { path: path.to_owned(), file: BufWriter::new(file), bytes, bytes_max })
+    }
+
+    fn reopen(&mut self) -> std::io::Result<()> {
+        self.file.flush()?;
+        *self = LogFile::open(&self.path, self.bytes_max)?;
+        Ok(())
     }
 
     fn add(&mut self, line: &str) -> std::io::Result<()> {

@@ -3,7 +3,7 @@
 //! One task ([`start_reloading`]) checks all files every second. It compares modification time, size and inode, so that it also detects a
 //! replaced file or link. A new value replaces the old one atomically. If the new files are invalid, the task logs an error once,
 //! increments a counter, keeps the old value, and retries. This also covers the moment when a certificate is already replaced but
-//! its key is not.
+//! its key is not. A [`ReloadTrigger`] reloads all files at once, also those that seem unchanged.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use zeroize::Zeroizing;
 
 use crate::{FileError, SecurityMetrics};
@@ -125,9 +126,16 @@ pub fn read_bounded(path: &Path) -> Result<Vec<u8>, FileError> {
 pub trait Reload: Send + Sync {
     /// Reloads the value if its files have changed.
     fn refresh(&self, metrics: &SecurityMetrics);
+
+    /// Makes the value open its files again, even if they seem unchanged.
+    fn invalidate(&self);
 }
 
 impl<T: Send + Sync + 'static> Reload for Reloaded<T> {
+    fn invalidate(&self) {
+        *self.state.lock() = ReloadState::default();
+    }
+
     fn refresh(&self, metrics: &SecurityMetrics) {
         let mut state = self.state.lock();
         // Read the stamps before the files, so that the next check detects a change in between.
@@ -152,24 +160,50 @@ impl<T: Send + Sync + 'static> Reload for Reloaded<T> {
     }
 }
 
+/// Requests a reload of all files.
+#[derive(Clone, Debug, Default)]
+pub struct ReloadTrigger(Arc<Notify>);
+
+impl ReloadTrigger {
+    /// Starts the reload, and returns at once.
+    pub fn reload(&self) {
+        self.0.notify_one();
+    }
+}
+
 /// The reload task. Dropping it stops the task.
 #[derive(Debug)]
-pub struct ReloadTask(tokio::task::JoinHandle<()>);
+pub struct ReloadTask {
+    task: tokio::task::JoinHandle<()>,
+    trigger: ReloadTrigger,
+}
+
+impl ReloadTask {
+    /// Returns a trigger for this task. It has no effect after the task has stopped.
+    pub fn trigger(&self) -> ReloadTrigger {
+        self.trigger.clone()
+    }
+}
 
 impl Drop for ReloadTask {
     fn drop(&mut self) {
-        self.0.abort();
+        self.task.abort();
     }
 }
 
 /// Starts the reload task. Requires a tokio runtime.
 pub fn start_reloading(values: Vec<Arc<dyn Reload>>, metrics: SecurityMetrics) -> ReloadTask {
-    ReloadTask(tokio::spawn(async move {
+    let trigger = ReloadTrigger::default();
+    let requests = trigger.0.clone();
+    let task = tokio::spawn(async move {
         let values = Arc::new(values);
         while !values.is_empty() {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let is_requested = tokio::time::timeout(RELOAD_INTERVAL, requests.notified()).await.is_ok();
             let (values, metrics) = (values.clone(), metrics.clone());
             let refreshed = tokio::task::spawn_blocking(move || {
+                if is_requested {
+                    values.iter().for_each(|value| value.invalidate());
+                }
                 for value in values.iter() {
                     value.refresh(&metrics);
                 }
@@ -178,5 +212,6 @@ pub fn start_reloading(values: Vec<Arc<dyn Reload>>, metrics: SecurityMetrics) -
                 return;
             }
         }
-    }))
+    });
+    ReloadTask { task, trigger }
 }

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Args;
-use flotilla_backup::{Connection, EncryptionKey, Repository, RepositoryOptions, TransferProgress};
+use flotilla_backup::{Connection, EncryptionKey, Repository, RepositoryOptions, TransferProgress, check_location};
 use flotilla_cli::datetime;
 use flotilla_cli::output::OutputFormat;
 use flotilla_cli::progress::Progress;
-use flotilla_cli::target::{AccessArgs, DEFAULT_URL};
+use flotilla_cli::target::{DEFAULT_URL, Target};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -36,7 +36,7 @@ pub struct RepositoryArgs {
 impl RepositoryArgs {
     /// Opens the repository at `url`, the value of the option `flag`.
     pub async fn open(&self, flag: &'static str, url: &str, may_create: bool) -> anyhow::Result<Repository> {
-        flotilla_backup::check_location(url).context(flag)?;
+        check_location(url).context(flag)?;
         let options = RepositoryOptions {
             key: self.key_file.as_deref().map(EncryptionKey::read).transpose().context("--key-file")?,
             bytes_per_second: self.bytes_per_second,
@@ -48,21 +48,42 @@ impl RepositoryArgs {
     }
 }
 
-/// The server, in commands that use `--to` for the repository.
+/// The repository that receives a backup, and the server.
 #[derive(Args, Debug)]
-pub struct ServerArgs {
-    /// Address of the server
-    #[arg(long, value_name = "URL", env = "FLOTILLA_URL", default_value = DEFAULT_URL)]
-    server: String,
+pub struct DestinationArgs {
+    /// The repository; created if it does not exist. Required
+    #[arg(long, value_name = "REPOSITORY", env = "FLOTILLA_BACKUP_TO")]
+    into: Option<String>,
     #[command(flatten)]
-    access: AccessArgs,
+    target: Target,
+    /// The former name of --to
+    #[arg(long, hide = true)]
+    server: Option<String>,
 }
 
-impl ServerArgs {
+impl DestinationArgs {
+    /// Returns the location of the repository. Rejects the former meaning of `--to` before anything is called or created.
+    pub fn location(&self) -> anyhow::Result<&str> {
+        let to = &self.target.to;
+        let is_location = to.trim_end_matches('/').contains('/') || to.starts_with('.');
+        ensure!(
+            !(is_location && check_location(to).is_ok()),
+            "--to is the address of the server, as in all commands: set the repository with --into, and the server with --to"
+        );
+        let location = self.into.as_deref().context("no repository: set --into, or FLOTILLA_BACKUP_TO")?;
+        check_location(location).context("--into (the repository; the server is --to)")?;
+        Ok(location)
+    }
+
     /// Connects to the server. For `timeout`, see [`Connection::new`].
     pub async fn connect(&self, timeout: Duration) -> anyhow::Result<Connection> {
-        let url = if self.server.is_empty() { DEFAULT_URL } else { &self.server };
-        Ok(Connection::new(self.access.client_of("--server", url).await?, timeout))
+        let mut target = self.target.clone();
+        if let Some(server) = &self.server {
+            let implied = std::env::var("FLOTILLA_URL").unwrap_or_else(|_| DEFAULT_URL.to_owned());
+            ensure!(target.to == implied, "--server is the former name of --to: set only --to");
+            target.to.clone_from(server);
+        }
+        Ok(Connection::new(target.client().await?, timeout))
     }
 }
 

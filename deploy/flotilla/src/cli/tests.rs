@@ -92,8 +92,7 @@ fn client_commands_share_their_options() {
         let option = |name: &str| command.get_arguments().find(|argument| argument.get_long() == Some(name));
         let output = option("output").unwrap_or_else(|| panic!("{path} has no --output"));
         assert!(output.get_possible_values().iter().any(|value| value.get_name() == "json"), "{path}");
-        // `backup create` uses `--to` for the repository.
-        if let Some(to) = option("server").or(option("to")) {
+        if let Some(to) = option("to") {
             assert_eq!(to.get_env(), Some("FLOTILLA_URL".as_ref()), "{path}");
             assert_eq!(to.get_default_values(), ["http://127.0.0.1:15002"], "{path}");
         }

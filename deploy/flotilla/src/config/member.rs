@@ -203,7 +203,10 @@ impl Member {
             problems.add("cluster.mode is router and replication.role is replica: a router stores no data");
         }
         let peer_address = optional_text(settings, "replication.bind_address").and_then(|text| {
-            let address = text.parse::<SocketAddr>();
+            let address = match text.strip_prefix("localhost:") {
+                Some(port) => format!("127.0.0.1:{port}").parse(),
+                None => text.parse::<SocketAddr>(),
+            };
             problems.record(address.map_err(|_| {
                 anyhow!("replication.bind_address: must be an IP address and a port, got {text}")
             }))
@@ -283,6 +286,12 @@ mod tests {
         assert_eq!((second.bootstrap, second.weight), (Bootstrap::Never, 2.0));
         assert_eq!(second.host.as_deref(), Some("b"));
         assert_eq!(second.seeds, ["a:7"]);
+    }
+
+    #[test]
+    fn localhost_is_an_address_to_listen_on() {
+        let member = member("server: {bind: localhost}\nreplication: {bind_address: \"localhost:7\"}\n");
+        assert_eq!(member.unwrap().peer_address, SocketAddr::from(([127, 0, 0, 1], 7)));
     }
 
     #[test]

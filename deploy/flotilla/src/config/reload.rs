@@ -4,9 +4,15 @@
 //! variables and flags. If the file is valid, changes of live keys take effect at once, and changes of other keys are logged as
 //! requiring a restart. If it is invalid, the server logs every problem once and keeps the previous configuration. A stream, such as
 //! a pipe, is read only once.
+//!
+//! SIGHUP starts this check at once, and also reloads the files with keys and certificates.
 
 use std::path::PathBuf;
 use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_security::reload::ReloadTrigger;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::keys::KEYS;
 use super::member::Member;
@@ -14,6 +20,11 @@ use super::{Config, ConfigProblem, ConfigText, Settings};
 
 /// Interval between two checks of the file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Receives SIGHUP. From this call on, the signal does not end the process any more.
+pub fn reload_signal() -> anyhow::Result<Signal> {
+    signal(SignalKind::hangup()).context("listening for SIGHUP")
+}
 
 /// A configuration file and its last valid content.
 #[derive(Debug)]
@@ -58,15 +69,21 @@ impl WatchedConfig {
         self.settings.get(key).is_some()
     }
 
-    /// Checks the file forever and calls `apply` after each change of a live key. Returns at once without a file, and for a stream.
-    pub async fn follow(mut self, apply: impl Fn(&Config)) {
-        if self.file.is_none() {
-            return;
-        }
+    /// Checks the file forever and calls `apply` after each change of a live key. Each of the `reloads` also triggers `security`.
+    pub async fn follow(mut self, mut reloads: Signal, security: ReloadTrigger, apply: impl Fn(&Config)) {
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
+            tokio::select! {
+                _ = ticks.tick(), if self.file.is_some() => {}
+                Some(()) = reloads.recv() => {
+                    tracing::info!("SIGHUP: reloading the configuration, the keys and the certificates");
+                    security.reload();
+                    // The problems of an unchanged file are logged again.
+                    self.last_text = None;
+                }
+                else => return,
+            }
             let check = tokio::task::spawn_blocking(move || {
                 let is_changed = self.check_file();
                 (self, is_changed)
@@ -134,17 +151,18 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn stream_is_read_once() {
+    #[test]
+    fn stream_is_read_once() {
         let (reader, mut writer) = std::io::pipe().unwrap();
         writer.write_all(b"server: {max_connections: 11}\nsecurity: {api_keys_file: keys.json}\n").unwrap();
         drop(writer);
         let stream = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
-        let watched = WatchedConfig::load(Some(stream), Vec::new()).unwrap();
+        let mut watched = WatchedConfig::load(Some(stream), Vec::new()).unwrap();
         let config = watched.config();
         assert_eq!(config.server.max_connections, 11);
         assert_eq!(config.security.api_keys_file, Some("keys.json".into()));
-        watched.follow(|_| panic!("a stream does not change")).await;
+        assert!(!watched.check_file(), "a stream does not change");
+        assert_eq!(watched.config().server.max_connections, 11);
     }
 
     #[test]

@@ -5,8 +5,13 @@ fn options(endpoint: &str) -> Options {
 }
 
 #[tokio::test]
+async fn endpoint_needs_no_scheme() {
+    exporter("localhost:4317", &options("localhost:4317"), "flotilla").unwrap();
+}
+
+#[tokio::test]
 async fn invalid_endpoint_is_rejected() {
-    for endpoint in ["https://127.0.0.1:4317", "127.0.0.1:4317", "http://", "http://a b"] {
+    for endpoint in ["https://127.0.0.1:4317", "a b:4317", "http://", "http://a b"] {
         let error = exporter(endpoint, &options(endpoint), "flotilla").unwrap_err();
         assert!(error.to_string().contains("telemetry.otlp_endpoint"), "{endpoint}: {error}");
     }

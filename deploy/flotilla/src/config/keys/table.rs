@@ -522,7 +522,7 @@ pub const KEYS: &[Key] = &[
         "telemetry.service_name",
         "Service name in traces. Default: flotilla, flotilla-node, flotilla-replica or flotilla-router.",
     ),
-    text("backup.to", "Repository for automatic backups, such as s3://bucket/path. Used by up and node."),
+    text("backup.to", "Repository for automatic backups, such as s3://bucket/path or ./backups. Used by up and node."),
     number(
         "backup.interval_seconds",
         [3_600, 1, 31_622_400],
