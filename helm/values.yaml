@@ -69,6 +69,8 @@ backup:
   podLabels: {}
   # Existing secret with the encryption key: 64 hexadecimal digits. Keep a copy outside of the cluster, because a restore needs it.
   keySecret: {name: "", key: key}
+  # Existing secret with the certificates (PEM) of a private CA of the store.
+  caSecret: {name: "", key: ca.crt}
 
 # RUST_LOG of every process.
 log: info,openraft=error

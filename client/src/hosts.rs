@@ -187,7 +187,9 @@ fn complete_url(address: &str, uses_tls: bool) -> Result<String> {
     match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
         None => Ok(format!("{scheme}://{authority}:{PORT_DEFAULT}")),
         Some((_, port)) if port.parse::<u16>().is_ok() => Ok(format!("{scheme}://{authority}")),
-        Some((_, port)) => Err(invalid_address(address, format!("the port must be 0 to 65535, got `{port}`"))),
+        Some((_, port)) => {
+            Err(invalid_address(address, format!("the port must be 0 to 65535, got `{port}`")))
+        }
     }
 }
 

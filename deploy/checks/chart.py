@@ -352,10 +352,11 @@ def check_backups(helm):
                 "KEEP_LAST": "24", "KEEP_DAILY": "7", "KEEP_WEEKLY": "0", "KEEP_MARKER_HOURS": "48", "AWS_REGION": "eu-central-1"}
     assert expected.items() <= env.items(), env
     assert container["envFrom"] == [{"secretRef": {"name": "flotilla-s3"}}]
-    folder, file = env["KEY_FILE"].rsplit("/", 1)
-    mount = next(mount for mount in container["volumeMounts"] if mount["mountPath"] == folder)
-    secret = next(volume["secret"] for volume in pod["volumes"] if volume["name"] == mount["name"])
-    assert (secret["secretName"], secret["items"]) == ("flotilla-backup-key", [{"key": "key", "path": file}]), secret
+    for variable, name, key in [("KEY_FILE", "flotilla-backup-key", "key"), ("CA_FILE", "flotilla-backup-ca", "ca.crt")]:
+        folder, file = env[variable].rsplit("/", 1)
+        mount = next(mount for mount in container["volumeMounts"] if mount["mountPath"] == folder)
+        secret = next(volume["secret"] for volume in pod["volumes"] if volume["name"] == mount["name"])
+        assert (secret["secretName"], secret["items"]) == (name, [{"key": key, "path": file}]), secret
 
     template = writer("workload-identity-values.yaml", "flotilla-node")
     assert template["metadata"]["labels"]["azure.workload.identity/use"] == "true"

@@ -95,10 +95,10 @@ def check_schema_keys():
     own = {"server.bind", "server.port", "storage.data_dir"}
     own |= {f"replication.{name}" for name in ("enabled", "role", "bind_address", "master_address")}
     own |= {f"cluster.{name}" for name in ("enabled", "mode", "shards", "shard_id", "router_address")}
-    own.add("backup.key_file")
+    own |= {"backup.key_file", "backup.ca_file"}
     # Backups have their own values, in camel case.
     there = {"backup." + re.sub("[A-Z]", r"_\g<0>", name).lower(): one for name, one in schema["properties"]["backup"]["properties"].items()
-             if name not in ("env", "credentialsSecret", "podLabels", "keySecret")}
+             if name not in ("env", "credentialsSecret", "podLabels", "keySecret", "caSecret")}
 
     def walk(at, path):
         for name, one in at["properties"].items():

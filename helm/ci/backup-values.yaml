@@ -7,4 +7,5 @@ backup:
   env: {AWS_REGION: eu-central-1}
   credentialsSecret: flotilla-s3
   keySecret: {name: flotilla-backup-key}
+  caSecret: {name: flotilla-backup-ca}
 replica: {enabled: true}

@@ -18,6 +18,9 @@
 {{- if .keySecret.name }}
 - {name: FLOTILLA_BACKUP_KEY_FILE, value: /etc/flotilla-backup/key}
 {{- end }}
+{{- if .caSecret.name }}
+- {name: FLOTILLA_BACKUP_CA_FILE, value: /etc/flotilla-backup-ca/ca.crt}
+{{- end }}
 {{- range $name, $value := .env }}
 - {name: {{ quote $name }}, value: {{ quote $value }}}
 {{- end }}
@@ -33,15 +36,22 @@ envFrom:
 {{- end }}
 {{- end -}}
 
-{{- define "flotilla.backupKeyMount" -}}
-{{- if and .to .keySecret.name -}}
+{{- define "flotilla.backupMounts" -}}
+{{- if and .to .keySecret.name }}
 - {name: backup-key, mountPath: /etc/flotilla-backup, readOnly: true}
+{{- end }}
+{{- if and .to .caSecret.name }}
+- {name: backup-ca, mountPath: /etc/flotilla-backup-ca, readOnly: true}
 {{- end }}
 {{- end -}}
 
-{{- define "flotilla.backupKeyVolume" -}}
-{{- if and .to .keySecret.name -}}
+{{- define "flotilla.backupVolumes" -}}
+{{- if and .to .keySecret.name }}
 - name: backup-key
   secret: {secretName: {{ .keySecret.name }}, defaultMode: 0440, items: [{key: {{ quote .keySecret.key }}, path: key}]}
+{{- end }}
+{{- if and .to .caSecret.name }}
+- name: backup-ca
+  secret: {secretName: {{ .caSecret.name }}, defaultMode: 0440, items: [{key: {{ quote .caSecret.key }}, path: ca.crt}]}
 {{- end }}
 {{- end -}}

@@ -46,11 +46,11 @@ spec:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
-            {{- include "flotilla.backupKeyMount" .Values.backup | nindent 12 }}
+            {{- include "flotilla.backupMounts" .Values.backup | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "flotilla.fullname" . }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
-        {{- include "flotilla.backupKeyVolume" .Values.backup | nindent 8 }}
+        {{- include "flotilla.backupVolumes" .Values.backup | nindent 8 }}
   {{- include "flotilla.claims" $at | nindent 2 }}
 {{- end }}

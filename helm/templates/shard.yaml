@@ -89,7 +89,7 @@ spec:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
-            {{- include "flotilla.backupKeyMount" .Values.backup | nindent 12 }}
+            {{- include "flotilla.backupMounts" .Values.backup | nindent 12 }}
             - {name: start, mountPath: /etc/flotilla-start, readOnly: true}
             {{- if .Values.shard.scaleIn.policy }}
             - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
@@ -98,7 +98,7 @@ spec:
         - name: config
           configMap: {name: {{ $full }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
-        {{- include "flotilla.backupKeyVolume" .Values.backup | nindent 8 }}
+        {{- include "flotilla.backupVolumes" .Values.backup | nindent 8 }}
         - name: start
           configMap: {name: {{ $full }}-start}
         {{- if .Values.shard.scaleIn.policy }}

@@ -393,7 +393,8 @@ impl Node {
         );
         let meta = MetaServer::new(meta);
         let writes = WritesServer::new(WriteStreamService::new(self.shard(), self.meta.clone()));
-        let backups = BackupService::new(self.shard(), self.registry.clone(), self.meta.clone());
+        let backups =
+            BackupService::new(self.shard(), self.registry.clone(), self.meta.clone(), self.folder.path());
         Routes::new(
             shard.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
         )

@@ -21,6 +21,7 @@
 
 pub mod build_rate;
 pub(crate) mod expiry;
+mod file_check;
 pub mod slot_moves;
 mod write_pause;
 
@@ -39,6 +40,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use self::build_rate::BuildRate;
+use self::file_check::FileChecks;
 use self::write_pause::WritePause;
 use crate::machine::WorkerSignals;
 use crate::resources::ResourceLimits;
@@ -138,6 +140,7 @@ struct WorkerState {
     quarantine: Arc<Quarantine>,
     options: Options,
     verified: Mutex<VerifyProgress>,
+    file_checks: FileChecks,
     write_pause: WritePause,
     /// Result of the last attempt to merge segments at rest.
     rest: Mutex<RestOutcome>,
@@ -179,6 +182,7 @@ impl Worker {
             quarantine,
             options,
             verified: Mutex::new(VerifyProgress { segment: 0, at: clock::now() }),
+            file_checks: FileChecks::default(),
             write_pause: WritePause::new(),
             rest: Mutex::new(RestOutcome::NotNeeded),
             is_stopping: AtomicBool::new(false),
@@ -255,6 +259,7 @@ impl Worker {
                 tracing::warn!(%error, "a background task failed");
             }
         }
+        self.state.file_checks.wait_for_end().await;
     }
 }
 
@@ -354,14 +359,11 @@ impl WorkerState {
         }
         let check = self.step(Track::Merging, |state| {
             let last = state.verified.lock().segment;
-            let next = state.store.verify_next(last)?;
+            let next = state.check_segment_after(last)?.map(|check| check.number);
             *state.verified.lock() = VerifyProgress { segment: next.unwrap_or(0), at: clock::now() };
             Ok(next.is_some())
         });
-        check.await?;
-        // If the check found a damaged graph, it must be built again.
-        self.index_wake.notify_one();
-        Ok(())
+        check.await.map(drop)
     }
 
     /// Waits until enough memory is available for this kind of work, or the worker stops.

@@ -60,6 +60,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Backups/Pin", Backup),
     ("flotilla.shard.v1.Backups/Read", Backup),
     ("flotilla.shard.v1.Backups/Stage", Backup),
+    ("flotilla.shard.v1.Backups/StoreRouterFiles", Admin),
     ("flotilla.shard.v1.Meta/Apply", Admin),
     ("flotilla.shard.v1.Meta/Control", Admin),
     ("flotilla.shard.v1.Meta/Create", Admin),

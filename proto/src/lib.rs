@@ -45,6 +45,7 @@ pub mod record;
 pub mod ring;
 mod scalar;
 pub mod schema;
+pub mod server_files;
 pub mod similar_names;
 pub mod tenant;
 mod vector_message;

@@ -3,6 +3,10 @@
 //! A cut first pins a state of each partition, and then confirms that none has changed. The first attempt does not delay writes. It
 //! succeeds if there are none, and otherwise proves that all partitions have a leader. Further attempts pause the writes between both
 //! phases, with a growing limit.
+//!
+//! If the caller allows it, the cut omits the collections with an unavailable partition, and lists them.
+
+mod router_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,12 +33,25 @@ use crate::placement::CollectionView;
 const PAUSES_MS: [u64; 7] = [0, 250, 500, 1_000, 2_000, 4_000, 8_000];
 /// The second phase may take this long, plus twice the time of the first. The next attempt avoids a node that has become silent.
 const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// Time without a leader after which a cut omits a collection. An election takes about 3 s.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replaces [`LEADER_TIMEOUT`] for a collection that the previous cut has omitted, so that it does not delay each marker.
+const OMITTED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) type NodeBackups = BackupsClient<NodeChannel>;
 
 /// A partition in a cut.
 type CutMember<'a> = (&'a CollectionView, PartitionId);
+
+/// The result of one attempt to take a cut.
+enum CutOutcome {
+    Taken(v1::ConsistentCut),
+    /// A partition has changed between the phases. The nodes have dropped the attempt.
+    Changed,
+    /// The next attempt must omit these collections.
+    Unavailable(Vec<(v1::OmittedCollection, Status)>),
+}
 
 /// Calls the node with this id once.
 pub(crate) async fn forward<M, T, F>(
@@ -71,20 +88,30 @@ pub(crate) async fn cut(
     let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.node(request).await };
     let cluster =
         router.fanout.meta(deadline, ResendPolicy::Always, shard::NodeRequest {}, send).await?.cluster;
-    for pause_ms in PAUSES_MS {
-        let views = current_views(router, &request.collections, deadline).await?;
+    let mut omitted: Vec<v1::OmittedCollection> = Vec::new();
+    let mut attempt = 0;
+    while let Some(&pause_ms) = PAUSES_MS.get(attempt) {
+        let mut views = current_views(router, &request.collections, deadline).await?;
+        views.retain(|view| !omitted.iter().any(|collection| collection.id == view.id.to_string()));
         let id = router.random.next_u64().max(1);
-        match try_cut(router, id, &views, pause_ms, deadline).await {
-            Ok(Some(cut)) => return Ok(v1::ConsistentCut { server_files, cluster, ..cut }),
-            Ok(None) => {}
-            Err(error) => {
-                let partitions = views.iter().flat_map(|view| &view.partitions);
-                release(router, id, partitions.flat_map(|partition| partition.replica_nodes()).collect())
-                    .await;
-                if let CallError::Failed(status) = error {
-                    return Err(status);
-                }
+        let outcome = try_cut(router, &request, id, &views, pause_ms, deadline).await;
+        if matches!(outcome, Err(_) | Ok(CutOutcome::Unavailable(_))) {
+            let partitions = views.iter().flat_map(|view| &view.partitions);
+            release(router, id, partitions.flat_map(|partition| partition.replica_nodes()).collect()).await;
+        }
+        match outcome {
+            Ok(CutOutcome::Taken(cut)) => {
+                return Ok(v1::ConsistentCut { server_files, cluster, omitted, ..cut });
             }
+            Ok(CutOutcome::Unavailable(unavailable)) => {
+                if let Some((_, status)) = unavailable.first().filter(|_| unavailable.len() == views.len()) {
+                    return Err(status.clone());
+                }
+                // The number of collections limits these repetitions.
+                omitted.extend(unavailable.into_iter().map(|(collection, _)| collection));
+            }
+            Ok(CutOutcome::Changed) | Err(CallError::StaleView) => attempt += 1,
+            Err(CallError::Failed(status)) => return Err(status),
         }
     }
     Err(ApiError::Unavailable("the partitions changed during each attempt to take a cut; retry".to_owned())
@@ -109,24 +136,27 @@ async fn current_views(
     Ok(views.into_values().collect())
 }
 
-/// Returns `None` if a partition has changed between the phases. The nodes have then dropped the attempt.
 async fn try_cut(
     router: &Router,
+    request: &v1::CutRequest,
     cut: u64,
     views: &[CollectionView],
     pause_ms: u64,
     deadline: Deadline,
-) -> Result<Option<v1::ConsistentCut>, CallError> {
+) -> Result<CutOutcome, CallError> {
     let members: Vec<CutMember<'_>> = views
         .iter()
         .flat_map(|view| view.partitions.iter().map(move |partition| (view, partition.id)))
         .collect();
     let started = tokio::time::Instant::now();
-    let pins = members
-        .iter()
-        .map(|member| pin(router, *member, shard::PinRequest { target: None, cut, pause_ms }, deadline));
-    let pinned: Vec<_> =
-        run_all_or_fail(pins.collect(), false).await?.into_iter().collect::<Result<_, _>>()?;
+    let message = shard::PinRequest { target: None, cut, pause_ms };
+    let pins = members.iter().map(|member| pin(router, request, *member, message.clone(), deadline));
+    let results = run_all_or_fail(pins.collect(), request.allows_omissions).await?;
+    let unavailable = unavailable_collections(&members, &results);
+    if !unavailable.is_empty() {
+        return Ok(CutOutcome::Unavailable(unavailable));
+    }
+    let pinned: Vec<_> = results.into_iter().flatten().collect();
     let deadline = deadline.capped(CONFIRM_TIMEOUT_MIN + 2 * started.elapsed());
     let confirm = |((view, partition), pinned): (&CutMember<'_>, &PartitionResponse<shard::PinResponse>)| -> BoxFuture<'_, _> {
         let message = shard::ConfirmRequest { target: Some(view.target(*partition)), cut, log_index: pinned.value.log_index };
@@ -137,7 +167,7 @@ async fn try_cut(
     let confirmed = run_all(members.iter().zip(&pinned).map(confirm).collect()).await;
     if !confirmed.iter().all(|result| result.as_ref().is_ok_and(|response| response.is_unchanged)) {
         release(router, cut, pinned.iter().map(|pinned| pinned.node).collect()).await;
-        return Ok(None);
+        return Ok(CutOutcome::Changed);
     }
     let time_ms = pinned.iter().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
     let mut pinned = pinned.into_iter();
@@ -158,7 +188,29 @@ async fn try_cut(
         v1::CutCollection { id: view.id.to_string(), schema: Some(schema), partitions }
     };
     let (collections, version) = (views.iter().map(describe).collect(), env!("CARGO_PKG_VERSION").to_owned());
-    Ok(Some(v1::ConsistentCut { id: cut, time_ms, collections, version, ..Default::default() }))
+    Ok(CutOutcome::Taken(v1::ConsistentCut { id: cut, time_ms, collections, version, ..Default::default() }))
+}
+
+/// Returns each collection with a failed partition, and its first error.
+fn unavailable_collections<T>(
+    members: &[CutMember<'_>],
+    results: &[Result<T, Status>],
+) -> Vec<(v1::OmittedCollection, Status)> {
+    let mut unavailable = BTreeMap::new();
+    for ((view, partition), result) in members.iter().zip(results) {
+        let Err(status) = result else { continue };
+        unavailable.entry(view.id).or_insert_with(|| {
+            let collection = v1::OmittedCollection {
+                id: view.id.to_string(),
+                name: view.spec.name.clone(),
+                aliases: view.aliases(),
+                reason: format!("partition {partition} is not available: {}", status.message()),
+                state_ms: 0,
+            };
+            (collection, status.clone())
+        });
+    }
+    unavailable.into_values().collect()
 }
 
 fn now_ms() -> u64 {
@@ -168,16 +220,32 @@ fn now_ms() -> u64 {
 
 fn pin<'a>(
     router: &'a Router,
+    request: &'a v1::CutRequest,
     (view, partition): CutMember<'a>,
     message: shard::PinRequest,
     deadline: Deadline,
 ) -> BoxFuture<'a, Result<PartitionResponse<shard::PinResponse>, CallError>> {
-    let call =
-        PartitionCall { operation: "cut", view, partition, replicas: ReplicaSelector::Leader, deadline };
-    Box::pin(router.fanout.call(call, move |_, call| {
-        let request = call.request(shard::PinRequest { target: call.target(), ..message.clone() });
-        async move { router.fanout.backups(view.address(call.node).unwrap_or_default())?.pin(request).await }
-    }))
+    Box::pin(async move {
+        // The wait starts with the call, which may have waited behind those to other partitions.
+        let deadline = if !request.allows_omissions {
+            deadline
+        } else if request.omitted_before.contains(&view.id.to_string()) {
+            deadline.capped(OMITTED_LEADER_TIMEOUT + Duration::from_millis(message.pause_ms))
+        } else {
+            deadline.capped(LEADER_TIMEOUT + Duration::from_millis(message.pause_ms))
+        };
+        let call =
+            PartitionCall { operation: "cut", view, partition, replicas: ReplicaSelector::Leader, deadline };
+        let pinned =
+            router.fanout.call(call, move |_, call| {
+                let request = call.request(shard::PinRequest { target: call.target(), ..message.clone() });
+                async move {
+                    router.fanout.backups(view.address(call.node).unwrap_or_default())?.pin(request).await
+                }
+            });
+        // A frozen node does not enforce the deadline itself.
+        deadline.enforce(async { Ok(pinned.await) }).await?
+    })
 }
 
 /// Drops a failed attempt on the nodes, which also ends its pauses. A node that does not respond drops it later.

@@ -147,6 +147,7 @@ async fn verify_one(
                 Err(CallError::Failed(status)) => response.replicas.push(v1::ReplicaDigest {
                     partition: partition.id.0,
                     error: status.message().to_owned(),
+                    is_damaged: status.code() == tonic::Code::DataLoss,
                     ..Default::default()
                 }),
                 Err(CallError::StaleView) => {}

@@ -361,7 +361,7 @@ impl Shard for FakeNode {
             node: self.0.id.0,
             log_index,
             digest: "0".into(),
-            error: String::new(),
+            ..Default::default()
         };
         Ok(Response::new(shard::DigestsResponse { replicas: vec![replica] }))
     }

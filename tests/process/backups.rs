@@ -3,6 +3,7 @@
 
 mod compatibility;
 mod crashes;
+pub(crate) mod damaged_files;
 mod resumed_markers;
 
 use std::path::{Path, PathBuf};
@@ -222,6 +223,40 @@ async fn restore_has_the_same_records_in_any_shape() {
     );
     let verified = run(command(crate::binary(), &["verify", "--deep", "--to", &target.url()])).unwrap();
     assert_eq!(verified.code, Some(0), "{verified:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn to_is_the_server_and_addresses_need_no_scheme() {
+    let dir = crate::folder();
+    let (server, client) = start(dir.path(), "source", "").await;
+    create(&client, "docs", 1).await;
+    let address = format!("localhost:{}", server.address().port());
+    let finish = |line: String| {
+        let mut command = command(crate::binary(), &line.split(' ').collect::<Vec<_>>());
+        command.current_dir(dir.path()).env("FLOTILLA_BACKUP_TO", "other");
+        run(command).unwrap()
+    };
+    for line in [
+        format!("backup create --into ./backups --to {address}"),
+        format!("backup create --into backups --server {address}"),
+        format!("restore --from ./backups --as copy --to {address}"),
+        format!("count --collection copy --to {address}"),
+    ] {
+        let finished = finish(line);
+        assert_eq!(finished.code, Some(0), "{finished:?}");
+    }
+    for (line, advice) in [
+        (format!("backup create --to file://./old --server {address}"), "set the repository with --into"),
+        ("backup create --to ./old".to_owned(), "set the repository with --into"),
+        ("backup create --to s3://old".to_owned(), "set the repository with --into"),
+        (format!("backup create --into {address}"), "the server is --to"),
+        (format!("backup create --to db:1 --server {address}"), "set only --to"),
+    ] {
+        let finished = finish(line);
+        assert!(finished.code == Some(1) && finished.stderr.contains(advice), "{finished:?}");
+    }
+    assert_eq!(TestRepository::in_folder(dir.path()).objects("backups").len(), 2);
+    assert!(["old", "other", &address].iter().all(|name| !dir.path().join(name).exists()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

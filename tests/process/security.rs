@@ -9,6 +9,7 @@ mod cluster;
 mod connections;
 mod keys;
 mod metrics;
+mod reload;
 mod rest;
 mod tenants;
 

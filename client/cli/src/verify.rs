@@ -12,6 +12,9 @@ use crate::output::OutputFormat;
 use crate::table::{Align, Table};
 use crate::target::{self, Target};
 
+const DAMAGE_ADVICE: &str = "are damaged and quarantined. The cluster rebuilds them if their partitions have other replicas: run this \
+                             command again to check. Otherwise restore the collection from a backup";
+
 /// Arguments of `flotilla verify`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
@@ -20,15 +23,16 @@ use crate::target::{self, Target};
   flotilla verify --deep --timeout-s 3600 --output json
 
 Each replica returns a digest of its data at the same log index. By default, the digest covers keys and versions and is
-precomputed; --deep reads every record. The exit code is 1 if replicas differ or do not respond, or if several
-records have the same UUID as their key, in different notations.")]
+precomputed; --deep reads every record and every file. It rebuilds damaged graphs and other indexes from the records. A replica
+with damaged records is quarantined, and rebuilt from the other replicas. The exit code is 1 if replicas differ, do not respond, or
+are quarantined, or if several records have the same UUID as their key, in different notations.")]
 pub struct VerifyArgs {
     #[command(flatten)]
     target: Target,
     /// Only this collection
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
-    /// Read every record, including payloads and vectors
+    /// Read every record, including payloads and vectors, and check and repair all files
     #[arg(long)]
     deep: bool,
     /// Timeout for the whole command
@@ -60,7 +64,7 @@ impl VerifyArgs {
         let responses: Vec<VerifyResponse> =
             client.verify(self.collection.as_deref(), self.deep).await?.try_collect().await?;
         let text = match self.output {
-            OutputFormat::Table => table(&responses),
+            OutputFormat::Table => table(&responses) + &damage_report(&responses),
             OutputFormat::Json => format!("{}\n", document(&responses)),
         };
         std::io::stdout().lock().write_all(text.as_bytes())?;
@@ -91,17 +95,38 @@ fn describe_problem(responses: &[VerifyResponse]) -> Option<String> {
     let count = |wanted: DigestMatch| {
         responses.iter().flat_map(digest_matches).filter(|(_, digest_match)| *digest_match == wanted).count()
     };
-    match (count(DigestMatch::Differs), count(DigestMatch::Unknown)) {
-        (0, 0) => match responses.iter().map(|response| response.duplicate_key_count).sum() {
-            0 => None,
-            count => Some(format!("{} with several records", crate::output::counted(count, "UUID"))),
-        },
-        (0, unresponsive) => Some(format!("{unresponsive} replicas did not respond")),
-        (divergent, 0) => Some(format!("{divergent} replicas differ")),
-        (divergent, unresponsive) => {
-            Some(format!("{divergent} replicas differ, {unresponsive} did not respond"))
+    let damaged = replicas(responses).filter(|replica| replica.is_damaged).count();
+    let counts = [
+        (count(DigestMatch::Differs), "differ"),
+        (count(DigestMatch::Unknown).saturating_sub(damaged), "did not respond"),
+        (damaged, DAMAGE_ADVICE),
+    ];
+    let mut problems = counts.into_iter().filter(|(count, _)| *count > 0);
+    let Some((count, problem)) = problems.next() else {
+        let duplicates = responses.iter().map(|response| response.duplicate_key_count).sum();
+        return (duplicates > 0)
+            .then(|| format!("{} with several records", crate::output::counted(duplicates, "UUID")));
+    };
+    let first = format!("{count} replicas {problem}");
+    Some(problems.fold(first, |text, (count, problem)| format!("{text}, {count} {problem}")))
+}
+
+fn replicas(responses: &[VerifyResponse]) -> impl Iterator<Item = &ReplicaDigest> {
+    responses.iter().flat_map(|response| &response.replicas)
+}
+
+/// Returns a line for each damaged file. The table would truncate the paths.
+fn damage_report(responses: &[VerifyResponse]) -> String {
+    let mut text = String::new();
+    for ReplicaDigest { partition, node, repairs, is_damaged, error, .. } in replicas(responses) {
+        for repair in repairs {
+            text += &format!("repaired in partition {partition} on node {node}: {repair}\n");
+        }
+        if *is_damaged {
+            text += &format!("damaged: {error}\n");
         }
     }
+    text
 }
 
 fn table(responses: &[VerifyResponse]) -> String {
@@ -144,6 +169,7 @@ fn document(responses: &[VerifyResponse]) -> serde_json::Value {
         json!({
             "collection": collection, "partition": replica.partition, "node": replica.node,
             "log_index": replica.log_index, "digest": replica.digest, "equal": equal, "error": error,
+            "repairs": replica.repairs, "is_damaged": replica.is_damaged,
         })
     };
     let rows = responses.iter().flat_map(|response| {

@@ -24,6 +24,8 @@ pub struct CreateOptions {
 
 /// Creates a backup. It contains every write that was acknowledged before the call. Starts again if a node restarts.
 ///
+/// A backup of all collections also succeeds if some are not available: check [`BackupSummary::omitted`].
+///
 /// # Errors
 /// If a collection does not exist, or the server or the store fails. The repository then has no new backup, but keeps the objects
 /// for the next attempt.
@@ -35,7 +37,12 @@ pub async fn create(
 ) -> anyhow::Result<BackupSummary> {
     let mut attempts = 0;
     loop {
-        let request = v1::CutRequest { collections: options.collections.clone(), with_server_files: true };
+        let request = v1::CutRequest {
+            collections: options.collections.clone(),
+            with_server_files: true,
+            allows_omissions: options.collections.is_empty(),
+            omitted_before: Vec::new(),
+        };
         let cut = HeldCut::take(server, request).await?;
         let result = write_backup(&cut, repository, options, progress).await;
         cut.release().await;
@@ -67,6 +74,7 @@ pub(crate) async fn write_backup(
             sizes.get(&chunk.name) != Some(&repository.envelope.stored_len(chunk.bytes))
         });
         manifest.sent_bytes = upload(cut, repository, missing, Some(progress)).await?;
+        manifest.carry_over_from_backups(repository).await?;
         manifest.duration_ms = cut.taken_at.elapsed().as_millis() as u64;
         let summary = manifest.summary();
         lock.check()?;

@@ -2,7 +2,6 @@
 //! provider, or from the identity of the machine or the pod.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use object_store::aws::AmazonS3Builder;
@@ -12,6 +11,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 
+use crate::RepositoryOptions;
 use crate::redaction::without_secrets;
 use crate::store_client::ATTEMPTS;
 
@@ -58,15 +58,11 @@ pub fn check_location(url: &str) -> anyhow::Result<()> {
     parse(url).map(drop)
 }
 
-/// Returns the store and the path in it. `retry_time` limits the retries of one request. Creates a folder only with `may_create`.
-pub(crate) fn open(
-    url: &str,
-    may_create: bool,
-    retry_time: Duration,
-) -> anyhow::Result<(Arc<dyn ObjectStore>, Path)> {
+/// Returns the store and the path in it.
+pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Arc<dyn ObjectStore>, Path)> {
     let (scheme, bucket, prefix) = match parse(url)? {
         Location::Folder(path) => {
-            if may_create {
+            if options.may_create {
                 std::fs::create_dir_all(path).with_context(|| format!("cannot create the folder {path}"))?;
             }
             ensure!(
@@ -102,7 +98,7 @@ pub(crate) fn open(
         }
     }
     // `StoreClient` has the timeouts. These retries end earlier, so that errors contain the response of the store.
-    let retry_timeout = retry_time / (ATTEMPTS + 1);
+    let retry_timeout = options.retry_time / (ATTEMPTS + 1);
     let backoff = BackoffConfig {
         max_backoff: (retry_timeout / 4).max(BackoffConfig::default().init_backoff * 2),
         ..Default::default()
@@ -112,6 +108,7 @@ pub(crate) fn open(
         ($builder:expr) => {
             $builder
                 .with_retry(retry)
+                .with_http_connector(options.ca.clone())
                 .with_config("timeout".parse()?, "1day")
                 .build()
                 .map(|store| Arc::new(store) as _)
@@ -161,7 +158,17 @@ mod tests {
 
     #[test]
     fn invalid_urls_are_rejected_without_their_credentials() {
-        for url in ["file:///tmp/b", "file://./b", "/tmp/b", "./b:1", "../b", "b", "s3://b", "gs://b/x/y/", "az://c/x"] {
+        for url in [
+            "file:///tmp/b",
+            "file://./b",
+            "/tmp/b",
+            "./b:1",
+            "../b",
+            "b",
+            "s3://b",
+            "gs://b/x/y/",
+            "az://c/x",
+        ] {
             check_location(url).unwrap();
         }
         for url in [

@@ -7,13 +7,14 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use flotilla_proto::convert::schema_from_wire;
 use flotilla_proto::key_set::KeySet;
+use flotilla_proto::server_files::API_KEYS_FILE;
 use flotilla_proto::v1;
 use flotilla_storage::backup::ContentDigest;
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
 
-use crate::Repository;
 use crate::store_client::OBJECT_BYTES_MAX;
+use crate::{Omissions, Repository};
 
 /// Maximum size of the part of a blob in one object, in bytes. It is part of the format.
 const CHUNK_BYTES: u64 = 8 << 20;
@@ -53,6 +54,10 @@ pub struct BackupSummary {
     pub collections: Vec<String>,
     /// See [`Manifest::is_partial`].
     pub is_partial: bool,
+    /// The collections that were not available. `collections` contains those with an earlier state.
+    pub omitted: Omissions,
+    /// Whether the backup contains the hashes of the API keys.
+    pub has_api_keys: bool,
     /// Number of records in all collections.
     pub records: u64,
     /// Size of all data, in bytes. Other backups may share it.
@@ -148,6 +153,8 @@ impl Manifest {
                 .map(|collection| name_of(collection).to_owned())
                 .collect(),
             is_partial: self.is_partial,
+            omitted: Omissions::of(&self.cut),
+            has_api_keys: self.cut.server_files.contains_key(API_KEYS_FILE),
             records: contents().map(|content| content.records).sum(),
             bytes: contents().flat_map(|content| &content.blobs).map(|blob| blob.bytes).sum(),
             sent_bytes: self.sent_bytes,

@@ -2,12 +2,15 @@
 //!
 //! The last marker contains all that the next one needs. So a chain continues after a restart, and with other leaders. Nodes that
 //! still have the last cut use it, which makes their part of the marker smaller.
+//!
+//! While a collection is not available, the markers repeat its last state. The first marker afterwards contains its changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_client::ErrorKind;
+use flotilla_env::clock;
 use flotilla_proto::v1;
 use flotilla_storage::backup::BaseState;
 
@@ -15,7 +18,7 @@ use crate::connection::{ATTEMPTS_MAX, Bases, HeldCut, is_transient};
 use crate::create::{upload, uploads, write_backup};
 use crate::manifest::{is_same_collection, owned_keys};
 use crate::timeline::MarkerName;
-use crate::{BackupSummary, Connection, CreateOptions, Manifest, Repository, TransferProgress};
+use crate::{BackupSummary, Connection, CreateOptions, Manifest, Omissions, Repository, TransferProgress};
 
 /// Time after which a marker stops waiting for a silent node, and takes another cut.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,14 +33,24 @@ pub struct MarkerChain {
     described: v1::ConsistentCut,
 }
 
-fn whole_server() -> v1::CutRequest {
-    v1::CutRequest { collections: Vec::new(), with_server_files: true }
+/// Returns the request for a cut after one with these omissions.
+pub(crate) fn whole_server(before: &Omissions) -> v1::CutRequest {
+    v1::CutRequest {
+        collections: Vec::new(),
+        with_server_files: true,
+        allows_omissions: true,
+        omitted_before: before.ids(),
+    }
 }
 
 impl MarkerChain {
     /// Takes the first cut. Call [`MarkerChain::backup`] next.
+    ///
+    /// # Errors
+    /// [`Omissions`] if a collection is not available. Create a backup then, and resume after it.
     pub async fn start(server: &Connection, repository: &Repository) -> anyhow::Result<MarkerChain> {
-        let first = HeldCut::take(server, whole_server()).await?;
+        let first = HeldCut::take(server, whole_server(&Omissions::default())).await?;
+        Omissions::of(&first.cut).check()?;
         let described = first.describe(None).await?.cut;
         Ok(MarkerChain { repository: repository.clone(), last: Arc::new(first), described })
     }
@@ -48,10 +61,24 @@ impl MarkerChain {
         MarkerChain { repository: repository.clone(), last: held, described: last.cut }
     }
 
+    /// Returns the collections that the last cut has omitted.
+    pub fn omissions(&self) -> Omissions {
+        Omissions::of(&self.described)
+    }
+
+    /// Returns the time at which this process has taken or resumed the last cut.
+    pub(crate) fn last_cut_at(&self) -> clock::Instant {
+        self.last.taken_at
+    }
+
     /// Returns the work that writes a backup of the last cut. The chain can advance meanwhile.
+    ///
+    /// # Errors
+    /// [`Omissions`] if the cut has any. Its backup would have another state of these collections than the markers continue.
     pub fn backup(&self) -> impl Future<Output = anyhow::Result<BackupSummary>> + Send + use<> {
         let (cut, repository) = (self.last.clone(), self.repository.clone());
         async move {
+            Omissions::of(&cut.cut).check()?;
             write_backup(&cut, &repository, &CreateOptions::default(), &TransferProgress::default()).await
         }
     }
@@ -64,7 +91,7 @@ impl MarkerChain {
     pub async fn advance(&mut self) -> anyhow::Result<Option<u64>> {
         let mut attempts = 0;
         loop {
-            let mut next = HeldCut::take(&self.last.server, whole_server()).await?;
+            let mut next = HeldCut::take(&self.last.server, whole_server(&self.omissions())).await?;
             // A restore selects the marker by its time, so a clock that steps back must not change the order.
             next.cut.time_ms = next.cut.time_ms.max(self.described.time_ms + 1);
             let (impatient, nodes) = (next.server.with_timeout_max(NODE_TIMEOUT), next.nodes());
@@ -96,6 +123,7 @@ impl MarkerChain {
         let mut manifest = Manifest { parent: bases.cut, ..next.describe(Some(&bases)).await? };
         let pages = uploads(next, &self.repository, &manifest, Some(&bases));
         manifest.sent_bytes = upload(next, &self.repository, pages, None).await?;
+        manifest.carry_over(&self.described);
         let name = MarkerName { time_ms: next.cut.time_ms, cut: next.cut.id, parent: bases.cut };
         self.repository.write_manifest(&name.object(), &manifest).await?;
         Ok(manifest)

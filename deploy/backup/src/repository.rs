@@ -20,6 +20,7 @@ use object_store::path::Path;
 
 use crate::envelope::{EncryptionKey, Envelope};
 use crate::location;
+use crate::store_ca::StoreCa;
 use crate::store_client::StoreClient;
 use crate::transfer::Throttle;
 
@@ -34,6 +35,8 @@ const READS_MAX: usize = 3;
 pub struct RepositoryOptions {
     /// Encrypts all objects. It must be the same for the whole life of the repository. Default: none.
     pub key: Option<EncryptionKey>,
+    /// A private CA of the store. Default: none.
+    pub ca: StoreCa,
     /// Limit for the data of backups and restores, in bytes per second. Markers are exempt. Default 0: no limit.
     pub bytes_per_second: u64,
     /// Number of objects in transit at once. Each takes up to 24 MiB of memory. Default 4.
@@ -47,7 +50,14 @@ pub struct RepositoryOptions {
 impl Default for RepositoryOptions {
     fn default() -> RepositoryOptions {
         let retry_time = Duration::from_secs(30);
-        RepositoryOptions { key: None, bytes_per_second: 0, parallelism: 4, retry_time, may_create: false }
+        RepositoryOptions {
+            key: None,
+            ca: StoreCa::default(),
+            bytes_per_second: 0,
+            parallelism: 4,
+            retry_time,
+            may_create: false,
+        }
     }
 }
 
@@ -66,7 +76,7 @@ impl Repository {
     /// # Errors
     /// If the store is not reachable, contains no repository or one of a newer version, or if the key does not match.
     pub async fn open(url: &str, options: RepositoryOptions) -> anyhow::Result<Repository> {
-        let (store, prefix) = location::open(url, options.may_create, options.retry_time)?;
+        let (store, prefix) = location::open(url, &options)?;
         Repository::in_store(store, prefix, url, options).await
     }
 

@@ -63,6 +63,8 @@ pub struct Restored {
     pub partitions: u32,
     /// Whether an earlier run of the same restore has created the collection. It may have changed since.
     pub has_existed: bool,
+    /// The time of the restored state in milliseconds since 1970, if the collection was not available at the time of the others.
+    pub earlier_state_ms: Option<u64>,
     /// Differences from the backup, as sentences.
     pub warnings: Vec<String>,
 }
@@ -92,7 +94,7 @@ pub async fn restore(
             nodes.iter().filter(|node| node.responds).map(|node| node.node).collect();
         let mut targets = Vec::new();
         for source in &sources {
-            let (target, restored) = plan(source, last.cut.id, options, &map, &responding)?;
+            let (target, restored) = plan(source, &last.cut, options, &map, &responding)?;
             if !restored.has_existed {
                 targets.push(target);
             }
@@ -113,6 +115,16 @@ fn select<'a>(
     options: &RestoreOptions,
 ) -> anyhow::Result<Vec<&'a v1::CutCollection>> {
     let all = &manifest.cut.collections;
+    for omitted in manifest.cut.omitted.iter().filter(|omitted| omitted.state_ms == 0) {
+        let is_selected =
+            options.collections.iter().any(|name| *name == omitted.name || omitted.aliases.contains(name));
+        ensure!(
+            !is_selected,
+            "the backup has no state of `{}` at this time, because {}",
+            omitted.name,
+            omitted.reason
+        );
+    }
     ensure!(!all.is_empty(), "the backup has no collections at this time; see `flotilla backup list`");
     let has_name = |collection: &v1::CutCollection, name: &String| {
         name_of(collection) == name || collection.schema.iter().any(|schema| schema.aliases.contains(name))
@@ -136,7 +148,7 @@ fn select<'a>(
 /// Decides the name, the partitions and the nodes of a collection.
 fn plan(
     source: &v1::CutCollection,
-    cut: u64,
+    cut: &v1::ConsistentCut,
     options: &RestoreOptions,
     map: &PlacementMap,
     responding: &BTreeSet<u64>,
@@ -167,7 +179,7 @@ fn plan(
     if partitions.is_some() {
         slots = initial_slots(&spec);
     }
-    let identity = format!("{cut} {} {} {}", source.id, spec.name, spec.partitions);
+    let identity = format!("{} {} {} {}", cut.id, source.id, spec.name, spec.partitions);
     // The restored records have the keys of the source, so the collection needs its rule.
     let key_rule = source.id.parse().map_or(KeyRule::AnyNotation, KeyRule::of);
     let id = key_rule.collection_id(uuid::Uuid::from_u128(xxh3_128(identity.as_bytes())));
@@ -191,7 +203,17 @@ fn plan(
         );
     }
     let (name, partitions, has_existed) = (spec.name.clone(), spec.partitions, existing.is_some());
-    let restored = Restored { name, records, digest: digest.clone(), partitions, has_existed, warnings };
+    let omitted = cut.omitted.iter().find(|omitted| omitted.id == source.id);
+    let earlier_state_ms = omitted.map(|omitted| omitted.state_ms);
+    let restored = Restored {
+        name,
+        records,
+        digest: digest.clone(),
+        partitions,
+        has_existed,
+        earlier_state_ms,
+        warnings,
+    };
     Ok((
         RestoreTarget { id, source: source.clone(), schema, spec, nodes, expected: (records, digest) },
         restored,

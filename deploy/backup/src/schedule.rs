@@ -3,27 +3,33 @@
 //! The repository contains the state of the schedule: a backup is due when the newest one of all collections is older than the
 //! interval. So a new leader continues where the former one stopped, also with the markers. Two leaders that overlap write two valid
 //! backups, or two valid chains of markers.
+//!
+//! A collection that is not available does not stop the backups of the others. It counts as a failure repeatedly, and a backup
+//! follows as soon as it is available again.
 
+mod lag;
+mod metrics;
+
+use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use flotilla_env::clock;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Fuse, FusedFuture as _};
-use parking_lot::Mutex;
-use prometheus::core::{Collector, Desc};
-use prometheus::proto::MetricFamily;
-use prometheus::{Gauge, IntCounter};
 
+use self::lag::MarkerLag;
+pub use self::metrics::ScheduleMetrics;
 use crate::connection::HeldCut;
 use crate::manifest::id_prefix;
+use crate::marker_chain::whole_server;
 use crate::repository::BadObject;
 use crate::{
-    BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, Manifest, MarkerChain, Repository,
-    RepositoryOptions, Retention, Timeline, TransferProgress, create, prune,
+    BackupSummary, Connection, CreateOptions, DeletionMode, EncryptionKey, Manifest, MarkerChain, Omissions,
+    Repository, RepositoryOptions, Retention, StoreCa, Timeline, TransferProgress, create, prune,
 };
 
 /// Interval between markers. A marker is durable within about this time, so less than twice as much of the writes can be lost.
@@ -35,6 +41,7 @@ const MARKER_FAILURES_MAX: u32 = 15;
 /// A marker whose time is further in the future counts as a failure.
 const CLOCK_ERROR_SECONDS_MAX: u64 = 60;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const KEYS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the leader checks that the last backup still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -52,33 +59,64 @@ pub struct Schedule {
     pub bytes_per_second: u64,
     /// See [`EncryptionKey::read`].
     pub key_file: Option<PathBuf>,
+    /// See [`StoreCa::read`].
+    pub ca_file: Option<PathBuf>,
     /// Applied after each backup.
     pub retention: Retention,
 }
 
+/// The server that runs a schedule.
+pub trait ScheduleHost: Sync {
+    /// Whether this process leads the meta group.
+    fn is_leader(&self) -> bool;
+    /// Opens a connection to the own cluster. The schedule calls it each time that this process becomes the leader.
+    fn connect(&self) -> anyhow::Result<Connection>;
+    /// Returns whether a cut would contain API keys of the routers.
+    fn router_keys(&self) -> RouterKeys;
+}
+
+/// The state of the routers' API keys on the node that writes the backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouterKeys {
+    /// No router has sent its files yet.
+    Unknown,
+    /// The routers have no key file, or the server has no separate routers.
+    NotUsed,
+    /// The node has a copy.
+    Received,
+}
+
 impl Schedule {
-    /// Runs until the future is dropped. Calls `connect` each time that this process becomes the leader. Logs and counts failures,
-    /// and retries after 10 s.
-    pub async fn run(
-        &self,
-        is_leader: impl Fn() -> bool + Sync,
-        connect: impl Fn() -> anyhow::Result<Connection> + Sync,
-        metrics: &ScheduleMetrics,
-    ) {
+    /// Reads the files that the access to the repository needs.
+    ///
+    /// # Errors
+    /// If one of them is missing or invalid.
+    pub fn repository_options(&self) -> anyhow::Result<RepositoryOptions> {
+        let key = self.key_file.as_deref().map(EncryptionKey::read).transpose().context("backup.key_file")?;
+        let ca = self.ca_file.as_deref().map(StoreCa::read).transpose().context("backup.ca_file")?;
+        Ok(RepositoryOptions {
+            key,
+            ca: ca.unwrap_or_default(),
+            bytes_per_second: self.bytes_per_second,
+            may_create: true,
+            ..Default::default()
+        })
+    }
+
+    /// Runs until the future is dropped. Logs and counts failures, and retries after 10 s.
+    pub async fn run(&self, host: &dyn ScheduleHost, metrics: &ScheduleMetrics) {
         let wait_until = async |expected: bool| {
-            while is_leader() != expected {
+            while host.is_leader() != expected {
                 clock::sleep(LEADER_POLL_INTERVAL).await;
             }
         };
         loop {
             wait_until(true).await;
-            *metrics.state.lock() =
-                Some(LeaderState { since_ms: clock::unix_millis(), ..LeaderState::default() });
+            metrics.set_leading(true);
             let lead = async {
                 loop {
                     // A panic in a library must not end the backups unnoticed.
-                    let lead =
-                        AssertUnwindSafe(async { self.lead(&connect()?, metrics).await }).catch_unwind();
+                    let lead = AssertUnwindSafe(self.lead(host, metrics)).catch_unwind();
                     let Err(error) =
                         lead.await.unwrap_or_else(|_| Err(anyhow::anyhow!("internal error, see above")));
                     metrics.fail(&error);
@@ -86,144 +124,231 @@ impl Schedule {
                 }
             };
             tokio::select! {
-                () = wait_until(false) => *metrics.state.lock() = None,
+                () = wait_until(false) => metrics.set_leading(false),
                 () = lead => {}
             }
         }
     }
 
-    async fn lead(
-        &self,
-        server: &Connection,
-        metrics: &ScheduleMetrics,
-    ) -> anyhow::Result<std::convert::Infallible> {
-        let key = self.key_file.as_deref().map(EncryptionKey::read).transpose()?;
-        let options = RepositoryOptions {
-            key,
-            bytes_per_second: self.bytes_per_second,
-            may_create: true,
-            ..Default::default()
-        };
-        let repository = Repository::open(&self.to, options).await?;
+    async fn lead(&self, host: &dyn ScheduleHost, metrics: &ScheduleMetrics) -> anyhow::Result<Infallible> {
+        let server = host.connect()?;
+        let repository = Repository::open(&self.to, self.repository_options()?).await?;
+        let leader = Leader { schedule: self, host, server, repository, metrics };
         if self.is_continuous {
-            let mut last = self.last_state(server, &repository, metrics).await?;
+            let mut last = leader.last_state().await?;
             loop {
-                self.write_chain(server, &repository, last.take(), metrics).await?;
-                read_own_timeline(server, &repository, metrics).await?;
+                leader.write_chain(last.take()).await?;
+                leader.read_own_timeline().await?;
             }
         }
-        let mut last = newest_complete(&read_own_timeline(server, &repository, metrics).await?).cloned();
+        let mut last = newest_complete(&leader.read_own_timeline().await?).cloned();
         loop {
-            self.wait_until_due(&repository, last.as_ref()).await?;
-            let backup =
-                create(server, &repository, &CreateOptions::default(), &TransferProgress::default()).await?;
-            self.finish(&repository, last.insert(backup), metrics).await;
+            leader.wait_until_due(last.as_ref()).await?;
+            last = Some(leader.create_backup().await?);
         }
     }
+}
 
+/// The schedule while this process leads.
+struct Leader<'a> {
+    schedule: &'a Schedule,
+    host: &'a dyn ScheduleHost,
+    server: Connection,
+    repository: Repository,
+    metrics: &'a ScheduleMetrics,
+}
+
+/// Work beside the markers that ends when the next backup is due.
+type BackupWork<'a> = Fuse<BoxFuture<'a, ()>>;
+
+impl Leader<'_> {
     /// Returns the marker or backup after which the markers continue.
-    async fn last_state(
-        &self,
-        server: &Connection,
-        repository: &Repository,
-        metrics: &ScheduleMetrics,
-    ) -> anyhow::Result<Option<Manifest>> {
-        let recent = repository.newest_marker_after(clock::unix_millis().saturating_sub(RECENT_MS)).await;
+    async fn last_state(&self) -> anyhow::Result<Option<Manifest>> {
+        let recent =
+            self.repository.newest_marker_after(clock::unix_millis().saturating_sub(RECENT_MS)).await;
         if let Ok(Some(marker)) = recent {
             return Ok(Some(marker));
         }
-        let point = read_own_timeline(server, repository, metrics).await?.at(u64::MAX, &[]).ok();
+        let point = self.read_own_timeline().await?.at(u64::MAX, &[]).ok();
         // The changes since an old state can be large, and markers have no rate limit.
-        let Some(point) = point.filter(|point| age(point.time_ms) < self.interval) else { return Ok(None) };
-        match point.manifest(repository).await {
+        let Some(point) = point.filter(|point| age(point.time_ms) < self.schedule.interval) else {
+            return Ok(None);
+        };
+        match point.manifest(&self.repository).await {
             Err(error) if error.is::<BadObject>() => {
-                metrics.fail(&error);
+                self.metrics.fail(&error);
                 Ok(None)
             }
             result => Ok(Some(result?).filter(|manifest| !manifest.is_partial)),
         }
     }
 
+    /// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest
+    /// state, and its retention would delete the backups that it needs.
+    async fn read_own_timeline(&self) -> anyhow::Result<Timeline> {
+        let timeline = self.metrics.read_timeline(&self.repository).await?;
+        if let Some(newest) = newest_complete(&timeline).or(timeline.backups.last()) {
+            anyhow::ensure!(
+                HeldCut::take(&self.server, whole_server(&newest.omitted)).await?.cut.cluster
+                    == newest.cluster,
+                "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
+                 with this cluster; or set another backup.to",
+                self.repository.url()
+            );
+        }
+        Ok(timeline)
+    }
+
     /// Returns when the interval has passed since `last`, or when the repository needs another backup.
-    async fn wait_until_due(
-        &self,
-        repository: &Repository,
-        last: Option<&BackupSummary>,
-    ) -> anyhow::Result<()> {
+    async fn wait_until_due(&self, last: Option<&BackupSummary>) -> anyhow::Result<()> {
         let Some(last) = last else { return Ok(()) };
         // The monotonic clock also ends the wait for a backup with a time in the future.
-        let due = clock::now() + self.interval.saturating_sub(age(last.time_ms));
-        while clock::now() < due && !self.is_replaced(repository, last).await? {
-            tokio::time::sleep_until(due.min(clock::now() + CHECK_INTERVAL).to_tokio()).await;
+        let due = clock::now() + self.schedule.interval.saturating_sub(age(last.time_ms));
+        let wait = async {
+            while clock::now() < due && !self.is_replaced(last).await? {
+                tokio::time::sleep_until(due.min(clock::now() + CHECK_INTERVAL).to_tokio()).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = wait => result,
+            () = self.wait_for_omitted(&last.omitted), if !last.omitted.is_empty() => Ok(()),
+            () = self.wait_for_router_keys(), if !last.has_api_keys => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Returns when one of the collections is available or deleted.
+    async fn wait_for_omitted(&self, omissions: &Omissions) {
+        loop {
+            clock::sleep(RETRY_PAUSE).await;
+            match HeldCut::take(&self.server, whole_server(omissions)).await {
+                Ok(probe) => {
+                    let present = Omissions::of(&probe.cut);
+                    let ids = present.ids();
+                    if omissions.ids().iter().any(|id| !ids.contains(id)) {
+                        return;
+                    }
+                    self.metrics.fail(&present.into());
+                }
+                Err(error) => self.metrics.fail(&error),
+            }
+        }
+    }
+
+    /// The first backup of a cluster is often older than its routers.
+    async fn wait_for_router_keys(&self) {
+        while self.host.router_keys() != RouterKeys::Received {
+            clock::sleep(KEYS_POLL_INTERVAL).await;
+        }
     }
 
     /// Whether `last` was deleted, or a later backup exists beside its markers. The next backup then frees new markers from the
     /// earlier ones, so a manual backup repairs a damaged chain.
-    async fn is_replaced(&self, repository: &Repository, last: &BackupSummary) -> anyhow::Result<bool> {
-        let ids = repository.backup_ids().await?;
+    async fn is_replaced(&self, last: &BackupSummary) -> anyhow::Result<bool> {
+        let ids = self.repository.backup_ids().await?;
         // A backup from the future would also be later than each new one, and so start backups without a pause.
         let now = id_prefix(clock::unix_millis());
-        for id in ids.iter().filter(|id| self.is_continuous && **id > last.id && **id < now) {
-            if repository.read_manifest(&format!("backups/{id}")).await.is_ok_and(|later| !later.is_partial) {
+        for id in ids.iter().filter(|id| self.schedule.is_continuous && **id > last.id && **id < now) {
+            let later = self.repository.read_manifest(&format!("backups/{id}")).await;
+            if later.is_ok_and(|later| !later.is_partial) {
                 return Ok(true);
             }
         }
         Ok(!ids.contains(&last.id))
     }
 
-    async fn finish(&self, repository: &Repository, backup: &BackupSummary, metrics: &ScheduleMetrics) {
-        let BackupSummary { id, records, bytes, sent_bytes, duration_ms, .. } = backup;
-        tracing::info!(id, records, bytes, sent_bytes, duration_ms, "created a backup");
-        metrics.update(|state| state.backup = Some(backup.clone()));
-        if let Err(error) = prune(repository, self.retention, DeletionMode::Locked).await {
-            metrics.fail(&error.context("cannot delete old backups"));
+    /// Creates a backup with a cut of its own.
+    async fn create_backup(&self) -> anyhow::Result<BackupSummary> {
+        let backup =
+            create(&self.server, &self.repository, &CreateOptions::default(), &TransferProgress::default())
+                .await?;
+        self.finish(&backup).await;
+        Ok(backup)
+    }
+
+    async fn finish(&self, backup: &BackupSummary) {
+        let BackupSummary { id, records, bytes, sent_bytes, duration_ms, has_api_keys, .. } = backup;
+        tracing::info!(id, records, bytes, sent_bytes, duration_ms, has_api_keys, "created a backup");
+        if self.host.router_keys() == RouterKeys::Unknown {
+            tracing::warn!(
+                id,
+                "the backup lacks the API keys and the settings of the routers: no router has sent them yet"
+            );
+        }
+        if let Err(omissions) = backup.omitted.check() {
+            self.metrics.fail(&anyhow::Error::new(omissions).context(format!("backup {id} is incomplete")));
+        }
+        self.metrics.update(|state| state.backup = Some(backup.clone()));
+        if let Err(error) = prune(&self.repository, self.schedule.retention, DeletionMode::Locked).await {
+            self.metrics.fail(&error.context("cannot delete old backups"));
         }
     }
 
-    /// Writes markers after `last`, and backups of some of their cuts, until the chain cannot continue.
-    async fn write_chain(
-        &self,
-        server: &Connection,
-        repository: &Repository,
+    /// Writes a backup of the last cut of `chain`, which sets `has_backup`. While the chain omits a collection, the backup has its own
+    /// cut instead, and the markers continue their earlier backup.
+    fn write_backup<'a>(&'a self, chain: &MarkerChain, has_backup: &'a AtomicBool) -> BackupWork<'a> {
+        let of_chain = chain.omissions().is_empty().then(|| chain.backup());
+        self.metrics.count_failure(async move {
+            let Some(of_chain) = of_chain else {
+                let backup = self.create_backup().await?;
+                return self.wait_until_due(Some(&backup)).await;
+            };
+            let backup = of_chain.await?;
+            has_backup.store(true, Ordering::Relaxed);
+            self.metrics.update(|state| state.marker_ms = state.marker_ms.max(backup.time_ms));
+            self.finish(&backup).await;
+            self.wait_until_due(Some(&backup)).await
+        })
+    }
+
+    /// Finds the backup of the chain that contains `cut`, and sets `has_backup`.
+    fn find_backup<'a>(&'a self, cut: u64, has_backup: &'a AtomicBool) -> BackupWork<'a> {
+        self.metrics.count_failure(async move {
+            let timeline = self.metrics.read_timeline(&self.repository).await?;
+            let backup = timeline.bases.get(&cut).map(|index| timeline.backups[*index].clone());
+            drop(timeline);
+            has_backup.store(backup.is_some(), Ordering::Relaxed);
+            self.wait_until_due(backup.as_ref()).await
+        })
+    }
+
+    /// Continues the chain after `last`, or starts a new one.
+    async fn open_chain<'a>(
+        &'a self,
         last: Option<Manifest>,
-        metrics: &ScheduleMetrics,
-    ) -> anyhow::Result<()> {
+        has_backup: &'a AtomicBool,
+    ) -> anyhow::Result<(MarkerChain, BackupWork<'a>)> {
+        let last = match last {
+            Some(last) => last,
+            None => match MarkerChain::start(&self.server, &self.repository).await {
+                Ok(chain) => {
+                    let backup = self.write_backup(&chain, has_backup);
+                    return Ok((chain, backup));
+                }
+                // The markers must continue the earlier states that the backup contains.
+                Err(error) if error.is::<Omissions>() => {
+                    self.repository.backup(&self.create_backup().await?.id).await?
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        let backup = self.find_backup(last.cut.id, has_backup);
+        Ok((MarkerChain::resume(&self.server, &self.repository, last), backup))
+    }
+
+    /// Writes markers after `last`, and backups of some of their cuts, until the chain cannot continue.
+    async fn write_chain(&self, last: Option<Manifest>) -> anyhow::Result<()> {
         // Markers count only if their chain has a backup.
         let has_backup = &AtomicBool::new(false);
-        let write_backup = |chain: &MarkerChain| {
-            let backup = chain.backup();
-            metrics.count_failure(async move {
-                let backup = backup.await?;
-                has_backup.store(true, Ordering::Relaxed);
-                metrics.update(|state| state.marker_ms = state.marker_ms.max(backup.time_ms));
-                self.finish(repository, &backup, metrics).await;
-                self.wait_until_due(repository, Some(&backup)).await
-            })
-        };
-        let find_backup = |cut: u64| {
-            metrics.count_failure(async move {
-                let timeline = metrics.read_timeline(repository).await?;
-                let backup = timeline.bases.get(&cut).map(|index| timeline.backups[*index].clone());
-                drop(timeline);
-                has_backup.store(backup.is_some(), Ordering::Relaxed);
-                self.wait_until_due(repository, backup.as_ref()).await
-            })
-        };
-        // Ends when the next backup is due.
-        let (mut backup, mut chain) = match last {
-            Some(last) => (find_backup(last.cut.id), MarkerChain::resume(server, repository, last)),
-            None => {
-                MarkerChain::start(server, repository).await.map(|chain| (write_backup(&chain), chain))?
-            }
-        };
+        let (mut chain, mut backup) = self.open_chain(last, has_backup).await?;
         let mut ticks = tokio::time::interval(MARKER_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut lag = MarkerLag::start();
         let mut failures = 0;
         loop {
             let written = {
-                let mut marker = Box::pin(ticks.tick().then(|_| chain.advance()));
+                let marker = ticks.tick().then(|_| chain.advance());
+                let mut marker = Box::pin(lag.watch(marker, |error| self.metrics.fail(error)));
                 tokio::select! {
                     written = &mut marker => written,
                     () = &mut backup => marker.await,
@@ -233,7 +358,7 @@ impl Schedule {
                 Ok(Some(time_ms)) => time_ms,
                 Ok(None) => return Ok(()),
                 Err(error) => {
-                    metrics.fail(&error.context("cannot write a marker"));
+                    self.metrics.fail(&error.context("cannot write a marker"));
                     failures += 1;
                     if failures >= MARKER_FAILURES_MAX && backup.is_terminated() {
                         return Ok(());
@@ -242,14 +367,20 @@ impl Schedule {
                 }
             };
             failures = 0;
-            if let Err(error) = check_clock(time_ms) {
-                metrics.fail(&error);
+            lag.record(chain.last_cut_at());
+            let omissions = chain.omissions();
+            let is_complete = omissions.check().context("the marker is incomplete");
+            if let Err(error) = is_complete.and(check_clock(time_ms)) {
+                self.metrics.fail(&error);
             }
             if has_backup.load(Ordering::Relaxed) {
-                metrics.update(|state| state.marker_ms = time_ms);
+                self.metrics.update(|state| state.marker_ms = omissions.oldest_state_ms(time_ms));
+            } else if backup.is_terminated() && !omissions.is_empty() {
+                // No cut of this chain can become its first backup.
+                return Ok(());
             }
             if backup.is_terminated() {
-                backup = write_backup(&chain);
+                backup = self.write_backup(&chain, has_backup);
             }
         }
     }
@@ -272,134 +403,6 @@ fn age(time_ms: u64) -> Duration {
 
 fn newest_complete(timeline: &Timeline) -> Option<&BackupSummary> {
     timeline.backups.iter().rfind(|backup| !backup.is_partial)
-}
-
-/// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest
-/// state, and its retention would delete the backups that it needs.
-async fn read_own_timeline(
-    server: &Connection,
-    repository: &Repository,
-    metrics: &ScheduleMetrics,
-) -> anyhow::Result<Timeline> {
-    let timeline = metrics.read_timeline(repository).await?;
-    if let Some(newest) = newest_complete(&timeline).or(timeline.backups.last()) {
-        anyhow::ensure!(
-            HeldCut::take(server, Default::default()).await?.cut.cluster == newest.cluster,
-            "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
-             with this cluster; or set another backup.to",
-            repository.url()
-        );
-    }
-    Ok(timeline)
-}
-
-#[derive(Clone, Debug, Default)]
-struct LeaderState {
-    /// The time at which this process became the leader, in milliseconds since 1970.
-    since_ms: u64,
-    /// The newest backup of all collections.
-    backup: Option<BackupSummary>,
-    /// The time of the last state that can be restored; 0 without one.
-    marker_ms: u64,
-}
-
-/// The metrics of a schedule. Only the leader exports the gauges.
-#[derive(Clone, Debug)]
-pub struct ScheduleMetrics {
-    state: Arc<Mutex<Option<LeaderState>>>,
-    schedule: Schedule,
-    gauges: [Gauge; 6],
-    failures: IntCounter,
-}
-
-impl ScheduleMetrics {
-    /// Creates the collector for this schedule.
-    pub fn new(schedule: &Schedule) -> prometheus::Result<ScheduleMetrics> {
-        let gauge = |name: &str, help: &str| Gauge::new(format!("flotilla_{name}"), help);
-        let gauges = [
-            gauge("backup_interval_seconds", "Configured time between two backups")?,
-            gauge(
-                "backup_age_seconds",
-                "Age of the newest backup of all collections; without one, time since the node leads",
-            )?,
-            gauge(
-                "backup_size_bytes",
-                "Size of the newest backup, including the data that it shares with others",
-            )?,
-            gauge("backup_sent_bytes", "Size of the data that the newest backup added to the repository")?,
-            gauge("backup_duration_seconds", "Time that the newest backup took")?,
-            gauge(
-                "backup_marker_age_seconds",
-                "Age of the newest state that can be restored, with continuous backups",
-            )?,
-        ];
-        let failures = IntCounter::new(
-            "flotilla_backup_failures_total",
-            "Failed attempts to write a backup or a marker, or to prune",
-        )?;
-        Ok(ScheduleMetrics { state: Arc::default(), schedule: schedule.clone(), gauges, failures })
-    }
-
-    fn update(&self, change: impl FnOnce(&mut LeaderState)) {
-        self.state.lock().as_mut().map(change);
-    }
-
-    /// Reads the timeline, and exports its newest backup and marker.
-    async fn read_timeline(&self, repository: &Repository) -> anyhow::Result<Timeline> {
-        let timeline = Timeline::read(repository).await?;
-        self.update(|state| {
-            state.backup = newest_complete(&timeline).cloned();
-            state.marker_ms = timeline.at(u64::MAX, &[]).map_or(0, |point| point.time_ms);
-        });
-        Ok(timeline)
-    }
-
-    /// Returns `work`, which pauses after an error.
-    fn count_failure<'a>(
-        &'a self,
-        work: impl Future<Output = anyhow::Result<()>> + Send + 'a,
-    ) -> Fuse<BoxFuture<'a, ()>> {
-        let counted = async {
-            if let Err(error) = work.await {
-                self.fail(&error);
-                clock::sleep(RETRY_PAUSE).await;
-            }
-        };
-        counted.boxed().fuse()
-    }
-
-    fn fail(&self, error: &anyhow::Error) {
-        tracing::error!("the automatic backup failed: {error:#}");
-        self.failures.inc();
-    }
-}
-
-impl Collector for ScheduleMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.gauges.iter().flat_map(Collector::desc).chain(self.failures.desc()).collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let mut families = self.failures.collect();
-        let Some(state) = self.state.lock().clone() else { return families };
-        let age = |time_ms: u64| age(if time_ms == 0 { state.since_ms } else { time_ms }).as_secs_f64();
-        let backup = state.backup.clone().unwrap_or_default();
-        let values = [
-            Some(self.schedule.interval.as_secs_f64()),
-            Some(age(backup.time_ms)),
-            Some(backup.bytes as f64),
-            Some(backup.sent_bytes as f64),
-            Some(backup.duration_ms as f64 / 1e3),
-            self.schedule.is_continuous.then(|| age(state.marker_ms)),
-        ];
-        for (gauge, value) in
-            self.gauges.iter().zip(values).filter_map(|(gauge, value)| Some((gauge, value?)))
-        {
-            gauge.set(value);
-            families.extend(gauge.collect());
-        }
-        families
-    }
 }
 
 #[cfg(test)]

@@ -75,7 +75,13 @@ impl StoreClient {
         let (text, cause) = (error.to_string(), anyhow::Chain::new(&error).last().map(ToString::to_string));
         let cause =
             cause.filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}")).unwrap_or_default();
-        Err(anyhow!("cannot {action} {}/{name}: {}", self.url, without_secrets(&(text + &cause))))
+        let reason = without_secrets(&(text + &cause));
+        let advice = if reason.contains("UnknownIssuer") {
+            "; for a private CA, set --ca-file or backup.ca_file"
+        } else {
+            ""
+        };
+        Err(anyhow!("cannot {action} {}/{name}: {reason}{advice}", self.url))
     }
 
     pub async fn put(&self, name: &str, data: Bytes) -> anyhow::Result<()> {

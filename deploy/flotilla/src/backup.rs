@@ -1,6 +1,7 @@
 //! `flotilla backup`: creates, lists, verifies and deletes backups. [`restore`] contains `flotilla restore`, and [`schedule`] the
 //! automatic backups of servers.
 
+mod apply_files;
 mod arguments;
 pub mod restore;
 pub mod schedule;
@@ -11,11 +12,13 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use flotilla_backup::{
-    BackupSummary, CreateOptions, Deleted, DeletionMode, Repository, Retention, Timeline, collection_totals,
+    BackupSummary, CreateOptions, Deleted, DeletionMode, Omissions, Repository, Retention, Timeline,
+    collection_totals,
 };
 use flotilla_cli::output::{self, counted};
 use flotilla_cli::table::{Align, Table};
 use flotilla_cli::{datetime, target};
+use flotilla_proto::v1::OmittedCollection;
 use serde_json::json;
 
 use self::arguments::{DestinationArgs, RepositoryArgs, size_text, time_text, with_progress};
@@ -42,7 +45,8 @@ enum BackupAction {
   flotilla backup create --into s3://acme-backups/prod --to router:15010 --key-file backup.key
   flotilla backup create --into gs://acme-backups/prod --collection docs --bytes-per-second 50000000
 
-After an interruption, run it again: it reuses the data that it has sent.")]
+After an interruption, run it again: it reuses the data that it has sent. If a collection has a partition without a leader, a backup
+of all collections contains the others and the last stored state of this one, and the exit code is 1.")]
     Create {
         #[command(flatten)]
         destination: DestinationArgs,
@@ -65,7 +69,7 @@ After an interruption, run it again: it reuses the data that it has sent.")]
     Show {
         /// Id of the backup [default: the newest]
         id: Option<String>,
-        /// Print this file of the server instead: settings.env or keys.json
+        /// Print this file of the server instead: settings.env, router.env or keys.json
         #[arg(long, value_name = "NAME")]
         file: Option<String>,
         #[command(flatten)]
@@ -197,7 +201,9 @@ impl BackupAction {
                     size_text(backup.sent_bytes),
                     backup.duration_ms as f64 / 1e3
                 );
-                output::print(args.output, &text, &backup_json(&backup))
+                output::print(args.output, &text, &backup_json(&backup))?;
+                warn_about_omissions(&backup.omitted);
+                backup.omitted.check().with_context(|| format!("backup {} is incomplete", backup.id))
             }
             BackupAction::List(source) => list(&source).await,
             BackupAction::Show { id, file, source } => show(&source, id, file).await,
@@ -228,11 +234,33 @@ fn backup_json(backup: &BackupSummary) -> serde_json::Value {
         "time": time_text(backup.time_ms),
         "collections": backup.collections,
         "is_partial": backup.is_partial,
+        "omitted": omissions_json(&backup.omitted),
+        "has_api_keys": backup.has_api_keys,
         "records": backup.records,
         "bytes": backup.bytes,
         "sent_bytes": backup.sent_bytes,
         "duration_ms": backup.duration_ms,
     })
+}
+
+fn omissions_json(omissions: &Omissions) -> serde_json::Value {
+    let to_json = |omitted: &OmittedCollection| {
+        let state_time = (omitted.state_ms != 0).then(|| time_text(omitted.state_ms));
+        json!({ "name": omitted.name, "reason": omitted.reason, "state_time": state_time })
+    };
+    omissions.0.iter().map(to_json).collect()
+}
+
+fn warn_about_omissions(omissions: &Omissions) {
+    for OmittedCollection { name, state_ms, .. } in &omissions.0 {
+        match state_ms {
+            0 => eprintln!("warning: `{name}` was not available: the backup does not contain it"),
+            _ => eprintln!(
+                "warning: `{name}` was not available: the backup contains its state at {}",
+                time_text(*state_ms)
+            ),
+        }
+    }
 }
 
 async fn list(source: &SourceArgs) -> anyhow::Result<()> {
@@ -250,8 +278,10 @@ async fn list(source: &SourceArgs) -> anyhow::Result<()> {
         let until = timeline.continued_until(index).map(time_text);
         let collections = if backup.is_partial {
             backup.collections.join(", ")
-        } else {
+        } else if backup.omitted.is_empty() {
             format!("all ({})", backup.collections.len())
+        } else {
+            format!("INCOMPLETE ({} omitted)", backup.omitted.0.len())
         };
         let sizes = [backup.bytes, backup.sent_bytes].map(size_text);
         let first = [backup.id.clone(), collections, backup.records.to_string()];
@@ -318,6 +348,10 @@ async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> 
     if !files.is_empty() {
         text += &format!("server files: {}\n", files.join(", "));
     }
+    if !backup.has_api_keys {
+        text += "the backup contains no API keys\n";
+    }
+    warn_about_omissions(&backup.omitted);
     let mut document = backup_json(&backup);
     (document["collections"], document["files"], document["version"]) =
         (json!(collections), json!(files), json!(version));
@@ -332,6 +366,9 @@ async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyho
     // The newest markers can continue an earlier backup than the newest one. A restore would use them.
     let continued = newest.filter(|newest| id.is_none() && newest.marker_count() > 0);
     let id = id_or_newest(&timeline, id)?;
+    if let Some(backup) = timeline.backups.iter().find(|backup| backup.id == id) {
+        warn_about_omissions(&backup.omitted);
+    }
     let continued = continued.map(|newest| newest.backup).filter(|backup| *backup != id);
     let scratch = is_deep.then(scratch_folder).transpose()?;
     let folder: Option<PathBuf> = scratch.as_ref().map(|folder| folder.path().to_owned());

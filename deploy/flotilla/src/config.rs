@@ -24,6 +24,7 @@ pub mod keys;
 pub mod member;
 mod problem_list;
 pub mod reload;
+mod restored;
 mod sections;
 mod start_check;
 
@@ -31,6 +32,7 @@ pub use command::ConfigArgs;
 use keys::{KEYS, Key, ValueKind};
 use member::{MemberRole, Shard};
 pub use problem_list::ProblemList;
+pub use restored::RestoredSettings;
 pub use sections::*;
 
 /// The value of a key.
@@ -328,6 +330,7 @@ impl Settings {
             is_continuous: self.flag("backup.continuous"),
             bytes_per_second: self.number("backup.bytes_per_second"),
             key_file: self.path("backup.key_file"),
+            ca_file: self.path("backup.ca_file"),
             retention,
         })
     }
@@ -339,7 +342,11 @@ impl Settings {
             (value != key.kind.default_text()).then(|| format!("{}={value}\n", keys::variable(key.name)))
         };
         let settings = KEYS.iter().filter_map(line);
-        ServerFiles { settings: settings.collect(), api_keys_file: self.path("security.api_keys_file") }
+        ServerFiles {
+            settings: settings.collect(),
+            api_keys_file: self.path("security.api_keys_file"),
+            routers_folder: None,
+        }
     }
 
     fn telemetry(&self) -> telemetry::Options {
@@ -404,7 +411,9 @@ fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
             Ok(Setting::Text(text.to_owned()))
         }
         ValueKind::Address { .. } if text.parse::<IpAddr>().is_ok() => Ok(Setting::Text(text.to_owned())),
-        ValueKind::Address { .. } if text == "localhost" => Ok(Setting::Text(Ipv4Addr::LOCALHOST.to_string())),
+        ValueKind::Address { .. } if text == "localhost" => {
+            Ok(Setting::Text(Ipv4Addr::LOCALHOST.to_string()))
+        }
         ValueKind::Path | ValueKind::Text if !text.is_empty() => Ok(Setting::Text(text.to_owned())),
         ValueKind::Shards => member::shards(text).map(Setting::Shards),
         ValueKind::Word { .. }

@@ -21,6 +21,8 @@ use clap::Args;
 use flotilla_cli::target;
 use flotilla_node::server::{Bootstrap, ClusterOptions, Options, belongs_to_cluster};
 use flotilla_port::{PortKind, Ports};
+use flotilla_proto::server_files::ROUTERS_FOLDER;
+use flotilla_router::ServerFiles;
 use flotilla_security::tls::CertificateRole;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
@@ -311,12 +313,16 @@ async fn serve(
     let closed_signal = wait_until_closed(closed.clone());
     let peer_server = tokio::spawn(async move { peer_port.listen(peers, routes, closed_signal).await });
     let port = port::DataPort::new(&node, &ports, &security, &telemetry)?;
-    let (trust, server_files) = (security.trust.clone(), config.server_files.clone());
-    let router = flotilla_router::Options { trust, server_files, ..Default::default() };
+    let routers_folder = Some(folder.join(ROUTERS_FOLDER));
+    let server_files = ServerFiles { routers_folder, ..config.server_files.clone() };
+    let router =
+        flotilla_router::Options { trust: security.trust.clone(), server_files, ..Default::default() };
     let start_backups =
         |schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page());
     let backups = config.backup.clone().map(start_backups).transpose()?;
-    let config_watcher = tokio::spawn(watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.server.bounds())));
+    let config_watcher = tokio::spawn(
+        watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.server.bounds())),
+    );
     let data_server =
         tokio::spawn(port.clone().serve(data_port, data, node.clone(), wait_until_closed(closed)));
     let policy_updater = policy.map(|policy| tokio::spawn(policy.follow(node.clone())));

@@ -98,7 +98,7 @@ impl RouterArgs {
 
     async fn serve(self, watched: WatchedConfig, nodes: Vec<String>) -> anyhow::Result<()> {
         let stop = up::stop_signal()?;
-    let reloads = reload_signal()?;
+        let reloads = reload_signal()?;
         let config = watched.config();
         let identity = MemberIdentity { role: CertificateRole::Router, host: None };
         let security = Security::open(&config.security, Some(&identity))?;
@@ -147,7 +147,9 @@ impl RouterArgs {
             configured_router.set_limits(config.limits(), config.server.bounds());
             configured_router.set_slow_query(config.log.slow_query);
         };
-        let config_watcher = tokio::spawn(watched.follow(reloads, security.reload_trigger(), apply_live_keys));
+        let config_watcher =
+            tokio::spawn(watched.follow(reloads, security.reload_trigger(), apply_live_keys));
+        let file_sender = tokio::spawn(router.clone().share_server_files());
         let serve = |listener| {
             server::listen(listener, router.clone(), server_options.clone(), shutdown_signal.clone())
         };
@@ -166,6 +168,7 @@ impl RouterArgs {
         }
         tracing::info!("draining");
         config_watcher.abort();
+        file_sender.abort();
         drop(shutdown);
         let result = server_task.await?.map_err(|error| anyhow::anyhow!("{error}"));
         telemetry.close().await;

@@ -227,15 +227,7 @@ impl Security {
         problems.into_result()?;
         let metrics_open = options.metrics_open;
         let reload_task = start_reloading(watched, metrics.clone());
-        Ok(Security {
-            callers,
-            public_tls,
-            trust,
-            member_tls,
-            metrics_open,
-            metrics,
-            reload_task,
-        })
+        Ok(Security { callers, public_tls, trust, member_tls, metrics_open, metrics, reload_task })
     }
 
     /// Returns the trigger that reloads all keys and certificates, and opens the audit log again.

@@ -191,7 +191,9 @@ fn exporter(endpoint: &str, options: &Options, role: &'static str) -> anyhow::Re
     let url = match endpoint.split_once("://") {
         None => format!("http://{endpoint}"),
         Some(("http", _)) => endpoint.to_owned(),
-        Some(_) => anyhow::bail!("telemetry.otlp_endpoint: must be HOST:PORT or begin with http://, got `{endpoint}`"),
+        Some(_) => anyhow::bail!(
+            "telemetry.otlp_endpoint: must be HOST:PORT or begin with http://, got `{endpoint}`"
+        ),
     };
     let exporter =
         SpanExporter::builder().with_tonic().with_endpoint(url).with_timeout(EXPORT_TIMEOUT).build();

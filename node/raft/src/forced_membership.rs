@@ -6,6 +6,9 @@
 //! **Log id.** The entry has the leader of the previous entry, in a much later term. So it differs from every regular entry, equal
 //! logs get equal entries, and the order of the logs stays the same.
 //!
+//! **Empty logs.** A replica without entries gets the lowest possible log id instead. It then never wins against a replica with data,
+//! even one without a forced entry, but it can still lead a group in which all survivors are empty.
+//!
 //! **Voters.** All survivors vote, also former learners, and the first election needs all their votes. So the newest log wins, and no
 //! survivor truncates an entry that it has applied. Afterwards, the leader changes the membership in the regular way.
 
@@ -101,8 +104,13 @@ impl StoppedLog {
 
     /// Appends a membership that consists of `survivors`. Durable on return. After a crash, read the log and call it again.
     pub async fn force_members(mut self, survivors: &BTreeSet<NodeId>) -> io::Result<()> {
-        let (term, node) = self.last.map_or((0, 0), |id| (id.leader_id.term, id.leader_id.node_id));
-        let leader = LeaderIdOf::<Types>::new(term.saturating_add(TERM_GAP), node);
+        let leader = match self.last {
+            Some(id) => {
+                LeaderIdOf::<Types>::new(id.leader_id.term.saturating_add(TERM_GAP), id.leader_id.node_id)
+            }
+            // Node ids start at 1, so the first entry of a new group has a higher log id.
+            None => LeaderIdOf::<Types>::new(0, 0),
+        };
         let log_id = LogId::new(leader.to_committed(), next_index(self.last));
         let entry = Entry { log_id, payload: EntryPayload::Membership(unanimous_membership(survivors)?) };
         if let Some(applied) = self.applied {
@@ -209,6 +217,18 @@ mod tests {
             last_ids.push(after.last);
         }
         assert!(last_ids[0] == last_ids[1] && last_ids[1] < last_ids[2]);
+        lanes.close().await;
+    }
+
+    #[tokio::test]
+    async fn forced_entry_of_an_empty_log_is_older_than_any_other_entry() {
+        let folder = tempfile::tempdir().unwrap();
+        let lanes = Lanes::open(folder.path(), flotilla_log::Options::default()).unwrap().0;
+        let empty = lanes.group(1).unwrap();
+        read(&empty, &[]).await.force_members(&nodes(&[1, 4])).await.unwrap();
+        let forced = read(&empty, &[]).await;
+        assert_eq!(forced.nodes(), nodes(&[1, 4]));
+        assert!(forced.last < read(&log_with(&lanes, 2, 0).await, &[]).await.last);
         lanes.close().await;
     }
 

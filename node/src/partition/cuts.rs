@@ -179,7 +179,7 @@ impl Cuts {
                 self.compute(kind, move || Export::changes(rows.clone(), base.as_deref())).await
             };
             let export = match (compared.await, base_state) {
-                (Err(ApiError::Aborted(_)), Some(state)) => {
+                (Err(ApiError::Aborted(_) | ApiError::DataLoss(_)), Some(state)) => {
                     self.export_without_view(&pinned, kind, state).await?
                 }
                 (result, _) => result?,
@@ -225,6 +225,9 @@ impl Cuts {
     }
 
     /// Runs a read for a backup on a thread with low priority.
+    ///
+    /// # Errors
+    /// [`ApiError::DataLoss`] if a file of the cut is damaged or missing.
     pub async fn compute<T: Send + 'static>(
         &self,
         kind: ExportKind,
@@ -238,9 +241,9 @@ impl Cuts {
             if kind == ExportKind::Complete { task::run_with_low_priority(work) } else { work() }
         });
         done.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| match fault {
-            Fault::Damaged { .. } => ApiError::Internal(format!("{fault}; run `flotilla verify --deep`")),
-            // A Raft snapshot or a move has replaced the folder.
-            fault => ApiError::Aborted(format!("the data of the cut is not available any more: {fault}")),
+            Fault::Cancelled => ApiError::Aborted("the read of the cut was cancelled".to_owned()),
+            // A file is also missing if a Raft snapshot or a move has replaced the folder. A check of the files shows the cause.
+            fault => ApiError::DataLoss(fault.to_string()),
         })
     }
 }

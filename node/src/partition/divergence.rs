@@ -9,13 +9,15 @@
 //! and need no computation. A deep digest reads every record, and is only computed on request. A comparison only uses digests
 //! of the same log index. A lagging replica therefore answers late, but not wrongly. Replicas that do not answer are ignored.
 //!
+//! Before a deep digest, each replica checks and repairs its files: a digest covers the records, but not their indexes.
+//!
 //! **Verdict.** Replicas that differ from the majority are divergent. Without a majority, replicas that differ from the
 //! leader are divergent, because the leader answered the writes. A second comparison at a newer log index must confirm it.
 //!
 //! **Consequences.** The leader sends the majority's digest to the divergent replica, which then quarantines itself. A metric
 //! counts the event, and the hook passed to [`DivergenceChecker`] requests a rebuild.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::peer;
 use flotilla_raft::peers::Peers;
+use flotilla_storage::Fault;
 use flotilla_storage::digest::{DeepDigestScan, Digest};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -73,14 +76,31 @@ pub struct DigestQuery {
     pub timeout: Duration,
 }
 
+/// The response of a replica to a [`DigestQuery`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DigestReport {
+    /// The digest, in hexadecimal.
+    pub digest: String,
+    /// With a deep digest: the damaged files that the replica has repaired since the last one.
+    pub repairs: Vec<String>,
+}
+
 /// Sends digest requests to other nodes.
 pub trait DigestSource: Send + Sync {
     /// Returns the digest of the replica on `node`.
-    fn request_digest(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>>;
+    fn request_digest(
+        &self,
+        node: NodeId,
+        query: DigestQuery,
+    ) -> BoxFuture<'_, Result<DigestReport, ApiError>>;
 }
 
 impl DigestSource for Peers {
-    fn request_digest(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>> {
+    fn request_digest(
+        &self,
+        node: NodeId,
+        query: DigestQuery,
+    ) -> BoxFuture<'_, Result<DigestReport, ApiError>> {
         async move {
             let mut request = tonic::Request::new(peer::DigestRequest {
                 to: Some(self.recipient(node, query.partition)),
@@ -90,8 +110,12 @@ impl DigestSource for Peers {
             });
             request.set_timeout(query.timeout);
             let response = self.peer(node)?.digest(request).await;
-            let response = response.map_err(|status| ApiError::Unavailable(status.message().to_owned()))?;
-            Ok(response.into_inner().digest)
+            let response = response.map_err(|status| match status.code() {
+                tonic::Code::DataLoss => ApiError::DataLoss(status.message().to_owned()),
+                _ => ApiError::Unavailable(status.message().to_owned()),
+            })?;
+            let peer::DigestResponse { digest, repairs, .. } = response.into_inner();
+            Ok(DigestReport { digest, repairs })
         }
         .boxed()
     }
@@ -106,9 +130,39 @@ pub struct DigestComparison {
     pub leader: NodeId,
     /// The digest of each replica, or the error that it returned.
     pub digests: BTreeMap<NodeId, Result<String, String>>,
+    /// See [`DigestReport::repairs`].
+    pub repairs: BTreeMap<NodeId, Vec<String>>,
+    /// The replicas that returned an error because they are quarantined.
+    pub damaged: BTreeSet<NodeId>,
 }
 
 impl DigestComparison {
+    /// Returns a comparison without responses.
+    fn new(index: LogIndex, leader: NodeId) -> DigestComparison {
+        DigestComparison {
+            index,
+            leader,
+            digests: BTreeMap::new(),
+            repairs: BTreeMap::new(),
+            damaged: BTreeSet::new(),
+        }
+    }
+
+    fn add(&mut self, node: NodeId, response: Result<DigestReport, ApiError>) {
+        match response {
+            Ok(DigestReport { digest, repairs }) => {
+                self.digests.insert(node, Ok(digest));
+                self.repairs.insert(node, repairs);
+            }
+            Err(error) => {
+                if matches!(error, ApiError::DataLoss(_)) {
+                    self.damaged.insert(node);
+                }
+                self.digests.insert(node, Err(error.to_string()));
+            }
+        }
+    }
+
     /// Returns the digest of the majority of the replicas that answered. Without a majority, returns the leader's digest.
     pub fn majority(&self) -> Option<&str> {
         let digests = || self.digests.values().filter_map(|digest| digest.as_deref().ok());
@@ -158,19 +212,21 @@ impl Replica {
             async move {
                 let digest = async {
                     if node == self.group.node() {
-                        return Ok(self.digest_at(index, deep).await?.to_string());
+                        return self.report_digest(index, deep, "").await;
                     }
                     source.request_digest(node, query).await
                 };
                 let timed_out = |_| {
                     Err(ApiError::DeadlineExceeded(format!("no digest within {} ms", timeout.as_millis())))
                 };
-                let digest = tokio::time::timeout(remaining, digest).await.unwrap_or_else(timed_out);
-                (node, digest.map_err(|error| error.to_string()))
+                (node, tokio::time::timeout(remaining, digest).await.unwrap_or_else(timed_out))
             }
         };
-        let digests = futures::future::join_all(nodes.into_iter().map(digest_of)).await;
-        Ok(DigestComparison { index, leader: self.group.node(), digests: digests.into_iter().collect() })
+        let mut comparison = DigestComparison::new(index, self.group.node());
+        for (node, response) in futures::future::join_all(nodes.into_iter().map(digest_of)).await {
+            comparison.add(node, response);
+        }
+        Ok(comparison)
     }
 
     async fn propose_digest(&self, deep: bool) -> Result<LogIndex, ApiError> {
@@ -203,7 +259,9 @@ impl Replica {
         if !deep {
             return self.digests.rolling_digest(index).ok_or_else(not_stored);
         }
+        // The replica keeps the view only for a short time, and the check can take longer.
         let mut scan = DeepDigestScan::new(self.digests.view(index).ok_or_else(not_stored)?);
+        self.check_files().await?;
         loop {
             let (returned_scan, digest) = self
                 .compute(move |is_cancelled| {
@@ -216,6 +274,33 @@ impl Replica {
                 None => scan = returned_scan,
             }
         }
+    }
+
+    /// Reads all files of this replica, and repairs the damaged ones.
+    ///
+    /// # Errors
+    /// [`ApiError::DataLoss`] if records are damaged. The replica is then quarantined.
+    pub async fn check_files(&self) -> Result<(), ApiError> {
+        let result = self.worker.check_files().await;
+        self.check_serving()?;
+        result.map_err(|fault| match fault {
+            Fault::Cancelled => {
+                ApiError::Unavailable(format!("partition {} has stopped on this node; retry", self.id))
+            }
+            fault => ApiError::Internal(format!("cannot repair the files of partition {}: {fault}", self.id)),
+        })
+    }
+
+    /// Like [`Replica::digest_or_quarantine`], with the repairs for a deep digest.
+    pub async fn report_digest(
+        &self,
+        index: LogIndex,
+        deep: bool,
+        majority: &str,
+    ) -> Result<DigestReport, ApiError> {
+        let digest = self.digest_or_quarantine(index, deep, majority).await?.to_string();
+        let repairs = if deep { self.worker.take_repairs() } else { Vec::new() };
+        Ok(DigestReport { digest, repairs })
     }
 
     /// Like [`Replica::digest_at`], but quarantines this replica if its digest differs from the majority's.

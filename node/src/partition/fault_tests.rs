@@ -61,6 +61,7 @@ async fn flipped_bit_is_repaired_or_quarantines_replica() {
     let folder = dir.path().join("partitions/1");
     let mut paths = Vec::new();
     files(&folder, &mut paths);
+    let originals: Vec<Vec<u8>> = paths.iter().map(|path| std::fs::read(path).unwrap()).collect();
     let options = worker::Options { verify_every: Duration::from_millis(1), ..Default::default() };
     let (mut found_at_open, mut found_later, mut repaired) = (0, 0, 0);
     for path in &paths {
@@ -88,7 +89,9 @@ async fn flipped_bit_is_repaired_or_quarantines_replica() {
                 assert!(is_data_loss(&Err::<(), _>(error), "quarantined"), "{name}");
                 found_at_open += 1;
             }
-            (Ok(()), Ok(replica)) if name.contains("graph") => {
+            (Ok(()), Ok(replica))
+                if name.contains("graph") || name.contains("payload/") && !name.ends_with("rows") =>
+            {
                 wait_until(&name, || replica.store.verify().is_ok() && is_at_rest(&replica)).await;
                 repaired += 1;
             }
@@ -103,10 +106,12 @@ async fn flipped_bit_is_repaired_or_quarantines_replica() {
         }
         assert_eq!(count(&node, 2).await.unwrap(), 120, "{name}: the other partition serves");
         node.close().await;
-        // Open replicas have mapped the file into memory, so create a new one instead of overwriting it.
-        let _ = std::fs::remove_file(folder.join(QUARANTINE_FILE));
-        let _ = std::fs::remove_file(path);
-        std::fs::write(path, &original).unwrap();
+        // A repair replaces the segment. Also, open replicas have mapped their files, which must not be overwritten.
+        std::fs::remove_dir_all(&folder).unwrap();
+        for (path, original) in paths.iter().zip(&originals) {
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, original).unwrap();
+        }
     }
     assert!(
         found_at_open > 3 && found_later > 0 && repaired > 0,

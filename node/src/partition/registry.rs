@@ -556,6 +556,6 @@ fn opening_error(id: PartitionId) -> ApiError {
 pub(super) fn quarantined(id: PartitionId, reason: &str) -> ApiError {
     ApiError::DataLoss(format!(
         "partition {id} is quarantined on this node: {reason}; use another replica, from which this one is rebuilt; \
-         without another replica, save the other partitions with `flotilla export --allow-partial`"
+         without another replica, restore a backup, or save the other partitions with `flotilla export --allow-partial`"
     ))
 }

@@ -141,9 +141,9 @@ impl Recovery {
         let replicas = StoppedReplicas::new(self.folder.path().join("partitions"), &self.lanes);
         for (collection, partition) in map.partitions() {
             let survivors: BTreeSet<NodeId> = partition.replica_nodes().filter(is_survivor).collect();
-            // A replica that was being added may have no log yet, and would wait for a leader forever. Only a sole survivor gets
-            // a log, because a forced entry could win the election against a survivor with data.
-            let log = if survivors == BTreeSet::from([*node]) {
+            // Survivors may have no log yet, for example replicas that were being added. If none of them had a membership, they
+            // would wait for a leader forever.
+            let log = if survivors.contains(node) && !keeps_quorum(partition, lost) {
                 replicas.log_or_empty(partition.id).await.map(Some)
             } else {
                 replicas.log(partition.id).await

@@ -1,9 +1,10 @@
 //! gRPC service for backups and restores: cuts of partitions, and the staging of restored ones.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::clock;
+use flotilla_env::{clock, fs, task};
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{
     alias_change_to_wire, alias_changes_from_wire, columns_to_wire, schema_from_wire, tenancy_from_wire,
@@ -12,10 +13,12 @@ use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_proto::limits::{ALIASES_MAX, PARTITIONS_MAX};
 use flotilla_proto::placement::AliasChange;
 use flotilla_proto::schema::check_max;
+use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE, ROUTERS_FOLDER};
 use flotilla_proto::shard::{self, backups_server};
 use flotilla_proto::tenant::Tenancy;
 use flotilla_proto::v1::{self, stage_request::Step};
 use flotilla_storage::backup::{BaseState, Export};
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::{ShardService, time_left, with_timeout};
@@ -32,18 +35,28 @@ use crate::partition::staging::{StagedId, StagingStep};
 const PAUSE_MS_MAX: u64 = 10_000;
 /// Maximum size of one read, in bytes.
 const READ_BYTES_MAX: usize = 32 << 20;
+/// Maximum size of a router's file, in bytes. Routers read no larger key file.
+const ROUTER_FILE_BYTES_MAX: usize = 4 << 20;
 
 /// The service: see the module.
 pub struct BackupService {
     shard: ShardService,
     registry: Arc<Registry>,
     meta: Arc<MetaGroup>,
+    /// The folder for the files of the routers. The lock orders the writes of several routers.
+    routers_folder: Arc<Mutex<PathBuf>>,
 }
 
 impl BackupService {
     /// Creates the service. `shard` resolves the partitions that calls address.
-    pub fn new(shard: ShardService, registry: Arc<Registry>, meta: Arc<MetaGroup>) -> BackupService {
-        BackupService { shard, registry, meta }
+    pub fn new(
+        shard: ShardService,
+        registry: Arc<Registry>,
+        meta: Arc<MetaGroup>,
+        data_dir: &Path,
+    ) -> BackupService {
+        let routers_folder = Arc::new(Mutex::new(data_dir.join(ROUTERS_FOLDER)));
+        BackupService { shard, registry, meta, routers_folder }
     }
 
     /// Rejects a call for another node, which had this node's address before.
@@ -69,6 +82,32 @@ impl BackupService {
             .cuts()
             .export(request.cut, PartitionId(request.partition), export_kind(request), state)
             .await
+    }
+
+    /// Runs a read of a cut. If it meets a damaged file, repairs or quarantines the replica, so that the next cut succeeds.
+    async fn read_or_repair<T>(
+        &self,
+        partition: u64,
+        timeout: Duration,
+        read: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, Status> {
+        with_timeout(timeout, async {
+            let damage = match read.await {
+                Err(ApiError::DataLoss(damage)) => damage,
+                result => return result,
+            };
+            let checked = match self.registry.replica(PartitionId(partition), Epoch(0), timeout).await {
+                Ok(Some(replica)) => replica.check_files().await,
+                other => other.map(drop),
+            };
+            Err(ApiError::Aborted(match checked {
+                Ok(()) => format!(
+                    "{damage}; the node has checked its files, and a new backup does not need this one"
+                ),
+                Err(error) => format!("cannot read the cut: {error}"),
+            }))
+        })
+        .await
     }
 
     async fn commit_restore(
@@ -103,6 +142,14 @@ impl BackupService {
         self.registry.wait_for_epoch(map.epoch, timeout).await?;
         Ok(schema.aliases.into_iter().filter(|alias| map.aliases.get(alias) != Some(&name)).collect())
     }
+}
+
+fn write_router_files(folder: &Path, files: &shard::RouterFilesRequest) -> std::io::Result<()> {
+    fs::make_dir(folder)?;
+    if let Some(keys) = &files.api_keys {
+        fs::write_atomic(&folder.join(API_KEYS_FILE), keys.as_bytes())?;
+    }
+    fs::write_atomic(&folder.join(ROUTER_SETTINGS_FILE), files.settings.as_bytes())
 }
 
 fn collection_id(text: &str) -> Result<CollectionId, Violation> {
@@ -176,7 +223,9 @@ impl backups_server::Backups for BackupService {
         request: Request<v1::DescribeCutRequest>,
     ) -> Result<Response<v1::PartitionContent>, Status> {
         let (timeout, request) = (time_left(&request), request.into_inner());
-        Ok(Response::new(with_timeout(timeout, self.export(&request)).await?.content()))
+        Ok(Response::new(
+            self.read_or_repair(request.partition, timeout, self.export(&request)).await?.content(),
+        ))
     }
 
     async fn read(
@@ -188,11 +237,12 @@ impl backups_server::Backups for BackupService {
         let content = content.ok_or_else(|| Violation::new("content", "is missing"))?;
         check_max("bytes", "bytes", READ_BYTES_MAX, bytes as usize)?;
         let (cuts, kind) = (self.registry.cuts(), export_kind(&content));
-        let data = with_timeout(timeout, async {
-            let export = self.export(&content).await?;
-            cuts.compute(kind, move || export.read(blob as usize, offset, bytes as usize)).await
-        })
-        .await?;
+        let data = self
+            .read_or_repair(content.partition, timeout, async {
+                let export = self.export(&content).await?;
+                cuts.compute(kind, move || export.read(blob as usize, offset, bytes as usize)).await
+            })
+            .await?;
         let outside =
             || Violation::new("offset", format!("blob {blob} has no {bytes} bytes at offset {offset}"));
         Ok(Response::new(v1::ReadCutResponse { data: data.ok_or_else(outside)?.into() }))
@@ -236,5 +286,26 @@ impl backups_server::Backups for BackupService {
         let skipped_aliases =
             with_timeout(timeout, self.commit_restore(request.into_inner(), timeout)).await?;
         Ok(Response::new(v1::CommitRestoreResponse { skipped_aliases }))
+    }
+
+    async fn store_router_files(
+        &self,
+        request: Request<shard::RouterFilesRequest>,
+    ) -> Result<Response<shard::RouterFilesResponse>, Status> {
+        let files = request.into_inner();
+        self.check_node(files.node)?;
+        check_max("settings", "bytes", ROUTER_FILE_BYTES_MAX, files.settings.len())?;
+        check_max(
+            "api_keys",
+            "bytes",
+            ROUTER_FILE_BYTES_MAX,
+            files.api_keys.as_ref().map_or(0, String::len),
+        )?;
+        let folder = self.routers_folder.clone();
+        let written = task::spawn_cpu(move || write_router_files(&folder.lock(), &files)).await;
+        written.unwrap_or_else(|lost| Err(std::io::Error::other(lost.to_string()))).map_err(|error| {
+            ApiError::Unavailable(format!("cannot store the files of the router: {error}"))
+        })?;
+        Ok(Response::new(shard::RouterFilesResponse {}))
     }
 }

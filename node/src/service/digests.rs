@@ -8,6 +8,7 @@ use flotilla_proto::peer;
 use flotilla_proto::v1;
 
 use crate::partition::Replica;
+use crate::partition::divergence::DigestReport;
 use crate::partition::registry::Registry;
 
 /// Time reserved for the response, so that one late replica does not make the whole call time out.
@@ -19,13 +20,23 @@ pub async fn collect(
     deep: bool,
     timeout: Duration,
 ) -> Result<Vec<v1::ReplicaDigest>, ApiError> {
-    let comparison =
+    let mut comparison =
         replica.compare_digests(deep, timeout.saturating_sub(RESPONSE_MARGIN.min(timeout / 4))).await?;
     let to_wire = |(node, digest): (flotilla_proto::ids::NodeId, Result<String, String>)| {
         let (digest, error) =
             digest.map_or_else(|error| (String::new(), error), |digest| (digest, String::new()));
         let partition = replica.id().0;
-        v1::ReplicaDigest { partition, node: node.0, log_index: comparison.index, digest, error }
+        let repairs = comparison.repairs.remove(&node).unwrap_or_default();
+        let is_damaged = comparison.damaged.contains(&node);
+        v1::ReplicaDigest {
+            partition,
+            node: node.0,
+            log_index: comparison.index,
+            digest,
+            error,
+            repairs,
+            is_damaged,
+        }
     };
     Ok(comparison.digests.into_iter().map(to_wire).collect())
 }
@@ -40,6 +51,7 @@ pub async fn answer(
     let id = PartitionId(to.group);
     let replica = registry.replica(id, Epoch(0), timeout).await?;
     let replica = replica.ok_or_else(|| ApiError::NotFound("replica of partition", id.to_string()))?;
-    let digest = replica.digest_or_quarantine(request.log_index, request.deep, &request.majority).await?;
-    Ok(peer::DigestResponse { digest: digest.to_string(), log_index: request.log_index })
+    let DigestReport { digest, repairs } =
+        replica.report_digest(request.log_index, request.deep, &request.majority).await?;
+    Ok(peer::DigestResponse { digest, log_index: request.log_index, repairs })
 }

@@ -63,6 +63,7 @@ use super::row::decode_payload;
 use super::{Fault, TermCounts};
 
 pub use self::columns::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
+pub(super) use self::payload_file::ROWS as PAYLOADS_FILE;
 pub(super) use self::text_index::{AcceptedRows, TextIndex};
 pub(super) use self::tokenizer::TermCache;
 pub use self::write::write;

@@ -51,7 +51,8 @@ pub(super) struct SegmentState {
     pub is_unindexed: bool,
     /// Whether a merge can extend its graph instead of inserting its rows again.
     pub is_extensible: bool,
-    /// Whether the indexed fields differ from the currently declared ones, or it contains values of dropped vectors.
+    /// Whether the indexed fields differ from the currently declared ones, or it contains values of dropped vectors or a
+    /// damaged index.
     pub is_stale: bool,
 }
 

@@ -26,6 +26,7 @@
 //! Only the deletion marks change, and they are stored in memory.
 
 mod bloom;
+mod damage;
 mod draft;
 mod expiry_times;
 mod file;
@@ -36,7 +37,7 @@ mod view;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -44,6 +45,7 @@ use flotilla_proto::ids::LogIndex;
 use flotilla_proto::schema::{FieldType, VectorForm};
 use serde::{Deserialize, Serialize};
 
+pub(super) use damage::SegmentDamage;
 pub(super) use draft::{Draft, DraftOptions, Source};
 pub(super) use file::FileEntry;
 pub(super) use graphs::BaseSegment;
@@ -103,6 +105,8 @@ struct Files {
     payloads: PayloadIndex,
     /// The digest of all rows, also the deleted ones, after the first backup.
     content_digest: OnceLock<ContentDigest>,
+    /// See [`SealedSegment::needs_rewrite`].
+    needs_rewrite: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -159,9 +163,17 @@ impl SealedSegment {
         let columns = columns.collect::<Result<_, _>>()?;
         let payloads = PayloadIndex::open(&payload_dir(dir), &header.fields, header.rows, verify_mode)?;
         let deleted_at = (0..header.rows).map(|_| AtomicU64::new(0)).collect();
-        let (dir, content_digest) = (dir.to_owned(), OnceLock::new());
-        let files =
-            Arc::new(Files { dir, header, keys, versions, expiring, columns, payloads, content_digest });
+        let files = Arc::new(Files {
+            dir: dir.to_owned(),
+            header,
+            keys,
+            versions,
+            expiring,
+            columns,
+            payloads,
+            content_digest: OnceLock::new(),
+            needs_rewrite: AtomicBool::new(false),
+        });
         let shapes = &files.header.shapes.clone();
         let filters = FilterCache::new(files.header.rows, shapes.len());
         let (dead, codes) = (Arc::default(), shapes.iter().map(|_| LazyCodes::default()).collect());
@@ -411,25 +423,6 @@ impl SealedSegment {
         let members = |ordinal: usize| self.column(ordinal).map_or(0, |column| column.rows.len());
         let members_max = (0..self.files.columns.len()).map(members).max().unwrap_or(0);
         members_max.div_ceil((self.rows() as usize).max(1)).max(1)
-    }
-
-    /// Verifies every byte of every file.
-    pub fn verify(&self) -> Result<(), Fault> {
-        self.verify_rows()?;
-        self.verify_graphs()
-    }
-
-    /// Verifies every byte of every file except the graphs.
-    pub fn verify_rows(&self) -> Result<(), Fault> {
-        let dir = &self.files.dir;
-        SegmentHeader::read(dir)?;
-        self.files.header.files.iter().try_for_each(|entry| entry.verify(dir))
-    }
-
-    /// Verifies every byte of the graphs.
-    pub fn verify_graphs(&self) -> Result<(), Fault> {
-        let dir = &self.files.dir;
-        self.graphs.iter().flatten().try_for_each(|(entry, _)| entry.file.verify(dir))
     }
 
     /// Creates hard links to all files in the folder `target`.

@@ -21,6 +21,7 @@ mod apply;
 mod background;
 #[cfg(feature = "sim")]
 mod planted;
+mod repair;
 mod rest;
 mod restore;
 mod usage;
@@ -40,6 +41,7 @@ use flotilla_proto::schema::CollectionSpec;
 use parking_lot::Mutex;
 
 pub use self::apply::WriteCount;
+pub use self::repair::SegmentCheck;
 pub use self::rest::RestOutcome;
 use super::growing::GrowingSegment;
 use super::manifest::MANIFEST;
@@ -335,21 +337,6 @@ impl Store {
     pub fn verify(&self) -> Result<(), Fault> {
         let sealed = self.state.lock().sealed.clone();
         sealed.iter().try_for_each(|segment| segment.verify())
-    }
-
-    /// Verifies every byte of the sealed segment with the lowest number above `after` and returns that number; `None` if there
-    /// are no more segments. Removes damaged graphs, so that the background rebuilds them.
-    pub fn verify_next(&self, after: u64) -> Result<Option<u64>, Fault> {
-        let is_after = |segment: &&Arc<SealedSegment>| segment.number() > after;
-        let next =
-            self.state.lock().sealed.iter().filter(is_after).min_by_key(|segment| segment.number()).cloned();
-        let Some(segment) = next else { return Ok(None) };
-        segment.verify_rows()?;
-        if let Err(fault) = segment.verify_graphs() {
-            tracing::error!(%fault, "removed a damaged graph; the background rebuilds it");
-            self.drop_graphs(&segment)?;
-        }
-        Ok(Some(segment.number()))
     }
 
     /// Fills the empty folder `target` (on the same file system) with hard links to the files of the durable state, so that

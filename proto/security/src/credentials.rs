@@ -193,7 +193,11 @@ impl KeyFile {
         file.map_err(|error| FileError::new(path, error))
     }
 
-    fn parse(bytes: &[u8]) -> Result<KeyFile, String> {
+    /// Parses the content of a file.
+    ///
+    /// # Errors
+    /// The content is not a key file of this version.
+    pub fn parse(bytes: &[u8]) -> Result<KeyFile, String> {
         // The messages of the library can contain content of the file.
         let describe = |error: serde_json::Error| {
             format!("is not a valid key file: line {}, column {}", error.line(), error.column())
@@ -251,6 +255,26 @@ impl KeyFile {
         row.to_entry()?;
         self.keys.push(row);
         Ok(Secret::new(format!("{PREFIX}{id}_{}", secret.expose())))
+    }
+
+    /// Adds the keys of `other` that this file lacks, and returns their number. Existing keys keep their grants. A key or a token that
+    /// either file has revoked stays revoked.
+    ///
+    /// # Errors
+    /// A key is invalid, or there are too many keys.
+    pub fn merge(&mut self, other: KeyFile) -> Result<usize, String> {
+        let count = self.keys.len();
+        for row in other.keys {
+            match self.keys.iter_mut().find(|own| own.id == row.id) {
+                Some(own) => own.revoked |= row.revoked,
+                None => self.keys.push(row),
+            }
+        }
+        self.revoked_tokens.extend(other.revoked_tokens);
+        self.revoked_tokens.sort();
+        self.revoked_tokens.dedup();
+        Keys::new(self)?;
+        Ok(self.keys.len() - count)
     }
 
     /// Revokes the key with this id, or all keys with this name. Returns how many.

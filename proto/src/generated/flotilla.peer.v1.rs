@@ -227,6 +227,9 @@ pub struct DigestResponse {
     pub digest: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub log_index: u64,
+    /// as in flotilla.v1.ReplicaDigest
+    #[prost(string, repeated, tag = "3")]
+    pub repairs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The leader of the meta group polls each node and sends it the storage quotas of the tenants. Without `boot`, the node ignores
 /// the quotas.

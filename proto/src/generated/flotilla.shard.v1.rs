@@ -762,6 +762,20 @@ pub struct ConfirmResponse {
     #[prost(bool, tag = "1")]
     pub is_unchanged: bool,
 }
+/// The files of a router that backups contain.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouterFilesRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// as environment variables, one per line
+    #[prost(string, tag = "2")]
+    pub settings: ::prost::alloc::string::String,
+    /// the key file, which contains only hashes; absent: the node keeps those of other routers
+    #[prost(string, optional, tag = "3")]
+    pub api_keys: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouterFilesResponse {}
 /// Generated client implementations.
 pub mod shard_client {
     #![allow(
@@ -3801,6 +3815,33 @@ pub mod backups_client {
                 .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Commit"));
             self.inner.unary(req, path, codec).await
         }
+        /// Stores the files in the data folder, for the automatic backups of this node.
+        pub async fn store_router_files(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RouterFilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RouterFilesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Backups/StoreRouterFiles",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("flotilla.shard.v1.Backups", "StoreRouterFiles"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3859,6 +3900,14 @@ pub mod backups_server {
             request: tonic::Request<super::super::super::v1::CommitRestoreRequest>,
         ) -> std::result::Result<
             tonic::Response<super::super::super::v1::CommitRestoreResponse>,
+            tonic::Status,
+        >;
+        /// Stores the files in the data folder, for the automatic backups of this node.
+        async fn store_router_files(
+            &self,
+            request: tonic::Request<super::RouterFilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RouterFilesResponse>,
             tonic::Status,
         >;
     }
@@ -4249,6 +4298,51 @@ pub mod backups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CommitSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Backups/StoreRouterFiles" => {
+                    #[allow(non_camel_case_types)]
+                    struct StoreRouterFilesSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::RouterFilesRequest>
+                    for StoreRouterFilesSvc<T> {
+                        type Response = super::RouterFilesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RouterFilesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::store_router_files(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StoreRouterFilesSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

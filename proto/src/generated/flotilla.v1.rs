@@ -5186,7 +5186,7 @@ pub struct VerifyRequest {
     /// empty: all collections
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// read and compare every record; otherwise compare the digests that nodes maintain
+    /// check and repair all files, and compare every record; otherwise compare the digests that nodes maintain
     #[prost(bool, tag = "2")]
     pub deep: bool,
 }
@@ -5205,6 +5205,12 @@ pub struct ReplicaDigest {
     /// why the replica returned no digest
     #[prost(string, tag = "5")]
     pub error: ::prost::alloc::string::String,
+    /// with `deep`: the damaged files that the replica has repaired since the last deep verification
+    #[prost(string, repeated, tag = "6")]
+    pub repairs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the error is a quarantine: the replica must be rebuilt from another one, or restored
+    #[prost(bool, tag = "7")]
+    pub is_damaged: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VerifyResponse {
@@ -6492,6 +6498,12 @@ pub struct CutRequest {
     /// also return the settings and the hashes of the API keys
     #[prost(bool, tag = "2")]
     pub with_server_files: bool,
+    /// omit collections with a partition that has no leader for 10 s, if others remain
+    #[prost(bool, tag = "3")]
+    pub allows_omissions: bool,
+    /// ids of the collections that the previous cut has omitted; the cut waits 1 s for them
+    #[prost(string, repeated, tag = "4")]
+    pub omitted_before: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of collections at one instant. The nodes keep it until 60 s after the last call of Keep.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6503,7 +6515,7 @@ pub struct ConsistentCut {
     pub time_ms: u64,
     #[prost(message, repeated, tag = "3")]
     pub collections: ::prost::alloc::vec::Vec<CutCollection>,
-    /// `settings.env` and `keys.json` of the router
+    /// `settings.env` and `keys.json`; in automatic backups of a cluster also `router.env`
     #[prost(btree_map = "string, string", tag = "4")]
     pub server_files: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -6515,6 +6527,24 @@ pub struct ConsistentCut {
     /// id of the cluster, or of the data folder of a single server
     #[prost(string, tag = "6")]
     pub cluster: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "7")]
+    pub omitted: ::prost::alloc::vec::Vec<OmittedCollection>,
+}
+/// A collection that was not available at the time of a cut.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OmittedCollection {
+    /// Collection.id
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// only in stored backups: the time of the earlier state in `collections`; 0: there is none
+    #[prost(uint64, tag = "5")]
+    pub state_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CutCollection {
@@ -6873,7 +6903,7 @@ pub mod backups_client {
             self
         }
         /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
-        /// for an unknown collection, UNAVAILABLE if a partition has no leader.
+        /// for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
         pub async fn cut(
             &mut self,
             request: impl tonic::IntoRequest<super::CutRequest>,
@@ -7026,7 +7056,7 @@ pub mod backups_server {
     #[async_trait]
     pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
         /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
-        /// for an unknown collection, UNAVAILABLE if a partition has no leader.
+        /// for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
         async fn cut(
             &self,
             request: tonic::Request<super::CutRequest>,

@@ -8,6 +8,7 @@ use flotilla_tests::cluster::ClusterOptions;
 use flotilla_tests::wait::eventually;
 
 use super::{COLLECTION, ClusterTest, PROGRESS_TIMEOUT};
+use crate::backups::damaged_files::{damage, verify_deep};
 use crate::backups::{TestRepository, records};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,4 +145,96 @@ async fn markers_continue_when_each_node_is_killed_in_turn() {
         assert_eq!(records(&client, &format!("log{n}")).await, expected);
     }
     assert_eq!(test.cluster.panics(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn collection_without_a_leader_does_not_stop_the_others() {
+    let dir = crate::folder();
+    let repository = TestRepository::in_folder(dir.path());
+    let mut options = ClusterOptions::with_members(3, 0, 1);
+    options.environment =
+        vec![("FLOTILLA_BACKUP_TO", repository.url()), ("FLOTILLA_BACKUP_CONTINUOUS", "true".to_owned())];
+    let mut test = ClusterTest::start("cluster::backups::omitted", options).await;
+    let url = test.cluster.urls().remove(0);
+    let client = Client::connect(&url).await.unwrap();
+    // Each node has the only replica of one partition of `single`.
+    for (name, partitions, replication_factor) in [("single", 3, 1), ("safe", 1, 3)] {
+        let spec = CollectionSpec { name: name.into(), partitions, replication_factor, ..Default::default() };
+        client.create_collection(&spec).await.unwrap();
+    }
+    let write = async |name: &str, keys: std::ops::Range<u64>| {
+        client.upsert(name, keys.map(Record::new).collect()).await.unwrap();
+    };
+    let restore = async |name: &str, copy: &str| {
+        let restored = repository.run(&url, &format!("restore --collection {name} --as {copy} --no-wait"));
+        let is_earlier = restored["collections"][0]["earlier_state"].is_string();
+        let count = records(&client, copy).await.len();
+        client.delete_collection(copy).await.unwrap();
+        (count, is_earlier)
+    };
+    let has_three_voters = async || (client.describe().await.ok()?.0.meta.len() == 3).then_some(());
+    eventually("the meta group has three voters", PROGRESS_TIMEOUT, has_three_voters).await.unwrap();
+    write("single", 0..30).await;
+    repository.wait_for_marker().await;
+
+    test.cluster.kill9(2);
+    write("safe", 0..10).await;
+    repository.wait_for_marker().await;
+    assert_eq!(restore("safe", "copy1").await, (10, false));
+    assert_eq!(restore("single", "copy2").await, (30, true));
+    let is_counted = async || {
+        let is_reported = |index: usize| {
+            let node = test.cluster.node(index);
+            let metrics = flotilla_tests::http::get(node.address(), "/metrics").unwrap().body;
+            node.log().contains("`single` lacks its present state")
+                && !metrics.contains("flotilla_backup_failures_total 0\n")
+        };
+        (0..2).any(is_reported).then_some(())
+    };
+    eventually("the leader counts a failure", PROGRESS_TIMEOUT, is_counted).await.unwrap();
+    repository.fail(&url, "backup create", "`single` lacks its present state");
+    assert_eq!(repository.run("", "backup show")["omitted"][0]["name"], "single");
+
+    test.cluster.restart(2).await.unwrap();
+    client.delete_keys("single", 0..20_u64).await.unwrap();
+    write("single", 30..35).await;
+    repository.wait_for_marker().await;
+    assert_eq!(restore("single", "copy3").await, (15, false));
+    assert_eq!(test.cluster.panics(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deep_verification_rebuilds_a_replica_with_damaged_records() {
+    let options =
+        ClusterOptions { settings: "storage:\n  seal_rows: 200\n", ..ClusterOptions::with_members(3, 0, 1) };
+    let test = ClusterTest::start("cluster::backups::verify", options).await;
+    let url = test.cluster.urls().remove(0);
+    let client = Client::connect(&url).await.unwrap();
+    client
+        .create_collection(&CollectionSpec { name: "docs".into(), partitions: 1, ..Default::default() })
+        .await
+        .unwrap();
+    client.upsert("docs", (0..200_u64).map(Record::new).collect()).await.unwrap();
+    let id = test.cluster.placement("docs").await.unwrap().partitions[0].id;
+    let folder = |index: usize| test.cluster.node(index).data().join(format!("partitions/{id}"));
+    let has_segment = |index: usize| {
+        let Ok(state) = flotilla_node::storage::read_machine_state(&folder(index)) else { return false };
+        !state.is_empty()
+    };
+    eventually("the records are sealed", PROGRESS_TIMEOUT, async || (0..3).all(has_segment).then_some(()))
+        .await
+        .unwrap();
+    let leader = test.cluster.node_with_most_leaders("docs").await.unwrap();
+    damage(&folder((leader + 1) % 3), "versions");
+    damage(&folder((leader + 2) % 3), "bloom");
+
+    let verified = verify_deep(&url);
+    assert!(verified.stderr.contains("1 replicas are damaged"), "{verified:?}");
+    assert!(
+        verified.stdout.contains("versions: damaged") && verified.stdout.contains("bloom: damaged"),
+        "{verified:?}"
+    );
+    let is_rebuilt = async || test.cluster.verify_replicas("docs").await.ok();
+    eventually("the replica is rebuilt", PROGRESS_TIMEOUT, is_rebuilt).await.unwrap();
+    assert_eq!(records(&client, "docs").await.len(), 200);
 }

@@ -1,5 +1,6 @@
 //! `flotilla ctl recover`: a cluster loses most of its nodes for good, and continues with the survivors.
 
+use flotilla_node::log;
 use flotilla_proto::v1;
 use flotilla_tests::cluster::ClusterOptions;
 use flotilla_tests::cluster::member::Role;
@@ -46,6 +47,15 @@ fn recover(test: &ClusterTest, index: usize, lost: &str, options: &[&str]) -> Fi
     let data = test.cluster.node(index).data().to_str().unwrap();
     let args = [&["ctl", "recover", "--data-dir", data, "--lost", lost][..], options].concat();
     process::run(process::command(crate::binary(), &args)).unwrap()
+}
+
+/// Removes the log and the folder of a replica from a stopped node, as if the node had not opened it yet.
+async fn erase_replica(test: &ClusterTest, index: usize, partition: u64) {
+    let data = test.cluster.node(index).data();
+    let (lanes, _) = log::Lanes::open(&data.join("log"), log::Options::default()).unwrap();
+    lanes.remove_group(partition).await.unwrap();
+    lanes.close().await;
+    std::fs::remove_dir_all(data.join(format!("partitions/{partition}"))).unwrap();
 }
 
 fn assert_refused(finished: &Finished, reason: &str) {
@@ -140,5 +150,44 @@ async fn newest_log_of_two_survivors_wins() {
     assert!(count(&test, SINGLE).await < RECORDS);
     write(&test, SINGLE, 0).await;
     assert_eq!(count(&test, SINGLE).await, RECORDS);
+    assert_eq!(test.cluster.panics(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn survivors_without_a_log_elect_a_leader_but_never_replace_data() {
+    const NO_LOG: &str = "no-log";
+    const ONE_LOG: &str = "one-log";
+    let mut test = ClusterTest::start("cluster::recover::", ClusterOptions::with_members(2, 2, 1)).await;
+    let mut partitions = Vec::new();
+    for name in [NO_LOG, ONE_LOG] {
+        test.create(v1::CollectionSpec { replication_factor: 2, ..load::collection(name, 1) }).await;
+        write(&test, name, 0).await;
+        test.cluster.wait_until_caught_up(name).await.unwrap();
+        partitions.push(test.cluster.placement(name).await.unwrap().partitions[0].id);
+    }
+    (0..4).for_each(|index| test.cluster.kill9(index));
+    // Both read replicas survive. They only join groups, and never create one.
+    erase_replica(&test, 2, partitions[0]).await;
+    erase_replica(&test, 3, partitions[0]).await;
+    erase_replica(&test, 2, partitions[1]).await;
+
+    let lost = ids(&test, &[0, 1]);
+    for index in [2, 3] {
+        let recovered = recover(&test, index, &lost, &["--yes"]);
+        assert!(
+            recovered.code == Some(0) && recovered.stdout.contains(&format!("`{NO_LOG}` may be lost")),
+            "{recovered:?}"
+        );
+    }
+    test.cluster.spawn_node(2).unwrap();
+    test.cluster.restart(3).await.unwrap();
+    wait_for_nodes(&test, 2).await;
+    assert_eq!(count(&test, NO_LOG).await, 0);
+    assert_eq!(count(&test, ONE_LOG).await, RECORDS);
+    for (name, records) in [(NO_LOG, RECORDS), (ONE_LOG, 2 * RECORDS)] {
+        write(&test, name, 1).await;
+        assert_eq!(count(&test, name).await, records);
+        test.cluster.verify_replicas(name).await.unwrap();
+    }
     assert_eq!(test.cluster.panics(), Vec::<String>::new());
 }

@@ -255,6 +255,9 @@ impl<'a> BackupOperator<'a> {
         let Some(time_ms) = chain.advance().await? else { return Ok(None) };
         let call = self.span_since(invoked);
         self.count("markers");
+        // The marker has an earlier state of an omitted collection, which the checker would reject.
+        let is_omitted = |source: &str| chain.omissions().0.iter().any(|omitted| omitted.name == source);
+        ensure!(!self.sources().any(is_omitted), "{}", chain.omissions());
         let point = Timeline::read(&self.repository).await?.at(time_ms, &[])?;
         ensure!(point.time_ms == time_ms && point.marker_count() > 0, "the new marker is not restorable");
         let collections = point.manifest(&self.repository).await?.cut.collections;

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use flotilla_backup::{Connection, EncryptionKey, Repository, RepositoryOptions, TransferProgress, check_location};
+use flotilla_backup::{
+    Connection, EncryptionKey, Repository, RepositoryOptions, StoreCa, TransferProgress, check_location,
+};
 use flotilla_cli::datetime;
 use flotilla_cli::output::OutputFormat;
 use flotilla_cli::progress::Progress;
@@ -19,6 +21,9 @@ pub struct RepositoryArgs {
     /// File with the key of an encrypted repository: 64 hexadecimal digits, as from `openssl rand -hex 32`
     #[arg(long, value_name = "FILE", env = "FLOTILLA_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
+    /// Certificates (PEM) of a private CA of the object store, in addition to those of the system
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_BACKUP_CA_FILE")]
+    ca_file: Option<PathBuf>,
     /// Limit for the transfer of data; 0: none
     #[arg(long, value_name = "BYTES", env = "FLOTILLA_BACKUP_BYTES_PER_SECOND", default_value_t = 0)]
     bytes_per_second: u64,
@@ -39,6 +44,13 @@ impl RepositoryArgs {
         check_location(url).context(flag)?;
         let options = RepositoryOptions {
             key: self.key_file.as_deref().map(EncryptionKey::read).transpose().context("--key-file")?,
+            ca: self
+                .ca_file
+                .as_deref()
+                .map(StoreCa::read)
+                .transpose()
+                .context("--ca-file")?
+                .unwrap_or_default(),
             bytes_per_second: self.bytes_per_second,
             parallelism: self.parallel.into(),
             retry_time: self.timeout,

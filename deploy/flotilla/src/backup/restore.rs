@@ -3,16 +3,21 @@
 use std::cell::OnceCell;
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use clap::Args;
 use flotilla_backup::{
-    Connection, Repository, RestoreOptions, RestorePoint, Restored, Timeline, wait_for_replicas,
+    Connection, Omissions, Repository, RestoreOptions, RestorePoint, Restored, Timeline, wait_for_replicas,
 };
 use flotilla_cli::output::counted;
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target::{self, Target};
+use flotilla_client::Client;
 use flotilla_proto::schema::datetime_text_micros;
+use flotilla_proto::server_files::API_KEYS_FILE;
+use flotilla_proto::v1::ConsistentCut;
 use serde_json::json;
 
+use super::apply_files::ApplyFilesArgs;
 use super::arguments::{time_text, with_progress};
 use super::{SourceArgs, scratch_folder, warn_about_unusable_markers};
 use crate::up;
@@ -27,6 +32,7 @@ const GAP_SECONDS_MIN: u64 = 60;
   flotilla restore --from s3://acme-backups/prod --at 2026-12-21T10:00:00Z --to http://router:15010
   flotilla restore --from s3://acme-backups/prod --collection docs --as docs_old --partitions 8
   flotilla restore --from s3://acme-backups/prod --data ./data              into a folder, without a server
+  flotilla restore --from ./backups --apply-keys keys.json --apply-settings flotilla.yaml --no-collections
 
 A restore never changes an existing collection. Each collection appears whole, after its content digest has been checked. After an
 interruption, run the same command with the printed time as --at: it continues.")]
@@ -56,6 +62,11 @@ pub struct RestoreArgs {
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
+    files: ApplyFilesArgs,
+    /// Only apply the keys or the settings, without a server
+    #[arg(long, requires = "files", conflicts_with_all = ["collection", "name", "partitions", "replication_factor", "data"])]
+    no_collections: bool,
+    #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
     target: Target,
@@ -74,22 +85,28 @@ impl RestoreArgs {
         target::run(0, async {
             let repository = self.source.open().await?;
             let point = self.select_point(&repository).await?;
-            let client = match &self.data {
-                Some(folder) => {
-                    crate::open(folder).await.map_err(|error| up::explain_folder_error(error, folder))?
-                }
-                None => self.target.client().await?,
-            };
-            let restored = self
-                .restore(
-                    &Connection::new(client.clone(), self.source.repository.timeout),
-                    &repository,
-                    &point,
-                )
-                .await;
-            client.close().await?;
-            self.print(&point, &restored?)
+            let cut = point.manifest(&repository).await?.cut;
+            // Invalid files fail the command before any change.
+            self.files.prepare(&cut.server_files)?;
+            let mut restored = Vec::new();
+            if !self.no_collections {
+                let client = self.connect().await?;
+                let server = Connection::new(client.clone(), self.source.repository.timeout);
+                let result = self.restore(&server, &repository, &point).await;
+                client.close().await?;
+                restored = result?;
+            }
+            self.finish(&point, &cut, &restored)
         })
+    }
+
+    async fn connect(&self) -> anyhow::Result<Client> {
+        match &self.data {
+            Some(folder) => {
+                crate::open(folder).await.map_err(|error| up::explain_folder_error(error, folder))
+            }
+            None => self.target.client().await,
+        }
     }
 
     async fn select_point(&self, repository: &Repository) -> anyhow::Result<RestorePoint> {
@@ -145,9 +162,18 @@ impl RestoreArgs {
         Ok(restored)
     }
 
-    fn print(&self, point: &RestorePoint, restored: &[Restored]) -> anyhow::Result<()> {
+    /// Applies the files, and prints the result.
+    fn finish(&self, point: &RestorePoint, cut: &ConsistentCut, restored: &[Restored]) -> anyhow::Result<()> {
         let (mut text, mut collections) = (String::new(), Vec::new());
-        for Restored { name, records, digest, partitions, has_existed, warnings } in restored {
+        for Restored { name, records, digest, partitions, has_existed, earlier_state_ms, warnings } in
+            restored
+        {
+            let earlier_state = earlier_state_ms.map(time_text);
+            if let Some(time) = &earlier_state {
+                eprintln!(
+                    "warning: {name}: it was not available for this backup, so it has its state at {time}"
+                );
+            }
             warnings.iter().for_each(|warning| eprintln!("warning: {name}: {warning}"));
             text += &match has_existed {
                 true => format!(
@@ -160,10 +186,21 @@ impl RestoreArgs {
                     digest.as_ref().map(|digest| format!(", digest {digest}")).unwrap_or_default()
                 ),
             };
-            collections.push(json!({ "name": name, "records": records, "partitions": partitions, "digest": digest, "skipped": has_existed }));
+            collections.push(json!({ "name": name, "records": records, "partitions": partitions, "digest": digest, "skipped": has_existed, "earlier_state": earlier_state }));
         }
         let time = time_text(point.time_ms);
         text += &format!("state at {time}\n");
-        self.source.print(&text, &json!({ "time": time, "backup": point.backup, "markers": point.marker_count(), "collections": collections }))
+        let mut document = json!({ "time": time, "backup": point.backup, "markers": point.marker_count(), "collections": collections });
+        // The files are read again, because a key may have been revoked during a long restore.
+        self.files.prepare(&cut.server_files)?.apply(&mut text, &mut document)?;
+        if cut.server_files.contains_key(API_KEYS_FILE) && document.get("added_keys").is_none() {
+            eprintln!("note: the backup also contains API keys, which only --apply-keys restores");
+        }
+        self.source.print(&text, &document)?;
+        let mut missing = Omissions::of(cut);
+        missing
+            .0
+            .retain(|omitted| omitted.state_ms == 0 && self.collection.is_empty() && !self.no_collections);
+        missing.check().context("the other collections are restored, but the backup has no state of some")
     }
 }

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_backup::{Connection, Schedule, ScheduleMetrics};
+use flotilla_backup::{Connection, RouterKeys, Schedule, ScheduleHost, ScheduleMetrics};
 use flotilla_client::Client;
 use flotilla_node::server::Node;
+use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE};
 use flotilla_router::node_channel::NodeChannel;
 use flotilla_router::{Router, server};
 use flotilla_trace::MetricsPage;
@@ -29,19 +30,38 @@ pub fn start(
 ) -> anyhow::Result<JoinHandle<()>> {
     let metrics = ScheduleMetrics::new(&schedule)?;
     page.register(Box::new(metrics.clone()))?;
-    Ok(tokio::spawn(async move {
-        let connect = || {
-            let local = NodeChannel::local(node.guarded_routes(), node.shard(), node.maps());
-            let router = Router::start(router.clone(), Some(local), Registry::new())?;
-            let (stop, stopped) = oneshot::channel();
-            let (channel, _) =
-                server::in_process_until(router, server::Options::default(), async { drop(stopped.await) });
-            let client =
-                Client::from_channel(channel).with_owned_server(Arc::new(PrivateRouter { _stop: stop }));
-            Ok(Connection::new(client, TIMEOUT))
-        };
-        schedule.run(|| node.leads_cluster(), connect, &metrics).await;
-    }))
+    let host = HostNode { node, router };
+    Ok(tokio::spawn(async move { schedule.run(&host, &metrics).await }))
+}
+
+/// The node that runs the schedule.
+struct HostNode {
+    node: Arc<Node>,
+    router: flotilla_router::Options,
+}
+
+impl ScheduleHost for HostNode {
+    fn is_leader(&self) -> bool {
+        self.node.leads_cluster()
+    }
+
+    fn connect(&self) -> anyhow::Result<Connection> {
+        let local = NodeChannel::local(self.node.guarded_routes(), self.node.shard(), self.node.maps());
+        let router = Router::start(self.router.clone(), Some(local), Registry::new())?;
+        let (stop, stopped) = oneshot::channel();
+        let (channel, _) =
+            server::in_process_until(router, server::Options::default(), async { drop(stopped.await) });
+        let client = Client::from_channel(channel).with_owned_server(Arc::new(PrivateRouter { _stop: stop }));
+        Ok(Connection::new(client, TIMEOUT))
+    }
+
+    fn router_keys(&self) -> RouterKeys {
+        match &self.router.server_files.routers_folder {
+            Some(folder) if folder.join(API_KEYS_FILE).exists() => RouterKeys::Received,
+            Some(folder) if !folder.join(ROUTER_SETTINGS_FILE).exists() => RouterKeys::Unknown,
+            _ => RouterKeys::NotUsed,
+        }
+    }
 }
 
 /// Stops the router when its last client is dropped.

@@ -148,9 +148,14 @@ fn values(settings: &Settings) -> serde_json::Value {
 
 /// Returns a commented YAML file with all keys, which sets the same values again when it is loaded.
 pub(super) fn show(settings: &Settings) -> String {
+    show_keys(KEYS.iter(), settings)
+}
+
+/// Like [`show`], with some keys in the order of [`KEYS`].
+pub(super) fn show_keys<'a>(keys: impl Iterator<Item = &'a Key>, settings: &Settings) -> String {
     let mut text = String::new();
     let mut open: Vec<&str> = Vec::new();
-    for key in KEYS {
+    for key in keys {
         let steps: Vec<&str> = key.name.split('.').collect();
         let (sections, leaf) = steps.split_at(steps.len() - 1);
         let shared = open.iter().zip(sections).take_while(|(a, b)| a == b).count();

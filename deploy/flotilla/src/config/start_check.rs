@@ -27,13 +27,9 @@ impl Config {
         }
         if let Some(schedule) = &self.backup {
             problems.record(flotilla_backup::check_location(&schedule.to).context("backup.to"));
-            let key_file = schedule
-                .key_file
-                .as_deref()
-                .filter(|_| matches!(role, MemberRole::Standalone | MemberRole::Shard));
-            problems.record(
-                key_file.map(flotilla_backup::EncryptionKey::read).transpose().context("backup.key_file"),
-            );
+            if matches!(role, MemberRole::Standalone | MemberRole::Shard) {
+                problems.record(schedule.repository_options());
+            }
         }
         let serves_api = matches!(role, MemberRole::Standalone | MemberRole::Router);
         if serves_api {

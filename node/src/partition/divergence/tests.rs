@@ -18,7 +18,10 @@ fn comparison(leader: u64, digests: &[(u64, &str)]) -> DigestComparison {
         "" => (NodeId(*node), Err("gone".to_owned())),
         digest => (NodeId(*node), Ok(digest.to_owned())),
     };
-    DigestComparison { index: 9, leader: NodeId(leader), digests: digests.iter().map(digest).collect() }
+    DigestComparison {
+        digests: digests.iter().map(digest).collect(),
+        ..DigestComparison::new(9, NodeId(leader))
+    }
 }
 
 #[test]
@@ -70,14 +73,17 @@ impl FakeReplicas {
 }
 
 impl DigestSource for FakeReplicas {
-    fn request_digest(&self, node: NodeId, query: DigestQuery) -> BoxFuture<'_, Result<String, ApiError>> {
+    fn request_digest(
+        &self,
+        node: NodeId,
+        query: DigestQuery,
+    ) -> BoxFuture<'_, Result<DigestReport, ApiError>> {
         self.requests.lock().push((node, query.clone()));
         async move {
             match self.digests[&node] {
-                None => Ok(self.replica.digest_at(query.index, query.deep).await?.to_string()),
-                Some(digest) => {
-                    digest.map(str::to_owned).map_err(|reason| ApiError::Unavailable(reason.to_owned()))
-                }
+                None => self.replica.report_digest(query.index, query.deep, "").await,
+                Some(Ok(digest)) => Ok(DigestReport { digest: digest.to_owned(), repairs: Vec::new() }),
+                Some(Err(reason)) => Err(ApiError::Unavailable(reason.to_owned())),
             }
         }
         .boxed()

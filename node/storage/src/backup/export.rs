@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use self::lost_base::{BaseState, PendingDigest};
 use super::{ChangePage, ContentDigest, KeptKeys, PAGE_BYTES};
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
-use crate::sealed::{FileEntry, HEADER, SealedSegment};
+use crate::sealed::{FileEntry, HEADER, SealedSegment, SegmentHeader};
 use crate::{Fault, SegmentView, View};
 
 /// Size of the parts of files that each read checks, in bytes.
@@ -184,6 +184,8 @@ impl Export {
         self.records += u64::from(segment.rows()) - deleted.len();
         // The header contains the checksums of all files, also those of the keys and versions, which identify the rows.
         let header = FileEntry::of(sealed.dir(), HEADER)?;
+        // No other file contains the checksum of the header, so its entry would also match damaged bytes.
+        SegmentHeader::read(sealed.dir())?;
         let row_files: Vec<FileEntry> = sealed.files().iter().cloned().chain([header]).collect();
         let identity = describe(&row_files);
         // A graph is built later than its segment, so it is a separate blob.

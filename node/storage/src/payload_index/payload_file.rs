@@ -39,7 +39,7 @@ use super::super::{Compression, Fault};
 use super::directory::{TantivyFolder, VerifiedFile};
 use super::{damaged, io_fault};
 
-pub(super) const ROWS: &str = "rows";
+pub(crate) const ROWS: &str = "rows";
 /// Number of rows per group.
 const GROUP: usize = 256;
 /// Maximum number of shapes per segment. Payloads with further shapes keep their field names.

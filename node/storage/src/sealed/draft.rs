@@ -281,10 +281,10 @@ impl Draft {
         Ok(ColumnHeader { count, has_map, has_norms })
     }
 
-    /// Returns the payload indexes of the source segments, if all sources are sealed and all their rows are kept.
+    /// Returns the payload indexes of the source segments, if all sources are sealed and intact, and all their rows are kept.
     fn complete_payload_folders(&self) -> Vec<PathBuf> {
         let complete_folder = |(source, kept): (&Source, &Vec<u32>)| match source {
-            Source::Sealed(sealed) if sealed.rows() as usize == kept.len() => {
+            Source::Sealed(sealed) if sealed.rows() as usize == kept.len() && !sealed.needs_rewrite() => {
                 Some(super::payload_dir(sealed.dir()))
             }
             _ => None,

@@ -176,11 +176,16 @@ impl Store {
         result
     }
 
-    /// Removes a segment's graphs. Does nothing if the background is working on the segment, because it then writes new graphs.
-    pub(super) fn drop_graphs(&self, segment: &Arc<SealedSegment>) -> Result<(), Fault> {
-        let Some(claim) = self.claim_one(segment.number()) else { return Ok(()) };
+    /// Removes a segment's graphs. Returns false if the background is working on the segment, or has merged it.
+    pub(super) fn drop_graphs(&self, number: u64) -> Result<bool, Fault> {
+        let Some(claim) = self.claim_one(number) else { return Ok(false) };
         let added = claim.segments.first().map(|segment| (Arc::new(segment.without_graphs()), None));
-        self.commit_change(SegmentChange { removed: vec![segment.number()], added })
+        self.commit_change(SegmentChange { removed: vec![number], added }).map(|()| true)
+    }
+
+    /// Writes the manifest again, with the same content.
+    pub(super) fn rewrite_manifest(&self) -> Result<(), Fault> {
+        self.commit_change(SegmentChange { removed: Vec::new(), added: None })
     }
 
     /// Claims one segment; `None` if it is claimed already or no longer exists.
@@ -368,7 +373,8 @@ impl State {
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
                 is_stale: *segment.fields() != self.spec.fields
                     || segment.has_outdated_words()
-                    || segment.has_dropped_values(&self.durable_shapes),
+                    || segment.has_dropped_values(&self.durable_shapes)
+                    || segment.needs_rewrite(),
             }
         };
         idle.map(segment_state).collect()

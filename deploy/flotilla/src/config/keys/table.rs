@@ -522,7 +522,10 @@ pub const KEYS: &[Key] = &[
         "telemetry.service_name",
         "Service name in traces. Default: flotilla, flotilla-node, flotilla-replica or flotilla-router.",
     ),
-    text("backup.to", "Repository for automatic backups, such as s3://bucket/path or ./backups. Used by up and node."),
+    text(
+        "backup.to",
+        "Repository for automatic backups, such as s3://bucket/path or ./backups. Used by up and node.",
+    ),
     number(
         "backup.interval_seconds",
         [3_600, 1, 31_622_400],
@@ -532,6 +535,10 @@ pub const KEYS: &[Key] = &[
     flag("backup.continuous", false, "Whether to also store all changes every 4 s, for restore --at."),
     number("backup.bytes_per_second", [0, 0, 1 << 40], "bytes per second", "Limit for uploads; 0: none."),
     path("backup.key_file", "File with 64 hexadecimal digits: the key that encrypts the repository."),
+    path(
+        "backup.ca_file",
+        "Certificates (PEM) of a private CA of the object store, in addition to those of the system.",
+    ),
     number("backup.keep_last", [24, 1, 100_000], "backups", "Number of the newest backups to keep."),
     number("backup.keep_daily", [7, 0, 100_000], "days", "Keeps the last backup of this many days."),
     number("backup.keep_weekly", [4, 0, 100_000], "weeks", "Keeps the last backup of this many weeks."),

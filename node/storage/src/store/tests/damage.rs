@@ -173,16 +173,18 @@ fn verify_next_rebuilds_damaged_graph() {
         store.seal().unwrap();
         store.build_graph(&Progress::new()).unwrap();
     }
-    let first = store.verify_next(0).unwrap().unwrap();
-    let second = store.verify_next(first).unwrap().unwrap();
-    assert_eq!(store.verify_next(second).unwrap(), None);
+    let first = store.verify_next(0).unwrap().unwrap().number;
+    let second = store.verify_next(first).unwrap().unwrap().number;
+    assert!(store.verify_next(second).unwrap().is_none());
     let graph = dir.path().join(format!("seg-{second}/graph.0"));
     let mut bytes = fs::read(&graph).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::remove_file(&graph).unwrap();
     fs::write(&graph, bytes).unwrap();
-    assert_eq!(store.verify_next(first).unwrap(), Some(second));
+    let mut check = store.verify_next(first).unwrap().unwrap();
+    assert_eq!((check.number, check.faults().count()), (second, 1));
+    assert!(store.repair(&mut check).unwrap());
     let indexed = |store: &Store| store.view().segments().filter(|segment| segment.is_indexed("a")).count();
     assert_eq!(indexed(&store), 1, "the damaged graph is removed");
     assert!(store.build_graph(&Progress::new()).unwrap());

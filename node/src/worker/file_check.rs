@@ -1,0 +1,125 @@
+//! Checks the files of a replica, and repairs those that can be derived from its rows. Damaged rows quarantine the replica.
+//!
+//! The merging track checks one segment per interval. A deep verification, and a backup that has met damage, check all files.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use flotilla_env::{clock, task};
+use flotilla_storage::Fault;
+use flotilla_storage::store::SegmentCheck;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::{Worker, WorkerState};
+
+/// Maximum number of repairs that a replica remembers for the next deep verification.
+const REPAIRS_MAX: usize = 32;
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The state of the checks of one replica.
+#[derive(Default)]
+pub(super) struct FileChecks {
+    /// Locked during a check of all files.
+    running: Arc<tokio::sync::Mutex<()>>,
+    /// Descriptions of the repaired files.
+    repairs: Mutex<Vec<String>>,
+}
+
+impl FileChecks {
+    /// A Raft snapshot replaces the folder after the worker has stopped. A running check would report the new files as damage.
+    pub(super) async fn wait_for_end(&self) {
+        drop(self.running.lock().await);
+    }
+
+    fn record(&self, fault: &Fault) {
+        tracing::error!(%fault, "found a damaged file, which is rebuilt from the other data of the replica");
+        let description = fault.to_string();
+        let mut repairs = self.repairs.lock();
+        if repairs.len() < REPAIRS_MAX && !repairs.contains(&description) {
+            repairs.push(description);
+        }
+    }
+}
+
+impl Worker {
+    /// Reads all files of the replica, and returns when it uses no damaged file any more. Removed graphs are built later.
+    ///
+    /// # Errors
+    /// If the damage cannot be repaired. The replica is then quarantined, unless its disk is full.
+    pub async fn check_files(&self) -> Result<(), Fault> {
+        let running = self.state.file_checks.running.clone().lock_owned().await;
+        let state = self.state.clone();
+        let (sender, result) = oneshot::channel();
+        // The lock must outlive the reads, also if the caller leaves.
+        drop(task::spawn(async move {
+            let checked = state.check_all_files(|| sender.is_closed()).await;
+            if let Err(fault) = &checked {
+                state.quarantine.enter_for_fault(fault);
+            }
+            drop(running);
+            let _ = sender.send(checked);
+        }));
+        result.await.unwrap_or(Err(Fault::Cancelled))
+    }
+
+    /// Returns the descriptions of the files that were repaired since the last call.
+    pub fn take_repairs(&self) -> Vec<String> {
+        std::mem::take(&mut self.state.file_checks.repairs.lock())
+    }
+}
+
+impl WorkerState {
+    /// Checks the next segment, and starts its repair. Blocks.
+    pub(super) fn check_segment_after(&self, after: u64) -> Result<Option<SegmentCheck>, Fault> {
+        let Some(mut check) = self.store.verify_next(after)? else { return Ok(None) };
+        check.faults().for_each(|fault| self.file_checks.record(fault));
+        self.continue_repair(&mut check)?;
+        Ok(Some(check))
+    }
+
+    /// Returns whether the repair is complete. Blocks.
+    fn continue_repair(&self, check: &mut SegmentCheck) -> Result<bool, Fault> {
+        if check.faults().next().is_none() {
+            return Ok(true);
+        }
+        let is_complete = self.store.repair(check)?;
+        self.index_wake.notify_one();
+        self.merge_wake.notify_one();
+        Ok(is_complete)
+    }
+
+    async fn check_all_files(self: &Arc<Self>, has_caller_left: impl Fn() -> bool) -> Result<(), Fault> {
+        if let Some(fault) = self.run_check(|state| state.store.repair_manifest()).await? {
+            self.file_checks.record(&fault);
+        }
+        let mut after = 0;
+        // A rewritten segment has a higher number than its source, so the loop also checks the new files.
+        while let Some(mut check) = self.run_check(move |state| state.check_segment_after(after)).await? {
+            after = check.number;
+            let mut is_complete = check.faults().next().is_none();
+            while !is_complete && !has_caller_left() {
+                clock::sleep(REPAIR_POLL_INTERVAL).await;
+                let repair = move |state: &WorkerState| Ok((state.continue_repair(&mut check)?, check));
+                (is_complete, check) = self.run_check(repair).await?;
+            }
+            if has_caller_left() {
+                return Err(Fault::Cancelled);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `work` on a CPU thread, unless the worker has stopped. Needs no permit, so a check does not wait for long merges.
+    async fn run_check<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&WorkerState) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        if self.is_stopping.load(Ordering::SeqCst) {
+            return Err(Fault::Cancelled);
+        }
+        let state = self.clone();
+        task::spawn_cpu(move || work(&state)).await.map_err(|_| Fault::Cancelled)?
+    }
+}

@@ -1,0 +1,71 @@
+//! Checks the files of an open store, and repairs those that can be derived from other data.
+
+use std::sync::atomic::Ordering;
+
+use super::Store;
+use crate::Fault;
+use crate::manifest::Manifest;
+use crate::sealed::SegmentDamage;
+
+/// The result of the check of one segment.
+#[derive(Debug)]
+pub struct SegmentCheck {
+    /// Number of the segment.
+    pub number: u64,
+    /// The damage that is not repaired yet.
+    damage: SegmentDamage,
+}
+
+impl SegmentCheck {
+    /// Returns the faults that [`Store::repair`] has not repaired yet.
+    pub fn faults(&self) -> impl Iterator<Item = &Fault> {
+        self.damage.graph.iter().chain(&self.damage.derived)
+    }
+}
+
+impl Store {
+    /// Verifies every byte of the sealed segment with the lowest number above `after`; `None` if there are no more segments.
+    ///
+    /// # Errors
+    /// If the rows of the segment are damaged, so that only another replica or a backup has them.
+    pub fn verify_next(&self, after: u64) -> Result<Option<SegmentCheck>, Fault> {
+        let sealed = self.state.lock().sealed.clone();
+        let later = sealed.into_iter().filter(|segment| segment.number() > after);
+        let Some(segment) = later.min_by_key(|segment| segment.number()) else { return Ok(None) };
+        Ok(Some(SegmentCheck { number: segment.number(), damage: segment.find_damage()? }))
+    }
+
+    /// Removes damaged graphs, and lets [`Store::compact`] replace a segment with other damaged files. Returns whether the store uses
+    /// none of the damaged files any more. Otherwise call it again after background work.
+    ///
+    /// # Errors
+    /// If the manifest cannot be written.
+    pub fn repair(&self, check: &mut SegmentCheck) -> Result<bool, Fault> {
+        if check.damage.graph.is_some() && self.drop_graphs(check.number)? {
+            check.damage.graph = None;
+        }
+        let state = self.state.lock();
+        let Some(segment) = state.sealed.iter().find(|segment| segment.number() == check.number) else {
+            return Ok(true);
+        };
+        // The new segment links the graphs of the old one, so damaged graphs must be removed first.
+        if check.damage.graph.is_none() && !check.damage.derived.is_empty() {
+            segment.request_rewrite();
+        }
+        Ok(check.faults().next().is_none())
+    }
+
+    /// Verifies the manifest, and writes it again if it is damaged. Returns that damage.
+    ///
+    /// # Errors
+    /// If the manifest cannot be written.
+    pub fn repair_manifest(&self) -> Result<Option<Fault>, Fault> {
+        if !self.has_manifest.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let commit = self.commit.lock();
+        let Err(fault) = Manifest::read(&self.dir) else { return Ok(None) };
+        drop(commit);
+        self.rewrite_manifest().map(|()| Some(fault))
+    }
+}
