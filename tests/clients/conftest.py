@@ -40,6 +40,20 @@ class Server:
 
 def pytest_addoption(parser):
     parser.addoption("--in-process", action="store_true", help="test the frameworks with Qdrant's in-process client instead of Flotilla")
+    parser.addoption("--long", action="store_true", help="also run the slow tests, and all S3 tests against MinIO and SeaweedFS")
+    parser.addoption("--only-moto", action="store_true", help="run no tests against MinIO and SeaweedFS")
+
+
+def pytest_collection_modifyitems(config, items):
+    def is_selected(item):
+        store = item.callspec.params.get("s3_server", "moto") if hasattr(item, "callspec") else "moto"
+        if store != "moto" and config.getoption("--only-moto"):
+            return False
+        is_slow = item.get_closest_marker("long") or store != "moto" and not item.get_closest_marker("every_store")
+        return config.getoption("--long") or not is_slow
+
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
+    items[:] = filter(is_selected, items)
 
 
 def pytest_configure():

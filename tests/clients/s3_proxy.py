@@ -4,10 +4,18 @@ A fault is a function that receives a `Request`, and returns a `Response`, or `N
 """
 
 import http.client
+import ssl
 import threading
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from ipaddress import ip_address
 from urllib.parse import urlsplit
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 TIMEOUT_S = 60
 
@@ -51,10 +59,12 @@ class Proxy(ThreadingHTTPServer):
 
     request_queue_size = 128
 
-    def __init__(self, upstream_port):
+    def __init__(self, upstream_port, tls=None):
         super().__init__(("127.0.0.1", 0), Handler)
         self.upstream_port = upstream_port
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
         self.lock = threading.Lock()
         self.reset()
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
@@ -93,7 +103,7 @@ class Handler(BaseHTTPRequestHandler):
     def handle(self):
         try:
             super().handle()
-        except ConnectionError:
+        except (ConnectionError, ssl.SSLError):
             # A client that fails or is killed abandons its requests.
             pass
 
@@ -113,6 +123,25 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(truncate(response.body) if response.is_interrupted else response.body)
 
     do_GET = do_PUT = do_POST = do_DELETE = respond
+
+
+def create_tls_context(ca_file):
+    """Writes the certificate of a new CA to `ca_file`, and returns the context of a server with a certificate from it."""
+    ca_key, key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
+
+    def issue(name, public_key, extension):
+        issuer, subject = (x509.Name.from_rfc4514_string(f"CN={text}") for text in ["ca", name])
+        now, day = datetime.now(UTC), timedelta(days=1)
+        builder = x509.CertificateBuilder(issuer, subject, public_key, x509.random_serial_number(), now - day, now + day)
+        return builder.add_extension(extension, critical=False).sign(ca_key, hashes.SHA256()).public_bytes(Encoding.PEM)
+
+    ca_file.write_bytes(issue("ca", ca_key.public_key(), x509.BasicConstraints(ca=True, path_length=None)))
+    certificate = issue("store", key.public_key(), x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]))
+    server_file = ca_file.with_name("store.pem")
+    server_file.write_bytes(certificate + key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(server_file)
+    return context
 
 
 def matching(method, prefix=""):

@@ -13,8 +13,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from s3_proxy import Proxy, error
+from s3_servers import moto
 from test_backup_s3 import ENVIRONMENT, FOLDER, Repository, import_collection, running_server, unused_name, wait_until
-from test_backup_s3 import s3, s3_port, source, target  # Fixtures.
+from test_backup_s3 import s3, source, target  # Fixtures.
 
 # moto reads the service from this header, and does not check a signature.
 S3_AUTHORIZATION = "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request"
@@ -42,9 +43,15 @@ def service_account():
     return json.dumps({"client_email": "backups@example.com", "private_key_id": "test", "private_key": pem}, indent=2)
 
 
+@pytest.fixture(scope="module")
+def s3_server(tmp_path_factory):
+    with moto(tmp_path_factory.mktemp("moto")) as server:
+        yield server
+
+
 @pytest.fixture
-def proxy(s3_port):
-    with GoogleProxy(s3_port) as proxy:
+def proxy(s3_server):
+    with GoogleProxy(s3_server.port) as proxy:
         yield proxy
 
 

@@ -1,11 +1,12 @@
-"""Tests `flotilla backup` and `flotilla restore` against moto's S3 server, behind a proxy that injects faults.
+"""Tests `flotilla backup` and `flotilla restore` against S3 servers, behind a proxy that injects faults.
+
+All tests use moto. Those with the mark `every_store` also use MinIO and SeaweedFS; with `--long`, all do.
 
 The source server has two collections that never change. Each test has its own bucket. Tests of failing backups first store
 `notes`, then disturb a backup that adds `docs`, and finally restore the earlier backup. Restores use a second server.
 """
 
 import json
-import logging
 import os
 import random
 import re
@@ -17,16 +18,15 @@ import uuid
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-import boto3
 import pytest
 from conftest import BINARY, Server, free_port, stop, wait_until_ready
-from moto.server import ThreadedMotoServer
 from s3_proxy import (
     TIMEOUT_S,
     Hold,
     Proxy,
     after,
     change_body,
+    create_tls_context,
     drop_request,
     drop_response,
     error,
@@ -36,15 +36,15 @@ from s3_proxy import (
     matching,
     truncate,
 )
+from s3_servers import SECRET_KEY, SERVERS, SESSION_TOKEN
 
 # The number of records and partitions of each collection. The server seals the records of `docs`, but not those of `notes`.
 COLLECTIONS = {"docs": (200, 4), "notes": (10, 1)}
 SEAL_ROWS = 16
 FOLDER = "prod"
 PAYLOAD_TEXT = "confidential"
-CREDENTIALS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "secret-access-key", "AWS_SESSION_TOKEN": "secret-token"}
 KEY, OTHER_KEY = "5e" * 32, "a7" * 32
-SECRETS = [CREDENTIALS["AWS_SECRET_ACCESS_KEY"], CREDENTIALS["AWS_SESSION_TOKEN"], KEY, OTHER_KEY]
+SECRETS = [SECRET_KEY, SESSION_TOKEN, KEY, OTHER_KEY]
 # The settings and the credentials of the user must not reach the commands.
 ENVIRONMENT = {
     name: value
@@ -149,31 +149,29 @@ def target(tmp_path_factory):
         yield server
 
 
-@pytest.fixture(scope="module")
-def s3_port():
-    logging.getLogger("werkzeug").setLevel(logging.ERROR)
-    server = ThreadedMotoServer("127.0.0.1", port=0, verbose=False)
-    server.start()
-    yield server.get_host_and_port()[1]
-    server.stop()
+@pytest.fixture(scope="module", params=SERVERS)
+def s3_server(request, tmp_path_factory):
+    with SERVERS[request.param](tmp_path_factory.mktemp(request.param)) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
-def s3(s3_port):
+def s3(s3_server):
     """A client that bypasses the proxy."""
-    session = boto3.Session(aws_access_key_id="test", aws_secret_access_key="test", region_name="us-east-1")
-    return session.resource("s3", endpoint_url=f"http://127.0.0.1:{s3_port}")
+    return s3_server.connect()
 
 
 @pytest.fixture
-def proxy(s3_port):
-    with Proxy(s3_port) as proxy:
+def proxy(s3_server):
+    with Proxy(s3_server.port) as proxy:
         yield proxy
 
 
 @pytest.fixture
-def repository(s3, proxy, source, target):
-    return Repository(s3.create_bucket(Bucket=unused_name()), proxy, source, target)
+def repository(s3_server, s3, proxy, source, target):
+    repository = Repository(s3.create_bucket(Bucket=unused_name()), proxy, source, target)
+    repository.environment |= s3_server.credentials
+    return repository
 
 
 @pytest.fixture
@@ -188,7 +186,7 @@ class Repository:
     def __init__(self, bucket, proxy, source, target):
         self.bucket, self.source, self.target = bucket, source, target
         self.url = f"s3://{bucket.name}/{FOLDER}"
-        self.environment = ENVIRONMENT | CREDENTIALS | {"AWS_ENDPOINT_URL": proxy.url, "AWS_ALLOW_HTTP": "true"}
+        self.environment = ENVIRONMENT | {"AWS_ENDPOINT_URL": proxy.url, "AWS_ALLOW_HTTP": "true"}
 
     def use_key(self, key, folder):
         (folder / "backup.key").write_text(key)
@@ -249,6 +247,7 @@ class Repository:
         self.object(name).put(Body=content)
 
 
+@pytest.mark.every_store
 @pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
 def test_round_trip(repository, source, tmp_path, is_encrypted):
     if is_encrypted:
@@ -285,6 +284,7 @@ def test_wrong_or_missing_key_is_rejected(repository, proxy, tmp_path):
     repository.assert_only_backup(earlier)
 
 
+@pytest.mark.every_store
 def test_second_backup_sends_no_data_and_survives_deletion_of_first(repository, proxy):
     first = repository.create()
     assert first["sent_bytes"] > 0 and proxy.data_objects("PUT") == repository.names("data/")
@@ -378,6 +378,7 @@ def test_backup_continues_after_rejection_in_the_middle(repository, proxy, earli
     assert_backup_sends_only_the_rest(repository, proxy)
 
 
+@pytest.mark.every_store
 def test_full_bucket_can_be_pruned(repository, proxy, earlier):
     newest = repository.create("--collection", "notes")["id"]
     proxy.inject(error(403, "QuotaExceeded"), matching("PUT"))
@@ -400,7 +401,7 @@ def test_interrupted_reads_of_format_and_listings_are_repeated(repository, proxy
 
 def test_token_in_error_response_is_not_printed(repository, proxy):
     # Amazon S3 repeats an expired token in its response.
-    proxy.inject(error(400, "ExpiredToken", f"<Token-0>{CREDENTIALS['AWS_SESSION_TOKEN']}</Token-0>"), is_data_write)
+    proxy.inject(error(400, "ExpiredToken", f"<Token-0>{SESSION_TOKEN}</Token-0>"), is_data_write)
     repository.fail(repository.create_command(), "ExpiredToken")
 
 
@@ -412,6 +413,7 @@ def assert_backup_sends_only_the_rest(repository, proxy):
     repository.assert_restores("docs")
 
 
+@pytest.mark.every_store
 def test_missing_bucket_is_reported(repository):
     repository.bucket.delete()
     for command in [repository.create_command(), repository.command("list"), repository.restore_command("docs", "copy")]:
@@ -483,3 +485,50 @@ def test_schedule_counts_failures_during_outage(repository, proxy, tmp_path):
     proxy.reset()
     (earlier,) = repository.backup_ids()
     repository.assert_restores("notes", "--backup", earlier)
+
+
+@pytest.mark.every_store
+def test_markers_continue_after_restart(repository, tmp_path):
+    environment = repository.environment | {"FLOTILLA_BACKUP_TO": repository.url, "FLOTILLA_BACKUP_CONTINUOUS": "true"}
+    with running_server(tmp_path) as server:
+        backup = repository.succeed(["backup", "create", "--into", repository.url, "--to", server.url])
+    # A schedule that continues a backup or a marker writes its first marker at once.
+    for count in [1, 2]:
+        with running_server(tmp_path, environment):
+            wait_until(lambda: len(repository.names("markers/")) >= count, "a marker")
+        if count == 1:
+            with running_server(tmp_path) as server:
+                import_collection(server, "notes", tmp_path)
+    # Each marker follows the previous one, whatever the listing at an offset returns.
+    cuts, parents = zip(*(name.split("-")[1:] for name in repository.names("markers/")))
+    assert parents[1:] == cuts[:-1]
+    assert repository.backup_ids() == [backup["id"]]
+    repository.assert_restores("notes")
+
+
+@pytest.mark.long
+def test_slow_markers_count_as_failure(repository, proxy, tmp_path):
+    def delay(request):
+        time.sleep(8)
+        return request.forward()
+
+    # No request fails or times out, but the last durable marker is up to 16 s old.
+    proxy.inject(delay, matching("PUT", "markers/"))
+    settings = {"FLOTILLA_BACKUP_TO": repository.url, "FLOTILLA_BACKUP_CONTINUOUS": "true"}
+    with running_server(tmp_path, repository.environment | settings) as server:
+        wait_until(lambda: metric(server, "flotilla_backup_failures_total") > 0, "the server counts a failure")
+    assert "the continuous backups are behind" in (tmp_path / "server.log").read_text()
+
+
+def test_store_with_private_ca(repository, s3_server, tmp_path):
+    ca_file = tmp_path / "ca.pem"
+    with Proxy(s3_server.port, create_tls_context(ca_file)) as proxy:
+        repository.environment["AWS_ENDPOINT_URL"] = proxy.url
+        del repository.environment["AWS_ALLOW_HTTP"]
+        repository.fail(repository.create_command(*SHORT_RETRIES), "UnknownIssuer", "--ca-file")
+        repository.fail(repository.create_command("--ca-file", __file__), "contains no certificate")
+        repository.create("--collection", "notes", "--ca-file", ca_file)
+        repository.assert_restores("notes", "--ca-file", ca_file)
+        settings = {"FLOTILLA_BACKUP_TO": f"{repository.url}/automatic", "FLOTILLA_BACKUP_CA_FILE": str(ca_file)}
+        with running_server(tmp_path, repository.environment | settings):
+            wait_until(lambda: repository.names("automatic/backups/"), "an automatic backup")
