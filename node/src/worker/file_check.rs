@@ -47,7 +47,7 @@ impl Worker {
     /// Reads all files of the replica, and returns when it uses no damaged file any more. Removed graphs are built later.
     ///
     /// # Errors
-    /// If the damage cannot be repaired. The replica is then quarantined, unless its disk is full.
+    /// If the damage cannot be repaired. The replica is then quarantined, unless its disk is full or only a read has failed.
     pub async fn check_files(&self) -> Result<(), Fault> {
         let running = self.state.file_checks.running.clone().lock_owned().await;
         let state = self.state.clone();
@@ -55,7 +55,8 @@ impl Worker {
         // The lock must outlive the reads, also if the caller leaves.
         drop(task::spawn(async move {
             let checked = state.check_all_files(|| sender.is_closed()).await;
-            if let Err(fault) = &checked {
+            // A failed read, for example for lack of file descriptors, does not prove damage.
+            if let Err(fault @ Fault::Damaged { .. }) = &checked {
                 state.quarantine.enter_for_fault(fault);
             }
             drop(running);
@@ -84,14 +85,16 @@ impl WorkerState {
         if check.faults().next().is_none() {
             return Ok(true);
         }
-        let is_complete = self.store.repair(check)?;
+        let is_complete =
+            self.store.repair(check).inspect_err(|fault| self.quarantine.enter_for_fault(fault))?;
         self.index_wake.notify_one();
         self.merge_wake.notify_one();
         Ok(is_complete)
     }
 
     async fn check_all_files(self: &Arc<Self>, has_caller_left: impl Fn() -> bool) -> Result<(), Fault> {
-        if let Some(fault) = self.run_check(|state| state.store.repair_manifest()).await? {
+        let manifest = self.run_check(|state| state.store.repair_manifest()).await;
+        if let Some(fault) = manifest.inspect_err(|fault| self.quarantine.enter_for_fault(fault))? {
             self.file_checks.record(&fault);
         }
         let mut after = 0;

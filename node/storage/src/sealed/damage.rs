@@ -8,6 +8,8 @@
 
 use std::sync::atomic::Ordering;
 
+use flotilla_env::fs;
+
 use super::{PAYLOAD_DIR, SealedSegment, SegmentHeader, keys};
 use crate::Fault;
 use crate::payload_index::PAYLOADS_FILE;
@@ -46,6 +48,9 @@ impl SealedSegment {
         for entry in &self.files.header.files {
             match entry.verify(dir) {
                 Err(fault) if is_derived(&entry.name) => derived.push(fault),
+                Err(Fault::Io { file, .. }) if matches!(fs::exists(&file), Ok(false)) => {
+                    return Err(Fault::damaged(file, 0, "the file is missing"));
+                }
                 result => result?,
             }
         }
