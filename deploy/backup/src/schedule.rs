@@ -367,7 +367,7 @@ impl Leader<'_> {
                 }
             };
             failures = 0;
-            lag.record(chain.last_cut_at());
+            lag.record(chain.last_cut_at().to_tokio());
             let omissions = chain.omissions();
             let is_complete = omissions.check().context("the marker is incomplete");
             if let Err(error) = is_complete.and(check_clock(time_ms)) {

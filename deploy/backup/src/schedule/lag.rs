@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_env::clock::{self, Instant};
+use tokio::time::Instant;
 
 /// The time span of writes that a loss of the cluster may lose.
 const LAG_MAX: Duration = Duration::from_secs(10);
@@ -16,7 +16,7 @@ pub(super) struct MarkerLag {
 impl MarkerLag {
     /// Starts the measurement now. The time before belongs to another leader, or to a stopped server.
     pub fn start() -> MarkerLag {
-        let now = clock::now();
+        let now = Instant::now();
         MarkerLag { last_cut_at: now, next_report_at: now + LAG_MAX }
     }
 
@@ -33,10 +33,10 @@ impl MarkerLag {
             tokio::select! {
                 // If the whole process has stalled, both branches are ready.
                 biased;
-                () = tokio::time::sleep_until(self.next_report_at.to_tokio()) => {}
+                () = tokio::time::sleep_until(self.next_report_at) => {}
                 result = &mut work => return result,
             }
-            self.next_report_at = clock::now() + LAG_MAX;
+            self.next_report_at = Instant::now() + LAG_MAX;
             report(&anyhow::anyhow!(
                 "the continuous backups are behind: the last marker is {} s old, the limit is {} s",
                 self.last_cut_at.elapsed().as_secs(),
@@ -57,9 +57,9 @@ mod tests {
         let mut lag = MarkerLag::start();
         let reports = Mutex::new(Vec::new());
         for seconds in [4, 9, 4, 25, 4] {
-            let marker = clock::sleep(Duration::from_secs(seconds));
+            let marker = tokio::time::sleep(Duration::from_secs(seconds));
             lag.watch(marker, |error| reports.lock().push(error.to_string())).await;
-            lag.record(clock::now());
+            lag.record(Instant::now());
         }
         let expected = [10, 20].map(|age| {
             format!("the continuous backups are behind: the last marker is {age} s old, the limit is 10 s")
