@@ -27,6 +27,7 @@ pub mod query_cache;
 pub mod quota;
 mod read_view;
 pub mod recall;
+mod record_batch;
 mod record_encoder;
 pub mod registry;
 mod replace;
@@ -47,6 +48,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_proto::placement::CollectionPlacement;
@@ -64,12 +66,13 @@ use self::query_cache::QueryCache;
 use self::quota::StorageQuotas;
 pub use self::read_view::ReadTerms;
 use self::recall::RecallMonitor;
+pub use self::record_batch::RecordBatch;
 use self::record_encoder::RecordEncoder;
 pub use self::scan::{RecordPage, ScanQuery, ScanStart};
 pub use self::search::PartitionSearchResult;
 use self::usage::RunningRead;
 use self::views::ViewCache;
-pub use self::write::{RecordBatch, WriteOperation, WriteResult};
+pub use self::write::{WriteOperation, WriteResult};
 use crate::machine::command::Operation;
 use crate::machine::moves::{MoveStep, PublishedState, StepRejection};
 use crate::machine::{DIGEST_VIEW_AGE_MAX, Digests, PartitionMachine, Rejection, Reply, WorkerSignals};
@@ -355,8 +358,9 @@ impl Replica {
         let spec = self.store.spec();
         let hidden = terms.owned.hidden_keys(&view, &keys)?;
         let is_short = keys.len() <= INLINE_KEYS_MAX;
+        let memory = Reservation::empty();
         let read = move || {
-            let mut reader = RecordEncoder::new(&spec, &parts, keys.len());
+            let mut reader = RecordEncoder::new(&spec, &parts, keys.len(), memory);
             for key in keys.into_iter().filter(|key| !hidden.contains(key)) {
                 let position = view.find(&key)?;
                 let position = position.and_then(|(ordinal, row)| Some((view.segment(ordinal)?, row)));
@@ -370,7 +374,7 @@ impl Replica {
             true => read().map_err(|fault| self.read_failed(&fault))?,
             false => self.compute(move |_| read()).await?,
         };
-        Ok((records, log_index))
+        Ok((records?, log_index))
     }
 
     /// Calls `visit` with each key that the partition owns and that exists in the current local state, in ascending order.

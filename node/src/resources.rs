@@ -38,6 +38,16 @@ pub struct Options {
     pub reserve_bytes: u64,
 }
 
+impl Options {
+    /// Returns the memory limit of the process in bytes: the configured one, or that of the system. 0 means unknown.
+    pub fn memory_limit(&self) -> u64 {
+        match self.memory_bytes {
+            0 => memory::limit().unwrap_or(0),
+            limit => limit,
+        }
+    }
+}
+
 impl Default for Options {
     fn default() -> Options {
         Options { memory_bytes: 0, reserve_bytes: 1 << 30 }
@@ -99,11 +109,7 @@ impl ResourceLimits {
 
     /// Samples the memory usage. Returns the previous and the new step.
     pub fn sample_memory(&self) -> (PressureStep, PressureStep) {
-        let limit = match self.options.memory_bytes {
-            0 => memory::limit().unwrap_or(0),
-            limit => limit,
-        };
-        self.apply_memory_sample(memory::used().unwrap_or(0), limit)
+        self.apply_memory_sample(memory::used().unwrap_or(0), self.options.memory_limit())
     }
 
     /// Applies a sample of the memory usage. A limit of 0 means that the limit is unknown.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::api_error::Violation;
 use crate::convert::record_from_encoded;
 use crate::placement::PlacementMap;
-use crate::record::Record;
+use crate::record::{Payload, Record, Value};
 use crate::schema::CollectionSpec;
 
 /// Decoded records of one request. Clones share them.
@@ -23,8 +23,58 @@ struct CheckedBatch {
     map: Arc<PlacementMap>,
     /// Index of the collection in the map.
     collection_index: usize,
-    /// The encoded and the decoded records, in the order of the request. A decoded record is `None` after it was taken.
+    /// The encoded and the decoded records, in the order of the request. A decoded record is `None` after it was taken, and if it
+    /// exceeded the [`PayloadAllowance`].
     records: Mutex<Vec<(Bytes, Option<Record>)>>,
+}
+
+/// Limits the memory of the decoded payloads of a write that exist at once. A payload with many small maps takes 50 times its encoded
+/// size. The records beyond the limit are decoded again when they are needed.
+#[derive(Debug)]
+pub struct PayloadAllowance {
+    /// `None`: the write is too small to matter.
+    remaining_bytes: Option<usize>,
+}
+
+impl PayloadAllowance {
+    /// The allowance is the encoded size of the records plus this number of bytes.
+    const EXTRA_BYTES: usize = 8 << 20;
+    /// Writes up to this encoded size cannot exceed the allowance.
+    const SMALL_WRITE_BYTES: usize = 32 << 10;
+    /// Memory of an entry of a map, and of the smallest map that is not empty.
+    const ENTRY_BYTES: usize = size_of::<(String, Value)>();
+    const MAP_BYTES: usize = 12 * Self::ENTRY_BYTES;
+
+    /// Creates the allowance of a write with these records.
+    pub fn new(records: &[Bytes]) -> PayloadAllowance {
+        let bytes: usize = records.iter().map(Bytes::len).sum();
+        PayloadAllowance {
+            remaining_bytes: (bytes > Self::SMALL_WRITE_BYTES).then_some(bytes + Self::EXTRA_BYTES),
+        }
+    }
+
+    /// Returns whether the payload may remain in memory. After the first `false`, all results are `false`.
+    pub fn take(&mut self, payload: &Payload) -> bool {
+        let Some(remaining) = &mut self.remaining_bytes else { return true };
+        *remaining = remaining.saturating_sub(Self::map_bytes(payload));
+        *remaining > 0
+    }
+
+    /// Returns the memory of a map without its texts, which are as large as their encoded form.
+    fn map_bytes(map: &Payload) -> usize {
+        let nodes = if map.is_empty() { 0 } else { Self::MAP_BYTES.max(map.len() * Self::ENTRY_BYTES) };
+        nodes + map.values().map(Self::value_bytes).sum::<usize>()
+    }
+
+    fn value_bytes(value: &Value) -> usize {
+        match value {
+            Value::List(items) => {
+                items.capacity() * size_of::<Value>() + items.iter().map(Self::value_bytes).sum::<usize>()
+            }
+            Value::Map(map) => Self::map_bytes(map),
+            _ => 0,
+        }
+    }
 }
 
 /// Decodes and checks the record at index `n` of a request.
@@ -38,7 +88,8 @@ pub fn decode_checked(spec: &CollectionSpec, n: usize, record: &[u8]) -> Result<
 }
 
 impl CheckedRecords {
-    /// Decodes all records of a request and checks them against the collection at index `collection_index` of the map.
+    /// Decodes all records of a request and checks them against the collection at index `collection_index` of the map. Calls
+    /// `visit` with each record.
     ///
     /// # Errors
     /// The error of [`decode_checked`] for the first invalid record.
@@ -46,22 +97,22 @@ impl CheckedRecords {
         map: Arc<PlacementMap>,
         collection_index: usize,
         records: &[Bytes],
+        mut visit: impl FnMut(&Record),
     ) -> Result<CheckedRecords, Violation> {
         let spec = &map.collections[collection_index].spec;
-        let decode = |(n, bytes): (usize, &Bytes)| Ok((bytes.clone(), Some(decode_checked(spec, n, bytes)?)));
-        let records = records.iter().enumerate().map(decode).collect::<Result<_, Violation>>()?;
-        Ok(CheckedRecords(Arc::new(CheckedBatch { map, collection_index, records: Mutex::new(records) })))
+        let mut allowance = PayloadAllowance::new(records);
+        let mut decoded = Vec::with_capacity(records.len());
+        for (n, bytes) in records.iter().enumerate() {
+            let record = decode_checked(spec, n, bytes)?;
+            visit(&record);
+            decoded.push((bytes.clone(), allowance.take(&record.payload).then_some(record)));
+        }
+        Ok(CheckedRecords(Arc::new(CheckedBatch { map, collection_index, records: Mutex::new(decoded) })))
     }
 
     /// Returns the description of the collection that the records were checked against.
     pub fn spec(&self) -> &CollectionSpec {
         &self.0.map.collections[self.0.collection_index].spec
-    }
-
-    /// Calls `visit` with each remaining record.
-    pub fn for_each(&self, visit: impl FnMut(&Record)) {
-        let records = self.0.records.lock().unwrap_or_else(PoisonError::into_inner);
-        records.iter().filter_map(|(_, record)| record.as_ref()).for_each(visit);
     }
 
     /// Takes the decoded records for `encoded`, a subsequence of the request's records. Returns `None` if one of them is missing.
@@ -99,9 +150,9 @@ mod tests {
     fn records_are_taken_once_by_their_bytes() {
         let records: Vec<Record> = (0..5_u64).map(|n| Record::new(n).field("n", n as i64)).collect();
         let encoded: Vec<Bytes> = records.iter().map(|record| record_to_encoded(record).into()).collect();
-        let checked = CheckedRecords::new(map(), 0, &encoded).unwrap();
+        let checked =
+            CheckedRecords::new(map(), 0, &encoded, |record| assert_eq!(record.expires_at_ms, None)).unwrap();
         assert_eq!(checked.spec().name, "c");
-        checked.for_each(|record| assert_eq!(record.expires_at_ms, None));
         let part = [encoded[1].clone(), encoded[4].clone()];
         assert_eq!(checked.take(&part), Some(vec![records[1].clone(), records[4].clone()]));
         assert_eq!(checked.take(&part), None, "already taken");
@@ -117,7 +168,7 @@ mod tests {
     #[test]
     fn first_invalid_record_is_reported() {
         let records = [Record::new(1), Record::new("")].map(|record| record_to_encoded(&record).into());
-        let error = CheckedRecords::new(map(), 0, &records).unwrap_err();
+        let error = CheckedRecords::new(map(), 0, &records, |_| ()).unwrap_err();
         assert_eq!(error.field, "records[1].key");
     }
 }

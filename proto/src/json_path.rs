@@ -8,6 +8,7 @@ use std::fmt;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::parse_memory::take_memory;
 use crate::record::{Payload, Value};
 
 /// Maximum number of names and brackets in a path. Payloads have fewer levels.
@@ -288,7 +289,10 @@ impl Serialize for JsonPath {
 
 impl<'de> Deserialize<'de> for JsonPath {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<JsonPath, D::Error> {
-        JsonPath::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+        let path = JsonPath::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)?;
+        // Each step also contains a copy of its name.
+        take_memory::<D::Error>(path.steps.capacity() * (size_of::<PathStep>() + 8) + path.text.len())?;
+        Ok(path)
     }
 }
 

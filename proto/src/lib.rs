@@ -36,6 +36,7 @@ mod language;
 pub mod limits;
 mod nesting;
 pub mod order;
+pub mod parse_memory;
 pub mod passed;
 pub mod patch;
 pub mod payload_change;

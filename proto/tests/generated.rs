@@ -74,10 +74,14 @@ fn generate(out: &Path) {
     service.extern_path(".flotilla.v1", "crate::v1").compile_fds(descriptors).unwrap();
 }
 
-/// Generates the content of `router/qdrant/src/generated` in `out`: only messages, because that crate serves all methods with the same
+/// Generates the content of `router/qdrant/src/generated` in `out`: only messages and their descriptors, because that crate serves all methods with the same
 /// code.
 fn generate_qdrant(out: &Path) {
     let descriptors = protox::compile(QDRANT_FILES, [env!("CARGO_MANIFEST_DIR")]).unwrap();
+    // Without the comments, so that the file only changes with the messages.
+    let mut plain = descriptors.clone();
+    plain.file.iter_mut().for_each(|file| file.source_code_info = None);
+    std::fs::write(out.join("qdrant.bin"), plain.encode_to_vec()).unwrap();
     let builder = tonic_prost_build::configure().btree_map(".").build_client(false).build_server(false);
     builder.out_dir(out).compile_fds(descriptors).unwrap();
 }

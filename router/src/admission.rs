@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_port::budget::QueuePlace;
 use flotilla_proto::api_error::{self, ApiError};
 use flotilla_proto::call_timeout;
 use futures::FutureExt as _;
@@ -198,7 +199,7 @@ impl Admission {
     /// Waits for a permit until the deadline.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED` if the queue is full, `DEADLINE_EXCEEDED` if no permit is released in time.
+    /// `RESOURCE_EXHAUSTED` if the queue or the caller's share of it is full, `DEADLINE_EXCEEDED` if no permit is released in time.
     pub async fn acquire(&self, class: Class, deadline: Deadline) -> Result<Permit<'_>, Status> {
         self.acquire_as(Arrival::New, class, deadline).await
     }
@@ -213,7 +214,7 @@ impl Admission {
         if deadline.remaining().is_zero() {
             return Err(deadline_exceeded("deadline exceeded before the request started"));
         }
-        let (position, permit_rx) = {
+        let (_place, (position, permit_rx)) = {
             let mut state = self.state.lock();
             if state.try_start(class) {
                 return Ok(Permit { admission: self, class });
@@ -226,7 +227,11 @@ impl Admission {
                 );
                 return Err(ApiError::Exhausted { what: reason, retry_after: RETRY_AFTER }.into());
             }
-            state.enqueue(class)
+            let free_places = match arrival {
+                Arrival::New => waiting_max - state.waiting[class as usize].len(),
+                Arrival::Admitted => usize::MAX,
+            };
+            (QueuePlace::take(free_places)?, state.enqueue(class))
         };
         let queued = QueuedRequest { admission: self, class, position };
         let is_timed_out = tokio::time::timeout_at(deadline.at(), permit_rx).await.is_err();

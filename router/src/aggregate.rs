@@ -1,6 +1,7 @@
 //! Aggregations over the records that match a filter. Each partition aggregates its own records, and the router merges the
 //! results.
 
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::aggregate::{NamedAggregation, PartialResult, ignored_values};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire};
@@ -18,6 +19,9 @@ use crate::read::context::ReadContext;
 use crate::read_options::ReadOptions;
 use crate::task::TimeSlice;
 use crate::unknown_fields::RequestFields;
+
+/// A partial result, its decoded form and its part of the response together take about this multiple of its encoded size.
+const RESULT_FACTOR: usize = 4;
 
 /// Computes the aggregations of a request.
 pub async fn aggregate(
@@ -74,6 +78,8 @@ async fn attempt(
         let response = coverage
             .record_result(partition.id, result, |response: &shard::AggregateResponse| response.log_index);
         let Some(response) = response else { continue };
+        RequestAccount::reserve_for_response(response.value.counted.len() * RESULT_FACTOR)
+            .map_err(Status::from)?;
         let partial = PartialResult::decode(&response.value.counted, aggregations).map_err(invalid_result)?;
         merged.merge(partial).map_err(invalid_result)?;
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_security::AuthenticatedChannel;
@@ -91,15 +92,21 @@ impl tower::Service<Request<Body>> for NodeChannel {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self {
             NodeChannel::Remote(node) => {
+                let is_read = READ_METHODS.contains(&request.uri().path());
                 let response = node.channel.call(request);
-                Box::pin(async { response.await.map_err(Into::into) })
+                Box::pin(async move {
+                    let response = response.await?;
+                    Ok(if is_read { response.map(ReservedFrames::body) } else { response })
+                })
             }
             NodeChannel::Local(services) => {
                 let mut request = request.map(SplitFrames::body);
                 let outgoing = Hop::outgoing(&mut request);
                 let incoming = Hop::incoming(&request, INPROC, false);
                 let response = tower::Service::call(&mut services.all, request);
-                let mut running = AbortOnDrop(tokio::spawn(incoming.instrument_response(response)));
+                let mut running = AbortOnDrop(tokio::spawn(RequestAccount::inherit(
+                    incoming.instrument_response(response),
+                )));
                 Box::pin(outgoing.instrument_response(async move {
                     match (&mut running.0).await {
                         Ok(Ok(response)) => Ok(response.map(SplitFrames::body)),
@@ -109,6 +116,48 @@ impl tower::Service<Request<Body>> for NodeChannel {
                 }))
             }
         }
+    }
+}
+
+/// The methods of a node with large responses.
+const READ_METHODS: [&str; 6] = [
+    "/flotilla.shard.v1.Shard/Search",
+    "/flotilla.shard.v1.Shard/Get",
+    "/flotilla.shard.v1.Shard/Scan",
+    "/flotilla.shard.v1.Shard/SearchBatch",
+    "/flotilla.shard.v1.Shard/Aggregate",
+    "/flotilla.shard.v1.Backups/Read",
+];
+
+/// Reserves the memory for the response of a node while it arrives, before the reader stores it.
+struct ReservedFrames {
+    body: Body,
+    memory: Reservation,
+}
+
+impl ReservedFrames {
+    fn body(body: Body) -> Body {
+        Body::new(ReservedFrames { body, memory: Reservation::empty() })
+    }
+}
+
+impl hyper::body::Body for ReservedFrames {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &frame {
+            self.memory.grow(frame.data_ref().map_or(0, Bytes::len))?;
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
     }
 }
 

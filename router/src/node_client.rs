@@ -9,6 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flotilla_port::budget::Reservation;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::shard;
 use flotilla_proto::shard::shard_client::ShardClient;
@@ -72,8 +74,17 @@ impl NodeClient {
     }
 }
 
+/// Reserves the memory of records from another process for as long as they exist. The node in this process does so itself.
+fn reserve_records(records: &mut [Bytes]) -> Result<(), Status> {
+    let mut memory = Reservation::empty();
+    memory.grow_for_records(records.iter().map(Bytes::len).sum())?;
+    memory.attach(records);
+    Ok(())
+}
+
+/// Implements the methods. A function after the response reserves its memory.
 macro_rules! calls {
-    ($($verb:ident: $request:ident -> $response:ident),* $(,)?) => {
+    ($($verb:ident: $request:ident -> $response:ident $(=> $reserve:expr)?),* $(,)?) => {
         impl NodeClient {
             $(
                 /// Calls the method of this name.
@@ -86,7 +97,14 @@ macro_rules! calls {
                 ) -> Result<Response<shard::$response>, Status> {
                     match self {
                         // Boxed, so that calls to the node in this process do not reserve space for the larger future.
-                        NodeClient::Remote(client, _) => Box::pin(client.$verb(request)).await,
+                        NodeClient::Remote(client, _) => {
+                            let response = Box::pin(client.$verb(request)).await;
+                            $(let response = response.and_then(|mut response| {
+                                let reserve: fn(&mut shard::$response) -> Result<(), Status> = $reserve;
+                                reserve(response.get_mut()).map(|()| response)
+                            });)?
+                            response
+                        }
                         NodeClient::Local(service) => service.$verb(request).await,
                     }
                 }
@@ -99,10 +117,12 @@ calls!(
     aggregate: AggregateRequest -> AggregateResponse,
     count: CountRequest -> CountResponse,
     digests: DigestsRequest -> DigestsResponse,
-    get: GetRequest -> GetResponse,
-    scan: ScanRequest -> ScanResponse,
-    search: SearchRequest -> SearchResponse,
-    search_batch: SearchBatchRequest -> SearchBatchResponse,
+    get: GetRequest -> GetResponse => |response| reserve_records(&mut response.records),
+    scan: ScanRequest -> ScanResponse => |response| reserve_records(&mut response.records),
+    search: SearchRequest -> SearchResponse => |response| reserve_records(&mut response.records),
+    search_batch: SearchBatchRequest -> SearchBatchResponse => |batch| {
+        batch.responses.iter_mut().try_for_each(|response| reserve_records(&mut response.records))
+    },
     status: StatusRequest -> StatusResponse,
     text_stats: TextStatsRequest -> TextStatsResponse,
     unknown_fields: UnknownFieldsRequest -> UnknownFieldsResponse,

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::Violation;
 use flotilla_proto::passed::{Answer, PipelineResponse};
 use flotilla_proto::v1;
@@ -42,7 +43,9 @@ pub(crate) fn responses(
     let respond = move |request: Result<v1::PipelineRequest, Status>| {
         let (router, scope) = (router.clone(), scope.clone());
         let is_search = request.as_ref().is_ok_and(|r| matches!(r.request, Some(Request::Search(_))));
+        let memory = RequestAccount::take_request_memory();
         let response = async move {
+            let _memory = memory;
             let response = run_read(&router, &scope, request?).await;
             let response = response.unwrap_or_else(|status| Answer::Failure(failure(&status)));
             Ok::<_, Status>(PipelineResponse { answer: Some(response) })

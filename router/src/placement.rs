@@ -22,6 +22,7 @@ use flotilla_proto::convert::{map_from_wire, placement_from_wire};
 use flotilla_proto::copy_on_write::CopyOnWrite;
 use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
+use flotilla_proto::record::Record;
 use flotilla_proto::{shard, v1};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -124,8 +125,12 @@ impl CollectionView {
     ///
     /// # Errors
     /// Names the first invalid record by its position in the request.
-    pub fn check_records(&self, records: &[Bytes]) -> Result<CheckedRecords, Violation> {
-        CheckedRecords::new(self.map.clone(), self.index, records)
+    pub fn check_records(
+        &self,
+        records: &[Bytes],
+        visit: impl FnMut(&Record),
+    ) -> Result<CheckedRecords, Violation> {
+        CheckedRecords::new(self.map.clone(), self.index, records, visit)
     }
 
     /// Returns the address of the node's data API, or `None` if it is not a member of the cluster.

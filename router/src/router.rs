@@ -84,6 +84,8 @@ pub struct Options {
     pub limits: Limits,
     /// Limits on connections, and their timeouts.
     pub bounds: PortLimits,
+    /// Memory limit of the process in bytes. Requests and responses may use half of it. Default 0: no limit.
+    pub memory_bytes: u64,
     /// How long the router waits for one replica before it also calls the next one; at most a third of the remaining time.
     /// Default 1 s.
     pub attempt_timeout: Duration,
@@ -108,6 +110,7 @@ impl Default for Options {
             deadline_max: Duration::from_secs(600),
             limits: Limits::default(),
             bounds: PortLimits::default(),
+            memory_bytes: 0,
             attempt_timeout: Duration::from_secs(1),
             seed: None,
             trust: ClusterTrust::default(),
@@ -154,6 +157,7 @@ impl Router {
         page: impl Into<MetricsPage>,
     ) -> Result<Arc<Router>, prometheus::Error> {
         let ports = Ports::new(options.bounds)?;
+        ports.budget().set_process_limit(options.memory_bytes);
         let page = page.into();
         ports.collectors().into_iter().try_for_each(|collector| page.register(collector))?;
         let tenant_metrics = TenantMetrics::new(page.registry())?;

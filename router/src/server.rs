@@ -15,7 +15,10 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use flotilla_port::PortKind;
-use flotilla_proto::access::{Authenticator, Gate, Right, Rights};
+use flotilla_port::budget::Owner;
+use flotilla_port::decoded_size::FLOTILLA_LAYOUTS;
+use flotilla_port::messages::check_messages;
+use flotilla_proto::access::{Authenticator, AuthorizedCall, Gate, Right, Rights};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::passed::records_server::RecordsServer;
@@ -34,6 +37,7 @@ use tonic::transport::server::Connected;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower::layer::layer_fn;
+use tower::util::MapRequest;
 
 use crate::Router;
 use crate::node_monitor::{ANY_READS, Outage};
@@ -230,7 +234,13 @@ fn routes(
     // The Python package grpcio-reflection only supports v1alpha.
     let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
     let authenticator = options.authenticator.clone();
-    let gate = layer_fn(move |inner| Gate::new(inner, Rights::DATA, authenticator.clone()));
+    let has_authentication = authenticator.is_some();
+    let check = move |request: axum::extract::Request| {
+        let caller = request.extensions().get::<AuthorizedCall>().map(|call| call.caller.clone());
+        check_messages(request, &FLOTILLA_LAYOUTS, Owner::new(caller.as_deref(), has_authentication))
+    };
+    let gate =
+        layer_fn(move |inner| Gate::new(MapRequest::new(inner, check), Rights::DATA, authenticator.clone()));
     let calls = axum::Router::new()
         .route_service("/flotilla.v1.Collections/{*rest}", service!(CollectionsServer))
         .route_service("/flotilla.v1.Records/{*rest}", service!(RecordsServer))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::cancellation;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -58,7 +59,7 @@ impl<T> Drop for AbortOnDrop<T> {
 pub(crate) async fn run_on_task<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
-    let mut task = AbortOnDrop(tokio::spawn(work));
+    let mut task = AbortOnDrop(tokio::spawn(RequestAccount::inherit(work)));
     match (&mut task.0).await {
         Ok(result) => result,
         Err(error) => Err(Status::internal(format!("the work did not finish: {error}"))),

@@ -180,8 +180,7 @@ fn check(view: &CollectionView, records: &[Bytes]) -> Result<BatchSummary, Viola
         }
     };
     if view.is_in_process() {
-        let checked = view.check_records(records)?;
-        checked.for_each(add);
+        let checked = view.check_records(records, add)?;
         return Ok(BatchSummary { checked: Some(checked), ..summary });
     }
     for (n, record) in records.iter().enumerate() {

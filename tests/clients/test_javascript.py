@@ -1,4 +1,4 @@
-"""Runs each test of javascript_client.mjs with Node.js."""
+"""Runs each test of the scripts javascript_*.mjs with Node.js."""
 
 import os
 import re
@@ -8,14 +8,19 @@ from pathlib import Path
 
 import pytest
 
-SCRIPT = Path(__file__).resolve().with_name("javascript_client.mjs")
-PACKAGES = SCRIPT.parents[2] / "target/clients/javascript/node_modules"
+FOLDER = Path(__file__).resolve().parent
+PACKAGES = FOLDER.parents[1] / "target/clients/javascript/node_modules"
+TESTS = [
+    pytest.param(script, name, id=name)
+    for script in sorted(FOLDER.glob("javascript_*.mjs"))
+    for name in re.findall(r'^test\("(.+?)"', script.read_text(), re.M)
+]
 
 
-@pytest.mark.parametrize("name", re.findall(r'^test\("(.+?)"', SCRIPT.read_text(), re.M))
-def test_javascript_client(server, tmp_path, name):
+@pytest.mark.parametrize(("script", "name"), TESTS)
+def test_javascript_client(server, tmp_path, script, name):
     # Node.js only finds packages next to the script or above it.
-    script = shutil.copy(SCRIPT, tmp_path)
+    script = shutil.copy(script, tmp_path)
     (tmp_path / "node_modules").symlink_to(PACKAGES)
     command = ["node", "--test-reporter=tap", f"--test-name-pattern=^{name}$", script]
     result = subprocess.run(command, env={**os.environ, "FLOTILLA_URL": server.url}, capture_output=True, text=True, timeout=60)

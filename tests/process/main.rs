@@ -49,6 +49,7 @@ mod records;
 mod refusals;
 mod replace;
 mod request_ids;
+mod request_memory;
 mod resource_limits;
 mod restart;
 mod returned_values;

@@ -178,6 +178,7 @@ impl Embedded {
         };
         let address = listener.as_ref().map(|listener| listener.local_addr()).transpose()?;
         let qdrant_listeners = listen_for_qdrant(&options.qdrant_listen).await?;
+        let memory_bytes = options.node.resources.memory_limit();
         let node = Arc::new(Node::open(options.node).await?);
         let page = MetricsPage::default();
         page.register(Box::new(node.metrics()))?;
@@ -201,7 +202,8 @@ impl Embedded {
             .map(|schedule| backup::schedule::start(schedule, node.clone(), router, &page))
             .transpose()?;
         let node_channel = NodeChannel::local(node.guarded_routes(), node.shard(), node.maps());
-        let router = Router::start(options.router, Some(node_channel), page)?;
+        let router_options = flotilla_router::Options { memory_bytes, ..options.router };
+        let router = Router::start(router_options, Some(node_channel), page)?;
         let weak_router = Arc::downgrade(&router);
         let (stopping, _) = watch::channel(false);
         let stop_signal = wait_for_stop(stopping.subscribe());

@@ -295,6 +295,7 @@ async fn serve(
     let (data_tls, peer_tls) = security.member_tls.clone().unzip();
     let scheme = security::scheme(data_tls.as_ref());
     let ports = Ports::new(config.server.bounds())?;
+    ports.budget().set_process_limit(config.memory_limit());
     let data_port = ports.port(PortKind::ROUTERS).with_tls(data_tls);
     let peer_port = ports.port(PortKind::PEERS).with_tls(peer_tls);
     let (node, peers) = tokio::select! {

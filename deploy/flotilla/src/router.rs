@@ -43,7 +43,7 @@ pub struct RouterArgs {
     /// Node that provides the placement map, host:port of its data port; can be repeated [default: cluster.shards]
     #[arg(long, value_name = "HOST:PORT")]
     node: Vec<String>,
-    /// YAML configuration file; a router uses server.*, qdrant.*, performance.threads, security.*, hub.*, telemetry.*, log.format, log.slow_ms and cluster.shards
+    /// YAML configuration file; a router uses server.*, qdrant.*, memory.max_heap_mb, performance.threads, security.*, hub.*, telemetry.*, log.format, log.slow_ms and cluster.shards
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Port of gRPC and HTTP [default: 15010]; 0 selects a free port
@@ -119,6 +119,7 @@ impl RouterArgs {
             nodes,
             limits,
             bounds,
+            memory_bytes: config.memory_limit(),
             trust,
             hub,
             slow_query,

@@ -5,12 +5,11 @@ use flotilla_proto::filter::{CompiledFilter, Filter};
 use flotilla_proto::limits::BATCH_MAX;
 use flotilla_proto::patch::Patch;
 use flotilla_proto::payload_change::PatchOptions;
-use flotilla_proto::record::{Key, Record};
+use flotilla_proto::record::Key;
 use flotilla_proto::schema::{CollectionSpec, check_key, check_max};
-use flotilla_storage::StoredRow;
 use flotilla_storage::row::stored_vectors;
 
-use super::{Ownership, RecordBatch, WriteOperation};
+use super::{Ownership, WriteOperation};
 use crate::machine::command::{LimitedRows, Operation, PatchRow, PayloadRules};
 use crate::machine::moves::{ImportCursor, MoveStep, SlotMoves};
 
@@ -29,13 +28,13 @@ pub(super) fn admit(
     write: WriteOperation,
 ) -> Result<Operation, ApiError> {
     Ok(match write {
-        WriteOperation::Upsert(batch) => Operation::Upsert(batch_rows(spec, owned, &batch)?),
+        WriteOperation::Upsert(batch) => Operation::Upsert(batch.rows(spec, owned)?),
         WriteOperation::UpsertIf(conditions, batch) => {
-            Operation::UpsertIf(conditions.into_iter().zip(batch_rows(spec, owned, &batch)?).collect())
+            Operation::UpsertIf(conditions.into_iter().zip(batch.rows(spec, owned)?).collect())
         }
         WriteOperation::UpsertMatching(filter, conditions, batch) => {
             CompiledFilter::new(&filter, spec)?;
-            let rows = conditions.into_iter().zip(batch_rows(spec, owned, &batch)?).collect();
+            let rows = conditions.into_iter().zip(batch.rows(spec, owned)?).collect();
             Operation::UpsertMatching { rows, filter, fields: spec.fields.clone(), records_max: None }
         }
         WriteOperation::Patch(patches, options) => {
@@ -169,39 +168,4 @@ fn patch_row(
             .collect(),
         if_version: patch.if_version,
     })
-}
-
-/// Returns the rows of a batch, in order. Validates the records, unless a router in this process has done it with `spec`.
-fn batch_rows(
-    spec: &CollectionSpec,
-    owned: &Ownership,
-    batch: &RecordBatch,
-) -> Result<Vec<StoredRow>, ApiError> {
-    if batch.checked.as_ref().is_some_and(|checked| checked.spec() == spec) {
-        return to_stored_rows(spec, owned, &batch.records);
-    }
-    validated_rows(spec, owned, &batch.records)
-}
-
-/// Validates records and returns their rows, in order. Rejects keys that the partition does not own.
-pub(super) fn validated_rows(
-    spec: &CollectionSpec,
-    owned: &Ownership,
-    records: &[Record],
-) -> Result<Vec<StoredRow>, ApiError> {
-    check_max("records", "records", BATCH_MAX, records.len())?;
-    records.iter().enumerate().try_for_each(|(n, record)| spec.check_record_at(n, record))?;
-    to_stored_rows(spec, owned, records)
-}
-
-/// Returns the rows of validated records. Rejects keys that the partition does not own.
-fn to_stored_rows(
-    spec: &CollectionSpec,
-    owned: &Ownership,
-    records: &[Record],
-) -> Result<Vec<StoredRow>, ApiError> {
-    let rows = records.iter().map(|record| StoredRow::from_domain(record, spec));
-    let rows: Vec<StoredRow> = rows.collect::<Result<_, _>>()?;
-    owned.check(rows.iter().map(|row| row.key.as_slice()))?;
-    Ok(rows)
 }

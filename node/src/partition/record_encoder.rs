@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use flotilla_port::budget::Reservation;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{FieldEncoder, RecordWithoutPayload, ValueEncoder, encode_record};
 use flotilla_proto::record::{Key, Vector};
 use flotilla_proto::schema::CollectionSpec;
@@ -20,6 +22,9 @@ const RECORD_BYTES: usize = 256;
 /// A row of a view: the key of its record, the index of its segment, and its row number.
 pub(super) type RowPosition<'a> = (&'a Key, usize, u32);
 
+/// Encoded records, or the refusal of the memory budget. In contrast to a [`Fault`], a refusal concerns only one request.
+pub(super) type EncodedRecords = Result<Vec<Bytes>, ApiError>;
+
 /// Encodes the requested parts of these rows of `view`, in the same order. Omits the rest once the records have `bytes_max` bytes
 /// in total.
 pub(super) fn encode_rows<'a>(
@@ -28,9 +33,10 @@ pub(super) fn encode_rows<'a>(
     parts: &RecordParts,
     rows: impl ExactSizeIterator<Item = RowPosition<'a>> + Clone,
     bytes_max: usize,
-) -> Result<Vec<Bytes>, Fault> {
+    memory: Reservation,
+) -> Result<EncodedRecords, Fault> {
     let segments: Vec<&dyn SegmentView> = view.segments().collect();
-    let mut encoder = RecordEncoder::new(spec, parts, rows.len());
+    let mut encoder = RecordEncoder::new(spec, parts, rows.len(), memory);
     let prefetch = |(_, segment, row): RowPosition<'_>, part| segments[segment].prefetch(row, part);
     // Prefetches the first rows together, so that their cache misses overlap.
     rows.clone().take(2 * ROWS_AHEAD).for_each(|row| prefetch(row, PrefetchPart::PartOffsets));
@@ -60,14 +66,21 @@ pub(super) struct RecordEncoder<'a> {
     records: Vec<Bytes>,
     /// Total size of `records` in bytes.
     record_bytes: usize,
+    /// The memory of `records`. After a refusal, the encoder ignores further rows.
+    memory: Result<Reservation, ApiError>,
 }
 
 impl<'a> RecordEncoder<'a> {
     /// Creates an encoder for the requested parts of about `count` records.
-    pub fn new(spec: &'a CollectionSpec, parts: &'a RecordParts, count: usize) -> RecordEncoder<'a> {
+    pub fn new(
+        spec: &'a CollectionSpec,
+        parts: &'a RecordParts,
+        count: usize,
+        memory: Reservation,
+    ) -> RecordEncoder<'a> {
         let buffer = Vec::with_capacity(count.saturating_mul(RECORD_BYTES).min(BUFFER_BYTES));
         let (ends, records) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        RecordEncoder { spec, parts, buffer, ends, records, record_bytes: 0 }
+        RecordEncoder { spec, parts, buffer, ends, records, record_bytes: 0, memory: Ok(memory) }
     }
 
     /// Returns the total size of the added records in bytes.
@@ -78,6 +91,9 @@ impl<'a> RecordEncoder<'a> {
     /// Encodes the record in this row.
     pub fn add(&mut self, segment: &dyn SegmentView, row: u32, key: &Key) -> Result<(), Fault> {
         cancellation::check()?;
+        if self.memory.is_err() {
+            return Ok(());
+        }
         let record = RecordWithoutPayload {
             key,
             vectors: self.parts.vectors.then(|| self.vectors(segment, row)).transpose()?,
@@ -109,6 +125,11 @@ impl<'a> RecordEncoder<'a> {
 
     fn finish_buffer(&mut self) {
         let buffer = Bytes::from(std::mem::take(&mut self.buffer));
+        if let Ok(memory) = &mut self.memory
+            && let Err(refusal) = memory.grow_for_records(buffer.len())
+        {
+            self.memory = Err(refusal);
+        }
         self.record_bytes += buffer.len();
         let mut start = 0;
         self.records.extend(self.ends.drain(..).map(|end| {
@@ -118,9 +139,10 @@ impl<'a> RecordEncoder<'a> {
         }));
     }
 
-    pub fn finish(mut self) -> Vec<Bytes> {
+    pub fn finish(mut self) -> EncodedRecords {
         self.finish_buffer();
-        self.records
+        self.memory?.attach(&mut self.records);
+        Ok(self.records)
     }
 }
 

@@ -7,12 +7,10 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::filter::Filter;
 use flotilla_proto::ids::{Epoch, LogIndex};
-use flotilla_proto::limits::{BATCH_MAX, REPLACE_BYTES_MAX};
+use flotilla_proto::limits::REPLACE_BYTES_MAX;
 use flotilla_proto::placement::ReplacementId;
-use flotilla_proto::record::Record;
-use flotilla_proto::schema::check_max;
 
-use super::{Ownership, Replica, admit};
+use super::{Ownership, RecordBatch, Replica};
 use crate::machine::command::Operation;
 use crate::machine::replacements::{AppliedReplacement, ReplaceRejection, ReplacementStep};
 use crate::machine::{Rejection, Reply};
@@ -41,11 +39,10 @@ impl Replica {
         &self,
         id: ReplacementId,
         sequence: u64,
-        records: &[Record],
+        records: &RecordBatch,
         owned: &Ownership,
     ) -> Result<(u64, LogIndex), ApiError> {
-        check_max("records", "records", BATCH_MAX, records.len())?;
-        let rows = admit::validated_rows(&self.store.spec(), owned, records)?;
+        let rows = records.rows(&self.store.spec(), owned)?;
         self.check_tenant_limits()?;
         self.wait_for_capacity().await?;
         let _reserved = self.reserve_quota(|| rows.iter().map(|row| row.size() as u64).sum()).await?;

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::ids::LogIndex;
@@ -14,11 +15,14 @@ use flotilla_query::KeyRange;
 use flotilla_storage::{Fault, View};
 
 use super::read_view::ReadView;
-use super::record_encoder::encode_rows;
+use super::record_encoder::{EncodedRecords, encode_rows};
 use super::{ReadTerms, RecordParts, Replica};
 
 /// At most this number of records are encoded on the calling task.
 pub(super) const INLINE_ROWS_MAX: usize = 16;
+
+/// A page ends with the record that exceeds this size in bytes. The router keeps one page of each partition.
+const PAGE_BYTES: usize = 8 << 20;
 
 /// A filter that examines at most this number of index values (about 0.1 ms) runs on the calling task. Measured on 2026-11-23
 /// with one core and an equality filter that matches one of 500,000 rows: see `benches/results/2026-11-23-records.txt`.
@@ -117,9 +121,9 @@ impl PageReader {
         })
     }
 
-    fn read(&self, found: &PageRows) -> Result<Vec<Bytes>, Fault> {
+    fn read(&self, found: &PageRows, memory: Reservation) -> Result<EncodedRecords, Fault> {
         let rows = found.rows.iter().map(|(key, segment, row)| (key, *segment, *row));
-        encode_rows(&self.read.view, &self.spec, &self.scan.parts, rows, usize::MAX)
+        encode_rows(&self.read.view, &self.spec, &self.scan.parts, rows, PAGE_BYTES, memory)
     }
 }
 
@@ -131,19 +135,23 @@ impl Replica {
         let page = PageReader { read, spec: self.store.spec(), scan };
         let to_error = |fault: Fault| self.read_failed(&fault);
         let found = page.runs_inline().then(|| page.find(&|| false)).transpose().map_err(to_error)?;
+        let memory = Reservation::empty();
         let (records, found) = match found {
             Some(found) if found.rows.len() <= INLINE_ROWS_MAX => {
-                (page.read(&found).map_err(to_error)?, found)
+                (page.read(&found, memory).map_err(to_error)?, found)
             }
             found => {
                 let work = move |cancelled: &dyn Fn() -> bool| {
                     let found = found.map_or_else(|| page.find(cancelled), Ok)?;
-                    Ok((page.read(&found)?, found))
+                    Ok((page.read(&found, memory)?, found))
                 };
                 self.compute(work).await?
             }
         };
-        let PageRows { positions, has_more, .. } = found;
+        let records = records?;
+        let PageRows { rows, mut positions, has_more } = found;
+        let has_more = has_more || records.len() < rows.len();
+        positions.truncate(records.len());
         if let Some(view) = kept_view.filter(|_| has_more || !records.is_empty()) {
             self.views.insert_for_scan(&view, has_more);
         }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::task;
+use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
@@ -123,14 +124,15 @@ impl Replica {
         let count = answer.hits.len().saturating_sub(offset);
         let runs_here = count <= INLINE_ROWS_MAX && !self.is_cold.load(Ordering::Relaxed);
         let spec = self.store.spec();
+        let memory = Reservation::empty();
         let read = move || {
             let hits = answer.hits.get(offset..).unwrap_or_default();
             let rows = hits.iter().map(|hit| (&hit.key, hit.segment, hit.row));
-            encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES)
+            encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES, memory)
         };
         match runs_here {
-            true => read().map_err(|fault| self.read_failed(&fault)),
-            false => self.compute(move |_| read()).await,
+            true => read().map_err(|fault| self.read_failed(&fault))?,
+            false => self.compute(move |_| read()).await?,
         }
     }
 

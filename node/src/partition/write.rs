@@ -3,34 +3,18 @@
 #[cfg(not(feature = "sim"))]
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::content_hash::reused_id_error;
 use flotilla_proto::filter::Filter;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::patch::{Patch, PayloadEdit};
 use flotilla_proto::payload_change::PatchOptions;
-use flotilla_proto::record::{Key, Record};
+use flotilla_proto::record::Key;
 use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
-use super::{Ownership, Replica, admit};
+use super::{Ownership, RecordBatch, Replica, admit};
 use crate::machine::command::{Command, Operation, RequestId, WriteCondition};
 use crate::machine::{RejectedRecord, Rejection, Reply};
-
-/// Records to write.
-#[derive(Debug)]
-pub struct RecordBatch {
-    /// The records to insert or replace.
-    pub records: Vec<Record>,
-    /// Set if a router in this process has already validated the records. Contains the specification that it used.
-    pub checked: Option<CheckedRecords>,
-}
-
-impl From<Vec<Record>> for RecordBatch {
-    fn from(records: Vec<Record>) -> RecordBatch {
-        RecordBatch { records, checked: None }
-    }
-}
 
 /// A write request.
 #[derive(Debug)]

@@ -4,18 +4,15 @@ use flotilla_env::clock;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::filter_from_wire;
 use flotilla_proto::ids::Epoch;
-use flotilla_proto::limits::BATCH_MAX;
 use flotilla_proto::placement::{CommittedReplacement, ReplacementId};
-use flotilla_proto::schema::check_max;
 use flotilla_proto::shard::replace_request::Turn as WireTurn;
 use flotilla_proto::shard::{self, replace_step::Step};
 use flotilla_proto::v1;
 
-use super::write::records_from_wire;
 use crate::machine::command::RequestId;
 use crate::meta::catalogue::Change;
 use crate::meta::catalogue::replacements::ReplacementPhase;
-use crate::partition::{Ownership, Replica};
+use crate::partition::{Ownership, RecordBatch, Replica};
 
 /// Performs a step of a replacement in this partition, which this node leads.
 pub(super) async fn step(
@@ -34,8 +31,7 @@ pub(super) async fn step(
             Ok(shard::WriteResponse { log_index, generation, ..Default::default() })
         }
         Step::Stage(shard::ReplacePart { sequence, records }) => {
-            check_max("records", "records", BATCH_MAX, records.len())?;
-            let records = records_from_wire(&records)?;
+            let records = RecordBatch::from_wire(&records, None)?;
             let (affected, log_index) = replica.replace_stage(id, sequence, &records, owned).await?;
             Ok(shard::WriteResponse { affected, log_index, ..Default::default() })
         }

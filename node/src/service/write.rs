@@ -1,12 +1,11 @@
 //! Converts write requests and their results.
 
-use bytes::Bytes;
 use flotilla_env::clock;
 use flotilla_proto::api_error::Violation;
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{
     edit_from_wire, filter_from_wire, key_to_wire, patch_from_wire, patch_options_from_wire,
-    record_from_encoded, write_mode_from_wire,
+    write_mode_from_wire,
 };
 use flotilla_proto::limits::{BATCH_MAX, EXPIRES_AT_MS_MAX};
 use flotilla_proto::record::{Key, Record};
@@ -23,11 +22,6 @@ use crate::partition::{RecordBatch, WriteOperation, WriteResult};
 pub(super) struct ConvertedWrite {
     write: WriteOperation,
     positions: Vec<u32>,
-}
-
-pub(super) fn records_from_wire(records: &[Bytes]) -> Result<Vec<Record>, Violation> {
-    let records = records.iter().enumerate();
-    records.map(|(n, record)| record_from_encoded(|| format!("records[{n}]"), record)).collect()
 }
 
 /// Returns the condition that a record must satisfy in this write mode.
@@ -60,7 +54,7 @@ fn upsert_if(
     check_max("records", "records", BATCH_MAX, records.len())?;
     check_positions(&positions, records.len())?;
     let mode = write_mode_from_wire(mode)?;
-    let mut batch = record_batch(&records, checked)?;
+    let mut batch = RecordBatch::from_wire(&records, checked)?;
     set_expiry(&mut batch.records, ttl_ms)?;
     let conditions = batch.records.iter().map(|record| condition(mode, record)).collect();
     let write = match filter {
@@ -98,16 +92,6 @@ fn check_positions(positions: &[u32], items: usize) -> Result<(), Violation> {
     Err(Violation::new("indexes", format!("contains {} positions for {items} items", positions.len())))
 }
 
-/// Decodes the records, unless a router in this process has already decoded and validated them.
-fn record_batch(records: &[Bytes], checked: Option<CheckedRecords>) -> Result<RecordBatch, Violation> {
-    if let Some(checked) = checked
-        && let Some(records) = checked.take(records)
-    {
-        return Ok(RecordBatch { records, checked: Some(checked) });
-    }
-    Ok(records_from_wire(records)?.into())
-}
-
 /// Converts the command of a write request.
 pub(super) fn write_from_wire(
     command: Option<Command>,
@@ -115,7 +99,7 @@ pub(super) fn write_from_wire(
 ) -> Result<ConvertedWrite, Violation> {
     let write = match command {
         Some(Command::Upsert(shard::Records { records })) => {
-            WriteOperation::Upsert(record_batch(&records, checked)?)
+            WriteOperation::Upsert(RecordBatch::from_wire(&records, checked)?)
         }
         Some(Command::Delete(list)) => WriteOperation::Delete(keys_from_wire(list.keys)?),
         Some(Command::DeleteFilter(filter)) => WriteOperation::DeleteFilter(filter_from_wire(filter)?),

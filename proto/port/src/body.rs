@@ -2,7 +2,7 @@
 //! ([`ResponseBody`]).
 //!
 //! The HTTP/2 library buffers a whole response as soon as the client can receive one byte. [`ResponseBytes`] therefore updates the state
-//! of the connection when its bytes are written or dropped.
+//! of the connection when its bytes are written or dropped, and keeps them reserved in the memory budget until then.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::time::{Instant, Sleep};
 
+use crate::budget::{RequestAccount, Reservation};
 use crate::connection_state::ConnectionState;
 
 /// Maximum number of bytes, and maximum time, to read from a gRPC call after its response is ready.
@@ -141,7 +142,10 @@ impl Drop for InFlight {
 pub(crate) struct ResponseBody {
     body: axum::body::Body,
     connection: Arc<ConnectionState>,
-    _in_flight: Option<InFlight>,
+    account: RequestAccount,
+    /// The memory of the largest part of a gRPC response. The encoder keeps its buffer until the stream ends.
+    encoder_buffer: Option<Arc<Reservation>>,
+    in_flight: Option<InFlight>,
 }
 
 impl ResponseBody {
@@ -149,9 +153,20 @@ impl ResponseBody {
     pub(crate) fn new(
         body: axum::body::Body,
         connection: Arc<ConnectionState>,
+        account: RequestAccount,
         in_flight: Option<InFlight>,
     ) -> ResponseBody {
-        ResponseBody { body, connection, _in_flight: in_flight }
+        ResponseBody { body, connection, account, encoder_buffer: None, in_flight }
+    }
+
+    fn track(&mut self, bytes: Bytes) -> ResponseBytes {
+        let memory = Arc::new(self.account.reserve_finished_part(bytes.len()));
+        let is_largest = self.encoder_buffer.as_ref().is_none_or(|buffer| buffer.bytes() < bytes.len());
+        if is_largest && self.in_flight.is_some() {
+            self.encoder_buffer = Some(memory.clone());
+        }
+        self.connection.add_unread(bytes.len());
+        ResponseBytes { bytes, connection: self.connection.clone(), _memory: memory }
     }
 }
 
@@ -164,10 +179,10 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<ResponseBytes>, axum::Error>>> {
         let this = &mut *self;
-        let frame = Pin::new(&mut this.body).poll_frame(cx);
+        let frame = this.account.clone().enter(|| Pin::new(&mut this.body).poll_frame(cx));
         frame.map_ok(|mut frame| {
             frame.trailers_mut().into_iter().for_each(limit_trailers);
-            frame.map_data(|bytes| ResponseBytes::new(bytes, this.connection.clone()))
+            frame.map_data(|bytes| this.track(bytes))
         })
     }
 
@@ -184,13 +199,7 @@ impl Body for ResponseBody {
 pub(crate) struct ResponseBytes {
     bytes: Bytes,
     connection: Arc<ConnectionState>,
-}
-
-impl ResponseBytes {
-    fn new(bytes: Bytes, connection: Arc<ConnectionState>) -> ResponseBytes {
-        connection.add_unread(bytes.len());
-        ResponseBytes { bytes, connection }
-    }
+    _memory: Arc<Reservation>,
 }
 
 impl Buf for ResponseBytes {

@@ -11,6 +11,8 @@
 //! the port checks all connections periodically. A request stream that sends nothing for [`PortLimits::stream_idle`] ends with
 //! `DEADLINE_EXCEEDED`.
 //!
+//! **Memory.** Requests and responses reserve their memory in one [`budget`], in which each caller has a share.
+//!
 //! **Errors.** The port limits the size of all errors ([`limit_trailers`]). It answers requests that are not gRPC calls with HTTP
 //! errors ([`pages`]). On a port with TLS, a client without TLS gets one response, which contains the reason.
 //!
@@ -20,10 +22,14 @@
 //! immediately, all others to new connections.
 
 mod body;
+pub mod budget;
 mod connection_state;
+pub mod decoded_size;
 mod limits;
+pub mod messages;
 pub mod pages;
 mod penalty;
+pub mod receive;
 #[cfg(test)]
 mod tests;
 
@@ -58,6 +64,7 @@ use tonic::transport::server::Connected;
 use tower::ServiceExt as _;
 
 use crate::body::{InFlight, RequestBody, RequestRemainder, ResponseBody};
+use crate::budget::{MemoryBudget, RequestAccount};
 use crate::connection_state::{ConnectionState, TrackedIo};
 pub use crate::limits::{PortKind, PortLimits};
 use crate::penalty::{AddressPenalties, is_protocol_violation};
@@ -90,9 +97,9 @@ const PING_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const PING_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// Maximum size of buffered responses per connection, in bytes. Beyond it, the port rejects further calls.
 const CONNECTION_UNREAD_BYTES_MAX: usize = 32 << 20;
-/// Maximum size of buffered responses of all connections, in bytes. Beyond it, stalled connections are closed after
-/// [`STALL_TIMEOUT_UNDER_PRESSURE`].
-const TOTAL_UNREAD_BYTES_MAX: i64 = 256 << 20;
+/// Maximum size of buffered responses of all connections, in bytes. Beyond it, or beyond half of the memory budget, stalled
+/// connections are closed after [`STALL_TIMEOUT_UNDER_PRESSURE`].
+const TOTAL_UNREAD_BYTES_MAX: usize = 256 << 20;
 const STALL_TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(5);
 
 /// The limits and metrics of all ports of a process.
@@ -102,6 +109,7 @@ pub struct Ports(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     limits: ArcSwap<PortLimits>,
+    budget: Arc<MemoryBudget>,
     open: IntGaugeVec,
     closed: IntCounterVec,
     waiting: IntGauge,
@@ -126,6 +134,7 @@ impl Ports {
         );
         Ok(Ports(Arc::new(Shared {
             limits: ArcSwap::from_pointee(limits),
+            budget: Arc::default(),
             open: IntGaugeVec::new(open, &["port"])?,
             closed: IntCounterVec::new(closed, &["port", "reason"])?,
             waiting: IntGauge::new("flotilla_response_bytes_waiting", waiting)?,
@@ -136,6 +145,11 @@ impl Ports {
     /// Changes the limits.
     pub fn set(&self, limits: PortLimits) {
         self.0.limits.store(Arc::new(limits));
+    }
+
+    /// Returns the memory budget of the requests on all ports.
+    pub fn budget(&self) -> &MemoryBudget {
+        &self.0.budget
     }
 
     /// Returns the collectors for `/metrics`.
@@ -416,8 +430,8 @@ impl Connections {
         let limits = port.limits();
         let shortest = limits.connection_timeout.min(limits.stream_idle);
         self.next_check = Instant::now() + (shortest / 4).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
-        let is_under_pressure = port.shared.waiting.get() > TOTAL_UNREAD_BYTES_MAX;
-        let stall_timeout = if is_under_pressure {
+        let unread_bytes = usize::try_from(port.shared.waiting.get()).unwrap_or(0);
+        let stall_timeout = if unread_bytes > TOTAL_UNREAD_BYTES_MAX.min(port.shared.budget.limit() / 2) {
             limits.stream_idle.min(STALL_TIMEOUT_UNDER_PRESSURE)
         } else {
             limits.stream_idle
@@ -477,6 +491,7 @@ async fn serve_connection<IO, F>(
         let (is_call, uri) = (is_grpc_call(request.headers()), request.uri().clone());
         let is_probe = !is_call && pages::is_probe(uri.path());
         let in_flight = is_call.then(|| InFlight::new(&port.in_flight));
+        let account = RequestAccount::new(port.shared.budget.clone(), limits.connection_timeout);
         hop.instrument_response(async move {
             let error = match lacks_tls {
                 true => Some(missing_tls(kind)),
@@ -489,7 +504,7 @@ async fn serve_connection<IO, F>(
                 None => {
                     let mut request = Request::from_parts(head, RequestBody::new(&remainder, idle));
                     request.extensions_mut().insert(connect_info);
-                    let Ok(response) = routes.oneshot(request).await;
+                    let Ok(response) = account.clone().scope(routes.oneshot(request)).await;
                     response
                 }
             };
@@ -509,7 +524,7 @@ async fn serve_connection<IO, F>(
                 response_ready.notify_one();
             }
             Ok::<Response<ResponseBody>, Infallible>(
-                response.map(|body| ResponseBody::new(body, state, in_flight)),
+                response.map(|body| ResponseBody::new(body, state, account, in_flight)),
             )
         })
     });

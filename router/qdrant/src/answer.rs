@@ -17,6 +17,8 @@ use tokio::time::Instant;
 use crate::failure::Failure;
 
 const START: &str = "{\"result\":";
+/// Maximum size of the rest of a response after the result, in bytes.
+const END_BYTES_MAX: usize = 64;
 /// Size up to which the start of a result is kept in memory, in bytes. An error before it has its own status code.
 const FIRST_BYTES: usize = 4 << 20;
 
@@ -43,8 +45,11 @@ impl Answer {
     }
 
     /// Creates the response with the JSON text of a result.
-    pub(crate) fn of_text(result: &[u8]) -> Answer {
-        Answer::Json([START.as_bytes(), result].concat())
+    pub(crate) fn of_text(mut result: Vec<u8>) -> Answer {
+        // A large result usually has spare capacity, and then needs no copy.
+        result.reserve_exact(START.len() + END_BYTES_MAX);
+        result.splice(..0, START.bytes());
+        Answer::Json(result)
     }
 
     /// Creates the response with the JSON text that `write` writes in parts. A result of any size takes little memory.
@@ -65,14 +70,17 @@ impl Answer {
                 return Ok(Answer::Parts(first.chain(parts).boxed()));
             }
         }
-        Ok(Answer::of_text(&first))
+        Ok(Answer::of_text(first))
     }
 
     /// Returns the JSON text of the result, which is limited to the size of a gRPC message.
     pub(crate) async fn into_result(self) -> Result<Vec<u8>, Failure> {
         let mut result = Vec::new();
         match self {
-            Answer::Json(mut json) => result = json.split_off(START.len()),
+            Answer::Json(json) => {
+                result = json;
+                result.drain(..START.len());
+            }
             Answer::Parts(mut parts) => {
                 while let Some(part) = parts.next().await {
                     result.extend_from_slice(&part?);

@@ -5,81 +5,66 @@
 //! reader: browsers ask a server before they send JSON to it, but not before they send text.
 
 use std::collections::VecDeque;
-use std::error::Error as _;
 use std::io::{BufReader, Read};
-use std::marker::PhantomData;
-use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
-use futures::StreamExt as _;
-use serde::de::{DeserializeOwned, DeserializeSeed};
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::Status;
+use flotilla_port::budget::RequestAccount;
+use flotilla_port::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
+use serde::de::DeserializeSeed;
+use tonic::{Code, Status};
 
 use crate::failure::Failure;
+use crate::metered::{Metered, limit_memory};
 
 /// Size of a block, in bytes. A body of at most one block is parsed at once.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Size of the first block if the length of the body is unknown.
-const FIRST_BLOCK_BYTES: usize = 16 << 10;
 /// Size of the buffer from which a body of several blocks is parsed.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Reads the body of a request. All clones together limit the memory of the bodies.
-#[derive(Debug)]
+/// Reads the bodies of requests.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct BodyReader {
-    bytes_max: usize,
-    /// The number of further blocks that all bodies together may take.
-    free_blocks: Arc<Semaphore>,
-    /// The blocks of the body that this reader has read. They remain reserved until the reader is dropped, because the parsed values
-    /// take about as much memory.
-    reserved_blocks: Option<OwnedSemaphorePermit>,
-}
-
-impl Clone for BodyReader {
-    /// Creates a reader for another request.
-    fn clone(&self) -> BodyReader {
-        let BodyReader { bytes_max, free_blocks, .. } = self;
-        BodyReader { bytes_max: *bytes_max, free_blocks: free_blocks.clone(), reserved_blocks: None }
-    }
+    /// The configured maximum size of a body.
+    pub(crate) bytes_max: usize,
 }
 
 impl BodyReader {
-    /// Limits each body to `bytes_max`, and all bodies together to twice this size.
-    pub(crate) fn new(bytes_max: usize) -> BodyReader {
-        let blocks = 2 * bytes_max.div_ceil(BLOCK_BYTES);
-        let free_blocks = Arc::new(Semaphore::new(blocks.min(Semaphore::MAX_PERMITS)));
-        BodyReader { bytes_max, free_blocks, reserved_blocks: None }
-    }
-
-    /// Reads a body of at most `bytes_max` bytes, and at most the configured size.
+    /// Reads a body of at most `bytes_max` bytes, and at most the configured size. The limits also apply after decompression.
     pub(crate) async fn read(
-        &mut self,
+        self,
         headers: &HeaderMap,
         body: Body,
         bytes_max: usize,
     ) -> Result<JsonBody, Failure> {
         check_content_type(headers)?;
+        let compression = Compression::from_header(headers.get(CONTENT_ENCODING)).map_err(|error| {
+            Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("Payload error: {error}"))
+        })?;
         let length =
             headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         self.check_size(length.unwrap_or(0), bytes_max)?;
-        let first = Vec::with_capacity(length.unwrap_or(FIRST_BLOCK_BYTES).min(BLOCK_BYTES));
-        let (mut blocks, mut count) = (VecDeque::from([first]), 0);
-        let mut body = body.into_data_stream();
-        while let Some(bytes) = body.next().await {
-            let bytes = bytes.map_err(interrupted)?;
-            count += bytes.len();
-            self.check_size(count, bytes_max)?;
-            self.append(&mut blocks, &bytes)?;
+        let mut received = JsonBody::new(length);
+        let mut receiver = BodyReceiver::new(body);
+        while let Some(part) = receiver.next_part().await.map_err(interrupted)? {
+            self.check_size(received.len + part.len(), bytes_max)?;
+            received.append(&part)?;
         }
-        Ok(JsonBody { blocks })
+        let Some(compression) = compression else { return Ok(received) };
+        let work_bytes = received.len.saturating_mul(DECOMPRESSION_WORK_FACTOR);
+        RequestAccount::compute(work_bytes, || {
+            let mut json = JsonBody::new(None);
+            compression.decompress(received.into_reader(), |part| {
+                self.check_size(json.len + part.len(), bytes_max)?;
+                json.append(part)
+            })?;
+            Ok(json)
+        })
+        .await
     }
 
-    fn check_size(&self, bytes: usize, bytes_max: usize) -> Result<(), Failure> {
+    fn check_size(self, bytes: usize, bytes_max: usize) -> Result<(), Failure> {
         let limit = bytes_max.min(self.bytes_max);
         if bytes <= limit {
             return Ok(());
@@ -89,26 +74,6 @@ impl BodyReader {
             "Payload error: JSON payload ({bytes} bytes) is larger than allowed (limit: {limit} bytes). Send smaller requests{setting}"
         );
         Err(Failure::new(StatusCode::BAD_REQUEST, text))
-    }
-
-    fn append(&mut self, blocks: &mut VecDeque<Vec<u8>>, mut bytes: &[u8]) -> Result<(), Failure> {
-        while !bytes.is_empty() {
-            let room = blocks.back().map_or(0, |block| block.capacity().max(FIRST_BLOCK_BYTES) - block.len());
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            if let Some(block) = blocks.back_mut() {
-                block.extend_from_slice(now);
-            }
-            bytes = later;
-            if !bytes.is_empty() {
-                let permit = self.free_blocks.clone().try_acquire_owned().map_err(|_| busy())?;
-                match &mut self.reserved_blocks {
-                    Some(reserved) => reserved.merge(permit),
-                    none => *none = Some(permit),
-                }
-                blocks.push_back(Vec::with_capacity(BLOCK_BYTES));
-            }
-        }
-        Ok(())
     }
 }
 
@@ -123,95 +88,75 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// Returns the failure for a body that the client did not send completely.
-fn interrupted(error: axum::Error) -> Failure {
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        if let Some(status) = inner.downcast_ref::<Status>() {
-            return status.clone().into();
-        }
-        cause = inner.source();
+fn interrupted(status: Status) -> Failure {
+    if status.code() == Code::DeadlineExceeded {
+        return status.into();
     }
-    Failure::new(StatusCode::BAD_REQUEST, format!("Payload error: {error}"))
+    Failure::new(StatusCode::BAD_REQUEST, format!("Payload error: {}", status.message()))
 }
 
 /// The body of a request.
 #[derive(Debug)]
 pub(crate) struct JsonBody {
     /// At least one.
-    blocks: VecDeque<Vec<u8>>,
+    blocks: VecDeque<ReservedBuffer>,
+    /// The size in bytes.
+    pub(crate) len: usize,
 }
 
 impl JsonBody {
-    /// Parses the body. Other requests do not wait for a large one.
-    pub(crate) fn parse<T: DeserializeOwned>(self) -> Result<T, Failure> {
-        let bytes: usize = self.blocks.iter().map(Vec::len).sum();
-        parse_in_place(bytes, || self.deserialize(PhantomData::<T>))
+    fn new(declared_len: Option<usize>) -> JsonBody {
+        let first = ReservedBuffer::new(declared_len.unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES));
+        JsonBody { blocks: VecDeque::from([first]), len: 0 }
     }
 
-    /// Parses a body of any size with `seed`. A large body is parsed on a thread for blocking work.
-    pub(crate) async fn parse_with<S, T>(self, seed: S) -> Result<T, Failure>
-    where
-        S: for<'de> DeserializeSeed<'de, Value = T> + Send + 'static,
-        T: Send + 'static,
-    {
-        if self.is_small() {
-            return self.deserialize(seed);
+    fn append(&mut self, mut bytes: &[u8]) -> Result<(), Failure> {
+        self.len += bytes.len();
+        while let Some(block) = self.blocks.back_mut() {
+            let (now, later) = bytes.split_at(block.room().min(bytes.len()));
+            block.append(now).map_err(Status::from)?;
+            if later.is_empty() {
+                break;
+            }
+            bytes = later;
+            self.blocks.push_back(ReservedBuffer::new(BLOCK_BYTES));
         }
-        tokio::task::spawn_blocking(move || self.deserialize(seed)).await.map_err(Failure::internal)?
+        Ok(())
     }
 
-    fn is_small(&self) -> bool {
-        self.blocks.len() <= 1
+    fn into_reader(self) -> BufReader<BlockReader> {
+        BufReader::with_capacity(BUFFER_BYTES, BlockReader { blocks: self.blocks, position: 0 })
     }
 
-    /// Parses the body on this thread. Drops each block when it is parsed.
-    fn deserialize<S, T>(mut self, seed: S) -> Result<T, Failure>
+    /// Parses the body with `seed`, in at most `memory_max` bytes. Other requests do not wait for a large one.
+    pub(crate) async fn parse<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
-        if self.is_small() {
-            let bytes = self.blocks.pop_front().unwrap_or_default();
-            let mut deserializer = serde_json::Deserializer::from_slice(&bytes);
-            let value = seed.deserialize(&mut deserializer)?;
+        RequestAccount::compute(self.len, || limit_memory(memory_max, || self.deserialize(seed))).await
+    }
+
+    /// Parses the body on this thread. Drops each block when it is parsed.
+    fn deserialize<S, T>(self, seed: S) -> serde_json::Result<T>
+    where
+        S: for<'de> DeserializeSeed<'de, Value = T>,
+    {
+        if self.blocks.len() == 1 {
+            let mut deserializer = serde_json::Deserializer::from_slice(self.blocks[0].as_ref());
+            let value = seed.deserialize(Metered(&mut deserializer))?;
             deserializer.end()?;
             return Ok(value);
         }
-        let reader = BlockReader { blocks: self.blocks, position: 0 };
-        let reader = BufReader::with_capacity(BUFFER_BYTES, reader);
-        let mut deserializer = serde_json::Deserializer::from_reader(reader);
-        let value = seed.deserialize(&mut deserializer)?;
+        let mut deserializer = serde_json::Deserializer::from_reader(self.into_reader());
+        let value = seed.deserialize(Metered(&mut deserializer))?;
         deserializer.end()?;
         Ok(value)
     }
 }
 
-/// Parses a body of this size that is already in memory, on this thread. Other requests do not wait for a large one.
-pub(crate) fn parse_in_place<T>(bytes: usize, parse: impl FnOnce() -> T) -> T {
-    let has_other_threads =
-        || Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if bytes > BLOCK_BYTES && has_other_threads() { tokio::task::block_in_place(parse) } else { parse() }
-}
-
-/// Parses a body of this size that is already in memory. A large body is parsed on a thread for blocking work.
-pub(crate) async fn parse_blocking<T: Send + 'static>(
-    bytes: usize,
-    parse: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    match bytes {
-        0..=BLOCK_BYTES => parse(),
-        _ => tokio::task::spawn_blocking(parse).await.map_err(Failure::internal)?,
-    }
-}
-
-fn busy() -> Failure {
-    let text = "Rate limiting exceeded: the bodies of other requests take too much memory";
-    let failure = Failure::new(StatusCode::TOO_MANY_REQUESTS, text);
-    Failure { retry_after: Some(Duration::from_secs(1)), ..failure }
-}
-
 /// Reads blocks one after another, and drops each one after its last byte.
 struct BlockReader {
-    blocks: VecDeque<Vec<u8>>,
+    blocks: VecDeque<ReservedBuffer>,
     /// Number of bytes of the first block that were read.
     position: usize,
 }
@@ -219,7 +164,7 @@ struct BlockReader {
 impl Read for BlockReader {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         while let Some(block) = self.blocks.front() {
-            let rest = &block[self.position..];
+            let rest = &block.as_ref()[self.position..];
             let count = rest.len().min(buffer.len());
             if count > 0 || buffer.is_empty() {
                 buffer[..count].copy_from_slice(&rest[..count]);
@@ -235,7 +180,12 @@ impl Read for BlockReader {
 
 #[cfg(test)]
 mod tests {
+    use std::marker::PhantomData;
+    use std::sync::Arc;
+    use std::time::Duration;
+
     use bytes::Bytes;
+    use flotilla_port::budget::MemoryBudget;
 
     use super::*;
 
@@ -244,38 +194,40 @@ mod tests {
     }
 
     /// Reads a body that arrives in parts of this size.
-    async fn read(reader: &mut BodyReader, json: &str, part_bytes: usize) -> Result<JsonBody, Failure> {
+    async fn read(reader: BodyReader, json: &str, part_bytes: usize) -> Result<JsonBody, Failure> {
         let parts: Vec<Result<Bytes, std::io::Error>> =
             json.as_bytes().chunks(part_bytes).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
         let body = Body::from_stream(futures::stream::iter(parts));
         reader.read(&headers("application/json; charset=utf-8"), body, usize::MAX).await
     }
 
+    fn account(budget: &Arc<MemoryBudget>) -> RequestAccount {
+        RequestAccount::new(budget.clone(), Duration::from_secs(60))
+    }
+
     #[tokio::test]
     async fn bodies_of_any_size_are_parsed() {
-        let reader = BodyReader::new(8 << 20);
+        let reader = BodyReader { bytes_max: 8 << 20 };
+        let budget = Arc::default();
         for count in [0, 1, 1_000, 600_000] {
             let expected: Vec<u64> = (0..count).collect();
             let json = serde_json::to_string(&expected).unwrap();
             for part_bytes in [700, 50_000, 3 << 20] {
-                let body = read(&mut reader.clone(), &json, part_bytes).await.unwrap();
-                let parsed: Vec<u64> = body.parse().unwrap();
-                assert!(parsed == expected);
-                let body = read(&mut reader.clone(), &json, part_bytes).await.unwrap();
-                let parsed = body.parse_with(PhantomData::<Vec<u64>>).await.unwrap();
-                assert!(parsed == expected);
+                let parse = async {
+                    read(reader, &json, part_bytes).await?.parse(PhantomData::<Vec<u64>>, usize::MAX).await
+                };
+                assert!(account(&budget).scope(parse).await.unwrap() == expected);
             }
         }
-        let free = reader.free_blocks.available_permits();
-        assert_eq!(free, 16, "all memory is released");
+        assert_eq!(budget.used(), 0, "all memory is released");
     }
 
     #[tokio::test]
     async fn invalid_bodies_are_rejected() {
-        let reader = BodyReader::new(4 << 20);
+        let reader = BodyReader { bytes_max: 4 << 20 };
         let text = async |json: &str| {
-            let body = read(&mut reader.clone(), json, 1 << 16).await?;
-            body.parse_with(PhantomData::<Vec<u64>>).await.map(drop)
+            let body = read(reader, json, 1 << 16).await?;
+            body.parse(PhantomData::<Vec<u64>>, usize::MAX).await.map(drop)
         };
         let long = format!("[{}0]", "0,".repeat(1 << 20));
         for (json, expected) in [
@@ -290,7 +242,7 @@ mod tests {
             assert!(failure.text.contains(expected), "{}", failure.text);
         }
         for kind in ["text/plain", "application/x-www-form-urlencoded"] {
-            let failure = reader.clone().read(&headers(kind), Body::from("[]"), 10).await.unwrap_err();
+            let failure = reader.read(&headers(kind), Body::from("[]"), 10).await.unwrap_err();
             assert!(failure.text.contains("Content type error"), "{}", failure.text);
         }
     }
@@ -298,7 +250,7 @@ mod tests {
     #[tokio::test]
     async fn only_the_configured_limit_can_be_increased() {
         for (configured, bytes_max, is_configured) in [(10, 20, true), (10, 10, true), (20, 10, false)] {
-            let mut reader = BodyReader::new(configured);
+            let reader = BodyReader { bytes_max: configured };
             let body = Body::from(" ".repeat(11));
             let failure = reader.read(&headers("application/json"), body, bytes_max).await.unwrap_err();
             assert!(failure.text.contains("(limit: 10 bytes)"), "{}", failure.text);
@@ -308,18 +260,15 @@ mod tests {
 
     #[tokio::test]
     async fn all_requests_together_are_limited() {
-        let reader = BodyReader::new(2 << 20);
+        let reader = BodyReader { bytes_max: 2 << 20 };
+        let budget = Arc::new(MemoryBudget::default());
+        budget.set_process_limit(12 << 20);
         let json = " ".repeat(2 << 20);
-        let (mut readers, mut failure) = (Vec::new(), None);
-        while failure.is_none() && readers.len() < 10 {
-            let mut reader = reader.clone();
-            // The parsed values still take memory when the body is dropped.
-            failure = read(&mut reader, &json, 1 << 16).await.map(drop).err();
-            readers.push(reader);
-        }
-        let failure = failure.unwrap();
+        let first = account(&budget).scope(read(reader, &json, 1 << 16)).await.unwrap();
+        let _second = account(&budget).scope(read(reader, &json, 1 << 16)).await.unwrap();
+        let failure = account(&budget).scope(read(reader, &json, 1 << 16)).await.unwrap_err();
         assert_eq!((failure.code, failure.retry_after.is_some()), (StatusCode::TOO_MANY_REQUESTS, true));
-        readers.clear();
-        assert!(read(&mut reader.clone(), &json, 1 << 16).await.is_ok());
+        drop(first);
+        assert!(account(&budget).scope(read(reader, &json, 1 << 16)).await.is_ok());
     }
 }

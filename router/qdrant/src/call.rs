@@ -1,18 +1,23 @@
 //! A call of the REST API: its path, its parameters and its body. The gRPC API makes the same calls.
 
+use std::marker::PhantomData;
 use std::sync::{Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_port::budget::RequestAccount;
+use flotilla_port::decoded_size::CATALOGUE_CHANGE_COPIES;
+use flotilla_proto::access::Right;
+use flotilla_proto::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
 use flotilla_proto::passed;
 use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::backend::Backend;
-use crate::body::{BodyReader, parse_blocking, parse_in_place};
+use crate::body::BodyReader;
 use crate::body_value::BodyValue;
 use crate::failure::Failure;
+use crate::metered::{Metered, limit_memory};
 use crate::selection::Selection;
 use crate::target::TargetCollection;
 
@@ -26,6 +31,8 @@ pub(crate) struct RestCall {
     /// In a mutex, because other threads must not share a body. Nothing waits for it.
     pub(crate) body: Mutex<CallBody>,
     pub(crate) reader: BodyReader,
+    /// The right that the endpoint requires.
+    pub(crate) right: Right,
     /// For a gRPC call: encodes the hits of a simple search, which is faster than converting their JSON.
     pub(crate) encode_hits: Option<HitsEncoder>,
 }
@@ -37,8 +44,16 @@ pub(crate) type HitsEncoder = fn(&[passed::Hit], &Selection) -> Result<Vec<u8>, 
 pub(crate) enum CallBody {
     /// In JSON.
     Json(Body),
-    /// From a gRPC message of this size in bytes.
-    Message(BodyValue, usize),
+    /// From a gRPC message.
+    Message(BodyValue, MessageSize),
+}
+
+/// The size of a gRPC message, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MessageSize {
+    pub(crate) encoded: usize,
+    /// The part of the limit on decoding that the decoded message leaves for its conversion.
+    pub(crate) remaining: usize,
 }
 
 impl RestCall {
@@ -54,31 +69,38 @@ impl RestCall {
 
     /// Reads and parses the body of a call that writes no vectors.
     pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
-        match self.take_body() {
-            CallBody::Json(body) => self.reader.read(&self.headers, body, MESSAGE_BYTES_MAX).await?.parse(),
-            CallBody::Message(value, bytes) => parse_in_place(bytes, || Ok(T::deserialize(value)?)),
-        }
+        self.parse(PhantomData, MESSAGE_BYTES_MAX).await
     }
 
     /// Reads and parses a body that can be large.
     pub(crate) async fn json_with<S, T>(&mut self, seed: S) -> Result<T, Failure>
     where
-        S: for<'de> DeserializeSeed<'de, Value = T> + Send + 'static,
-        T: Send + 'static,
+        S: for<'de> DeserializeSeed<'de, Value = T>,
     {
+        self.parse(seed, usize::MAX).await
+    }
+
+    async fn parse<S, T>(&mut self, seed: S, bytes_max: usize) -> Result<T, Failure>
+    where
+        S: for<'de> DeserializeSeed<'de, Value = T>,
+    {
+        let copies = if self.right == Right::Admin { CATALOGUE_CHANGE_COPIES } else { 1 };
         match self.take_body() {
             CallBody::Json(body) => {
-                self.reader.read(&self.headers, body, usize::MAX).await?.parse_with(seed).await
+                let body = self.reader.read(&self.headers, body, bytes_max).await?;
+                let memory_max = decoded_bytes_max(body.len) / copies;
+                body.parse(seed, memory_max).await
             }
-            CallBody::Message(value, bytes) => {
-                parse_blocking(bytes, move || Ok(seed.deserialize(value)?)).await
+            CallBody::Message(value, size) => {
+                let parse = || limit_memory(size.remaining / copies, || seed.deserialize(Metered(value)));
+                RequestAccount::compute(size.encoded, parse).await
             }
         }
     }
 
     fn take_body(&mut self) -> CallBody {
         let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(body, CallBody::Message(BodyValue::Null, 0))
+        std::mem::replace(body, CallBody::Message(BodyValue::Null, MessageSize::default()))
     }
 
     /// The result of a write.

@@ -10,6 +10,7 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::any;
+use flotilla_port::budget::{Owner, RequestAccount};
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Right};
 use flotilla_proto::api_error::ApiError;
 use flotilla_router::PublicApi;
@@ -201,6 +202,7 @@ impl RestServer {
     async fn run(&self, request: Request, coverage: Arc<LastCoverage>) -> Result<Answer, Failure> {
         let (endpoint, path) = find(request.method(), request.uri().path())?;
         let identity = self.identify(endpoint.name, endpoint.right, &request)?;
+        RequestAccount::open(self.owner(identity.as_ref())).map_err(Status::from)?;
         let (head, body) = request.into_parts();
         let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
         let timeout = parameters.timeout.map(Duration::from_secs);
@@ -210,7 +212,8 @@ impl RestServer {
             parameters,
             headers: head.headers,
             body: Mutex::new(CallBody::Json(body)),
-            reader: self.reader.clone(),
+            reader: self.reader,
+            right: endpoint.right,
             encode_hits: None,
         };
         endpoint.call(call, timeout).await
@@ -235,6 +238,11 @@ impl RestServer {
         let caller = authenticator.caller(request.headers(), request.extensions()).map_err(reject)?;
         let call = AuthorizedCall::new(authenticator, caller, method, right)?;
         Ok(Some(Identity { authenticator: authenticator.clone(), caller: call.caller }))
+    }
+
+    /// Returns the party whose share of the memory a request uses.
+    pub(crate) fn owner<'a>(&self, identity: Option<&'a Identity>) -> Owner<'a> {
+        Owner::new(identity.map(|identity| &*identity.caller), self.authenticator.is_some())
     }
 
     /// Returns Flotilla's services for a caller. All calls together must end within the timeout.

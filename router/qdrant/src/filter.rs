@@ -12,6 +12,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use flotilla_proto::limits::FILTER_VALUES_MAX;
+use flotilla_proto::parse_memory;
 use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
@@ -23,7 +24,7 @@ use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Mat
 use crate::failure::Failure;
 use crate::ids::PointId;
 use crate::json_path::{JsonPath, ListElement};
-use crate::list_memory::{ListMemory, read_elements, take_memory};
+use crate::list_memory::{ListMemory, converted_bytes, read_elements, take_memory};
 use crate::names::stored_vector;
 
 /// A filter in JSON. All members hold.
@@ -343,6 +344,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OneOrMany<T>, A::Error> {
+                parse_memory::take_memory::<A::Error>(size_of::<T>() + converted_bytes::<T>())?;
                 Ok(OneOrMany(vec![T::deserialize(MapAccessDeserializer::new(map))?]))
             }
         }

@@ -18,7 +18,7 @@ mod selection;
 mod values;
 mod writes;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -27,9 +27,13 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
+use flotilla_port::budget::RequestAccount;
+use flotilla_port::decoded_size::ServiceLayouts;
+use flotilla_port::messages::check_messages;
 use flotilla_proto::access::is_grpc_call;
 use flotilla_proto::call_timeout;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_proto::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
+use serde::Deserialize as _;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::server::Grpc;
@@ -38,16 +42,18 @@ use tower::service_fn;
 use self::codec::EncodedCodec;
 use self::request::{EndpointRequest, RequestMessage};
 use self::response::ResponseMessage;
+use self::writes::EncodedUpsert;
 use crate::answer::Answer;
 use crate::backend::{Identity, LastCoverage};
-use crate::body::parse_blocking;
-use crate::call::{CallBody, RestCall};
+use crate::call::{CallBody, MessageSize, RestCall};
 use crate::endpoints::{Endpoint, RestServer, endpoint_named};
 use crate::failure::Failure;
-use crate::messages;
+use crate::metered::{Metered, limit_memory};
 
 /// The services of Qdrant. Flotilla has no method of the last one, but clients get an error that explains this.
 const SERVICES: [&str; 4] = ["qdrant.Collections", "qdrant.Points", "qdrant.Qdrant", "qdrant.Snapshots"];
+
+static LAYOUTS: LazyLock<ServiceLayouts> = LazyLock::new(|| ServiceLayouts::new(crate::DESCRIPTORS));
 
 /// A method with the endpoint that has the same function.
 struct GrpcMethod {
@@ -72,15 +78,20 @@ fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
 }
 
 fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failure> {
-    let result = serde_json::from_slice(result).map_err(Failure::internal)?;
+    // The parsed result becomes the message, which is then encoded and copied once.
+    RequestAccount::reserve_for_response(result.len()).map_err(Status::from)?;
+    let parse = || A::Result::deserialize(Metered(&mut serde_json::Deserializer::from_slice(result)));
+    let result = limit_memory(usize::MAX, parse)?;
     Ok(A::from_result(result, time).encode_to_vec())
 }
 
 /// Defines the methods. Each line contains the name, the endpoint, the request and the response.
 macro_rules! methods {
     ($($name:literal = $endpoint:literal, $request:ident => $response:ident;)*) => {
-        const METHODS: &[GrpcMethod] =
-            &[$(method::<messages::$request, messages::$response>($name, $endpoint),)*];
+        const METHODS: &[GrpcMethod] = {
+            use crate::messages::*;
+            &[$(method::<$request, $response>($name, $endpoint),)*]
+        };
     };
 }
 
@@ -100,7 +111,7 @@ methods! {
     "qdrant.Points/Discover" = "POST /collections/{name}/points/discover", DiscoverPoints => DiscoverResponse;
     "qdrant.Points/DiscoverBatch" = "POST /collections/{name}/points/discover/batch",
         DiscoverBatchPoints => DiscoverBatchResponse;
-    "qdrant.Points/Upsert" = "PUT /collections/{name}/points", UpsertPoints => PointsOperationResponse;
+    "qdrant.Points/Upsert" = "PUT /collections/{name}/points", EncodedUpsert => PointsOperationResponse;
     "qdrant.Points/Get" = "POST /collections/{name}/points", GetPoints => GetResponse;
     "qdrant.Points/Scroll" = "POST /collections/{name}/points/scroll", ScrollPoints => ScrollResponse;
     "qdrant.Points/Count" = "POST /collections/{name}/points/count", CountPoints => CountResponse;
@@ -160,6 +171,7 @@ async fn answer(server: Arc<RestServer>, request: Request) -> Response {
         Ok(call) => call,
         Err(status) => return status.into_http(),
     };
+    let request = check_messages(request, &LAYOUTS, call.server.owner(call.identity.as_ref()));
     let service = service_fn(move |message| call.clone().run(message));
     let mut grpc = Grpc::new(EncodedCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut response = grpc.unary(service, request).await.map(Body::new);
@@ -197,16 +209,21 @@ impl MethodCall {
         let started = Instant::now();
         let client_timeout = call_timeout::of(message.metadata());
         let message = message.into_inner();
-        let bytes = message.len();
-        let EndpointRequest { path, parameters, body } = (method.read)(message)?;
+        let encoded = message.len();
+        // The request has reserved the encoded and the decoded message.
+        let decoded = RequestAccount::request_bytes().saturating_sub(encoded);
+        let size = MessageSize { encoded, remaining: decoded_bytes_max(encoded).saturating_sub(decoded) };
+        let EndpointRequest { path, parameters, body } =
+            RequestAccount::compute(encoded, || (method.read)(message)).await?;
         let timeout = client_timeout.into_iter().chain(parameters.timeout.map(Duration::from_secs)).min();
         let call = RestCall {
             backend: server.backend(identity, timeout, coverage),
             path,
             parameters,
             headers: HeaderMap::new(),
-            body: Mutex::new(CallBody::Message(body, bytes)),
-            reader: server.reader.clone(),
+            body: Mutex::new(CallBody::Message(body, size)),
+            reader: server.reader,
+            right: endpoint.right,
             encode_hits: Some(hits::encode),
         };
         let result = match endpoint.call(call, timeout).await? {
@@ -215,9 +232,8 @@ impl MethodCall {
             }
             answer => answer.into_result().await?,
         };
-        let bytes = result.len();
-        let write = move || (method.write)(&result, started.elapsed().as_secs_f64());
-        Ok(tonic::Response::new(parse_blocking(bytes, write).await?))
+        let write = || (method.write)(&result, started.elapsed().as_secs_f64());
+        Ok(tonic::Response::new(RequestAccount::compute(result.len(), write).await?))
     }
 }
 

@@ -22,7 +22,8 @@
 //! body, answer, backend                   reading and writing JSON, calls of Flotilla's services
 //! body_value, messages                    bodies of gRPC calls, the generated messages
 //! vectors, payload, ids                   values in JSON
-//! failure, names, list_memory             errors, names of collections and vectors, limited lists
+//! metered, list_memory                    memory of parsed values, and of conditions and queries
+//! failure, names                          errors, names of collections and vectors
 //! ```
 //!
 //! Invariants:
@@ -48,6 +49,7 @@ pub mod fuzz;
 mod grpc;
 mod ids;
 mod list_memory;
+mod metered;
 mod names;
 mod pages;
 mod payload;
@@ -77,13 +79,16 @@ pub mod messages {
     include!("generated/qdrant.rs");
 }
 
+/// The encoded descriptors of the gRPC API.
+pub const DESCRIPTORS: &[u8] = include_bytes!("generated/qdrant.bin");
+
 /// The version of Qdrant's API that the server implements. Clients warn if it differs too much from their own.
 pub const VERSION: &str = "1.20.0";
 
 /// Settings of the API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Maximum size of a body in JSON, in bytes. All bodies that are read at the same time may take twice this size. Default 512 MiB.
+    /// Maximum size of a body in JSON, in bytes. Default 512 MiB.
     pub body_bytes_max: usize,
 }
 
@@ -96,13 +101,13 @@ impl Default for Options {
 /// The REST API and the gRPC API of Qdrant. Pass it to a server with [`Options::http_api`](flotilla_router::server::Options::http_api).
 #[derive(Clone, Debug)]
 pub struct QdrantApi {
-    reader: BodyReader,
+    options: Options,
 }
 
 impl QdrantApi {
-    /// Creates the API. All ports that share it also share its memory limit.
+    /// Creates the API.
     pub fn new(options: Options) -> QdrantApi {
-        QdrantApi { reader: BodyReader::new(options.body_bytes_max) }
+        QdrantApi { options }
     }
 }
 
@@ -112,7 +117,8 @@ impl HttpApi for QdrantApi {
     }
 
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router {
-        let server = Arc::new(RestServer { api, authenticator, reader: self.reader.clone() });
+        let reader = BodyReader { bytes_max: self.options.body_bytes_max };
+        let server = Arc::new(RestServer { api, authenticator, reader });
         endpoints::routes(server.clone()).merge(grpc::routes(server))
     }
 }

@@ -3,11 +3,14 @@
 
 use std::cell::Cell;
 
+use flotilla_proto::parse_memory;
 use serde::Deserialize;
 use serde::de::{Error, SeqAccess};
 
 /// Maximum memory for the elements of a list, including those of the lists within it, in bytes.
 const LIST_BYTES_MAX: usize = 32 << 20;
+/// Approximate size of the message for a condition, in bytes. It is smaller than the parsed condition.
+const MESSAGE_BYTES: usize = 256;
 
 thread_local! {
     /// The memory that the outermost list on this thread may still take. `None`: the thread reads no list.
@@ -48,6 +51,11 @@ pub(crate) fn take_memory(bytes: usize) -> bool {
     remaining.is_some()
 }
 
+/// Returns the memory of the later forms of a condition, value or query: a message for the router, and the router's copy of it.
+pub(crate) fn converted_bytes<T>() -> usize {
+    2 * size_of::<T>().min(MESSAGE_BYTES)
+}
+
 /// Reads the elements of a list, as long as they are within the limit.
 pub(crate) fn read_elements<'de, T, A>(mut list: A) -> Result<Vec<T>, A::Error>
 where
@@ -55,8 +63,13 @@ where
     A: SeqAccess<'de>,
 {
     let _memory = ListMemory::limit();
-    let mut elements = Vec::new();
+    // Only a list that serde has buffered, for a flattened or untagged type, has a known length. The parser has then counted the buffer,
+    // but not the elements.
+    let buffered = list.size_hint().unwrap_or(0);
+    parse_memory::take_memory::<A::Error>(buffered.saturating_mul(size_of::<T>()))?;
+    let mut elements = Vec::with_capacity(buffered.min(LIST_BYTES_MAX / size_of::<T>().max(1)));
     while let Some(element) = list.next_element()? {
+        parse_memory::take_memory::<A::Error>(converted_bytes::<T>())?;
         if !take_memory(size_of::<T>()) {
             return Err(A::Error::custom("the request contains too many conditions, values or queries"));
         }

@@ -19,6 +19,7 @@ mod vector_search;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::limits::{EF_MAX, LIMIT_MAX, OVERSAMPLING_MAX, SEARCHES_MAX};
 use flotilla_proto::{passed, v1};
 use futures::FutureExt as _;
@@ -34,7 +35,6 @@ use self::stage::Stage;
 use self::vector_search::LookupLocation;
 use crate::answer::{Answer, ResultWriter};
 use crate::backend::Backend;
-use crate::body::parse_in_place;
 use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
 use crate::filter::{FilterJson, OneOrMany};
@@ -308,7 +308,7 @@ enum QueryResult {
 impl QueryResult {
     async fn answer(self) -> Result<Answer, Failure> {
         match self {
-            QueryResult::Text(json) => Ok(Answer::of_text(&json)),
+            QueryResult::Text(json) => Ok(Answer::of_text(json)),
             QueryResult::List(points) => points.answer().await,
         }
     }
@@ -328,7 +328,7 @@ async fn answer(call: &RestCall, plan: QueryPlan<'_>, form: ResultForm) -> Resul
             let mut hits = call.backend.search(*request).await?.hits;
             hits.iter_mut().for_each(|hit| hit.score = field.convert_score(hit.score));
             let bytes = hits.iter().map(|hit| hit.record.len()).sum();
-            parse_in_place(bytes, || encode(&hits, &selection)).map(Answer::Encoded)
+            RequestAccount::compute(bytes, || encode(&hits, &selection)).await.map(Answer::Encoded)
         }
         (plan, _) => run(&call.backend, plan, form).await?.answer().await,
     }
@@ -337,7 +337,7 @@ async fn answer(call: &RestCall, plan: QueryPlan<'_>, form: ResultForm) -> Resul
 /// Runs one query.
 async fn run(backend: &Backend, plan: QueryPlan<'_>, form: ResultForm) -> Result<QueryResult, Failure> {
     Ok(QueryResult::Text(match plan {
-        QueryPlan::Empty => form.wrap(Vec::new()),
+        QueryPlan::Empty => <[&str; 2]>::from(form.brackets()).concat().into_bytes(),
         QueryPlan::Search(request, field, selection) => {
             search_json(backend.search(*request).await?, field, &selection, form)?
         }
@@ -456,8 +456,15 @@ fn search_json(
 
 /// Returns the JSON text of hits with converted scores.
 fn hits_json(hits: &[passed::Hit], selection: &Selection, form: ResultForm) -> Result<Vec<u8>, Failure> {
-    let points = hits.iter().map(|hit| shown_hit(hit, selection)).collect::<Result<Vec<_>, Failure>>()?;
-    Ok(form.wrap(serde_json::to_vec(&points).map_err(Failure::internal)?))
+    let (start, end) = form.brackets();
+    let mut json = Vec::from(start);
+    // A decoded payload can take much more memory than its text, so only one exists at a time.
+    for (n, hit) in hits.iter().enumerate() {
+        json.extend((n > 0).then_some(b','));
+        serde_json::to_writer(&mut json, &shown_hit(hit, selection)?).map_err(Failure::internal)?;
+    }
+    json.extend_from_slice(end.as_bytes());
+    Ok(json)
 }
 
 fn shown_hit<'a>(hit: &passed::Hit, selection: &'a Selection) -> Result<ShownPoint<'a>, Failure> {
@@ -467,12 +474,11 @@ fn shown_hit<'a>(hit: &passed::Hit, selection: &'a Selection) -> Result<ShownPoi
 }
 
 impl ResultForm {
-    /// Returns the result with this list of points. An empty text is an empty list.
-    fn wrap(self, points: Vec<u8>) -> Vec<u8> {
-        let points = if points.is_empty() { b"[]".to_vec() } else { points };
+    /// Returns the JSON text before and after the points.
+    fn brackets(self) -> (&'static str, &'static str) {
         match self {
-            ResultForm::List => points,
-            ResultForm::Object => [b"{\"points\":".as_slice(), &points, b"}"].concat(),
+            ResultForm::List => ("[", "]"),
+            ResultForm::Object => ("{\"points\":[", "]}"),
         }
     }
 }

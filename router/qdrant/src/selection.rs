@@ -3,15 +3,17 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::record_from_encoded;
 use flotilla_proto::filter::Scalar;
 use flotilla_proto::limits::PROJECTION_MAX;
-use flotilla_proto::record::{Record, Value, visit_values};
+use flotilla_proto::record::{Record, Value, Vector, visit_values};
 use flotilla_proto::schema::{FieldType, datetime_text_micros};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tonic::Status;
 
 use crate::failure::Failure;
 use crate::filter::OneOrMany;
@@ -21,6 +23,9 @@ use crate::list_memory::read_elements;
 use crate::names::shown_vector;
 use crate::payload::ShownPayload;
 use crate::vectors::{NamedVectors, ShownVectors};
+
+/// A component of a vector usually takes this number of bytes more in JSON than in a record.
+const NUMBER_TEXT_BYTES: usize = 8;
 
 /// The requested part of the payload.
 #[derive(Clone, Debug, PartialEq)]
@@ -177,6 +182,10 @@ impl Selection {
     /// Returns the point for the response, with the requested parts.
     pub(crate) fn point(&self, encoded: &[u8]) -> Result<ShownPoint<'_>, Failure> {
         let mut record = record_from_encoded(|| "record".to_owned(), encoded).map_err(Failure::internal)?;
+        // The response contains the point as text, and outlives the record.
+        let numbers: usize = record.vectors.values().map(Vector::value_count).sum();
+        RequestAccount::reserve_for_response(encoded.len() + NUMBER_TEXT_BYTES * numbers)
+            .map_err(Status::from)?;
         let order_value = self.order.as_ref().map_or(Ok(None), |field| field.value_of(&record))?;
         match &self.payload {
             WithPayload::Exclude(paths) => {

@@ -4,8 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use flotilla_port::decoded_size::map_entry_bytes;
 use flotilla_proto::limits::MULTI_VALUES_MAX;
+use flotilla_proto::parse_memory::take_memory;
 use flotilla_proto::record::Vector;
+use flotilla_proto::v1;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap as _;
@@ -177,6 +180,8 @@ impl<'de> Deserialize<'de> for NamedVectors {
                 Ok(NamedVectors(vectors))
             }
         }
+        // A change of vectors keeps such a map for each point.
+        take_memory::<D::Error>(map_entry_bytes(1, size_of::<(String, v1::Vector)>()))?;
         deserializer.deserialize_any(VectorsVisitor)
     }
 }

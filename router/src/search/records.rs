@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::{RecordWithoutPayload, decode_key, decode_version, encode_record, key_to_wire};
 use flotilla_proto::record::Key;
 use flotilla_proto::{shard, v1};
@@ -22,6 +23,9 @@ use crate::read::records_per_call;
 /// Initial buffer capacity for a record without fields, in bytes.
 const KEY_RECORD_BYTES: usize = 32;
 
+/// Memory of a hit in a response, without its record, in bytes.
+const HIT_BYTES: usize = 96;
+
 /// A winner with its encoded record.
 pub(super) struct FetchedHit {
     pub(super) hit: CandidateHit,
@@ -36,8 +40,12 @@ pub(super) async fn fetch(
     winners: Vec<CandidateHit>,
     state: &mut SearchState,
 ) -> Result<ViewRead<Vec<FetchedHit>>, CallError> {
+    RequestAccount::reserve_for_response(winners.len() * HIT_BYTES).map_err(Status::from)?;
     if !request.with_payload && !request.with_vectors {
-        return Ok(ViewRead::Complete(without_fields(winners)));
+        let hits = without_fields(winners);
+        let bytes = hits.iter().map(|hit| hit.record.len()).sum();
+        RequestAccount::reserve_for_response(bytes).map_err(Status::from)?;
+        return Ok(ViewRead::Complete(hits));
     }
     let mut records = std::mem::take(&mut state.records);
     let mut missing_keys: BTreeMap<usize, Vec<v1::Key>> = BTreeMap::new();

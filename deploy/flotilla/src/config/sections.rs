@@ -73,6 +73,12 @@ impl Config {
             waiting_max: queue_size,
         }
     }
+
+    /// Returns the memory limit of the process in bytes: `memory.max_heap_mb`, or that of the system. 0 means unknown.
+    pub fn memory_limit(&self) -> u64 {
+        let memory_bytes = self.memory.max_heap_mb << 20;
+        flotilla_node::resources::Options { memory_bytes, ..Default::default() }.memory_limit()
+    }
 }
 
 /// `qdrant.*`

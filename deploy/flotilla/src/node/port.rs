@@ -8,10 +8,14 @@ mod downscale;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use flotilla_node::server::{Node, guarded};
+use flotilla_port::budget::Owner;
+use flotilla_port::decoded_size::FLOTILLA_LAYOUTS;
+use flotilla_port::messages::check_messages;
 use flotilla_port::{PortServer, Ports};
 use flotilla_proto::access::{Authenticator, Rights};
 use flotilla_router::server::check_metrics_access;
@@ -20,6 +24,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use tower::util::MapRequestLayer;
 
 use crate::security::Security;
 use crate::telemetry::Telemetry;
@@ -28,6 +33,16 @@ use crate::telemetry::Telemetry;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The page `/readyz` of a member that has started, but is not ready.
 const STARTING: &str = "waiting for a quorum of the meta group, or opening replicas";
+
+/// Reserves the memory of a call. A router calls for all of its clients and enforces their shares, so it has no share itself.
+fn check_call(request: Request) -> Request {
+    let is_health_check = request.uri().path().starts_with("/grpc.health.");
+    check_messages(
+        request,
+        &FLOTILLA_LAYOUTS,
+        if is_health_check { Owner::Anonymous } else { Owner::Everyone },
+    )
+}
 
 /// Whether a node accepts requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +115,9 @@ impl DataPort {
         let health = tonic_health::pb::health_server::HealthServer::new(
             tonic_health::server::HealthService::from_health_reporter(self.health.clone()),
         );
-        let calls = guarded(node.routes().add_service(health), Rights::DATA, self.members.clone());
+        let calls =
+            node.routes().add_service(health).into_axum_router().layer(MapRequestLayer::new(check_call));
+        let calls = guarded(calls.into(), Rights::DATA, self.members.clone());
         let downscale = downscale::route(node.clone(), self.operators.clone());
         let routes = calls.into_axum_router().merge(self.pages(node)).merge(downscale);
         let (closing, closed) = watch::channel(false);
@@ -117,7 +134,7 @@ impl DataPort {
     fn pages(&self, node: Arc<Node>) -> axum::Router {
         let page = self.page.clone();
         let readers = self.readers.clone();
-        let metrics = move |request: axum::extract::Request| async move {
+        let metrics = move |request: Request| async move {
             if let Err(error) = check_metrics_access(readers.as_deref(), &request) {
                 return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
             }

@@ -120,7 +120,9 @@ async fn hits_have_the_records_of_the_searched_state() {
     let rows = found.answer.hits.iter().map(|hit| (&hit.key, hit.segment, hit.row));
     for (bytes_max, count) in [(0, 1), (records[0].len(), 1), (records[0].len() + 1, 2), (usize::MAX, limit)]
     {
-        let first = encode_rows(&found.view, &replica.spec(), parts, rows.clone(), bytes_max).unwrap();
+        let first =
+            encode_rows(&found.view, &replica.spec(), parts, rows.clone(), bytes_max, Default::default());
+        let first = first.unwrap().unwrap();
         assert_eq!(first, records[..count], "{bytes_max} bytes");
     }
     drop((found, replica));

@@ -30,7 +30,7 @@ async fn scan_continues_in_the_state_before_a_replacement() {
     let id = (7, 1);
     replica.replace_begin(id, Epoch(1), Filter::Exists("n".into()), &all_keys()).await.unwrap();
     let record = Record::new(20).field("n", 20).vector("default", vec![1.0, 1.0]);
-    replica.replace_stage(id, 1, &[record], &all_keys()).await.unwrap();
+    replica.replace_stage(id, 1, &vec![record].into(), &all_keys()).await.unwrap();
     let committed = vec![CommittedReplacement { generation: 1, id, request: id, content_hash: 0 }];
     let replaces = Arc::new(Replacements { generation: 1, committed, open: Vec::new() });
     let owned = Ownership { epoch: Epoch(2), replaces, ..all_keys() };

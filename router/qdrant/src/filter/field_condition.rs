@@ -421,6 +421,8 @@ impl ValuesCount {
 
 impl<'de> Deserialize<'de> for Literal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Literal, D::Error> {
+        // Each partition also converts and compiles the value.
+        flotilla_proto::parse_memory::take_memory::<D::Error>(2 * size_of::<Value>())?;
         match read_scalar(deserializer, true)? {
             Value::Float(_) => {
                 Err(D::Error::custom("`match` needs a text, an integer or a boolean, not a float"))

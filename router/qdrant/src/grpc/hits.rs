@@ -14,12 +14,10 @@ use crate::messages::value::Kind;
 use crate::messages::{self, ListValue, PointId, QueryResponse, Struct, VectorsOutput};
 use crate::selection::Selection;
 
-/// Has the encoding of [`QueryResponse`].
-#[derive(Message)]
-struct ListedResponse {
-    #[prost(message, repeated, tag = "1")]
-    result: Vec<ListedPoint>,
-}
+/// Number of the field `result` of [`QueryResponse`].
+const RESULT_FIELD: u32 = 1;
+/// An encoded point usually exceeds its record by less than this number of bytes.
+const POINT_BYTES: usize = 32;
 
 /// Has the encoding of [`messages::ScoredPoint`]. Its payload is a list, which costs less than a map.
 #[derive(Message)]
@@ -65,8 +63,13 @@ pub(super) fn encode(hits: &[passed::Hit], selection: &Selection) -> Result<Vec<
             vectors: vectors.map(vectors_message),
         })
     };
-    let result = hits.iter().map(point).collect::<Result<_, Failure>>()?;
-    Ok(ListedResponse { result }.encode_to_vec())
+    // A decoded payload can take much more memory than its encoding, so only one exists at a time.
+    let mut response = Vec::with_capacity(hits.iter().map(|hit| hit.record.len() + POINT_BYTES).sum());
+    for hit in hits {
+        let point: Result<ListedPoint, Failure> = point(hit);
+        prost::encoding::message::encode(RESULT_FIELD, &point?, &mut response);
+    }
+    Ok(response)
 }
 
 /// Adds the processing time to an encoded response. Protobuf merges messages that follow each other.

@@ -2,31 +2,48 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use prost::Message;
+
 use super::filter::filter;
 use super::request::{EndpointRequest, RequestMessage, enum_name, shard_key};
 use super::values::{payload, point_id, vectors};
 use crate::body_value::{BodyValue, Member};
 use crate::messages::points_selector::PointsSelectorOneOf;
-use crate::messages::points_update_operation::{Operation, PointStructList, UpdateVectors};
+use crate::messages::points_update_operation::{Operation, UpdateVectors};
 use crate::messages::{
-    ClearPayloadPoints, DeletePayloadPoints, DeletePointVectors, DeletePoints, PointStruct, PointVectors,
-    PointsSelector, PointsUpdateOperation, SetPayloadPoints, ShardKeySelector, UpdateBatchPoints,
-    UpdatePointVectors, UpsertPoints, Value, VectorsSelector,
+    ClearPayloadPoints, DeletePayloadPoints, DeletePointVectors, DeletePoints, Filter, PointStruct,
+    PointVectors, PointsSelector, PointsUpdateOperation, SetPayloadPoints, ShardKeySelector,
+    UpdateBatchPoints, UpdatePointVectors, Value, VectorsSelector,
 };
 
-impl RequestMessage for UpsertPoints {
+/// Has the encoding of [`UpsertPoints`](crate::messages::UpsertPoints). Its points are decoded one at a time, because a decoded point takes
+/// much more memory than an encoded one.
+#[derive(Message)]
+pub(super) struct EncodedUpsert {
+    #[prost(string, tag = "1")]
+    collection_name: String,
+    #[prost(bool, optional, tag = "2")]
+    wait: Option<bool>,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    points: Vec<Bytes>,
+    #[prost(message, optional, tag = "5")]
+    shard_key_selector: Option<ShardKeySelector>,
+    #[prost(message, optional, tag = "6")]
+    update_filter: Option<Filter>,
+    #[prost(uint64, optional, tag = "7")]
+    timeout: Option<u64>,
+    #[prost(int32, optional, tag = "8")]
+    update_mode: Option<i32>,
+}
+
+impl RequestMessage for EncodedUpsert {
     fn into_request(self) -> EndpointRequest {
-        let UpsertPoints {
-            collection_name,
-            wait,
-            points,
-            shard_key_selector,
-            update_filter,
-            timeout,
-            update_mode,
-        } = self;
-        let body = upsert(PointStructList { points, shard_key_selector, update_filter, update_mode });
-        EndpointRequest::new(collection_name, timeout, body).waiting(wait)
+        // The endpoint rejects the text, and its error contains it.
+        let decode = |bytes| PointStruct::decode(bytes).map_or_else(|error| error.to_string().into(), point);
+        let points = BodyValue::list(self.points, decode);
+        let body = upsert(points, self.update_mode, self.update_filter, self.shard_key_selector);
+        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
     }
 }
 
@@ -85,7 +102,13 @@ impl RequestMessage for UpdateBatchPoints {
 fn operation(message: PointsUpdateOperation) -> BodyValue {
     let Some(operation) = message.operation else { return BodyValue::object([]) };
     match operation {
-        Operation::Upsert(list) => BodyValue::member("upsert", upsert(list)),
+        Operation::Upsert(list) => {
+            let points = BodyValue::list(list.points, point);
+            BodyValue::member(
+                "upsert",
+                upsert(points, list.update_mode, list.update_filter, list.shard_key_selector),
+            )
+        }
         Operation::DeleteDeprecated(points) => BodyValue::member("delete", change(Some(points), None, [])),
         Operation::DeletePoints(delete) => {
             BodyValue::member("delete", change(delete.points, delete.shard_key_selector, []))
@@ -125,13 +148,18 @@ fn operation(message: PointsUpdateOperation) -> BodyValue {
     }
 }
 
-fn upsert(list: PointStructList) -> BodyValue {
+fn upsert(
+    points: BodyValue,
+    mode: Option<i32>,
+    update_filter: Option<Filter>,
+    shard_keys: Option<ShardKeySelector>,
+) -> BodyValue {
     const MODES: &[&str] = &["upsert", "insert_only", "update_only"];
     BodyValue::object([
-        ("points", Some(BodyValue::list(list.points, point))),
-        ("update_mode", list.update_mode.map(|mode| enum_name(mode, MODES))),
-        ("update_filter", list.update_filter.map(filter)),
-        ("shard_key", shard_key(list.shard_key_selector)),
+        ("points", Some(points)),
+        ("update_mode", mode.map(|mode| enum_name(mode, MODES))),
+        ("update_filter", update_filter.map(filter)),
+        ("shard_key", shard_key(shard_keys)),
     ])
 }
 
@@ -189,7 +217,7 @@ mod tests {
     use crate::messages::point_id::PointIdOptions;
     use crate::messages::value::Kind;
     use crate::messages::vectors::VectorsOptions;
-    use crate::messages::{PointId, PointsIdsList, ShardKey, Vector, Vectors};
+    use crate::messages::{PointId, PointsIdsList, ShardKey, UpsertPoints, Vector, Vectors};
 
     fn body(message: impl RequestMessage) -> serde_json::Value {
         serde_json::Value::deserialize(message.into_request().body).unwrap()
@@ -222,6 +250,7 @@ mod tests {
         let request = upsert.clone().into_request();
         assert_eq!((request.path, request.parameters.waits), (vec!["c".to_owned()], true));
         let shown = json!({"id": 1, "vector": {"": [1.0, 0.0]}, "payload": {"a": 5}});
+        let upsert = EncodedUpsert::decode(&*upsert.encode_to_vec()).unwrap();
         assert_eq!(body(upsert), json!({"points": [shown], "update_mode": "update_only"}));
 
         let points = vec![PointVectors { id: Some(id(2)), vectors }];

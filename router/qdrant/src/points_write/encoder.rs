@@ -5,6 +5,7 @@ use std::fmt;
 
 use flotilla_proto::convert::record_to_encoded;
 use flotilla_proto::limits::BATCH_MAX;
+use flotilla_proto::parse_memory::{take_memory, with_temporary_memory};
 use flotilla_proto::record::Record;
 use flotilla_proto::v1;
 use flotilla_proto::v1::WriteMode;
@@ -15,6 +16,7 @@ use crate::call::NoShardKey;
 use crate::failure::{Failure, INVALID_BODY};
 use crate::filter::FilterJson;
 use crate::ids::PointId;
+use crate::metered::MemberName;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
 use crate::vectors::{NamedVectors, VectorJson};
@@ -90,8 +92,8 @@ impl<'de> Visitor<'de> for UpsertSeed {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut encoder = PointEncoder { collection: self.0, batches: Vec::new(), count: 0, failure: None };
         let (mut mode, mut has_points, mut update_filter) = (UpdateMode::default(), false, None);
-        while let Some(name) = map.next_key::<String>()? {
-            match name.as_str() {
+        while let Some(name) = map.next_key::<MemberName>()? {
+            match &*name {
                 "points" => map.next_value_seed(&mut encoder)?,
                 "batch" => encoder.add_columns(map.next_value()?).map_err(A::Error::custom)?,
                 "update_mode" => mode = map.next_value::<Option<UpdateMode>>()?.unwrap_or_default(),
@@ -109,7 +111,7 @@ impl<'de> Visitor<'de> for UpsertSeed {
                     map.next_value::<IgnoredAny>()?;
                 }
             }
-            has_points |= matches!(name.as_str(), "points" | "batch");
+            has_points |= matches!(&*name, "points" | "batch");
         }
         if !has_points {
             return Err(A::Error::missing_field("points"));
@@ -149,16 +151,31 @@ impl<'de> Visitor<'de> for &mut PointEncoder {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         while self.failure.is_none() {
-            let Some(point) = list.next_element::<PointJson>()? else { return Ok(()) };
-            self.add(point);
+            if list.next_element_seed(PointSeed(self))?.is_none() {
+                return Ok(());
+            }
         }
         while list.next_element::<IgnoredAny>()?.is_some() {}
         Ok(())
     }
 }
 
+/// Reads one point and adds it to the encoder.
+struct PointSeed<'a>(&'a mut PointEncoder);
+
+impl<'de> DeserializeSeed<'de> for PointSeed<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        let bytes =
+            with_temporary_memory(|| PointJson::deserialize(deserializer).map(|point| self.0.add(point)))?;
+        take_memory(bytes)
+    }
+}
+
 impl PointEncoder {
-    fn add(&mut self, point: PointJson) {
+    /// Returns the memory of the encoded point, in bytes.
+    fn add(&mut self, point: PointJson) -> usize {
         match self.encode(point) {
             Ok(record) => {
                 let is_full = |batch: &RecordBatch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES;
@@ -169,8 +186,12 @@ impl PointEncoder {
                     batch.push(&record);
                 }
                 self.count += 1;
+                record.len() + size_of::<usize>()
             }
-            Err(failure) => self.failure = self.failure.take().or(Some(failure)),
+            Err(failure) => {
+                self.failure = self.failure.take().or(Some(failure));
+                0
+            }
         }
     }
 
@@ -215,7 +236,8 @@ impl PointEncoder {
             let vectors =
                 columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?.0)));
             let vector = NamedVectors(vectors.collect());
-            self.add(PointJson { id, vector, payload: payloads.next().flatten() });
+            let bytes = self.add(PointJson { id, vector, payload: payloads.next().flatten() });
+            take_memory(bytes).map_err(|error: serde_json::Error| error.to_string())?;
         }
         Ok(())
     }

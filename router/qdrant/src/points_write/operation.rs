@@ -2,7 +2,9 @@
 
 use std::fmt;
 
+use flotilla_port::decoded_size::PATCH_COPIES;
 use flotilla_proto::convert::vector_to_wire;
+use flotilla_proto::parse_memory::with_temporary_copies;
 use flotilla_proto::payload_change::PayloadChange;
 use flotilla_proto::record::{Payload, Value};
 use flotilla_proto::schema::FieldType;
@@ -17,6 +19,7 @@ use crate::filter::{FilterJson, all};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
 use crate::list_memory::ListMemory;
+use crate::metered::MemberName;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
 use crate::vectors::NamedVectors;
@@ -33,6 +36,7 @@ pub(super) struct PointSelector {
 
 #[derive(Debug, Deserialize)]
 pub(super) struct SetPayloadJson {
+    #[serde(deserialize_with = "changed_payload")]
     payload: PayloadJson,
     /// The map to change; absent: the payload itself.
     key: Option<JsonPath>,
@@ -73,6 +77,10 @@ pub(super) struct UpdateVectorsJson {
 struct PointVectors {
     id: PointId,
     vector: NamedVectors,
+}
+
+fn changed_payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PayloadJson, D::Error> {
+    with_temporary_copies(PATCH_COPIES, || PayloadJson::deserialize(deserializer))
 }
 
 /// Returns the points to change. Without a condition, a filter selects all points.
@@ -199,8 +207,8 @@ impl<'de> Visitor<'de> for OperationsSeed {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Operations, A::Error> {
         let mut operations = None;
-        while let Some(name) = map.next_key::<String>()? {
-            match name.as_str() {
+        while let Some(name) = map.next_key::<MemberName>()? {
+            match &*name {
                 "operations" => operations = Some(map.next_value_seed(OperationList(&self.0))?),
                 _ => {
                     map.next_value::<IgnoredAny>()?;
@@ -262,8 +270,8 @@ impl<'de> Visitor<'de> for OperationSeed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let collection = self.0;
-        let kind = map.next_key::<String>()?.unwrap_or_default();
-        let operation = match kind.as_str() {
+        let kind = map.next_key::<MemberName>()?.unwrap_or_default();
+        let operation = match &*kind {
             "upsert" => map.next_value_seed(UpsertSeed(collection.clone()))?.map(PointWrite::from),
             "delete" => map.next_value::<PointSelector>()?.target(collection).map(PointWrite::Delete),
             "set_payload" => map.next_value::<SetPayloadJson>()?.set(collection),
@@ -274,7 +282,7 @@ impl<'de> Visitor<'de> for OperationSeed<'_> {
             "delete_vectors" => map.next_value::<DeleteVectorsJson>()?.prepare(collection),
             kind => return Err(A::Error::custom(format!("unknown operation `{kind}`"))),
         };
-        match map.next_key::<String>()? {
+        match map.next_key::<MemberName>()? {
             None => Ok(operation),
             Some(other) => Err(A::Error::custom(format!("an operation has one member, not also `{other}`"))),
         }

@@ -93,8 +93,9 @@ fn prefetches_are_queries() {
 
 #[test]
 fn results_have_the_requested_form() {
-    assert_eq!(ResultForm::Object.wrap(b"[1,2]".to_vec()), br#"{"points":[1,2]}"#);
-    assert_eq!(ResultForm::List.wrap(Vec::new()), b"[]");
+    let selection = Selection::new(None, None, false);
+    assert_eq!(hits_json(&[], &selection, ResultForm::Object).unwrap(), br#"{"points":[]}"#);
+    assert_eq!(hits_json(&[], &selection, ResultForm::List).unwrap(), b"[]");
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub const KEYS: &[Key] = &[
         "server.connection_timeout_ms",
         [30_000, 50, 3_600_000],
         "ms",
-        "Timeout for the first bytes of a connection, for an HTTP/1 request header, and for a stalled write.",
+        "Timeout for the first bytes of a connection, for an HTTP/1 request header, for each 64 KiB of an unfinished request, and for a stalled write.",
     )),
     live(number(
         "server.keep_alive_ms",
@@ -70,7 +70,7 @@ pub const KEYS: &[Key] = &[
         "qdrant.body_bytes_max",
         [512 << 20, 1 << 20, 4 << 30],
         "bytes",
-        "Maximum size of a write request to the REST API of Qdrant. All requests together take at most twice this memory.",
+        "Maximum size of a write request to the REST API of Qdrant. It also applies after decompression.",
     ),
     Key {
         name: "storage.data_dir",
@@ -201,7 +201,7 @@ pub const KEYS: &[Key] = &[
         "memory.max_heap_mb",
         [0, 0, 1 << 30],
         "MiB",
-        "Memory limit of the process, without memory-mapped files; 0 uses the limit of the control group or the machine.",
+        "Memory limit of the process, without memory-mapped files; 0 uses the limit of the control group or the machine. Requests and responses may use half of it.",
     ),
     flag(
         "memory.mmap_enabled",

@@ -1,0 +1,227 @@
+//! Computes the memory that a message takes after decoding, from its encoded bytes and without allocating.
+//!
+//! An empty element of a list has 2 bytes on the wire, but hundreds in memory. One pass over the field headers finds all such
+//! elements; it skips texts and packed floats in one step. The sizes of the decoded types come from the descriptors ([`layout`]), so a new
+//! field or method needs no check of its own.
+
+mod layout;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use flotilla_proto::api_error::Violation;
+use flotilla_proto::limits::decoded_bytes_max;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+use self::layout::{Content, FieldLayout, LIST_COUNTERS, MessageLayout, Storage};
+
+/// A change of collections or aliases exists in up to this number of forms on its way to the meta group. Valid ones are small.
+pub const CATALOGUE_CHANGE_COPIES: usize = 8;
+/// Number of further forms of the values of a patch on their way to the state machine.
+pub const PATCH_COPIES: usize = 5;
+/// The decoder rejects deeper messages.
+const DEPTH_MAX: usize = 100;
+/// Records up to this size are not examined. The densest one takes about 3 MiB, and the server decodes one at a time.
+const SMALL_RECORD_BYTES: usize = 16 << 10;
+/// Capacity of the smallest list, and of a node of a `BTreeMap`.
+const LIST_CAPACITY_MIN: usize = 4;
+const MAP_NODE_ENTRIES: usize = 11;
+/// Minimum size of an allocation, in bytes.
+const ALLOCATION_BYTES_MIN: usize = 8;
+
+/// The layouts of Flotilla's own services.
+pub static FLOTILLA_LAYOUTS: LazyLock<ServiceLayouts> =
+    LazyLock::new(|| ServiceLayouts::new(flotilla_proto::DESCRIPTORS));
+
+/// The memory layouts of the requests of some services.
+#[derive(Debug, Default)]
+pub struct ServiceLayouts {
+    messages: Vec<MessageLayout>,
+    /// By path: the index of the request, and whether the client sends a stream.
+    methods: HashMap<String, (usize, bool)>,
+}
+
+impl ServiceLayouts {
+    /// Returns the method with the path `/package.Service/Method`.
+    pub fn method(&'static self, path: &str) -> Option<MethodLayout> {
+        let (request, is_stream) = *self.methods.get(path)?;
+        Some(MethodLayout { messages: &self.messages, request, is_stream })
+    }
+}
+
+/// The memory layout of the requests of a method.
+#[derive(Clone, Copy, Debug)]
+pub struct MethodLayout {
+    messages: &'static [MessageLayout],
+    request: usize,
+    pub(crate) is_stream: bool,
+}
+
+impl MethodLayout {
+    /// Returns the bytes that the server allocates when it decodes this request.
+    ///
+    /// # Errors
+    /// If the message is malformed, or if the result exceeds [`decoded_bytes_max`].
+    pub fn decoded_bytes(&self, message: &[u8]) -> Result<usize, Violation> {
+        let bytes_max = decoded_bytes_max(message.len());
+        let mut scan = MessageScan { messages: self.messages, bytes: 0, temporary_bytes: 0, bytes_max };
+        let request = &self.messages[self.request];
+        match scan.message(request, message, request.factor, 0) {
+            Ok(()) => Ok(scan.bytes + scan.temporary_bytes),
+            Err(ScanError::Malformed) => {
+                let reason = format!("is not a valid {}, or has more than {DEPTH_MAX} levels", request.name);
+                Err(Violation::new("message", reason))
+            }
+            Err(ScanError::TooDense(field)) => {
+                let reason = format!(
+                    "has too many elements: a message of {} bytes may take {bytes_max} bytes of memory when it is decoded, and this \
+                     one takes more; send fewer elements in one request",
+                    message.len()
+                );
+                Err(Violation::new(field, reason))
+            }
+        }
+    }
+}
+
+enum ScanError {
+    Malformed,
+    /// Contains the name of the field at which the message exceeded the limit.
+    TooDense(&'static str),
+}
+
+impl From<prost::DecodeError> for ScanError {
+    fn from(_: prost::DecodeError) -> ScanError {
+        ScanError::Malformed
+    }
+}
+
+struct MessageScan {
+    messages: &'static [MessageLayout],
+    bytes: usize,
+    /// The memory of the largest part that exists only for a short time: a decoded record, or the copy of a message.
+    temporary_bytes: usize,
+    bytes_max: usize,
+}
+
+impl MessageScan {
+    /// Adds the allocations of a message. Each of them counts `factor` times.
+    fn message(
+        &mut self,
+        layout: &'static MessageLayout,
+        mut input: &[u8],
+        factor: usize,
+        depth: usize,
+    ) -> Result<(), ScanError> {
+        if depth > DEPTH_MAX {
+            return Err(ScanError::Malformed);
+        }
+        let bytes_before = self.bytes;
+        let mut lengths = [0; LIST_COUNTERS];
+        let mut seen_fields = 0_u64;
+        while !input.is_empty() {
+            let (number, wire_type) = decode_key(&mut input)?;
+            let content = if wire_type == WireType::LengthDelimited {
+                let len = usize::try_from(decode_varint(&mut input)?).unwrap_or(usize::MAX);
+                Some(input.split_off(..len).ok_or(ScanError::Malformed)?)
+            } else {
+                skip_field(wire_type, number, &mut input, DecodeContext::default())?;
+                None
+            };
+            let Some(Some(field)) = layout.fields.get(number as usize) else { continue };
+            let mut factor = factor;
+            let bytes = match field.storage {
+                Storage::Inline | Storage::Boxed => {
+                    // The decoder merges repeated occurrences, so their lists grow beyond the computed capacities.
+                    let bit = 1 << (number % u64::BITS);
+                    factor = if seen_fields & bit == 0 { factor } else { factor.saturating_mul(2) };
+                    seen_fields |= bit;
+                    if field.storage == Storage::Boxed { field.element_bytes } else { 0 }
+                }
+                Storage::List(counter) => {
+                    let before = lengths[counter];
+                    lengths[counter] += element_count(field, content);
+                    (list_capacity(lengths[counter]) - list_capacity(before)) * field.element_bytes
+                }
+                Storage::Map(counter) => {
+                    lengths[counter] += 1;
+                    map_entry_bytes(lengths[counter], field.element_bytes)
+                }
+            };
+            self.add(field, bytes.saturating_mul(factor))?;
+            if let Some(content) = content {
+                self.content(field, content, factor, depth)?;
+            }
+            if layout.copies > 0 {
+                let copied_bytes = (self.bytes - bytes_before).saturating_mul(layout.copies);
+                self.temporary_bytes = self.temporary_bytes.max(copied_bytes);
+                self.add(field, 0)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn content(
+        &mut self,
+        field: &'static FieldLayout,
+        content: &[u8],
+        factor: usize,
+        depth: usize,
+    ) -> Result<(), ScanError> {
+        let messages = self.messages;
+        match field.content {
+            Content::Fixed(_) | Content::Varint => Ok(()),
+            Content::Text => self.add(field, text_bytes(content.len()).saturating_mul(factor)),
+            Content::Message(index) => self.message(&messages[index], content, factor, depth + 1),
+            Content::Record(index) => {
+                if content.len() > SMALL_RECORD_BYTES {
+                    let mut scan = MessageScan { bytes: 0, temporary_bytes: 0, ..*self };
+                    scan.message(&messages[index], content, 1, depth + 1)?;
+                    self.temporary_bytes = self.temporary_bytes.max(scan.bytes);
+                }
+                // The server keeps the converted record, which is about as large as the encoded one.
+                self.add(field, content.len())
+            }
+        }
+    }
+
+    fn add(&mut self, field: &'static FieldLayout, bytes: usize) -> Result<(), ScanError> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes.saturating_add(self.temporary_bytes) > self.bytes_max {
+            return Err(ScanError::TooDense(&field.name));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of elements in one occurrence of a repeated field. Numbers can be packed.
+fn element_count(field: &FieldLayout, content: Option<&[u8]>) -> usize {
+    match (field.content, content) {
+        (Content::Fixed(bytes), Some(packed)) => packed.len() / bytes,
+        (Content::Varint, Some(packed)) => packed.iter().filter(|byte| **byte < 0x80).count(),
+        _ => 1,
+    }
+}
+
+/// Returns the capacity of a `Vec` after `len` single elements were added.
+pub fn list_capacity(len: usize) -> usize {
+    if len == 0 { 0 } else { len.next_power_of_two().max(LIST_CAPACITY_MIN) }
+}
+
+/// Returns the bytes that a `BTreeMap` allocates for its entry number `len`, counted from 1. Its nodes are at least half full.
+pub fn map_entry_bytes(len: usize, entry_bytes: usize) -> usize {
+    match len {
+        1 => (MAP_NODE_ENTRIES + 1) * entry_bytes,
+        2..=MAP_NODE_ENTRIES => 0,
+        // The first split allocates a second leaf and their parent.
+        12 => 2 * (MAP_NODE_ENTRIES + 1) * entry_bytes,
+        _ => 2 * entry_bytes,
+    }
+}
+
+/// Returns the bytes that a text of this length allocates.
+pub fn text_bytes(len: usize) -> usize {
+    len.next_multiple_of(ALLOCATION_BYTES_MIN)
+}
