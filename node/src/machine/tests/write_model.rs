@@ -79,6 +79,7 @@ impl WriteModel {
                     let is_met = match condition {
                         WriteCondition::Absent => present.is_none(),
                         WriteCondition::Present => present.is_some(),
+                        WriteCondition::Any => true,
                         WriteCondition::Version(version) => {
                             present.is_some_and(|present| present == *version)
                         }
