@@ -49,13 +49,16 @@ fn recover(test: &ClusterTest, index: usize, lost: &str, options: &[&str]) -> Fi
     process::run(process::command(crate::binary(), &args)).unwrap()
 }
 
-/// Removes the log and the folder of a replica from a stopped node, as if the node had not opened it yet.
+/// Removes the log and the files of a replica from a stopped node, as if it had not received an entry yet. The folder stays, so the
+/// node opens the replica at its start, before the map lacks the lost nodes.
 async fn erase_replica(test: &ClusterTest, index: usize, partition: u64) {
     let data = test.cluster.node(index).data();
     let (lanes, _) = log::Lanes::open(&data.join("log"), log::Options::default()).unwrap();
     lanes.remove_group(partition).await.unwrap();
     lanes.close().await;
-    std::fs::remove_dir_all(data.join(format!("partitions/{partition}"))).unwrap();
+    let folder = data.join(format!("partitions/{partition}"));
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::create_dir(folder).unwrap();
 }
 
 fn assert_refused(finished: &Finished, reason: &str) {
