@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::record::HEADER_BYTES;
 use super::{GroupState, LogEntry};
 
 /// Position of an entry in a segment, or the ticket of a pending entry.
@@ -122,8 +123,9 @@ impl Group {
     }
 
     /// Sets the new position of an entry that was copied to another segment.
-    pub fn change_position(&mut self, index: u64, from: RecordPosition, to: RecordPosition) {
-        if let Some(slot) = self.slot_mut(index).filter(|slot| **slot == EntrySlot::at(from)) {
+    pub fn change_position(&mut self, index: u64, from_segment: u32, to: RecordPosition) {
+        // After a crash during an earlier copy, a segment can contain the entry twice. So the offsets may differ.
+        if let Some(slot) = self.slot_mut(index).filter(|slot| slot.segment == from_segment) {
             *slot = EntrySlot::at(to);
         }
     }
@@ -176,6 +178,12 @@ impl Group {
         let remaining = self.cached.len().min(self.slots.len());
         let evicted = self.cached.len() - remaining;
         self.cached.drain(..evicted).map(|cached| cached_bytes(&cached.body)).sum()
+    }
+
+    /// Returns the size of the written entries on disk, in bytes.
+    pub fn disk_bytes(&self) -> u64 {
+        let positions = self.slots.iter().filter_map(|slot| slot.position());
+        positions.map(|position| HEADER_BYTES as u64 + u64::from(position.body_len)).sum()
     }
 
     /// Returns the cache memory of all bodies of this group, in bytes.

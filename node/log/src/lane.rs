@@ -14,7 +14,7 @@ use bytes::Bytes;
 use flotilla_env::task;
 use futures::future::select;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::group::{Group, RecordPosition, cached_bytes};
 use super::recovery::Quarantine;
@@ -36,6 +36,8 @@ pub enum LogChange {
     Truncate(Option<u64>),
     Purge(u64, Bytes),
     Removed,
+    /// Writes no record. After the batch, the writer replaces all segments with one that contains only the live records.
+    Compact(oneshot::Sender<Result<(), Error>>),
 }
 
 pub struct QueuedChange {
@@ -48,6 +50,8 @@ pub struct QueuedChange {
 pub struct LaneCounters {
     pub records: AtomicU64,
     pub bytes: AtomicU64,
+    /// The value of `bytes` at the last [`Lanes::shrink`](crate::Lanes::shrink).
+    pub bytes_at_shrink: AtomicU64,
     pub syncs: AtomicU64,
     pub sync_micros: AtomicU64,
     pub sync_micros_max: AtomicU64,
@@ -332,6 +336,16 @@ impl LaneState {
             self.next_ticket += 1;
         }
         first_ticket
+    }
+
+    /// Returns the size of all segment files, in bytes.
+    pub fn file_bytes(&self) -> u64 {
+        self.segments.values().map(|segment| segment.header.file_len).sum()
+    }
+
+    /// Returns the size of the live entries of all groups, in bytes.
+    pub fn live_bytes(&self) -> u64 {
+        self.groups.values().map(Group::disk_bytes).sum()
     }
 
     /// Queues a committed mark for the next batch.

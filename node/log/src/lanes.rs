@@ -21,6 +21,7 @@ use super::{
     RecoveryReport,
 };
 
+mod compaction;
 mod opening;
 
 /// All lanes in a node's log folder. On drop the lanes write their queues and stop; [`Lanes::close`] also waits for them.
@@ -379,6 +380,11 @@ impl GroupLog {
     /// Returns the error that permanently stopped the lane.
     pub fn poison_error(&self) -> Option<Error> {
         self.lane.check_open(&self.lane.lock()).err().filter(|error| matches!(error, Error::Poisoned { .. }))
+    }
+
+    /// Returns the size of the group's entries on disk, in bytes. Takes time in proportion to their number.
+    pub fn disk_bytes(&self) -> u64 {
+        self.lane.lock().group(self.id, self.generation).map_or(0, |group| group.disk_bytes())
     }
 
     /// Returns index range and last purge of the log.

@@ -31,10 +31,10 @@
 //!   `Durable` record, without a sync of its own.
 //! - A lane that lost its newest segment file looks like a shorter lane. Recovery detects every other missing file.
 //!
-//! **Limits.** A lane does not compact live entries; the owner of the group purges them. A group that rarely purges keeps old
-//! segments alive. If a lane has more than [`Options::segments_max`] segments, it copies the live entries of the oldest one
-//! to the end, provided that they fill at most a quarter of a segment. With more live data the lane grows until a purge. A
-//! lane uses 12 bytes of memory per live entry, and caches the newest bodies up to a total limit.
+//! **Size.** The owner of a group purges its entries. A group that rarely purges keeps old segments alive. If a lane is larger
+//! than [`Options::segments_max`] full segments, it copies the live entries of the oldest one to the end, provided that at most
+//! a quarter of that segment or of the lane is live. [`Lanes::shrink`] reduces quiet lanes to their live entries. A lane uses
+//! 12 bytes of memory per live entry, and caches the newest bodies up to a total limit.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -90,7 +90,7 @@ pub struct Options {
     pub queue_records: usize,
     /// Number of queued bytes per lane above which callers wait (default 32 MiB). An empty queue accepts a larger append.
     pub queue_bytes: usize,
-    /// Number of segments per lane above which the lane copies live entries out of the oldest one (default 8).
+    /// Size of a lane, in full segments, above which the lane copies live entries out of the oldest one (default 8).
     pub segments_max: usize,
 }
 
@@ -171,6 +171,22 @@ pub enum Error {
         bytes: usize,
         /// The limit in bytes.
         max: usize,
+    },
+    /// The disk has no room for a copy of the lane's live entries.
+    #[error("the compaction of log lane {lane} needs {missing_bytes} more bytes of free disk space")]
+    LacksSpace {
+        /// Number of the lane, from 0.
+        lane: usize,
+        /// The additional space that the compaction needs.
+        missing_bytes: u64,
+    },
+    /// The lane cannot delete its old segments, because they contain damage.
+    #[error(
+        "log lane {lane} keeps its files, because they are damaged; restart the node after its replicas are rebuilt"
+    )]
+    KeepsDamage {
+        /// Number of the lane, from 0.
+        lane: usize,
     },
     /// A record on disk does not match its checksum.
     #[error("damaged log record: {0}")]

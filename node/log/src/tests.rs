@@ -1,5 +1,6 @@
 //! Tests of the log as a whole: normal operation, recovery, and damage.
 
+mod compaction;
 mod damage;
 mod disk_full;
 mod model;

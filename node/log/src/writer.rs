@@ -23,6 +23,9 @@ use super::segment::{self, SEGMENT_HEADER_BYTES, Segment};
 
 /// Capacity of the write buffer that a lane keeps between batches. A buffer that grows for each batch causes page faults.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
+/// A new segment uses at most 1/16 of the free disk space, unless that is less than [`SMALL_FILE_BYTES`].
+const FREE_SPACE_DIVISOR: u64 = 16;
+const SMALL_FILE_BYTES: u64 = 64 << 10;
 
 pub struct Writer {
     pub lane: Arc<Lane>,
@@ -34,7 +37,11 @@ pub struct Writer {
     /// True if damage may affect any group. The writer then keeps all segments, so that the next recovery finds the damage
     /// again.
     pub keeps_damaged_segments: bool,
+    /// The last segment from which a copy failed because of damage.
+    pub unreadable: Option<u32>,
     pub active: Arc<Segment>,
+    /// The length from which the next segment grows; `None` to start with a small one again.
+    pub previous_len: Option<u64>,
     /// Offset in the active segment for the next write.
     pub end: u64,
     pub next_seq: u64,
@@ -102,13 +109,21 @@ impl Writer {
             self.lane.poison_with(batch, &error.to_string());
             return Err(error);
         }
+        let mut compactions = Vec::new();
         for op in batch {
             if let Some(callback) = op.on_flushed {
                 callback(Ok(()));
             }
+            if let LogChange::Compact(sender) = op.change {
+                compactions.push(sender);
+            }
         }
         if may_free_segments || self.active.header.number != number {
             self.reclaim().await?;
+        }
+        if !compactions.is_empty() {
+            let result = self.compact().await?;
+            compactions.into_iter().for_each(|sender| drop(sender.send(result.clone())));
         }
         if self.lane.is_idle() {
             self.mark_durable().await?;
@@ -145,6 +160,7 @@ impl Writer {
                 LogChange::Removed => {
                     let _position = self.push(RecordKind::Removed, op.group, 0, &none).await?;
                 }
+                LogChange::Compact(_) => {}
             }
         }
         Ok(())
@@ -240,16 +256,29 @@ impl Writer {
         if number >= SEGMENT_NUMBER_MAX {
             return Err(io::Error::other("the lane has no segment numbers left"));
         }
-        let len = segment::next_file_len(Some(self.active.header.file_len), self.lane.options.segment_bytes)
-            .max(SEGMENT_HEADER_BYTES as u64 + size + HEADER_BYTES as u64);
         let lane = self.lane.number as u32;
-        let create = || segment::create(&self.dir, lane, number, self.oldest, self.next_seq, len);
+        let create =
+            || segment::create(&self.dir, lane, number, self.oldest, self.next_seq, self.next_file_len(size));
         let segment = Arc::new(self.retry_while_disk_full(create).await?);
+        self.previous_len = Some(segment.header.file_len);
         self.lane.lock().segments.insert(number, segment.clone());
         self.numbers.insert(number);
         self.active = segment;
         self.end = SEGMENT_HEADER_BYTES as u64;
         Ok(())
+    }
+
+    /// Returns the length of the next segment, with room for `size` bytes of records. Segments are smaller on a nearly full disk,
+    /// so that deletes still reach the log and seals find space.
+    fn next_file_len(&self, size: u64) -> u64 {
+        let usual = segment::next_file_len(self.previous_len, self.lane.options.segment_bytes);
+        let affordable = (self.free_bytes() / FREE_SPACE_DIVISOR).max(SMALL_FILE_BYTES);
+        usual.min(affordable).max(SEGMENT_HEADER_BYTES as u64 + size + HEADER_BYTES as u64)
+    }
+
+    /// Returns the free disk space, or `u64::MAX` if it is unknown.
+    fn free_bytes(&self) -> u64 {
+        fs::free_bytes(&self.dir).unwrap_or(u64::MAX)
     }
 
     /// Writes a `Durable` record without a sync. It only helps recovery to distinguish bit rot from a torn tail.

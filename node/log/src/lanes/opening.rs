@@ -164,6 +164,8 @@ fn open_lane(
         numbers: replayed.numbers,
         oldest: replayed.oldest,
         keeps_damaged_segments,
+        unreadable: None,
+        previous_len: Some(active.header.file_len),
         active,
         end,
         staged: RecordBuffer::from(replayed.next_seq),

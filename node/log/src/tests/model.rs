@@ -14,6 +14,7 @@ enum Step {
     Vote { group: u64 },
     Committed { group: u64 },
     Remove { group: u64 },
+    Compact,
     Reopen,
     Crash,
 }
@@ -36,6 +37,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => group.clone().prop_map(|group| Step::Vote { group }),
         1 => group.clone().prop_map(|group| Step::Committed { group }),
         1 => group.prop_map(|group| Step::Remove { group }),
+        1 => Just(Step::Compact),
         1 => Just(Step::Reopen),
         1 => Just(Step::Crash),
     ]
@@ -118,6 +120,7 @@ async fn run(steps: Vec<Step>) {
                 lanes.remove_group(*group).await.unwrap();
                 models.remove(group);
             }
+            Step::Compact => lanes.compact().await.unwrap(),
             Step::Reopen => {
                 lanes.close().await;
                 let (reopened, recovery) = open(&folder, options.clone());

@@ -26,7 +26,7 @@ impl AcknowledgedState {
     }
 }
 
-/// Appends, truncates, purges and votes until the disk stops.
+/// Appends, truncates, purges, votes and compacts until the disk stops.
 async fn write_until_disk_stops(lanes: &Lanes, states: &mut BTreeMap<u64, AcknowledgedState>) -> Option<()> {
     let groups: Vec<GroupLog> = (1..=2).map(|id| lanes.group(id).unwrap()).collect();
     for round in 0..14u64 {
@@ -64,6 +64,9 @@ async fn write_until_disk_stops(lanes: &Lanes, states: &mut BTreeMap<u64, Acknow
                 state.entries = state.entries.split_off(&(upto + 1));
             }
         }
+        if round == 8 {
+            lanes.compact().await.ok()?;
+        }
     }
     Some(())
 }
@@ -85,6 +88,9 @@ async fn check_power_cut(changes: u64, cut: PowerCut) -> bool {
     let (lanes, recovery) =
         Lanes::open(&folder, small_options()).unwrap_or_else(|error| panic!("{context}: {error}"));
     assert!(recovery.damage.is_empty() && recovery.quarantined.is_empty(), "{context}: {recovery:?}");
+    // After an interrupted compaction, entries exist twice. The first repetition can copy both into one segment.
+    lanes.compact().await.unwrap();
+    lanes.compact().await.unwrap();
     for (id, state) in &states {
         let log = lanes.group(*id).unwrap();
         let found: BTreeMap<u64, LogEntry> =

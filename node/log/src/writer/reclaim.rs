@@ -3,6 +3,9 @@
 //! A segment can be deleted when it contains no live entries. Before the deletion, the writer copies the marks with their
 //! newest record in this segment to the end of the log, and adds a `Reclaimed` record. Both are durable before the file is
 //! deleted, and each deletion is durable before the next one.
+//!
+//! Live entries are copied to the end if they would keep too many segments alive, and in a *compaction*, which deletes all
+//! segments that existed before it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,11 +13,10 @@ use std::io;
 use bytes::Bytes;
 use flotilla_env::fs;
 
-use super::Writer;
-use crate::GroupId;
-use crate::group::RecordPosition;
-use crate::record::{RecordHeader, RecordKind};
-use crate::segment::{self, ScannedRecord};
+use super::{SMALL_FILE_BYTES, Writer};
+use crate::record::{HEADER_BYTES, RecordHeader, RecordKind};
+use crate::segment::{self, SEGMENT_HEADER_BYTES, ScannedRecord};
+use crate::{Error, GroupId};
 
 /// Live entries by group and index, with the record's header and its offset.
 type LiveEntries = BTreeMap<(GroupId, u64), (RecordHeader, usize)>;
@@ -22,18 +24,60 @@ type LiveEntries = BTreeMap<(GroupId, u64), (RecordHeader, usize)>;
 impl Writer {
     /// Deletes all segments that are no longer needed, from the oldest up to the active one.
     pub(super) async fn reclaim(&mut self) -> io::Result<()> {
-        loop {
-            let Some(oldest) = self.numbers.first().copied() else { return Ok(()) };
-            if oldest == self.active.header.number || self.must_keep_segments() {
-                return Ok(());
+        self.delete_old_segments(Writer::is_worth_copying).await.map(drop)
+    }
+
+    /// Starts a segment for the live records, copies them, and deletes all earlier segments. The outer error poisons the lane.
+    pub(super) async fn compact(&mut self) -> io::Result<Result<(), Error>> {
+        let keeps_damage = Error::KeepsDamage { lane: self.lane.number };
+        // Otherwise each attempt would add a segment.
+        if self.must_keep_segments() || self.unreadable.is_some_and(|number| self.numbers.contains(&number)) {
+            return Ok(Err(keeps_damage));
+        }
+        // The addition is for the marks. A compaction that waits for space would also block the deletes that free it.
+        let needed = self.lane.lock().live_bytes() + SMALL_FILE_BYTES;
+        let free_bytes = self.free_bytes();
+        let missing_bytes = (needed + SMALL_FILE_BYTES).saturating_sub(free_bytes);
+        if missing_bytes > 0 {
+            return Ok(Err(Error::LacksSpace { lane: self.lane.number, missing_bytes }));
+        }
+        let room_max = self.lane.options.segment_bytes - (SEGMENT_HEADER_BYTES + HEADER_BYTES) as u64;
+        self.previous_len = None;
+        let for_new_records = self.next_file_len(0).min((free_bytes - needed) / 2);
+        self.start_next_segment(room_max.min(needed + for_new_records)).await?;
+        self.previous_len = None;
+        let is_complete = self.delete_old_segments(|_, _| true).await?;
+        Ok(if is_complete { Ok(()) } else { Err(keeps_damage) })
+    }
+
+    /// Deletes the segments before the active one. Stops at a segment with live entries unless `may_copy` returns true for it.
+    /// Returns whether all of them are deleted.
+    async fn delete_old_segments(&mut self, may_copy: fn(&Writer, u32) -> bool) -> io::Result<bool> {
+        let active = self.active.header.number;
+        while let Some(oldest) = self.numbers.first().copied().filter(|oldest| *oldest < active) {
+            if self.must_keep_segments() {
+                return Ok(false);
             }
-            if self.live_index.entry_ranges(oldest).next().is_some()
-                && !self.copy_live_entries(oldest).await?
-            {
-                return Ok(());
+            let has_live_entries = self.live_index.entry_ranges(oldest).next().is_some();
+            if has_live_entries && !(may_copy(self, oldest) && self.copy_live_entries(oldest).await?) {
+                return Ok(false);
             }
             self.delete_segment(oldest).await?;
         }
+        Ok(true)
+    }
+
+    /// Whether the lane is too large, and at most a quarter of this segment or of the whole lane is live.
+    fn is_worth_copying(&self, number: u32) -> bool {
+        let options = &self.lane.options;
+        let shared = self.lane.lock();
+        let file_bytes = shared.file_bytes();
+        if file_bytes <= options.segment_bytes.saturating_mul(options.segments_max as u64) {
+            return false;
+        }
+        let bytes: u64 = self.live_index.entry_ranges(number).map(|(_, range)| range.bytes).sum();
+        let file_len = shared.segments.get(&number).map_or(0, |segment| segment.header.file_len);
+        bytes <= file_len / 4 || shared.live_bytes() <= file_bytes / 4
     }
 
     /// Whether damaged segments must be kept, because a quarantined group depends on them.
@@ -58,31 +102,27 @@ impl Writer {
         Ok(())
     }
 
-    /// Copies the live entries of the oldest segment to the end if the lane has too many segments and these entries are few.
-    /// Returns true if the segment can be deleted now.
+    /// Copies the live entries of the oldest segment to the end. Returns false if the segment is damaged.
     async fn copy_live_entries(&mut self, number: u32) -> io::Result<bool> {
-        let bytes: u64 = self.live_index.entry_ranges(number).map(|(_, range)| range.bytes).sum();
-        let is_small = bytes <= self.lane.options.segment_bytes / 4;
-        if self.numbers.len() <= self.lane.options.segments_max || !is_small {
-            return Ok(false);
-        }
         let Some(source) = self.lane.lock().segments.get(&number).cloned() else { return Ok(false) };
         let loaded = segment::load(&source.file)?;
-        let Some(live) = self.live_entries(&loaded, &source) else { return Ok(false) };
+        let Some(live) = self.live_entries(&loaded, &source) else {
+            self.unreadable = Some(number);
+            return Ok(false);
+        };
         let mut moved = Vec::with_capacity(live.len());
         for ((group, index), (header, offset)) in live {
             let body = loaded
                 .bytes
                 .slice(offset + header.record_len() - header.body_len as usize..offset + header.record_len());
             let to = self.push(RecordKind::Moved, group, index, &body).await?;
-            let from = RecordPosition { segment: number, offset: offset as u32, body_len: header.body_len };
-            moved.push((group, index, from, to));
+            moved.push((group, index, to));
         }
         self.flush(true).await?;
         let mut shared = self.lane.lock();
-        for (group, index, from, to) in moved {
+        for (group, index, to) in moved {
             if let Some(group) = shared.groups.get_mut(&group) {
-                group.change_position(index, from, to);
+                group.change_position(index, number, to);
             }
         }
         drop(shared);
