@@ -119,6 +119,12 @@ impl PayloadIndex {
         decode_payload(&bytes).map_err(|_| self.payload_fault(row))
     }
 
+    /// Returns the size of the payloads of these rows and of all rows, after compression, in bytes.
+    pub fn compressed_bytes(&self, rows: &[u32]) -> Result<(usize, usize), Fault> {
+        let selected: Result<usize, Fault> = rows.iter().map(|row| self.payloads.row_bytes(*row)).sum();
+        Ok((selected?, self.payloads.total_bytes()))
+    }
+
     /// Returns the error for a row with a payload that does not decode.
     pub fn payload_fault(&self, row: u32) -> Fault {
         damaged(&self.dir, format!("the payload of row {row} does not decode"))

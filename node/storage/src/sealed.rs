@@ -27,6 +27,7 @@
 
 mod bloom;
 mod damage;
+mod dead_bytes;
 mod draft;
 mod expiry_times;
 mod file;

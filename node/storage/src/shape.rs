@@ -43,6 +43,11 @@ pub(super) fn extended(shapes: &[VectorShape], slots: &[VectorSlot]) -> Option<S
     Some(shapes.into())
 }
 
+/// Whether `slots` drop a vector that is not dropped in `shapes` yet.
+pub(super) fn lacks_drop(shapes: &[VectorShape], slots: &[VectorSlot]) -> bool {
+    shapes.iter().zip(slots).any(|(shape, slot)| slot.is_dropped && !shape.is_dropped)
+}
+
 /// Removes the values of dropped vectors from a row. They remain in its segment until the next merge.
 pub(super) fn remove_dropped(shapes: &[VectorShape], row: &mut StoredRow) {
     row.vectors

@@ -5,8 +5,8 @@
 //! * the **writer** (one task; [`Store::upsert`], [`Store::delete`], [`Store::publish`], [`Store::freeze`]) works in memory and
 //!   marks rows of sealed segments as deleted;
 //! * **readers** take a [`View`], which costs one atomic load;
-//! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`], [`Store::merge_at_rest`]; each may run on its
-//!   own thread) writes folders, then commits a manifest, then swaps segments.
+//! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`], [`Store::merge_at_rest`],
+//!   [`Store::reclaim`]; each may run on its own thread) writes folders, then commits a manifest, then swaps segments.
 //!
 //! **Lock order.** `sealing` (one seal at a time), then `commit` (one manifest at a time; held while it is written), then `state`
 //! (held briefly, never while a file is written). The set of segments changes only under `commit`.
@@ -21,6 +21,7 @@ mod apply;
 mod background;
 #[cfg(feature = "sim")]
 mod planted;
+mod reclaim;
 mod repair;
 mod rest;
 mod restore;
@@ -41,6 +42,7 @@ use flotilla_proto::schema::CollectionSpec;
 use parking_lot::Mutex;
 
 pub use self::apply::WriteCount;
+pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::RestOutcome;
 use super::growing::GrowingSegment;
@@ -163,6 +165,8 @@ pub struct Store {
     options: Options,
     published: ArcSwap<ViewState>,
     sealing: Mutex<()>,
+    /// Held while the folders of retired segments are removed.
+    removing: Mutex<()>,
     commit: Mutex<DurableMachine>,
     state: Mutex<State>,
     graph_builds: usage::GraphBuildMemory,
@@ -196,16 +200,26 @@ struct State {
     next_number: u64,
     /// Log index of the last command.
     last_applied: LogIndex,
-    /// The rolling digest at that index.
+    /// Log index of the last command that wrote or deleted rows; 0 if none has since the store was opened.
+    last_change: LogIndex,
+    /// The rolling digest after the last command.
     digest: Digest,
     /// Log index of the manifest.
     durable: LogIndex,
     /// Numbers of the segments that the background is working on.
     busy: BTreeSet<u64>,
-    /// Merged segments that are no longer in the manifest, but whose folders still exist.
-    retired: Vec<Arc<SealedSegment>>,
+    retired: Vec<RetiredSegment>,
+    /// Whether the last seal failed for lack of disk space.
+    is_seal_blocked: bool,
     /// The ownership differences that the next published state contains.
     presence: Arc<OwnershipDiff>,
+}
+
+/// A merged segment that is no longer in the manifest, but still has its folder.
+struct RetiredSegment {
+    segment: Arc<SealedSegment>,
+    /// The segment has the deletion marks up to this log index, and receives no later ones.
+    marked_until: LogIndex,
 }
 
 /// A frozen state that waits to be sealed.
@@ -260,7 +274,8 @@ impl Store {
     /// Returns why writers should wait for the background; `None` if they need not.
     pub fn write_stall(&self) -> Option<WriteStall> {
         let state = self.state.lock();
-        if state.is_full() && state.must_stall_writers(&self.options) {
+        let is_overfull = state.frozen.len() > apply::FROZEN_MAX;
+        if is_overfull || state.is_full() && state.must_stall_writers(&self.options) {
             return Some(WriteStall::Sealing);
         }
         let waiting = state.graph_backlog(self.options.graph_rows_min());

@@ -1,8 +1,9 @@
 //! Describes a view as blobs, and reads them.
 //!
 //! A complete export contains the files of the sealed segments, a manifest with their deleted rows, and pages with the rows in
-//! memory. An export of changes compares two views, and contains only pages. So its size depends on the writes between the views,
-//! and not on the merges. [`lost_base`] describes the changes if the earlier view is not available.
+//! memory. If most rows of a segment are deleted, pages contain its other rows instead of its files. An export of changes compares
+//! two views, and contains only pages. So its size depends on the writes between the views, and not on the merges.
+//! [`lost_base`] describes the changes if the earlier view is not available.
 //!
 //! An export stores only the positions of rows. Its views keep the files and the rows alive.
 
@@ -121,13 +122,15 @@ impl Export {
     /// Describes all records. Reads the rows of each sealed segment once per process, and all other rows each time.
     pub fn complete(rows: OwnedRows) -> Result<Export, Fault> {
         let mut export = Export::new(rows.clone());
-        let (mut segments, mut in_memory) = (Vec::new(), Vec::new());
+        let (mut segments, mut in_pages) = (Vec::new(), Vec::new());
         for (ordinal, segment) in (0..).zip(rows.view.segments()) {
             match segment.sealed_files() {
-                Some(SealedFiles(sealed)) => segments.push(export.add_sealed(segment, &sealed)?),
-                None => {
+                Some(SealedFiles(sealed)) if segment.live() >= segment.rows().div_ceil(2) => {
+                    segments.push(export.add_sealed(segment, &sealed)?);
+                }
+                _ => {
                     for row in 0..segment.rows() {
-                        in_memory.extend(rows.contains(segment, row)?.then_some((ordinal, row)));
+                        in_pages.extend(rows.contains(segment, row)?.then_some((ordinal, row)));
                     }
                 }
             }
@@ -141,7 +144,7 @@ impl Export {
                 .blobs
                 .push((v1::Blob { files, ..blob_of(Kind::Files, &bytes) }, BlobSource::Manifest(bytes)));
         }
-        export.add_written(&in_memory)?;
+        export.add_written(&in_pages)?;
         Ok(export)
     }
 

@@ -369,6 +369,16 @@ impl PayloadFile {
         result.map_err(|_| self.invalid_payload(row))
     }
 
+    /// Returns the size of a row's payload in the file, in bytes.
+    pub fn row_bytes(&self, row: u32) -> Result<usize, Fault> {
+        Ok(self.range(row as usize)?.ok_or_else(|| self.invalid_payload(row))?.len())
+    }
+
+    /// Returns the size of all payloads in the file, in bytes.
+    pub fn total_bytes(&self) -> usize {
+        self.payloads
+    }
+
     fn invalid_payload(&self, row: u32) -> Fault {
         damaged(&self.path, format!("the payload of row {row} is invalid"))
     }

@@ -1,4 +1,4 @@
-//! Writes a sealed segment from others: from one frozen segment (a seal), or from several sealed ones (a compaction).
+//! Writes a sealed segment from others: from frozen segments (a seal), or from sealed ones (a compaction).
 //!
 //! **Which rows are kept.** The new segment contains every row that is live at the log index `floor`, which is durable once the
 //! manifest contains the segment. Rows deleted later are kept with their deletion marks, because a replay from `floor` expects

@@ -77,6 +77,7 @@ impl Store {
         rows.iter().for_each(|row| state.digest.add(digest::row_mark(&row.key, index)));
         let shapes = Arc::clone(&state.shapes);
         state.growing.append(index, &rows, &shapes);
+        state.last_change = index;
         state.last_applied = state.last_applied.max(index);
         Ok(WriteCount { affected: rows.len() as u64, inserted })
     }
@@ -219,12 +220,17 @@ impl Store {
     /// and the state machine's state reach the manifest and the log can be purged.
     ///
     /// Returns false and does nothing if this state is already frozen or durable, if a later command was applied, or if the queue
-    /// of frozen states is full.
+    /// of frozen states is full. While seals lack disk space, the queue has no limit: only a later state contains the deletions that
+    /// free space.
     pub fn freeze(&self, applied: LogIndex, machine: Vec<u8>) -> bool {
         let mut state = self.state.lock();
         let last = state.frozen.back().map_or(state.durable, |frozen| frozen.applied);
-        if applied <= last || applied < state.last_applied || state.is_full() {
+        if applied <= last || applied < state.last_applied || state.is_full() && !state.is_seal_blocked {
             return false;
+        }
+        if state.is_seal_blocked {
+            // The new state includes those without rows. Writers stall while the queue is too long, so it stays short.
+            state.frozen.retain(|frozen| frozen.rows.rows() > 0);
         }
         state.last_applied = applied;
         let rows: GrowingSegment = std::mem::take(&mut state.growing);
@@ -280,6 +286,7 @@ impl State {
 
     fn mark(&mut self, row: LiveRow, index: LogIndex) {
         self.digest.remove(row.mark);
+        self.last_change = index;
         match row.location {
             RowLocation::Growing(row) => self.growing.mark(row, index),
             RowLocation::Frozen(position, row) => {

@@ -12,7 +12,7 @@ use flotilla_proto::ids::LogIndex;
 use self::copy_deletions as copy_deletions_unless_planted;
 #[cfg(feature = "sim")]
 use super::planted::copy_deletions_unless_planted;
-use super::{DurableMachine, State, Store, segment_dir};
+use super::{DurableMachine, FrozenState, RetiredSegment, State, Store, segment_dir};
 use crate::Fault;
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
@@ -25,8 +25,19 @@ use crate::view::{ViewSegment, ViewState};
 const RESERVE_DIVISOR: u64 = 40;
 const RESERVE_BYTES_MAX: u64 = 64 << 20;
 
+/// The reason for a merge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MergeKind {
+    /// The segments need a graph, or are too many.
+    Regular,
+    /// Runs at low priority.
+    AtRest,
+    /// Frees disk space, so it may use the reserve. The caller has checked the free space.
+    Reclaim,
+}
+
 struct SegmentChange {
-    /// Numbers of the removed segments: sealed ones, or the frozen one.
+    /// Numbers of the removed segments: sealed or frozen ones.
     removed: Vec<u64>,
     /// The added segment with its draft; no draft if rows and deletion marks stay the same.
     added: Option<(Arc<SealedSegment>, Option<Draft>)>,
@@ -36,12 +47,21 @@ impl Store {
     /// Makes the oldest frozen state durable: writes its rows as a sealed segment and commits the manifest. Returns the log index
     /// up to which the log is no longer needed; `None` if nothing is frozen. Builds no graphs.
     ///
+    /// If the disk is too full for that state, and many of its rows were deleted later, seals all frozen states together.
+    ///
     /// # Errors
     /// An I/O error. No data is lost: the frozen state remains in memory and in the log. After a failed sync, the replica must
     /// stop.
     pub fn seal(&self) -> Result<Option<LogIndex>, Fault> {
         let _seal_guard = self.sealing.lock();
-        let Some((next, number, draft)) = self.oldest_frozen() else { return Ok(None) };
+        let result = self.seal_frozen();
+        self.state.lock().is_seal_blocked = matches!(result, Err(Fault::Io { is_full: true, .. }));
+        result
+    }
+
+    fn seal_frozen(&self) -> Result<Option<LogIndex>, Fault> {
+        let Some((next, removed, draft)) = self.next_seal()? else { return Ok(None) };
+        let Some(&number) = removed.last() else { return Ok(None) };
         if !self.has_manifest.load(Ordering::Relaxed) {
             Manifest::first().write(&self.dir)?;
             self.has_manifest.store(true, Ordering::Relaxed);
@@ -55,25 +75,31 @@ impl Store {
             }
         };
         let (applied, mut commit) = (next.applied, self.commit.lock());
-        let result = self.commit_and_swap(&mut commit, next, SegmentChange { removed: vec![number], added });
+        let result = self.commit_and_swap(&mut commit, next, SegmentChange { removed, added });
         self.clean_up_if_failed(number, result)?;
         drop(commit);
         self.remove_retired();
         Ok(Some(applied))
     }
 
-    fn oldest_frozen(&self) -> Option<(DurableMachine, u64, Draft)> {
+    /// Returns the state after the next seal, the numbers of the frozen states that it includes, and their rows.
+    fn next_seal(&self) -> Result<Option<(DurableMachine, Vec<u64>, Draft)>, Fault> {
+        let is_blocked = self.state.lock().is_seal_blocked;
+        let free_bytes = if is_blocked { self.free_bytes()? } else { u64::MAX };
         let state = self.state.lock();
-        let frozen = state.frozen.front()?;
-        let (applied, chunks) = (frozen.applied, frozen.rows.chunks());
-        let (machine, shapes, number) =
-            (Arc::clone(&frozen.machine), Arc::clone(&frozen.shapes), frozen.number);
+        let oldest_bytes = state.frozen.front().map_or(0, |frozen| frozen.rows.bytes());
+        let live_bytes: usize = state.frozen.iter().map(|frozen| frozen.rows.live_bytes()).sum();
+        let seals_all = oldest_bytes as u64 > free_bytes && live_bytes < oldest_bytes;
+        let count = if seals_all { state.frozen.len() } else { 1 };
+        let frozen: Vec<&FrozenState> = state.frozen.iter().take(count).collect();
+        let Some(FrozenState { applied, machine, shapes, .. }) = frozen.last() else { return Ok(None) };
+        let next =
+            DurableMachine { applied: *applied, machine: Arc::clone(machine), shapes: Arc::clone(shapes) };
+        let numbers = frozen.iter().map(|frozen| frozen.number).collect();
+        let sources = frozen.iter().map(|frozen| Source::Frozen(frozen.rows.chunks())).collect();
         drop(state);
-        Some((
-            DurableMachine { applied, machine, shapes },
-            number,
-            Draft::new(vec![Source::Frozen(chunks)], applied),
-        ))
+        let draft = Draft::new(sources, next.applied);
+        Ok(Some((next, numbers, draft)))
     }
 
     /// Builds missing graphs, in place or by merging several segments into one. Returns false if no graph is missing.
@@ -83,7 +109,7 @@ impl Store {
     pub fn build_graph(&self, progress: &Progress) -> Result<bool, Fault> {
         let Some((claim, step)) = self.claim(&self.options.limits(), plan::index) else { return Ok(false) };
         let (Step::Index(_), [segment]) = (step, claim.segments.as_slice()) else {
-            return self.merge(claim, false, progress);
+            return self.merge(claim, MergeKind::Regular, progress);
         };
         let _build_guard = self.graph_builds.begin(segment);
         let graphs = segment.build_graphs(
@@ -105,19 +131,21 @@ impl Store {
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled. The incomplete folder is then removed.
     pub fn compact(&self, progress: &Progress) -> Result<bool, Fault> {
         match self.claim(&self.options.limits(), plan::merge) {
-            Some((claim, _)) => self.merge(claim, false, progress),
+            Some((claim, _)) => self.merge(claim, MergeKind::Regular, progress),
             None => Ok(false),
         }
     }
 
-    /// Merges the claimed segments. A merge at rest runs at low priority.
+    /// Merges the claimed segments.
     pub(super) fn merge(
         &self,
         claim: SegmentClaim<'_>,
-        is_at_rest: bool,
+        kind: MergeKind,
         progress: &Progress,
     ) -> Result<bool, Fault> {
-        self.has_space_for(&claim.segments)?;
+        if kind != MergeKind::Reclaim {
+            self.has_space_for(&claim.segments)?;
+        }
         let (floor, number, is_crowded) = {
             let mut state = self.state.lock();
             (state.durable, state.take_number(), state.sealed.len() > self.options.segments_max)
@@ -130,8 +158,13 @@ impl Store {
                 let write = || self.write_indexed(number, &draft, progress);
                 // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at normal priority. Others
                 // run at low priority until there are too many segments.
-                let can_wait = is_at_rest
-                    || !is_crowded && claim.segments.iter().all(|segment| !segment.can_have_graphs());
+                let can_wait = match kind {
+                    MergeKind::Regular => {
+                        !is_crowded && claim.segments.iter().all(|segment| !segment.can_have_graphs())
+                    }
+                    MergeKind::AtRest => true,
+                    MergeKind::Reclaim => false,
+                };
                 let merged = if can_wait { task::run_with_low_priority(write) } else { write() };
                 let merged = self.clean_up_if_failed(number, merged)?;
                 Some((Arc::new(merged), Some(draft)))
@@ -189,7 +222,7 @@ impl Store {
     }
 
     /// Claims one segment; `None` if it is claimed already or no longer exists.
-    fn claim_one(&self, number: u64) -> Option<SegmentClaim<'_>> {
+    pub(super) fn claim_one(&self, number: u64) -> Option<SegmentClaim<'_>> {
         let mut state = self.state.lock();
         let segment = state.sealed.iter().find(|segment| segment.number() == number)?.clone();
         let is_free = state.busy.insert(number);
@@ -283,7 +316,12 @@ impl Store {
         let old = std::mem::replace(&mut state.sealed, sealed);
         let is_dropped =
             |segment: &Arc<SealedSegment>| state.sealed.iter().all(|s| s.number() != segment.number());
-        let retired: Vec<Arc<SealedSegment>> = old.into_iter().filter(is_dropped).collect();
+        let marked_until = state.last_applied;
+        let retired: Vec<RetiredSegment> = old
+            .into_iter()
+            .filter(is_dropped)
+            .map(|segment| RetiredSegment { segment, marked_until })
+            .collect();
         state.retired.extend(retired);
         state.frozen.retain(|frozen| !change.removed.contains(&frozen.number));
         (state.durable, state.durable_shapes) = (durable.applied, Arc::clone(&durable.shapes));
@@ -301,13 +339,14 @@ impl Store {
 
     /// Removes the folders of merged segments that no view uses any more. If that fails, the next start removes them.
     pub fn remove_retired(&self) {
+        let _removal_guard = self.removing.lock();
         let mut state = self.state.lock();
-        let (unused, in_use) =
-            std::mem::take(&mut state.retired).into_iter().partition(SealedSegment::is_last_holder);
+        let (unused, in_use): (Vec<RetiredSegment>, _) = std::mem::take(&mut state.retired)
+            .into_iter()
+            .partition(|retired| retired.segment.is_last_holder());
         state.retired = in_use;
         drop(state);
-        let unused: Vec<Arc<SealedSegment>> = unused;
-        for segment in unused {
+        for RetiredSegment { segment, .. } in unused {
             if let Err(fault) = self.remove_folder(segment.dir()) {
                 tracing::warn!(%fault, "cannot remove a merged segment; the next start removes it");
             }

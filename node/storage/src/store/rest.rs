@@ -5,6 +5,7 @@ use std::time::Duration;
 use flotilla_env::fs;
 use flotilla_index::Progress;
 
+use super::background::MergeKind;
 use super::{Options, State, Store};
 use crate::Fault;
 use crate::plan::{self, PlanLimits, SegmentState};
@@ -56,7 +57,7 @@ impl Store {
             None
         };
         match self.claim(&limits, choose) {
-            Some((claim, _)) => self.merge(claim, true, progress).map(|_| RestOutcome::Merged),
+            Some((claim, _)) => self.merge(claim, MergeKind::AtRest, progress).map(|_| RestOutcome::Merged),
             None => Ok(outcome),
         }
     }

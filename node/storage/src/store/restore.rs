@@ -51,10 +51,12 @@ impl Store {
             growing_number: manifest.next_number,
             next_number: manifest.next_number + 1,
             last_applied: applied,
+            last_change: 0,
             digest: Digest::default(),
             durable: applied,
             busy: BTreeSet::new(),
             retired: Vec::new(),
+            is_seal_blocked: false,
             presence: Arc::default(),
         };
         let machine = Arc::new(manifest.machine.clone());
@@ -63,6 +65,7 @@ impl Store {
             options,
             published: ArcSwap::from_pointee(state.published(applied)),
             sealing: Mutex::new(()),
+            removing: Mutex::new(()),
             commit: Mutex::new(DurableMachine { applied, machine, shapes }),
             state: Mutex::new(state),
             graph_builds: Default::default(),

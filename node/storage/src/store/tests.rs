@@ -14,6 +14,7 @@ mod long_words;
 mod power_cuts;
 mod quantized;
 mod random_history;
+mod reclaim;
 mod rest;
 mod vector_forms;
 mod write_stall;

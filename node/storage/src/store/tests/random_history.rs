@@ -83,6 +83,9 @@ impl RandomHistory {
                 self.store().seal().unwrap();
             }
             15 => self.indexed += usize::from(self.store().build_graph(&progress).unwrap()),
+            16 if self.rng.one_in(2) => {
+                self.store().reclaim(ReclaimGoal::Erase(self.index()), &progress).unwrap();
+            }
             16..=17 => self.merged += usize::from(self.store().compact(&progress).unwrap()),
             18 => self.old_views.push((self.store().view(), self.oracle.clone())),
             _ => self.reopen(),

@@ -1,0 +1,40 @@
+//! Estimates the disk space that a rewrite of a segment frees.
+//!
+//! The number of deleted rows is not sufficient, because few large records can fill most of a segment. So the estimate uses the
+//! sizes of their keys, payloads and vectors, and assumes that the indexes shrink by the same share.
+
+use flotilla_proto::ids::LogIndex;
+
+use super::SealedSegment;
+use crate::Fault;
+use crate::shape::VectorShape;
+
+/// Approximate size of the version, the offsets and the checksums of a row, in bytes.
+const ROW_BYTES: usize = 32;
+
+impl SealedSegment {
+    /// Returns the approximate size on disk of the rows deleted at or before `at`, and of the vectors that are dropped in `shapes`.
+    pub fn dead_bytes(&self, at: LogIndex, shapes: &[VectorShape]) -> Result<u64, Fault> {
+        let deleted: Vec<u32> =
+            if self.live() == self.rows() { Vec::new() } else { self.deleted_rows_at(at).collect() };
+        if deleted.len() == self.rows() as usize {
+            return Ok(self.disk_bytes());
+        }
+        let (mut dead, mut total) = self.files.payloads.compressed_bytes(&deleted)?;
+        for row in &deleted {
+            dead += ROW_BYTES + self.key_bytes(*row)?.len();
+        }
+        total += ROW_BYTES * self.rows() as usize + self.files.keys.bytes() as usize;
+        for (ordinal, (mapped, shape)) in self.files.columns.iter().zip(shapes).enumerate() {
+            total += mapped.values.len();
+            if shape.is_dropped {
+                dead += mapped.values.len();
+            } else if let Some(column) = self.column(ordinal) {
+                let slots = deleted.iter().filter_map(|row| column.slot(*row));
+                dead += slots.map(|slot| size_of_val(column.words(slot))).sum::<usize>();
+            }
+        }
+        let share = (dead as f64 / total.max(1) as f64).min(1.0);
+        Ok((self.disk_bytes() as f64 * share).ceil() as u64)
+    }
+}
