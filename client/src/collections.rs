@@ -1,4 +1,4 @@
-//! Collection operations: create, get, list, update and delete.
+//! Collection operations: create, get, list, update, compact and delete.
 
 use std::collections::BTreeMap;
 
@@ -81,6 +81,20 @@ impl Client {
         let send = |channel, request| async move { Client::collections(channel).update(request).await };
         let response = self.call_once(message, send).await?;
         Collection::from_wire(response.collection)
+    }
+
+    /// Starts to remove the deleted and replaced records of a collection from the disks of all nodes. `None` selects all
+    /// collections, including deleted ones. Pass the previous response as `progress` until its `pending` is empty; then the data
+    /// that was deleted before the first call is gone.
+    pub async fn compact_collection(
+        &self,
+        name: Option<&str>,
+        progress: Option<v1::CompactCollectionResponse>,
+    ) -> Result<v1::CompactCollectionResponse> {
+        let log_indexes = progress.unwrap_or_default().log_indexes;
+        let message = v1::CompactCollectionRequest { name: name.unwrap_or_default().to_owned(), log_indexes };
+        let send = |channel, request| async move { Client::collections(channel).compact(request).await };
+        self.call_once(message, send).await
     }
 
     /// Deletes a collection and all its records.

@@ -85,7 +85,9 @@ pub use flotilla_proto::schema::{
     CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, Strategy,
     VectorSpec,
 };
-pub use flotilla_proto::v1::{CollectionStatus, Coverage, PartitionPlan, ReplicaDigest, VerifyResponse};
+pub use flotilla_proto::v1::{
+    CollectionStatus, CompactCollectionResponse, Coverage, PartitionPlan, ReplicaDigest, VerifyResponse,
+};
 pub use flotilla_security::Secret;
 
 /// Result of all client calls.

@@ -348,7 +348,7 @@ impl MetaGroup {
         let last = self.checkpointed.load(Ordering::Relaxed);
         if applied >= last + CHECKPOINT_EVERY
             && self.checkpointed.compare_exchange(last, applied, Ordering::Relaxed, Ordering::Relaxed).is_ok()
-            && let Err(error) = group.purge_to_durable_state().await
+            && let Err(error) = group.purge(applied).await
         {
             tracing::warn!(%error, "could not purge the log of the meta group");
         }

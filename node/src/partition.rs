@@ -13,6 +13,7 @@ mod admit;
 mod aggregate;
 pub mod cuts;
 pub mod divergence;
+mod erasure;
 #[cfg(test)]
 mod fault_tests;
 pub mod freshness;

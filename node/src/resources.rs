@@ -1,16 +1,18 @@
 //! The memory and disk limits of the node, and its CPU usage.
 //!
-//! One task ([`PressureController`](crate::server)) takes samples several times per second; all other components only read the results.
+//! Two tasks of the [`server`](crate::server) take samples several times per second; all other components only read the results.
 //! Memory pressure is the used share of the process's memory limit ([`memory`]), from 0 to 1. The [`pressure_step`] defines the
 //! countermeasures at each pressure. The disk has a **reserve**: writes are rejected if less space is free, so that seals,
-//! merges and deletes, which free space later, can continue.
+//! merges and deletes, which free space later, can continue. Writes are also rejected if no space would remain for the
+//! [`ReserveFile`](reserve_file::ReserveFile), which protects these jobs against other programs that fill the disk.
 //!
 //! If the limits of the machine are unknown, nothing is restricted.
 
 pub mod load;
 pub mod pressure_step;
+pub mod reserve_file;
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
@@ -28,6 +30,10 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RESERVE_DISK_DIVISOR: u64 = 20;
 /// Writes are accepted again when the free space exceeds the reserve by 1/4.
 const RESERVE_HYSTERESIS_DIVISOR: u64 = 4;
+/// Size of the reserve file for deletes and manifests alone, in bytes; at most the reserve.
+const RESERVE_FILE_BYTES_MIN: u64 = 4 << 20;
+/// The reserve file is large enough to rewrite the largest segment if 1/8 of it is live.
+const RESERVE_FILE_SEGMENT_DIVISOR: u64 = 8;
 
 /// Memory and disk limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,10 +65,23 @@ impl Default for Options {
 pub struct DiskSpace {
     /// Free bytes.
     pub free: u64,
-    /// Bytes reserved for work that frees space.
+    /// Bytes reserved for work that frees space, without those that the reserve file contains.
     pub reserve: u64,
     /// Whether writes are rejected.
     pub is_low: bool,
+}
+
+/// A measurement of the disk, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskSample {
+    /// Free space.
+    pub free: u64,
+    /// Size of the disk.
+    pub total: u64,
+    /// Present size of the reserve file.
+    pub reserve_file: u64,
+    /// Its size according to [`ResourceLimits::reserve_file_target`].
+    pub reserve_file_target: u64,
 }
 
 /// CPU time at the last sample.
@@ -81,6 +100,11 @@ pub struct ResourceLimits {
     limit: AtomicU64,
     step: AtomicU8,
     disk: Mutex<DiskSpace>,
+    /// Size of the writes since the last sample of the disk, in bytes.
+    written_bytes: AtomicU64,
+    /// The smallest number of bytes that blocked work has requested; `u64::MAX` if none has.
+    requested_bytes: AtomicU64,
+    is_space_claimed: AtomicBool,
     builds_allowed: watch::Sender<bool>,
     cpu: Mutex<CpuSample>,
     load: NodeLoadStats,
@@ -101,6 +125,9 @@ impl ResourceLimits {
             limit: AtomicU64::new(0),
             step: AtomicU8::new(0),
             disk: Mutex::default(),
+            written_bytes: AtomicU64::new(0),
+            requested_bytes: AtomicU64::new(u64::MAX),
+            is_space_claimed: AtomicBool::new(false),
             builds_allowed: watch::Sender::new(true),
             cpu: Mutex::new(CpuSample { seconds: memory::cpu_seconds(), at: clock::now(), usage: 0.0 }),
             load: NodeLoadStats::default(),
@@ -125,9 +152,50 @@ impl ResourceLimits {
         (before, now)
     }
 
-    /// Applies a sample of the disk: free bytes and total size. Returns true if writes are now rejected, or accepted again.
-    pub fn apply_disk_sample(&self, free: u64, total: u64) -> bool {
-        let reserve = self.options.reserve_bytes.min(total / RESERVE_DISK_DIVISOR);
+    /// Whether this much free space is so close to the reserve that the node needs a reserve file and frequent samples.
+    pub fn is_disk_tight(&self, free: u64) -> bool {
+        free / 2 < self.options.reserve_bytes
+    }
+
+    /// Returns the size of the reserve file on a disk of `total` bytes: room for deletes, for the seals of all unsealed rows, and
+    /// for a rewrite of the largest segment.
+    pub fn reserve_file_target(&self, total: u64, unsealed_bytes: u64, largest_segment_bytes: u64) -> u64 {
+        let for_deletes = RESERVE_FILE_BYTES_MIN.min(total / RESERVE_DISK_DIVISOR);
+        let for_rewrite = largest_segment_bytes / RESERVE_FILE_SEGMENT_DIVISOR;
+        (for_deletes + unsealed_bytes + for_rewrite).min(self.options.reserve_bytes)
+    }
+
+    /// Requests the space of the reserve file for work that frees space, and that lacks `missing_bytes` (0: unknown).
+    pub fn request_space(&self, missing_bytes: u64) {
+        self.requested_bytes.fetch_min(missing_bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the smallest [request](ResourceLimits::request_space) since the last call, in bytes.
+    pub fn take_space_request(&self) -> Option<u64> {
+        Some(self.requested_bytes.swap(u64::MAX, Ordering::Relaxed)).filter(|bytes| *bytes != u64::MAX)
+    }
+
+    /// Whether the log, seals or rewrites need all free disk space, so that graph builds and merges must wait.
+    pub fn is_space_claimed(&self) -> bool {
+        self.is_space_claimed.load(Ordering::SeqCst)
+    }
+
+    /// Sets [`ResourceLimits::is_space_claimed`], and returns the previous value.
+    pub fn set_space_claimed(&self, is_claimed: bool) -> bool {
+        self.is_space_claimed.swap(is_claimed, Ordering::SeqCst)
+    }
+
+    /// Counts a write against the free space until the next sample, because fast writers can fill a small reserve sooner.
+    pub fn count_write(&self, bytes: u64) {
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Applies a sample of the disk. Returns true if writes are now rejected, or accepted again.
+    pub fn apply_disk_sample(&self, sample: DiskSample) -> bool {
+        let DiskSample { free, total, reserve_file, reserve_file_target } = sample;
+        let reserve = self.options.reserve_bytes.min(total / RESERVE_DISK_DIVISOR)
+            + reserve_file_target.saturating_sub(reserve_file);
+        self.written_bytes.store(0, Ordering::Relaxed);
         let mut disk = self.disk.lock();
         let free_min =
             if disk.is_low { reserve.saturating_add(reserve / RESERVE_HYSTERESIS_DIVISOR) } else { reserve };
@@ -224,7 +292,9 @@ impl ResourceLimits {
     /// [`ApiError::Exhausted`]; see [`ResourceLimits::check_write_capacity`].
     pub fn check_disk_space(&self) -> Result<(), ApiError> {
         let DiskSpace { free, reserve, is_low } = self.disk();
-        if !is_low {
+        // A write needs space in the log, and later in a segment.
+        let free = free.saturating_sub(self.written_bytes.load(Ordering::Relaxed).saturating_mul(2));
+        if !is_low && free >= reserve {
             return Ok(());
         }
         let what = format!(
@@ -248,6 +318,10 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    fn sample(free: u64, total: u64) -> DiskSample {
+        DiskSample { free, total, ..DiskSample::default() }
+    }
 
     #[test]
     fn writes_are_rejected_under_memory_pressure() {
@@ -290,21 +364,35 @@ mod tests {
     #[test]
     fn writes_are_rejected_below_disk_reserve() {
         let limits = ResourceLimits::new(Options { reserve_bytes: 10 * MIB, ..Options::default() });
-        assert!(!limits.apply_disk_sample(10 * MIB, 1_000 * MIB));
+        assert!(!limits.apply_disk_sample(sample(10 * MIB, 1_000 * MIB)));
         assert!(limits.check_write_capacity().is_ok());
-        assert!(limits.apply_disk_sample(10 * MIB - 1, 1_000 * MIB));
+        assert!(limits.apply_disk_sample(sample(10 * MIB - 1, 1_000 * MIB)));
         let Err(ApiError::Exhausted { what, .. }) = limits.check_write_capacity() else {
             panic!("the write was accepted")
         };
         assert!(what.contains("9 MiB are free") && what.contains("10 MiB are reserved"), "{what}");
-        assert!(!limits.apply_disk_sample(12 * MIB, 1_000 * MIB), "too early");
-        assert!(limits.apply_disk_sample(13 * MIB, 1_000 * MIB));
+        assert!(!limits.apply_disk_sample(sample(12 * MIB, 1_000 * MIB)), "too early");
+        assert!(limits.apply_disk_sample(sample(13 * MIB, 1_000 * MIB)));
         assert!(limits.check_write_capacity().is_ok());
-        limits.apply_disk_sample(6 * MIB, 100 * MIB);
+        limits.apply_disk_sample(sample(6 * MIB, 100 * MIB));
         assert_eq!(limits.disk(), DiskSpace { free: 6 * MIB, reserve: 5 * MIB, is_low: false });
         let none = ResourceLimits::new(Options { reserve_bytes: 0, ..Options::default() });
-        none.apply_disk_sample(0, 100 * MIB);
+        none.apply_disk_sample(sample(0, 100 * MIB));
         assert!(none.check_write_capacity().is_ok());
+    }
+
+    #[test]
+    fn writes_leave_room_for_reserve_file_and_earlier_writes() {
+        let limits = ResourceLimits::default();
+        assert_eq!(limits.reserve_file_target(400 * MIB, 10 * MIB, 80 * MIB), 24 * MIB);
+        let released = DiskSample { reserve_file_target: 24 * MIB, ..sample(40 * MIB, 400 * MIB) };
+        limits.apply_disk_sample(released);
+        assert_eq!(limits.disk(), DiskSpace { free: 40 * MIB, reserve: 44 * MIB, is_low: true });
+        limits.apply_disk_sample(DiskSample { reserve_file: 24 * MIB, ..released });
+        limits.count_write(10 * MIB);
+        assert!(limits.check_disk_space().is_ok());
+        limits.count_write(1);
+        assert!(limits.check_disk_space().is_err());
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 //! [`Node::guarded_routes`] returns the services for routers, [`Node::guarded_peer_routes`] those for other nodes.
 
 mod decommission;
+mod disk;
 #[cfg(test)]
 mod divergence_tests;
 mod folder;
@@ -55,6 +56,7 @@ use flotilla_raft::{DurableProgress, GroupStart, NodeContext};
 use flotilla_storage::Fault;
 use flotilla_storage::vector_cache::{self, VectorCache};
 
+use self::disk::DiskController;
 use self::folder::{DataFolder, Membership};
 use self::membership::MembershipReconciler;
 use self::meta_controller::MetaController;
@@ -71,6 +73,7 @@ use crate::partition::query_cache::{self, QueryCache};
 use crate::partition::recall::RecallSampling;
 use crate::partition::registry::Registry;
 use crate::resources::ResourceLimits;
+use crate::resources::reserve_file::ReserveFile;
 use crate::service::{
     BackupService, MetaService, MovePlanner, PeerService, RaftService, ShardService, WriteStreamService,
 };
@@ -222,6 +225,7 @@ impl Node {
 
     async fn start(options: Options) -> Result<Node, Fault> {
         let mut folder = DataFolder::open(&options.data_dir)?;
+        let reserve_file = ReserveFile::released(folder.path()).map_err(|e| Fault::io(folder.path(), &e))?;
         let mut map = PlacementMap::default();
         let membership = match (folder.membership(), &options.cluster) {
             (Some(membership), _) => membership,
@@ -299,8 +303,10 @@ impl Node {
             )));
         }
         let withheld = u32::try_from(threads * 2).unwrap_or(u32::MAX);
-        let pressure = PressureController::new(registry.clone(), folder.path(), read_permits, withheld);
+        let pressure = PressureController::new(registry.clone(), read_permits, withheld);
         tasks.push(task::spawn(pressure.run()));
+        let disk = DiskController::new(registry.clone(), lanes.clone(), folder.path(), reserve_file);
+        tasks.push(task::spawn(disk.run(options.worker.reclaim_after)));
         let mover = Arc::new(MovePlanner::new(registry.clone(), meta.clone(), peers.clone()));
         tasks.push(task::spawn(registry.clone().follow_map(meta.watch())));
         let members = MembershipReconciler::new(registry.clone(), meta.clone(), peers.clone(), options.slots);

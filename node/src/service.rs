@@ -2,6 +2,7 @@
 
 mod appends;
 mod backups;
+mod compaction;
 pub mod digests;
 pub mod former_process;
 mod fulltext;

@@ -1,6 +1,6 @@
 //! The background worker of a replica: seals rows, builds graphs, merges segments, and triggers the purge of the log.
 //!
-//! Each replica has three [`Track`]s, which run concurrently until no work is left. **Sealing** starts when rows are frozen,
+//! Each replica has four [`Track`]s, which run concurrently until no work is left. **Sealing** starts when rows are frozen,
 //! and limits the size of memory and log regardless of other work. **Indexing** limits the vectors that searches must scan
 //! while segments are merged. **Merging** also checks stored data at a low rate, by reading one sealed segment at a time
 //! completely. Each job uses one of the node's [`WorkPermits`] and runs on a CPU thread, so that all replicas together stay
@@ -9,7 +9,7 @@
 //! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if there are enough to seal.
 //! After a longer pause, it merges all segments into one graph: see [`Store::merge_at_rest`].
 //!
-//! Another task deletes expired records ([`expiry`]).
+//! **Reclaiming** removes deleted data from the segments and the log ([`reclaim`]). Another task deletes expired records ([`expiry`]).
 //!
 //! **Backpressure.** Writes wait while sealing or indexing is too far behind ([`Worker::wait_while_behind`]). This limits the
 //! memory usage, and the number of vectors that searches scan during an import.
@@ -22,6 +22,7 @@
 pub mod build_rate;
 pub(crate) mod expiry;
 mod file_check;
+mod reclaim;
 pub mod slot_moves;
 mod write_pause;
 
@@ -41,9 +42,10 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use self::build_rate::BuildRate;
 use self::file_check::FileChecks;
+use self::reclaim::ReclaimState;
 use self::write_pause::WritePause;
 use crate::machine::WorkerSignals;
-use crate::resources::ResourceLimits;
+use crate::resources::{PressureStep, ResourceLimits};
 
 /// Time without a write after which growing rows are frozen.
 const FREEZE_AFTER_IDLE: Duration = Duration::from_secs(1);
@@ -65,6 +67,8 @@ pub struct Options {
     pub space_pause: Duration,
     /// Maximum time that a write waits for background work (default 2 s). Must be shorter than the timeouts of callers.
     pub behind_max: Duration,
+    /// Time without writes after which a replica frees the disk space of deleted data (default 10 s).
+    pub reclaim_after: Duration,
 }
 
 impl Default for Options {
@@ -73,6 +77,7 @@ impl Default for Options {
             verify_every: Duration::from_secs(300),
             space_pause: Duration::from_secs(5),
             behind_max: Duration::from_secs(2),
+            reclaim_after: Duration::from_secs(10),
         }
     }
 }
@@ -110,6 +115,7 @@ enum Track {
     Sealing,
     Indexing,
     Merging,
+    Reclaiming,
 }
 
 /// The background worker of a replica.
@@ -120,6 +126,7 @@ pub struct Worker {
 }
 
 struct WorkerState {
+    collection: CollectionId,
     store: Arc<Store>,
     group: Arc<Group>,
     /// Notified when rows are frozen.
@@ -144,6 +151,7 @@ struct WorkerState {
     write_pause: WritePause,
     /// Result of the last attempt to merge segments at rest.
     rest: Mutex<RestOutcome>,
+    reclaim: ReclaimState,
     is_stopping: AtomicBool,
 }
 
@@ -167,6 +175,7 @@ impl Worker {
         let WorkerSignals { frozen: wake, freeze_wanted, quarantine, .. } = signals;
         let (done, done_receiver) = watch::channel(0);
         let state = Arc::new(WorkerState {
+            collection,
             store,
             group,
             wake,
@@ -185,11 +194,12 @@ impl Worker {
             file_checks: FileChecks::default(),
             write_pause: WritePause::new(),
             rest: Mutex::new(RestOutcome::NotNeeded),
+            reclaim: ReclaimState::new(),
             is_stopping: AtomicBool::new(false),
         });
-        let tracks = [Track::Sealing, Track::Indexing, Track::Merging];
+        let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming];
         let mut tasks: Vec<_> = tracks.map(|track| task::spawn(state.clone().run_track(track))).into();
-        tasks.push(task::spawn(state.clone().expire(collection)));
+        tasks.push(task::spawn(state.clone().expire()));
         let tasks = Mutex::new(tasks);
         Worker { state, done: done_receiver, tasks }
     }
@@ -236,13 +246,17 @@ impl Worker {
     /// Freezes and seals the growing rows, however few they are.
     pub async fn seal_early(&self) -> Result<(), ApiError> {
         self.state.freeze_wanted.store(true, Ordering::SeqCst);
-        self.state.group.purge_to_durable_state().await
+        self.state.group.checkpoint().await
     }
 
-    /// Cancels running graph builds and merges. They are repeated when memory is available.
+    /// Cancels running graph builds and merges. They are repeated when memory and disk space are available.
     pub fn cancel_builds(&self) {
         self.state.indexing.cancel();
         self.state.merging.cancel();
+        // A rewrite needs as much memory as a merge, but frees disk space.
+        if self.state.permits.resources.pressure_step() >= PressureStep::DropCaches {
+            self.state.reclaim.progress.cancel();
+        }
     }
 
     /// Wakes the worker, because new work may be due.
@@ -265,15 +279,25 @@ impl Worker {
 
 impl WorkerState {
     fn wake_all(&self) {
-        [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry_wake]
+        [&*self.wake, &self.index_wake, &self.merge_wake, &self.expiry_wake, &self.reclaim.wake]
             .into_iter()
             .for_each(Notify::notify_one);
+    }
+
+    fn wake_of(&self, track: Track) -> &Notify {
+        match track {
+            Track::Sealing => &self.wake,
+            Track::Indexing => &self.index_wake,
+            Track::Merging => &self.merge_wake,
+            Track::Reclaiming => &self.reclaim.wake,
+        }
     }
 
     fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.indexing.cancel();
         self.merging.cancel();
+        self.reclaim.progress.cancel();
         self.wake_all();
     }
 
@@ -283,6 +307,7 @@ impl WorkerState {
                 Track::Sealing => self.seal().await,
                 Track::Indexing => self.index().await,
                 Track::Merging => self.merge().await,
+                Track::Reclaiming => self.reclaim().await,
             };
             match result {
                 Ok(()) if self.is_stopping.load(Ordering::SeqCst) => return,
@@ -290,11 +315,16 @@ impl WorkerState {
                     Track::Sealing => self.wait_for_frozen_rows().await,
                     Track::Indexing => self.index_wake.notified().await,
                     Track::Merging => self.wait_for_merge_or_verify().await,
+                    Track::Reclaiming => self.wait_for_reclaim().await,
                 },
                 Err(Fault::Cancelled) => {}
                 Err(fault @ Fault::Io { is_full: true, .. }) => {
                     tracing::warn!(%fault, ?track, "background work waits for disk space");
-                    self.pause(track).await;
+                    if matches!(track, Track::Sealing | Track::Reclaiming) {
+                        self.permits.resources.request_space(0);
+                    }
+                    let _ =
+                        tokio::time::timeout(self.options.space_pause, self.wake_of(track).notified()).await;
                 }
                 Err(fault) => {
                     tracing::error!(%fault, ?track, "background work failed and stops");
@@ -316,7 +346,7 @@ impl WorkerState {
             let now = self.group.applied();
             if now == written && self.store.is_worth_sealing() {
                 self.freeze_wanted.store(true, Ordering::SeqCst);
-                if let Err(error) = self.group.purge_to_durable_state().await {
+                if let Err(error) = self.group.checkpoint().await {
                     tracing::warn!(%error, "could not freeze the growing rows");
                     return self.wake.notified().await;
                 }
@@ -368,32 +398,26 @@ impl WorkerState {
 
     /// Waits until enough memory is available for this kind of work, or the worker stops.
     async fn wait_for_memory(&self, track: Track) {
-        let wake = match track {
-            Track::Sealing => return,
-            Track::Indexing => &self.index_wake,
-            Track::Merging => &self.merge_wake,
-        };
+        if track == Track::Sealing {
+            return;
+        }
         while !self.is_stopping.load(Ordering::SeqCst) {
             tokio::select! {
                 () = self.permits.resources.wait_until_builds_allowed() => return,
-                () = wake.notified() => {}
+                () = self.wake_of(track).notified() => {}
             }
         }
     }
 
-    async fn pause(&self, track: Track) {
-        let wake = match track {
-            Track::Sealing => &*self.wake,
-            Track::Indexing => &self.index_wake,
-            Track::Merging => &self.merge_wake,
-        };
-        let _ = tokio::time::timeout(self.options.space_pause, wake.notified()).await;
+    /// Whether this kind of work must leave the free disk space to other work.
+    fn must_yield_space(&self, track: Track) -> bool {
+        matches!(track, Track::Indexing | Track::Merging) && self.permits.resources.is_space_claimed()
     }
 
     async fn seal(self: &Arc<WorkerState>) -> Result<(), Fault> {
         while self.step(Track::Sealing, |state| Ok(state.store.seal()?.is_some())).await? {
             self.notify_progress();
-            if let Err(error) = self.group.purge_to_durable_state().await {
+            if let Err(error) = self.group.purge(self.store.durable_index()).await {
                 tracing::warn!(%error, "could not purge the log");
             }
         }
@@ -439,17 +463,20 @@ impl WorkerState {
         self.merge_wake.notify_one();
     }
 
-    async fn step(
+    async fn step<T: Send + 'static>(
         self: &Arc<WorkerState>,
         track: Track,
-        work: impl FnOnce(&WorkerState) -> Result<bool, Fault> + Send + 'static,
-    ) -> Result<bool, Fault> {
+        work: impl FnOnce(&WorkerState) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
         let WorkPermits { sealing, building, merging, .. } = &self.permits;
+        while self.must_yield_space(track) && !self.is_stopping.load(Ordering::SeqCst) {
+            let _ = tokio::time::timeout(self.options.space_pause, self.wake_of(track).notified()).await;
+        }
         self.wait_for_memory(track).await;
         let semaphores = match track {
             Track::Sealing => vec![sealing],
             Track::Indexing => vec![building],
-            Track::Merging => vec![merging, building],
+            Track::Merging | Track::Reclaiming => vec![merging, building],
         };
         let mut permits = Vec::with_capacity(semaphores.len());
         for semaphore in semaphores {
@@ -459,9 +486,10 @@ impl WorkerState {
             Track::Sealing => {}
             Track::Indexing => self.indexing.reset(),
             Track::Merging => self.merging.reset(),
+            Track::Reclaiming => self.reclaim.progress.reset(),
         }
         // This check must follow `reset`: an earlier stop is detected here, and a later one cancels the work itself.
-        if self.is_stopping.load(Ordering::SeqCst) {
+        if self.is_stopping.load(Ordering::SeqCst) || self.must_yield_space(track) {
             return Err(Fault::Cancelled);
         }
         let state = self.clone();

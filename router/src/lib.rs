@@ -70,6 +70,7 @@ mod cluster;
 mod cluster_identity;
 mod collections;
 mod combine;
+mod compaction;
 mod datetime_warning;
 mod health;
 mod hedge;

@@ -54,7 +54,7 @@ impl Operation {
         Operation { class: Class::System, name, is_write: true }
     }
 
-    /// An operation that moves the data of a backup.
+    /// An operation that moves the data of a backup, or waits for background work.
     pub(crate) fn background(name: &'static str) -> Operation {
         Operation { class: Class::Background, name, is_write: false }
     }

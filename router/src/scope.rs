@@ -93,6 +93,7 @@ macro_rules! impl_scoped_response {
 
 impl_scoped_response!(
     CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
+    CompactCollectionResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
     StatusResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
@@ -242,6 +243,16 @@ impl ScopedRequest for v1::CreateCollectionRequest {
 
     fn collection_name_mut(&mut self) -> Option<&mut String> {
         self.spec.as_mut().map(|spec| &mut spec.name)
+    }
+}
+
+impl ScopedRequest for v1::CompactCollectionRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        if self.name.is_empty() { RequestTarget::Cluster } else { RequestTarget::Collection(&self.name) }
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.name)
     }
 }
 

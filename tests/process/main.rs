@@ -44,6 +44,7 @@ mod qdrant_writers;
 mod query_conditions;
 mod quick_start;
 mod quiet_collections;
+mod reclaim;
 mod record_keys;
 mod records;
 mod refusals;

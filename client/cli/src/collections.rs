@@ -1,6 +1,7 @@
-//! `flotilla collections`: lists, creates, changes, describes and deletes collections.
+//! `flotilla collections`: lists, creates, changes, describes, compacts and deletes collections.
 
 mod arguments;
+mod compact;
 
 use std::io::Write as _;
 
@@ -13,6 +14,7 @@ use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
 use self::arguments::{parse_delimiter, parse_ef_search, parse_field, parse_vector};
+use self::compact::CompactArgs;
 use crate::collection_name::CollectionName;
 use crate::field_arg;
 use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
@@ -33,6 +35,7 @@ const DEFAULT_REPLICAS: u32 = 0;
   flotilla collections create files --shard-delimiter / --field subject:text
   flotilla collections update docs --field owner:keyword
   flotilla collections describe docs
+  flotilla collections compact docs --wait
   flotilla collections delete docs --yes")]
 pub struct CollectionsArgs {
     #[command(subcommand)]
@@ -80,6 +83,15 @@ Filters on the new fields work immediately.")]
         #[arg(long, value_enum, default_value = "table")]
         output: OutputFormat,
     },
+    /// Removes deleted and replaced records from the disks of all nodes
+    #[command(after_help = "Examples:
+  flotilla collections compact docs --wait
+  flotilla collections compact --wait --timeout-s 7200
+
+Nodes free the space of deleted records by themselves, but keep small remainders. This command removes all of them, for example
+for an erasure request. After a successful --wait, they are in no file of any node, and in no backup that starts later.
+The exit code is 1 if a node does not respond.")]
+    Compact(CompactArgs),
     /// Deletes a collection and all its records
     #[command(after_help = "Examples:\n  flotilla collections delete docs --yes")]
     Delete {
@@ -179,6 +191,7 @@ impl CollectionsArgs {
                 CollectionsCommand::List { target, output } => list(&target.client().await?, output).await,
                 CollectionsCommand::Create(args) => args.create().await,
                 CollectionsCommand::Update(args) => args.update().await,
+                CollectionsCommand::Compact(args) => args.compact().await,
                 CollectionsCommand::Describe { target, name, output } => {
                     describe(&target.client().await?, name.get(), output).await
                 }

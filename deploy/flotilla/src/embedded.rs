@@ -100,6 +100,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.lag.max_lag_ms = config.replication.max_lag_ms;
     node.divergence.every = Duration::from_secs(config.replication.compare_seconds);
     node.worker.verify_every = Duration::from_secs(config.storage.verify_seconds);
+    node.worker.reclaim_after = Duration::from_secs(config.storage.reclaim_seconds);
     node.recall_interval = Duration::from_secs(config.recall_seconds);
     node.defaults = CollectionDefaults {
         partitions: config.cluster.partitions,

@@ -46,6 +46,7 @@ pub mod peers;
 #[cfg(feature = "sim")]
 mod planted;
 mod proposals;
+mod purge;
 pub mod snapshot_receiver;
 pub mod snapshot_sender;
 pub mod state_machine;
@@ -115,7 +116,8 @@ impl Options {
             election_timeout_min: self.heartbeat_ms * 2,
             election_timeout_max: self.heartbeat_ms * 3,
             snapshot_policy: openraft::SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: self.entries_kept,
+            // See `purge`.
+            max_in_snapshot_log_to_keep: u64::MAX,
             // Send a snapshot only to followers that need purged entries.
             replication_lag_threshold: u64::MAX,
             max_payload_entries: 256,
@@ -192,6 +194,7 @@ pub struct Group {
     timer: Mutex<TimerState>,
     /// Whether this leader has hibernated, so that its lease may have expired.
     may_lack_lease: AtomicBool,
+    entries_kept: u64,
 }
 
 impl Group {
@@ -284,6 +287,7 @@ impl Group {
             has_changed_members: AtomicBool::new(false),
             timer: Mutex::default(),
             may_lack_lease: AtomicBool::new(false),
+            entries_kept: context.options.entries_kept,
         };
         // No other node can be or become the leader, so the election need not wait for a timeout.
         if starts_election || group.members().is_only_voter(node) {
@@ -377,11 +381,6 @@ impl Group {
         let metrics = self.raft.metrics();
         let current = metrics.borrow_watched();
         (current.current_term, current.last_log_index.unwrap_or(0), current.purged.map_or(0, |id| id.index))
-    }
-
-    /// Purges the log up to the durable state of the machine. Call it after that state has advanced.
-    pub fn purge_to_durable_state(&self) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(async { self.raft.trigger().snapshot().await.map_err(|error| self.stopped(&error)) })
     }
 
     /// Stops the group. It applies no further commands. Idempotent.

@@ -168,7 +168,7 @@ async fn log_is_purged_only_up_to_durable_state() {
         group.propose(one()).await.expect("proposed");
     }
     assert_eq!(group.log_metrics().2, 0);
-    group.purge_to_durable_state().await.expect("the purge must succeed");
+    group.purge(group.applied()).await.expect("the purge must succeed");
     let wait = group.raft.wait(Some(Duration::from_secs(20)));
     let kept = |m: &openraft::RaftMetrics<Types>| Some(m.last_applied?.index - m.purged?.index);
     wait.metrics(|m| kept(m) == Some(10), "purged").await.expect("purged");

@@ -8,6 +8,7 @@
 //!
 //! A replica that cannot be opened is **quarantined**: requests to it fail with the reason. The other replicas serve.
 
+mod erasure;
 pub(super) mod folders;
 mod opening;
 mod removal;
@@ -32,6 +33,7 @@ use futures::StreamExt as _;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+pub use self::erasure::ErasureProgress;
 use self::folders::{ReplicaFolders, removal_name};
 use self::opening::{ClosedReplica, has_single_node};
 use super::cuts::Cuts;

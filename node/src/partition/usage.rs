@@ -1,4 +1,4 @@
-//! Memory usage of a replica, and the functions that reduce it.
+//! Memory and disk usage of a replica, and the functions that reduce them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,6 +58,7 @@ impl Replica {
     pub(super) fn is_empty_and_quiet(&self) -> bool {
         self.group.is_hibernating()
             && self.status().records == 0
+            && self.worker.has_reclaimed_all()
             && self.published_state.moves().is_settled()
             && self.published_state.replaces.borrow().staged.is_empty()
     }
@@ -75,7 +76,22 @@ impl Replica {
         self.worker.seal_early().await
     }
 
-    /// Cancels running graph builds and merges. The worker repeats them when memory is available.
+    /// Returns the size of the live rows that are not sealed yet, and that of the largest segment, in bytes.
+    pub fn rewrite_sizes(&self) -> (u64, u64) {
+        self.store.rewrite_sizes()
+    }
+
+    /// Whether views keep the files of merged segments.
+    pub fn has_retired_segments(&self) -> bool {
+        self.store.has_retired()
+    }
+
+    /// Lets the worker look for deleted data now.
+    pub fn wake_reclaiming(&self) {
+        self.worker.wake_reclaiming();
+    }
+
+    /// Cancels running graph builds and merges. The worker repeats them when memory and disk space are available.
     pub fn cancel_builds(&self) {
         self.worker.cancel_builds();
     }

@@ -110,6 +110,12 @@ impl ViewCache {
         }
     }
 
+    /// Drops the views that are older than `age_max`, except those of scans with further records.
+    pub fn evict_finished(&self, age_max: Duration) {
+        self.evict(age_max, false);
+        self.scans.lock().retain(|stored| stored.has_more || stored.used.elapsed() < age_max);
+    }
+
     /// Returns the view with this log index, if it is still stored.
     pub fn find(&self, log_index: LogIndex) -> Option<View> {
         if log_index == 0 {

@@ -1,7 +1,10 @@
 //! The write path of a replica: validates a write, proposes it, and converts the state machine's reply.
 
+use std::time::Duration;
+
 #[cfg(not(feature = "sim"))]
 use bytes::Bytes;
+use flotilla_env::clock;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::content_hash::reused_id_error;
 use flotilla_proto::filter::Filter;
@@ -15,6 +18,10 @@ use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
 use crate::machine::command::{Command, Operation, RequestId, WriteCondition};
 use crate::machine::{RejectedRecord, Rejection, Reply};
+
+/// Maximum time that a delete waits until the log has disk space again.
+const LOG_SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
+const LOG_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A write request.
 #[derive(Debug)]
@@ -67,6 +74,14 @@ impl Replica {
         self.worker.wait_while_behind().await.map_err(|error| self.check_serving().err().unwrap_or(error))
     }
 
+    /// Waits for a limited time while the log lacks disk space. The node releases its reserve file meanwhile.
+    async fn wait_for_log_space(&self) {
+        let started = clock::now();
+        while self.group.check_disk_space().is_err() && started.elapsed() < LOG_SPACE_WAIT_MAX {
+            clock::sleep(LOG_SPACE_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Returns when the write is durable, applied and visible on this replica. Rejects keys that are not in `owned`.
     pub async fn write(
         &self,
@@ -86,6 +101,8 @@ impl Replica {
         let body = admit::apply_tenant_limits(body, &self.ownership())?;
         if adds_rows {
             self.wait_for_capacity().await?;
+        } else if self.group.check_disk_space().is_err() {
+            Box::pin(self.wait_for_log_space()).await;
         }
         // Held until the reply. By then the store contains the bytes, or never will.
         let _reservation = self.reserve_quota(|| admit::added_bytes(&body)).await?;
@@ -142,6 +159,7 @@ impl Replica {
         let vectors = self.store.spec().vector_slots.clone();
         let command = Command { collection: self.collection, request, body, vectors };
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
+        self.resources.count_write(command.len() as u64);
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
         self.replicate(command, affected).instrument(span).await
     }

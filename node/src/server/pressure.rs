@@ -1,4 +1,4 @@
-//! Frees memory and limits disk usage under pressure. Checks the memory 4 times per second, the disk once per second.
+//! Frees memory under pressure. Checks the memory 4 times per second.
 //!
 //! Each [`PressureStep`] adds an action:
 //!
@@ -11,11 +11,9 @@
 //! Sealed segments are memory-mapped, and the kernel drops their pages by itself. So in the last step all reads come from
 //! disk.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::{fs, task};
 use flotilla_storage::vector_cache::VectorCache;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -24,18 +22,17 @@ use crate::partition::registry::Registry;
 use crate::resources::{PressureStep, ResourceLimits};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Disk and CPU are checked on every 4th tick.
+/// The CPU time is sampled on every 4th tick.
 const SLOW_CHECK_TICKS: u64 = 4;
 /// Minimum size of a growing segment that is sealed early, in bytes.
 const EARLY_SEAL_BYTES_MIN: u64 = 1 << 20;
 /// Maximum age of views, kept for the second phase of searches, while memory is short.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Reacts to memory and disk pressure: see the module.
+/// Reacts to memory pressure: see the module.
 pub(super) struct PressureController {
     resources: Arc<ResourceLimits>,
     registry: Arc<Registry>,
-    folder: PathBuf,
     /// Permits for concurrent reads.
     read_permits: Arc<Semaphore>,
     /// Number of permits that the last step withholds.
@@ -47,19 +44,11 @@ impl PressureController {
     /// Creates the controller. The last step withholds `withheld_permits_max` of the read permits.
     pub fn new(
         registry: Arc<Registry>,
-        folder: &Path,
         read_permits: Arc<Semaphore>,
         withheld_permits_max: u32,
     ) -> PressureController {
-        let (resources, folder) = (registry.resources().clone(), folder.to_owned());
-        PressureController {
-            resources,
-            registry,
-            folder,
-            read_permits,
-            withheld_permits_max,
-            withheld_permits: None,
-        }
+        let resources = registry.resources().clone();
+        PressureController { resources, registry, read_permits, withheld_permits_max, withheld_permits: None }
     }
 
     /// Runs until the task is aborted.
@@ -70,7 +59,6 @@ impl PressureController {
             ticks.tick().await;
             if tick % SLOW_CHECK_TICKS == 0 {
                 self.resources.sample_cpu();
-                self.check_disk().await;
             }
             let (before, now) = self.resources.sample_memory();
             if let Some(vectors) = VectorCache::existing() {
@@ -78,24 +66,6 @@ impl PressureController {
             }
             self.log_change(before, now);
             self.free_resources(before, now).await;
-        }
-    }
-
-    async fn check_disk(&self) {
-        let folder = self.folder.clone();
-        let sample = task::spawn_cpu(move || Ok((fs::free_bytes(&folder)?, fs::total_bytes(&folder)?)));
-        let sample: Result<std::io::Result<(u64, u64)>, _> = sample.await;
-        match sample {
-            Ok(Ok((free, total))) => {
-                if self.resources.apply_disk_sample(free, total) {
-                    match self.resources.check_disk_space() {
-                        Err(error) => tracing::warn!(%error, "rejecting writes: the disk is nearly full"),
-                        Ok(()) => tracing::info!(free, "accepting writes again: the disk has free space"),
-                    }
-                }
-            }
-            Ok(Err(error)) => tracing::warn!(%error, "could not read the free disk space"),
-            Err(error) => tracing::warn!(%error, "could not check the disk"),
         }
     }
 

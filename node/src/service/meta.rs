@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use super::moves::MovePlanner;
 use super::replace::{change_from_wire, outcome_to_wire};
-use super::{node_status, scaling, time_left, with_timeout};
+use super::{compaction, node_status, scaling, time_left, with_timeout};
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::{Change, Outcome, Owner};
 use crate::partition::registry::Registry;
@@ -277,6 +277,15 @@ impl meta_server::Meta for MetaService {
 
     async fn node(&self, _: Request<shard::NodeRequest>) -> Result<Response<shard::NodeResponse>, Status> {
         Ok(Response::new(node_status::leaderships(&self.registry, &self.meta, &self.peers)))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<shard::CompactRequest>,
+    ) -> Result<Response<v1::CompactCollectionResponse>, Status> {
+        let timeout = time_left(&request);
+        let work = compaction::compact(&self.registry, &self.meta, request.into_inner());
+        with_timeout(timeout, work).await.map(Response::new)
     }
 
     async fn describe(

@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_proto::ids::CollectionId;
 use flotilla_storage::Fault;
 use flotilla_storage::store::Store;
 
@@ -38,14 +37,14 @@ pub(crate) fn expiry_command(
 
 impl WorkerState {
     /// Deletes expired records until the worker stops.
-    pub(super) async fn expire(self: Arc<WorkerState>, collection: CollectionId) {
+    pub(super) async fn expire(self: Arc<WorkerState>) {
         loop {
             self.wait_for_check().await;
             if self.is_stopping.load(Ordering::SeqCst) {
                 return;
             }
             if self.group.is_leader()
-                && let Err(fault) = self.expire_due(collection).await
+                && let Err(fault) = self.expire_due().await
             {
                 tracing::error!(%fault, "could not search for expired records");
                 self.quarantine.enter_for_fault(&fault);
@@ -67,9 +66,9 @@ impl WorkerState {
     }
 
     /// Proposes deletions until no expired record is left, or a proposal fails.
-    async fn expire_due(&self, collection: CollectionId) -> Result<(), Fault> {
+    async fn expire_due(&self) -> Result<(), Fault> {
         while let Some(body) = expiry_command(&self.store, clock::unix_millis(), ROWS_MAX)? {
-            let Ok(command) = Command::new(collection, None, body).encode() else { return Ok(()) };
+            let Ok(command) = Command::new(self.collection, None, body).encode() else { return Ok(()) };
             let result = tokio::select! {
                 result = self.group.propose(command) => result,
                 () = self.expiry_wake.notified() => return Ok(()),

@@ -724,6 +724,24 @@ pub struct Follower {
     #[prost(uint64, tag = "2")]
     pub replicas_behind: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompactRequest {
+    /// id of the node that the caller addresses
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// the node must have this placement map, or a newer one
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// empty: all collections
+    #[prost(string, tag = "3")]
+    pub collection_id: ::prost::alloc::string::String,
+    /// as in flotilla.v1.CompactCollectionRequest
+    #[prost(btree_map = "uint64, uint64", tag = "4")]
+    pub log_indexes: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// if no other work remains, also rewrite the files of the write-ahead log
+    #[prost(bool, tag = "5")]
+    pub with_log: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PinRequest {
     #[prost(message, optional, tag = "1")]
@@ -2571,6 +2589,31 @@ pub mod meta_client {
                 .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Node"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
+        pub async fn compact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::CompactCollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Meta/Compact",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Compact"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::DescribeRequest>,
@@ -2721,6 +2764,14 @@ pub mod meta_server {
             &self,
             request: tonic::Request<super::NodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status>;
+        /// Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
+        async fn compact(
+            &self,
+            request: tonic::Request<super::CompactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::CompactCollectionResponse>,
+            tonic::Status,
+        >;
         async fn describe(
             &self,
             request: tonic::Request<super::super::super::v1::DescribeRequest>,
@@ -3402,6 +3453,49 @@ pub mod meta_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = NodeSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Meta/Compact" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompactSvc<T: Meta>(pub Arc<T>);
+                    impl<T: Meta> tonic::server::UnaryService<super::CompactRequest>
+                    for CompactSvc<T> {
+                        type Response = super::super::super::v1::CompactCollectionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Meta>::compact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompactSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -804,6 +804,24 @@ pub struct PartitionIndexing {
     #[prost(uint64, tag = "8")]
     pub stale_records: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompactCollectionRequest {
+    /// empty: all collections, including the remains of deleted ones
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// empty to start; from the previous response to continue
+    #[prost(btree_map = "uint64, uint64", tag = "2")]
+    pub log_indexes: ::prost::alloc::collections::BTreeMap<u64, u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompactCollectionResponse {
+    /// For each partition that has started, the log index up to which it removes deleted data.
+    #[prost(btree_map = "uint64, uint64", tag = "1")]
+    pub log_indexes: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// descriptions of the remaining work, at most 10 per node; empty: complete
+    #[prost(string, repeated, tag = "2")]
+    pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// How the similarity of two vectors is measured. Hit.score is larger for more similar vectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1395,6 +1413,33 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("flotilla.v1.Collections", "UpdateAliases"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
+        /// continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
+        /// node's id if a node does not respond, and DATA_LOSS if a replica is quarantined.
+        pub async fn compact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompactCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompactCollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Collections/Compact",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Collections", "Compact"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Deletes a collection with all its records and aliases.
         pub async fn delete(
             &mut self,
@@ -1475,6 +1520,16 @@ pub mod collections_server {
             request: tonic::Request<super::UpdateAliasesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::UpdateAliasesResponse>,
+            tonic::Status,
+        >;
+        /// Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
+        /// continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
+        /// node's id if a node does not respond, and DATA_LOSS if a replica is quarantined.
+        async fn compact(
+            &self,
+            request: tonic::Request<super::CompactCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompactCollectionResponse>,
             tonic::Status,
         >;
         /// Deletes a collection with all its records and aliases.
@@ -1773,6 +1828,51 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpdateAliasesSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Collections/Compact" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompactSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::CompactCollectionRequest>
+                    for CompactSvc<T> {
+                        type Response = super::CompactCollectionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompactCollectionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::compact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompactSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

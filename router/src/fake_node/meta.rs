@@ -29,6 +29,13 @@ impl Meta for FakeNode {
         unsupported()
     }
 
+    async fn compact(
+        &self,
+        _: Request<shard::CompactRequest>,
+    ) -> Result<Response<v1::CompactCollectionResponse>, Status> {
+        unsupported()
+    }
+
     async fn moves(&self, _: Request<v1::MovesRequest>) -> Result<Response<v1::MovesResponse>, Status> {
         Ok(Response::new(v1::MovesResponse { epoch: self.map().epoch.0, ..Default::default() }))
     }

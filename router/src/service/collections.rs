@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 use super::PublicApi;
 use crate::router::Operation;
 use crate::tenant::TenantIdentity;
-use crate::{collections, read};
+use crate::{collections, compaction, read};
 
 #[tonic::async_trait]
 impl Collections for PublicApi {
@@ -63,6 +63,14 @@ impl Collections for PublicApi {
         let scope = self.0.scope(&request)?;
         let work = |message, deadline| collections::update_aliases(&self.0, &scope, message, deadline);
         self.0.run(Operation::change("update_aliases"), request, work).await
+    }
+
+    async fn compact(
+        &self,
+        request: Request<v1::CompactCollectionRequest>,
+    ) -> Result<Response<v1::CompactCollectionResponse>, Status> {
+        let work = |message, deadline| compaction::compact(&self.0, message, deadline);
+        self.0.run(Operation::background("compact_collection"), request, work).await
     }
 
     async fn delete(

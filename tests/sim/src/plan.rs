@@ -181,6 +181,7 @@ impl NodeSettings {
         options.store.segments_max = 4;
         options.worker.verify_every = Duration::from_secs(3);
         options.worker.space_pause = Duration::from_millis(500);
+        options.worker.reclaim_after = Duration::from_millis(500);
         options.slots = self.slots;
         options.divergence.every = Duration::from_secs(2);
     }

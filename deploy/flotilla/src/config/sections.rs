@@ -127,6 +127,8 @@ pub struct Storage {
     pub compression: Compression,
     /// Seconds between two checks of a replica's sealed segments; 0 disables them.
     pub verify_seconds: u64,
+    /// Time without writes after which a replica frees the space of deleted data, in seconds.
+    pub reclaim_seconds: u64,
     /// Free disk space in bytes below which writes are rejected.
     pub reserve_bytes: u64,
 }
@@ -312,6 +314,7 @@ impl From<&Settings> for Config {
                     _ => Compression::Lz4,
                 },
                 verify_seconds: settings.number("storage.verify_seconds"),
+                reclaim_seconds: settings.number("storage.reclaim_seconds"),
                 reserve_bytes: settings.number("storage.reserve_bytes"),
             },
             log: Log {

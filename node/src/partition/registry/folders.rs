@@ -102,14 +102,23 @@ impl ReplicaFolders {
     /// Returns the partitions that have a folder here, including folders with a suffix. After a power failure, such a folder
     /// can be the only remainder of an incomplete removal.
     pub fn on_disk(&self) -> BTreeSet<PartitionId> {
+        self.names().iter().filter_map(|name| partition_of_name(name)).collect()
+    }
+
+    /// Returns the partitions that have a folder with a suffix, such as a Raft snapshot that is being sent or received.
+    pub fn with_temporary_folders(&self) -> BTreeSet<PartitionId> {
+        self.names()
+            .iter()
+            .filter(|name| name.contains('.'))
+            .filter_map(|name| partition_of_name(name))
+            .collect()
+    }
+
+    fn names(&self) -> Vec<String> {
         let names = |folder: &Path| fs::read_dir(folder).unwrap_or_default();
         let tenants = names(&self.tenants).into_iter().map(|tenant| self.tenants.join(tenant));
         let parents = [self.partitions.clone()].into_iter().chain(tenants);
-        parents
-            .flat_map(|folder| {
-                names(&folder).iter().filter_map(|name| partition_of_name(name)).collect::<Vec<_>>()
-            })
-            .collect()
+        parents.flat_map(|folder| names(&folder)).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use flotilla_tests::wait::eventually;
 
 use super::super::test_node::*;
 use super::super::*;
-use crate::resources::MemoryPurpose;
+use crate::resources::{DiskSample, MemoryPurpose};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_pressure_rejects_writes_but_not_deletes() {
@@ -34,7 +34,7 @@ async fn memory_pressure_rejects_writes_but_not_deletes() {
     node.resources.apply_memory_sample(50, 100);
     upsert(&replica, 30..40).await.unwrap();
 
-    node.resources.apply_disk_sample(0, 100 << 30);
+    node.resources.apply_disk_sample(DiskSample { free: 0, total: 100 << 30, ..DiskSample::default() });
     let Err(ApiError::Exhausted { what, .. }) = upsert(&replica, 40..50).await else {
         panic!("the write was accepted")
     };

@@ -118,6 +118,12 @@ pub const KEYS: &[Key] = &[
         "Interval at which each replica reads and verifies one of its sealed segments; 0 disables this.",
     ),
     number(
+        "storage.reclaim_seconds",
+        [10, 1, 1_000_000],
+        "s",
+        "Time without writes after which a partition frees the disk space of its deleted records, and the log shrinks.",
+    ),
+    number(
         "storage.reserve_bytes",
         [1 << 30, 0, 1 << 60],
         "bytes",

@@ -1,0 +1,79 @@
+//! `flotilla collections compact`: removes deleted data from the disks, and waits for the end.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use clap::Args;
+use flotilla_client::Options;
+use serde_json::json;
+
+use crate::output::{self, OutputFormat};
+use crate::target::Target;
+
+/// The pause between two calls is a tenth of the elapsed time, within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Interval at which the command prints the remaining work.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout of one call. In the last one, the nodes rewrite their logs.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Args, Debug)]
+pub(super) struct CompactArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Name of the collection [default: all collections, including deleted ones]
+    #[arg(value_name = "NAME")]
+    name: Option<String>,
+    /// Same as NAME
+    #[arg(long, value_name = "NAME", conflicts_with = "name")]
+    collection: Option<String>,
+    /// Return only when the data is gone from all nodes. Without it, the logs can keep some of the data
+    #[arg(long)]
+    wait: bool,
+    /// Maximum time to wait
+    #[arg(long, value_name = "SECONDS", default_value_t = 3_600, requires = "wait")]
+    timeout_s: u64,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    output: OutputFormat,
+}
+
+impl CompactArgs {
+    pub(super) async fn compact(self) -> anyhow::Result<()> {
+        let name = self.name.as_deref().or(self.collection.as_deref());
+        anyhow::ensure!(name != Some(""), "the name is empty; omit it to compact all collections");
+        let subject = name.map_or("all collections".to_owned(), |name| format!("collection `{name}`"));
+        let failure = || match name {
+            Some(_) => format!("cannot compact {subject} (for a deleted collection, omit the name)"),
+            None => format!("cannot compact {subject}"),
+        };
+        let client = self.target.client().await?;
+        let client = client.with_options(Options { timeout: CALL_TIMEOUT, ..Options::default() });
+        let started = Instant::now();
+        let mut reported = started;
+        let mut progress = client.compact_collection(name, None).await.with_context(failure)?;
+        while self.wait && !progress.pending.is_empty() {
+            let pending = progress.pending.join("; ");
+            anyhow::ensure!(
+                started.elapsed().as_secs() < self.timeout_s,
+                "the compaction is not complete after {} s (--timeout-s); repeat the command. Remaining: {pending}",
+                self.timeout_s
+            );
+            if reported.elapsed() >= REPORT_INTERVAL {
+                eprintln!("waiting: {pending}");
+                reported = Instant::now();
+            }
+            tokio::time::sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            progress = client.compact_collection(name, Some(progress)).await.with_context(failure)?;
+        }
+        let is_complete = progress.pending.is_empty();
+        let text = if is_complete {
+            format!("compacted {subject}: no node has its deleted data any more")
+        } else {
+            format!("started to compact {subject}; use --wait to complete and confirm the removal")
+        };
+        let document = json!({"collection": name, "complete": is_complete, "pending": progress.pending});
+        output::print(self.output, &text, &document)
+    }
+}
