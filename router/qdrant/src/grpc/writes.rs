@@ -19,7 +19,7 @@ use crate::messages::{
 
 /// Has the encoding of [`UpsertPoints`](crate::messages::UpsertPoints). Its points are decoded one at a time, because a decoded point takes
 /// much more memory than an encoded one.
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct EncodedUpsert {
     #[prost(string, tag = "1")]
     collection_name: String,
@@ -215,6 +215,7 @@ mod tests {
 
     use super::*;
     use crate::messages::point_id::PointIdOptions;
+    use crate::messages::points_update_operation::PointStructList;
     use crate::messages::value::Kind;
     use crate::messages::vectors::VectorsOptions;
     use crate::messages::{PointId, PointsIdsList, ShardKey, UpsertPoints, Vector, Vectors};
@@ -247,10 +248,10 @@ mod tests {
             update_mode: Some(2),
             ..Default::default()
         };
+        let upsert = EncodedUpsert::decode(&*upsert.encode_to_vec()).unwrap();
         let request = upsert.clone().into_request();
         assert_eq!((request.path, request.parameters.waits), (vec!["c".to_owned()], true));
         let shown = json!({"id": 1, "vector": {"": [1.0, 0.0]}, "payload": {"a": 5}});
-        let upsert = EncodedUpsert::decode(&*upsert.encode_to_vec()).unwrap();
         assert_eq!(body(upsert), json!({"points": [shown], "update_mode": "update_only"}));
 
         let points = vec![PointVectors { id: Some(id(2)), vectors }];
