@@ -8,14 +8,14 @@ use std::time::Duration;
 use flotilla_proto::v1;
 use flotilla_qdrant::messages::with_payload_selector::SelectorOptions;
 use flotilla_qdrant::messages::{SearchPoints, WithPayloadSelector};
+use flotilla_tests::api;
 use flotilla_tests::process::{command, run};
 use flotilla_tests::wait::eventually;
-use flotilla_tests::{api, http};
 use prost::Message as _;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::{COLLECTION, MeasuredServer, RawCall, framed};
+use super::{COLLECTION, MeasuredServer, RawCall, framed, send_json};
 
 const HEAP_MIB: usize = 320;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,9 +46,9 @@ impl SharedServer {
 
     fn put(&self, path: &str, body: &Value) {
         let key = format!("api-key: {}\r\n", self.admin_key);
-        let path = format!("/collections/{COLLECTION}{path}");
-        let page = http::send_json(self.server.address, "PUT", &path, &key, &body.to_string()).unwrap();
-        assert_eq!(page.status, 200, "{}", page.body);
+        let request = format!("PUT /collections/{COLLECTION}{path}");
+        let response = send_json(self.server.address, &request, &key, body.to_string().as_bytes());
+        assert!(response.starts_with("HTTP/1.0 200"), "{response}");
     }
 
     /// Writes 6 MB as the administrator.
