@@ -2,12 +2,13 @@
 
 use flotilla_node::planted::{self, BUGS, Bug};
 
-use crate::plan::BACKUP_SEEDS;
+use crate::plan::{ALIAS_SEEDS, BACKUP_SEEDS};
 use crate::sweep;
 
 /// Maximum number of seeds per bug.
 const SEEDS_MAX: u64 = 200;
 const COVERAGE_BUG: &str = "coverage-hides-missing";
+const ALIAS_BUG: &str = "alias-unbound";
 
 /// A planted bug of the node or of the router.
 #[derive(Clone, Copy, Debug)]
@@ -15,22 +16,31 @@ pub enum PlantedBug {
     Node(Bug, &'static str),
     /// A bug in the router: responses do not list missing partitions.
     Coverage,
+    /// A bug in the router: each message of a stream resolves its alias again.
+    Alias,
 }
 
 impl PlantedBug {
     pub fn all() -> impl Iterator<Item = PlantedBug> {
-        BUGS.iter().map(|(bug, name)| PlantedBug::Node(*bug, name)).chain([PlantedBug::Coverage])
+        BUGS.iter()
+            .map(|(bug, name)| PlantedBug::Node(*bug, name))
+            .chain([PlantedBug::Coverage, PlantedBug::Alias])
     }
 
     /// Returns the first seed that runs the code with the bug.
     fn first_seed(self) -> u64 {
-        if matches!(self, PlantedBug::Node(Bug::CutUnconfirmed, _)) { BACKUP_SEEDS.start } else { 1 }
+        match self {
+            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start,
+            PlantedBug::Alias => ALIAS_SEEDS.start,
+            _ => 1,
+        }
     }
 
     pub fn name(self) -> &'static str {
         match self {
             PlantedBug::Node(_, name) => name,
             PlantedBug::Coverage => COVERAGE_BUG,
+            PlantedBug::Alias => ALIAS_BUG,
         }
     }
 }
@@ -53,6 +63,10 @@ pub fn activate(bug: Option<PlantedBug>) {
         Some(PlantedBug::Coverage) => {
             planted::plant(None);
             flotilla_router::planted_bug::hide_missing();
+        }
+        Some(PlantedBug::Alias) => {
+            planted::plant(None);
+            flotilla_router::planted_bug::unbind_aliases();
         }
         None => planted::plant(None),
     }

@@ -3,6 +3,7 @@
 //! `sim --seed N` runs one seed, with the same result each time. `sim --seeds COUNT` runs many seeds, each in its own
 //! process. A failed run prints the command that repeats it. See `tests/sim/README.md`.
 
+mod aliases;
 mod backups;
 mod bugs;
 mod cluster;
@@ -119,12 +120,13 @@ fn main() -> ExitCode {
     let verbs: Vec<String> = report.verbs.iter().map(|(verb, times)| format!("{verb} {times}")).collect();
     let backups: String = report.backups.iter().map(|(kind, times)| format!(" {kind} {times}")).collect();
     println!(
-        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} closed {}{backups} calls {} faults {}",
+        "seed {seed} trace {:016x} simulated {:.1} healed {:.1} hibernating {} closed {} switches {}{backups} calls {} faults {}",
         report.trace,
         report.simulated.as_secs_f64(),
         report.healed.as_secs_f64(),
         report.hibernating_max,
         report.closed_replicas,
+        report.alias_switches,
         verbs.join(", "),
         faults.join(", ")
     );

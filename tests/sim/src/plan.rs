@@ -112,6 +112,9 @@ pub const SKEW_STEPS_MAX: u32 = 3;
 /// their runs.
 pub const BACKUP_SEEDS: std::ops::Range<u64> = 100_000..200_000;
 
+/// All of these seeds switch an alias, and every fifth seed above the seeds with backups.
+pub const ALIAS_SEEDS: std::ops::Range<u64> = 90_000..BACKUP_SEEDS.start;
+
 /// A fault with its time.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
@@ -216,6 +219,8 @@ pub struct Plan {
     pub has_rests: bool,
     /// Whether an operator takes and restores backups.
     pub has_backups: bool,
+    /// Whether an alias switches between two further collections.
+    pub has_aliases: bool,
 }
 
 impl Plan {
@@ -244,6 +249,7 @@ impl Plan {
             has_groups: rng.random(),
             has_rests: seed.is_multiple_of(2),
             has_backups: has_backups(seed),
+            has_aliases: has_aliases(seed),
         }
     }
 
@@ -259,6 +265,7 @@ impl Plan {
             has_groups: rng.random(),
             has_rests: rng.random(),
             has_backups: has_backups(seed),
+            has_aliases: has_aliases(seed),
             ..Plan::without_faults(seed, 1)
         }
     }
@@ -294,12 +301,17 @@ impl Plan {
             has_groups: false,
             has_rests: false,
             has_backups: false,
+            has_aliases: false,
         }
     }
 }
 
 fn has_backups(seed: u64) -> bool {
     BACKUP_SEEDS.contains(&seed) || seed >= BACKUP_SEEDS.end && seed.is_multiple_of(7)
+}
+
+fn has_aliases(seed: u64) -> bool {
+    ALIAS_SEEDS.contains(&seed) || seed >= BACKUP_SEEDS.end && seed.is_multiple_of(5)
 }
 
 fn faults(rng: &mut SmallRng, kinds: &[FaultKind], storm: Duration) -> Vec<Fault> {

@@ -33,6 +33,8 @@ pub struct Report {
     pub hibernating_max: u64,
     /// How often a running node closed an idle replica during the faults.
     pub closed_replicas: u64,
+    /// Number of acknowledged switches of an alias.
+    pub alias_switches: u64,
     /// Number of acknowledged calls per verb.
     pub verbs: BTreeMap<&'static str, u64>,
     /// Number of successful backups, markers and restores, by kind.
@@ -57,16 +59,31 @@ pub fn run(seed: u64) -> Report {
     let BackupHistory { sequence, restored, counts: backups } =
         std::mem::take(&mut *cluster.state.backups.lock());
     let verdict = cluster.check_history(outcome).and_then(|summary| {
+        if let Some(violation) = cluster.state.crossed_values.lock().take() {
+            return Err(format!("a value crosses collections: {violation}"));
+        }
         if plan.has_backups {
             checker::cuts::check(&cluster.recorder.history(), &sequence, &restored)?;
         }
         Ok(summary)
     });
     let verbs = cluster.recorder.update(|history| history.verbs());
+    let alias_switches = cluster.state.alias_switches.load(Ordering::SeqCst);
     let hibernating_max = cluster.state.hibernating_max.load(Ordering::SeqCst);
     let closed_replicas = cluster.state.closed_replicas.load(Ordering::SeqCst);
     let (trace, simulated) = (cluster.trace(), cluster.sim.elapsed());
-    Report { verdict, trace, injected, hibernating_max, closed_replicas, verbs, backups, simulated, healed }
+    Report {
+        verdict,
+        trace,
+        injected,
+        hibernating_max,
+        closed_replicas,
+        alias_switches,
+        verbs,
+        backups,
+        simulated,
+        healed,
+    }
 }
 
 /// Injects the faults, then waits until the cluster has recovered.

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
+use crate::aliases;
 use crate::backups::{self, BackupHistory, BackupOperator};
 use crate::host::DATA;
 use crate::net;
@@ -55,6 +56,10 @@ pub struct RunState {
     pub backups: Mutex<BackupHistory>,
     /// Whether the backups and restores after the final checks have succeeded.
     pub are_backups_done: AtomicBool,
+    /// Number of acknowledged switches of the alias.
+    pub alias_switches: AtomicU64,
+    /// The first value that has crossed from one collection to another.
+    pub crossed_values: Mutex<Option<String>>,
 }
 
 /// An administrative request.
@@ -112,6 +117,9 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
             }
         }));
     }
+    if plan.has_aliases {
+        clients.push(tokio::spawn(aliases::run(routers.clone(), state.clone())));
+    }
     let operator = tokio::spawn(execute_admin_requests(routers.clone(), state.clone()));
     let clients = async {
         for client in clients {
@@ -129,6 +137,9 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
     }
     operator.abort();
     check_final_state(&plan, &state, &routers, &recorder, &seed, &work).await?;
+    if plan.has_aliases {
+        aliases::check_final_state(&routers[0], &state).await;
+    }
     owners.record_moved_keys(&self::owners(&state, &routers[0], &work).await, &recorder);
     state.is_done.store(true, Ordering::SeqCst);
     if let Some(backups) = backups {
@@ -170,12 +181,17 @@ async fn set_up(plan: &Plan, state: &RunState, routers: &[Api]) {
 async fn create_collections(plan: &Plan, router: &Api) -> Result<(), Status> {
     let groups = plan.has_groups.then(|| load::group_collection(GROUPS, GROUP_PARTITIONS));
     let sequence = plan.has_backups.then(backups::sequence_collection);
-    for spec in [load::collection(COLLECTION, plan.partitions)].into_iter().chain(groups).chain(sequence) {
+    let aliased = aliases::COLLECTIONS.into_iter().filter(|_| plan.has_aliases).map(aliases::collection);
+    let specs = [load::collection(COLLECTION, plan.partitions)].into_iter().chain(groups).chain(sequence);
+    for spec in specs.chain(aliased) {
         let spec = v1::CollectionSpec { replication_factor: plan.nodes.min(3) as u32, ..spec };
         match router.create(v1::CreateCollectionRequest { spec: Some(spec) }).await {
             Err(error) if error.code() != tonic::Code::AlreadyExists => return Err(error),
             _ => {}
         }
+    }
+    if plan.has_aliases {
+        aliases::set_up(router).await?;
     }
     Ok(())
 }
@@ -266,7 +282,8 @@ pub fn collection_name(placement: &v1::CollectionPlacement) -> Option<&str> {
 
 async fn check_placement(plan: &Plan, router: &Api) -> Result<(), String> {
     let optional = [plan.has_groups.then_some(GROUPS), plan.has_backups.then_some(backups::SEQUENCE)];
-    for collection in [COLLECTION].into_iter().chain(optional.into_iter().flatten()) {
+    let aliased = aliases::COLLECTIONS.into_iter().filter(|_| plan.has_aliases);
+    for collection in [COLLECTION].into_iter().chain(optional.into_iter().flatten()).chain(aliased) {
         compare_replicas(router, collection).await?;
     }
     check_drained(router).await

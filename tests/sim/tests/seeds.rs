@@ -11,9 +11,11 @@ const DAILY_SEEDS: u64 = 100;
 const DAILY_SEEDS_START: u64 = 1 << 32;
 /// The first seeds with backups: see `BACKUP_SEEDS` in `src/plan.rs`.
 const BACKUP_SEEDS: std::ops::Range<u64> = 100_000..100_016;
-/// Planted bugs to test here. `cargo sim --bugs` tests all thirteen.
-const PLANTED: [&str; 4] =
-    ["ack-before-commit", "tombstones-dropped", "coverage-hides-missing", "cut-unconfirmed"];
+/// The first seeds with switches of an alias: see `ALIAS_SEEDS` in `src/plan.rs`.
+const ALIAS_SEEDS: std::ops::Range<u64> = 90_000..90_012;
+/// Planted bugs to test here. `cargo sim --bugs` tests all fourteen.
+const PLANTED: [&str; 5] =
+    ["ack-before-commit", "tombstones-dropped", "coverage-hides-missing", "cut-unconfirmed", "alias-unbound"];
 
 fn sim(arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
@@ -115,6 +117,12 @@ fn backups_contain_consistent_cuts() {
         println!("{name}: {mean:.1} per seed");
         assert!(mean >= mean_min, "only {mean:.1} {name} per seed");
     }
+}
+
+#[test]
+fn no_value_crosses_collections_when_an_alias_switches() {
+    let switches: u64 = ALIAS_SEEDS.map(|seed| count_in(&report_of(seed), "switches")).sum();
+    assert!(switches >= 120, "only {switches} switches");
 }
 
 #[test]
