@@ -2,11 +2,13 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
+use std::process::Stdio;
 use std::time::Duration;
 
 use flotilla_proto::v1;
 use flotilla_proto::v1::records_client::RecordsClient;
 use flotilla_tests::api;
+use flotilla_tests::process::command;
 use flotilla_tests::server::Server;
 use flotilla_tests::wait::eventually;
 use serde_json::{Value, json};
@@ -102,5 +104,27 @@ async fn stream_of_upserts_keeps_its_collection() {
     drop(batches);
     call.await.unwrap().unwrap();
     assert_eq!((rest.count("old"), rest.count("new")), (4, 2));
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn import_keeps_its_collection() {
+    const ROWS: u64 = 25_000;
+    let dir = crate::folder();
+    let (server, rest) = start(&dir);
+    let args = ["import", "--to", &server.url(), "--collection", "live", "--records", "-", "--key", "id"];
+    let mut import = command(crate::binary(), &args);
+    let mut import =
+        import.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut rows = import.stdin.take().unwrap();
+    // The command reads some thousand rows before it writes the first one.
+    (1..ROWS).for_each(|id| writeln!(rows, "{}", json!({"id": id})).unwrap());
+    let has_written = async || (rest.count("old") > 2).then_some(());
+    eventually("the first batch is written", TIMEOUT, has_written).await.unwrap();
+    switch(&rest, "new");
+    writeln!(rows, "{}", json!({"id": ROWS})).unwrap();
+    drop(rows);
+    assert!(import.wait().unwrap().success());
+    assert_eq!((rest.count("old"), rest.count("new")), (ROWS, 2));
     server.terminate().unwrap();
 }

@@ -161,8 +161,9 @@ impl ExportArgs {
         target::run(0, self.connect())
     }
 
-    async fn connect(self) -> anyhow::Result<()> {
+    async fn connect(mut self) -> anyhow::Result<()> {
         let client = self.read.client(&self.target).await?;
+        target::bind_alias(&client, &mut self.collection).await;
         self.export(&client).await
     }
 

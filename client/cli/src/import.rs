@@ -219,7 +219,7 @@ impl ImportArgs {
         target::run(0, self.import())
     }
 
-    async fn import(self) -> anyhow::Result<()> {
+    async fn import(mut self) -> anyhow::Result<()> {
         ensure!(
             self.mode != ModeArg::Merge || self.ttl.is_none(),
             "--ttl has no effect on existing records with --mode merge: remove one of them"
@@ -230,6 +230,7 @@ impl ImportArgs {
             return dry_run::run(prepared, true);
         }
         let client = self.target.client().await?;
+        target::bind_alias_for_writes(&client, &mut self.collection).await;
         self.import_with(client, source).await
     }
 
