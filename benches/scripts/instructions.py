@@ -1,0 +1,152 @@
+"""Counts the instructions that the server executes for a search and for an upsert, outside the kernel.
+
+  python instructions.py --bin PREVIOUS --bin CURRENT
+
+Runs each server under callgrind, with 10,000 records of 384 dimensions that it has written itself. The counts hardly depend on the
+load of the machine. Prints them per call, and their ratio to those of the first server. Requires x86-64, valgrind, grpcio, protobuf and numpy.
+"""
+import argparse
+import ctypes
+import http.client
+import json
+import pathlib
+import re
+import socket
+import struct
+import subprocess
+import tempfile
+import time
+import uuid
+
+import grpc
+import numpy
+from google.protobuf import descriptor_pb2, message_factory
+
+DIMS = 384
+RECORDS = 10_000
+DESCRIPTORS = pathlib.Path(__file__).parents[2] / "proto/src/generated/flotilla.bin"
+MESSAGES = message_factory.GetMessages(list(descriptor_pb2.FileDescriptorSet.FromString(DESCRIPTORS.read_bytes()).file))
+
+
+def deny_auxiliary_vector():
+    """Lets `prctl(PR_GET_AUXV)` fail. Valgrind 3.19 passes it to the kernel, which returns an address that valgrind has unmapped."""
+    load, jump_if_equal, result = 0x20, 0x15, 0x06
+    steps = [
+        (load, 0, 0, 0), (jump_if_equal, 0, 3, 157),  # the system call prctl on x86-64
+        (load, 0, 0, 16), (jump_if_equal, 0, 1, 0x41555856),  # its first argument
+        (result, 0, 0, 0x50016), (result, 0, 0, 0x7FFF0000),  # EINVAL, or allow
+    ]
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    prctl = ctypes.CDLL(None).prctl
+    prctl(38, 1, 0, 0, 0)  # PR_SET_NO_NEW_PRIVS
+    prctl(22, 2, struct.pack("HP", len(steps), ctypes.addressof(program)))  # PR_SET_SECCOMP
+
+
+class Server:
+    def __init__(self, command, folder):
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            self.port = probe.getsockname()[1]
+        arguments = ["up", "--data", f"{folder}/data", "--port", str(self.port)]
+        self.process = subprocess.Popen(command + arguments, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        assert self.process.stdout.readline(), "the server did not start"
+        self.channel = grpc.insecure_channel(f"127.0.0.1:{self.port}")
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.process.terminate()
+        self.process.wait()
+
+    def call(self, method, request, **fields):
+        message = MESSAGES[f"flotilla.v1.{request}"](**fields)
+        return self.channel.unary_unary(f"/flotilla.v1.{method}")(message.SerializeToString())
+
+    def connect(self):
+        self.http = http.client.HTTPConnection("127.0.0.1", self.port)
+
+    def rest(self, method, path, body=None):
+        self.http.request(method, f"/collections/c{path}", body and json.dumps(body), {"content-type": "application/json"})
+        response = self.http.getresponse()
+        text = response.read()
+        assert response.status == 200, text
+        return json.loads(text)["result"]
+
+
+def vector(n):
+    return numpy.random.default_rng(n).standard_normal(DIMS).round(4).tolist()
+
+
+def upsert(server, first, count, key=lambda n: {"number": n}):
+    records = [
+        {"key": key(n), "vectors": {"default": {"values": vector(n)}}, "payload": {"n": {"integer": n}}}
+        for n in range(first, first + count)
+    ]
+    server.call("Records/Upsert", "UpsertRequest", collection="c", records=records)
+
+
+def uuid_key(n):
+    return {"text": str(uuid.uuid5(uuid.NAMESPACE_OID, str(n)))}
+
+
+def search(server, n):
+    server.call("Search/Search", "SearchRequest", collection="c", vector={"values": vector(RECORDS + n)}, limit=10)
+
+
+def qdrant_upsert(server, n):
+    server.rest("PUT", "/points?wait=true", {"points": [{"id": 30_000 + n, "vector": vector(n), "payload": {"n": n}}]})
+
+
+# The name, the number of calls, and the function for call n.
+WORKLOADS = [
+    ("search", 500, search),
+    ("search, Qdrant REST", 500, lambda server, n: server.rest("POST", "/points/query", {"query": vector(20_000 + n)})),
+    ("upsert of 1", 400, lambda server, n: upsert(server, 20_000 + n, 1)),
+    ("upsert of 1, Qdrant REST", 400, qdrant_upsert),
+    ("upsert of 100", 10, lambda server, n: upsert(server, 40_000 + 100 * n, 100)),
+    ("upsert of 100, UUID keys", 10, lambda server, n: upsert(server, 50_000 + 100 * n, 100, uuid_key)),
+]
+
+
+def fill(binary, folder):
+    with Server([binary], folder) as server:
+        server.connect()
+        server.rest("PUT", "", {"vectors": {"size": DIMS, "distance": "Cosine"}})
+        for first in range(0, RECORDS, 1_000):
+            upsert(server, first, 1_000)
+        while server.rest("GET", "")["indexed_vectors_count"] < RECORDS:
+            time.sleep(1)
+
+
+def measure(binary):
+    """Returns the instructions per call of each workload."""
+    counts = []
+    with tempfile.TemporaryDirectory() as folder:
+        fill(binary, folder)
+        with Server(["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/counts", binary], folder) as server:
+            for dump, (_, calls, work) in enumerate(WORKLOADS, 1):
+                server.connect()
+                for n in range(calls, calls + calls // 5):
+                    work(server, n)
+                control = lambda option: subprocess.run(["callgrind_control", option, str(server.process.pid)], capture_output=True)
+                control("--zero")
+                for n in range(calls):
+                    work(server, n)
+                control("--dump")
+                total = re.search(r"^(?:summary|totals): (\d+)", pathlib.Path(f"{folder}/counts.{dump}").read_text(), re.MULTILINE)
+                counts.append(int(total[1]) / calls)
+    return counts
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--bin", action="append", required=True)
+    deny_auxiliary_vector()
+    results = [measure(binary) for binary in parser.parse_args().bin]
+    for (name, _, _), counts in zip(WORKLOADS, zip(*results)):
+        print(f"{name:26}", *(f"{count:12,.0f} {count / counts[0]:6.3f}" for count in counts))
+
+
+if __name__ == "__main__":
+    main()
