@@ -114,7 +114,7 @@ async fn old_duplicates_are_reported_and_stay_separate() {
     // A restored collection has the same keys, so it needs the same rule.
     let repository = format!("file://{}", dir.path().join("backups").display());
     for args in [
-        &["backup", "create", "--to", &repository, "--collection", "twice"][..],
+        &["backup", "create", "--into", &repository, "--collection", "twice"][..],
         &["restore", "--from", &repository, "--collection", "twice", "--as", "copy"],
     ] {
         let finished = flotilla(&server, args);
