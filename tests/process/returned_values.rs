@@ -52,6 +52,9 @@ fn assert_pages_continue(fixture: &Fixture) {
     ];
     let mut times = times.map(|(id, micros)| (id, json!(micros)));
     assert_eq!(pages(fixture, "at", "asc", Value::Null), times);
+    let range = json!({"key": "at", "range": {"gt": micros + 1, "lte": micros + 1_000}});
+    let count = fixture.rest.result("POST /collections/c/points/count", json!({"filter": {"must": [range]}}));
+    assert_eq!(count, json!({"count": 2}));
     times.reverse();
     assert_eq!(pages(fixture, "at", "desc", Value::Null), times);
     assert_eq!(pages(fixture, "p", "asc", json!(10)), [(2, json!(20)), (3, json!(30)), (1, json!(90))]);

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use flotilla_proto::aggregate::time_value;
 use flotilla_proto::convert::value_to_wire;
 use flotilla_proto::filter::Scalar;
 use flotilla_proto::limits::FILTER_VALUES_MAX;
@@ -364,7 +365,8 @@ impl Match {
 impl Range {
     /// `has_datetimes`: whether the field has an index of datetimes.
     fn convert(self, field: &TestedField, has_datetimes: bool) -> v1::Filter {
-        let Range { gt, gte, lt, lte } = self;
+        let [gt, gte, lt, lte] = [self.gt, self.gte, self.lt, self.lte]
+            .map(|bound| if has_datetimes { bound.map(Bound::with_microseconds) } else { bound });
         let (from, to) = (stricter(gt, gte, Ordering::Greater), stricter(lt, lte, Ordering::Less));
         let is_text = |bound: &Option<Bounded>| matches!(bound, Some((Value::Text(_), _)));
         match (is_text(&from) || is_text(&to), field.kind) {
@@ -400,6 +402,18 @@ fn stricter(exclusive: Option<Bound>, inclusive: Option<Bound>, inwards: Orderin
 }
 
 impl Bound {
+    /// Reads a number that is too large for milliseconds as microseconds, which is the unit of `order_value`.
+    fn with_microseconds(self) -> Bound {
+        /// The end of the year 9999.
+        const MILLISECONDS_MAX: i64 = 253_402_300_799_999;
+        let number = match self.0 {
+            Value::Int(number) => number,
+            Value::Float(number) => number as i64,
+            _ => 0,
+        };
+        if number > MILLISECONDS_MAX { Bound(time_value(number)) } else { self }
+    }
+
     /// Returns the number, or the microseconds since 1970.
     fn position(&self) -> f64 {
         match &self.0 {
