@@ -37,7 +37,6 @@ fn apply_edit(
     mut row: StoredRow,
     change: Option<&PayloadChange>,
     edit: &PayloadEdit,
-    vectors: &[StoredVector],
     spec: &CollectionSpec,
 ) -> Result<Result<StoredRow, PatchError>, postcard::Error> {
     let mut payload = row.decode()?;
@@ -51,13 +50,16 @@ fn apply_edit(
         return Ok(Err(PatchError(violation.to_string())));
     }
     row.replace_payload(&payload)?;
+    Ok(Ok(row))
+}
+
+fn set_vectors(row: &mut StoredRow, vectors: &[StoredVector]) {
     for vector in vectors {
         match row.vectors.binary_search_by_key(&vector.ordinal, |existing| existing.ordinal) {
             Ok(index) => row.vectors[index] = vector.clone(),
             Err(index) => row.vectors.insert(index, vector.clone()),
         }
     }
-    Ok(Ok(row))
 }
 
 fn truncate_reason(mut reason: String) -> String {
@@ -132,7 +134,13 @@ impl PartitionMachine {
                     continue;
                 }
                 row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
-                match apply_edit(row, options.change.as_ref(), edit, vectors, &spec).map_err(undecodable)? {
+                set_vectors(&mut row, vectors);
+                // An earlier patch of this command has already decoded and checked the same payload.
+                if edit.is_empty() && options.change.is_none() && changed.contains_key(item.key()) {
+                    changed.insert(item.key().to_vec(), row);
+                    continue;
+                }
+                match apply_edit(row, options.change.as_ref(), edit, &spec).map_err(undecodable)? {
                     Ok(row) => drop(changed.insert(item.key().to_vec(), row)),
                     Err(PatchError(reason)) => rejected.push(item.refused(version, truncate_reason(reason))),
                 }
@@ -207,7 +215,7 @@ impl PartitionMachine {
         let (mut rows, mut rejected) = (Vec::with_capacity(keys.len()), RejectedRecords::default());
         for key in keys.iter().map(Key::to_bytes) {
             let Some((version, row)) = find_row(view, &key)? else { continue };
-            match apply_edit(row, None, edit, &[], spec).map_err(|_| self.undecodable_record(index, &key))? {
+            match apply_edit(row, None, edit, spec).map_err(|_| self.undecodable_record(index, &key))? {
                 Ok(row) => {
                     *bytes = bytes.saturating_add(row.size());
                     if *bytes > PATCH_BYTES_MAX {
