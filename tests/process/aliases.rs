@@ -114,6 +114,7 @@ async fn import_keeps_its_collection() {
     let (server, rest) = start(&dir);
     let args = ["import", "--to", &server.url(), "--collection", "live", "--records", "-", "--key", "id"];
     let mut import = command(crate::binary(), &args);
+    import.arg("--without-vectors");
     let mut import =
         import.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let mut rows = import.stdin.take().unwrap();
