@@ -126,7 +126,8 @@ async fn imported_records_can_be_searched_scanned_and_counted() {
         "{digests}"
     );
     let deep = run("verify", &["--deep", "--output", "json"]);
-    assert!(deep.contains("\"equal\":true") && !deep.contains("false"), "{deep}");
+    assert!(deep.contains("\"equal\":true") && !deep.contains("\"equal\":false"), "{deep}");
+    assert!(deep.contains("\"is_damaged\":false") && !deep.contains("\"is_damaged\":true"), "{deep}");
     let unknown = ["verify", "--to", &url, "--collection", "nothing"];
     assert_eq!(exit_code(&unknown), Some(1));
 

@@ -85,6 +85,10 @@ impl Disk {
     /// Returns an error if the disk cannot be unmounted or mounted.
     pub fn restore_power(&self) -> anyhow::Result<()> {
         run_command("umount", &[], &[&self.path()])?;
+        // A mount namespace of another process can keep the failed file system alive. A mount of the same image would return it.
+        let copy = self.dir.path().join("copy");
+        run_command("cp", &["--sparse=always"], &[&self.image(), &copy])?;
+        std::fs::rename(copy, self.image()).context("cannot replace the image")?;
         self.mount()
     }
 
