@@ -34,8 +34,6 @@ use self::field_reader::FieldReaders;
 const BLOCK_ROWS: usize = 1_024;
 /// Cost of reading a term from the dictionary, in rows of a column.
 const ROWS_PER_TERM: usize = 16;
-/// Number of blocks between two checks of the memory limit.
-const MEMORY_CHECK_BLOCKS: usize = 64;
 
 /// The reason why an aggregation failed.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +115,8 @@ fn count_rows(
     let mut block = Vec::with_capacity(BLOCK_ROWS);
     // At the top level, all rows are in group 0.
     let mut ungrouped: Vec<(u32, u32)> = Vec::with_capacity(BLOCK_ROWS);
-    for number in 1.. {
+    let mut total_bytes = 0;
+    loop {
         block.clear();
         block.extend(rows.by_ref().take(BLOCK_ROWS));
         if block.is_empty() {
@@ -133,10 +132,7 @@ fn count_rows(
             ungrouped.extend((0..block.len() as u32).map(|position| (position, 0)));
         }
         for collector in &mut collectors {
-            collector.collect(&ungrouped, &mut readers)?;
-        }
-        if number % MEMORY_CHECK_BLOCKS == 0 {
-            check_bytes(collectors.iter().map(Collector::bytes).sum())?;
+            collector.collect(&ungrouped, &mut readers, &mut total_bytes)?;
         }
     }
     let mut partials = Vec::with_capacity(collectors.len());

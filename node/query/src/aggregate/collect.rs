@@ -10,12 +10,18 @@ use flotilla_proto::aggregate::{
     Aggregation, AggregationKind, Datum, DistinctCounter, GroupName, Moments, NamedAggregation, Quantiles,
 };
 use flotilla_proto::limits::GROUPS_MAX;
-use flotilla_storage::{ColumnValue, Fault};
+use flotilla_storage::{ColumnValue, Fault, cancellation};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::field_reader::{FieldReader, FieldReaders, datum};
 use super::prefixes::Prefixes;
-use super::{AggregateError, too_many_groups};
+use super::{AggregateError, check_bytes, too_many_groups};
+
+/// Maximum number of values of one step, unless a single row has more. At least the rows of a block. With lists and nested groups,
+/// a block can have billions of values.
+const STEP_VALUES: usize = 4_096;
+/// Minimum number of values between two measurements of the memory of a collector.
+const MEASUREMENT_VALUES: usize = 64 << 10;
 
 /// Computes one aggregation over one segment.
 pub(super) struct Collector<'a> {
@@ -28,6 +34,10 @@ pub(super) struct Collector<'a> {
     is_top_level: bool,
     /// Buffer for the rows and groups that are passed to nested aggregations.
     inner: Vec<(u32, u32)>,
+    /// The memory of the accumulators at the last measurement.
+    measured_bytes: usize,
+    /// Number of values since then.
+    unmeasured_values: usize,
 }
 
 /// Intermediate results, indexed by the number of the parent group.
@@ -99,14 +109,67 @@ impl<'a> Collector<'a> {
         accumulators.resize(groups);
         let nested = aggregation.nested.iter().map(|named| Collector::new(named, readers, 0));
         let nested = nested.collect::<Result<_, _>>()?;
-        Ok(Collector { named, field, accumulators, nested, is_top_level: groups > 0, inner: Vec::new() })
+        Ok(Collector {
+            named,
+            field,
+            accumulators,
+            nested,
+            is_top_level: groups > 0,
+            inner: Vec::new(),
+            measured_bytes: 0,
+            unmeasured_values: 0,
+        })
     }
 
-    /// Adds rows of the current block, as pairs of (position in the block, parent group) in order of position.
+    /// Adds rows of the current block, as pairs of (position in the block, parent group) in order of position. `total_bytes` is the
+    /// measured memory of all collectors.
     pub(super) fn collect(
+        &mut self,
+        mut rows: &[(u32, u32)],
+        readers: &mut FieldReaders<'_>,
+        total_bytes: &mut usize,
+    ) -> Result<(), AggregateError> {
+        loop {
+            let (step, rest) = rows.split_at(self.begin_step(rows, readers));
+            self.collect_step(step, readers, total_bytes)?;
+            if self.unmeasured_values >= MEASUREMENT_VALUES {
+                let bytes = self.accumulators.bytes();
+                *total_bytes = *total_bytes - self.measured_bytes + bytes;
+                self.measured_bytes = bytes;
+                self.unmeasured_values = 0;
+                check_bytes(*total_bytes)?;
+            }
+            if rest.is_empty() {
+                return Ok(());
+            }
+            cancellation::check()?;
+            rows = rest;
+        }
+    }
+
+    /// Returns the number of rows of the next step, and counts their values.
+    fn begin_step(&mut self, rows: &[(u32, u32)], readers: &FieldReaders<'_>) -> usize {
+        let reader = self.field.and_then(|field| readers.field(field));
+        let Some(reader) = reader.filter(|reader| reader.has_lists()) else {
+            let count = rows.len().min(STEP_VALUES);
+            self.unmeasured_values += count;
+            return count;
+        };
+        let mut values = 0;
+        let mut count = 0;
+        while count < rows.len() && values < STEP_VALUES {
+            values += reader.cells(rows[count].0).len().max(1);
+            count += 1;
+        }
+        self.unmeasured_values += values;
+        count
+    }
+
+    fn collect_step(
         &mut self,
         rows: &[(u32, u32)],
         readers: &mut FieldReaders<'_>,
+        total_bytes: &mut usize,
     ) -> Result<(), AggregateError> {
         let reader = self.field.and_then(|field| readers.field(field));
         match (&mut self.accumulators, reader) {
@@ -153,16 +216,18 @@ impl<'a> Collector<'a> {
                 let group_count = groups.list.len();
                 for nested in &mut self.nested {
                     nested.accumulators.resize(group_count);
-                    nested.collect(&self.inner, readers)?;
+                    nested.collect(&self.inner, readers, total_bytes)?;
                 }
             }
         }
         Ok(())
     }
+}
 
+impl Accumulators {
     /// Returns the approximate memory usage in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        let own = match &self.accumulators {
+    fn bytes(&self) -> usize {
+        match self {
             Accumulators::Moments(list) => {
                 list.iter().map(|moments| size_of::<Moments>() + moments.bytes()).sum()
             }
@@ -177,12 +242,9 @@ impl<'a> Collector<'a> {
             Accumulators::Groups(groups) => {
                 groups.list.len() * 72 + groups.dense.len() * 4 + groups.missing.len() * 8
             }
-        };
-        own + self.nested.iter().map(Collector::bytes).sum::<usize>()
+        }
     }
-}
 
-impl Accumulators {
     /// Extends the store to `groups` parent groups.
     fn resize(&mut self, groups: usize) {
         match self {

@@ -222,6 +222,11 @@ impl FieldReader<'_> {
         }
     }
 
+    /// Whether a row of the block has several cells.
+    pub(super) fn has_lists(&self) -> bool {
+        self.singles().is_none() && self.starts.windows(2).any(|pair| pair[1] - pair[0] > 1)
+    }
+
     /// Returns the cells of the whole block if every row has exactly one.
     pub(super) fn singles(&self) -> Option<&[ColumnValue]> {
         self.is_single.then_some(&self.cells)
