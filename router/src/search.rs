@@ -32,11 +32,13 @@ mod text;
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{decode_record, key_from_wire};
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
-use flotilla_proto::limits::TEXT_WORDS_MAX;
+use flotilla_proto::limits::{MESSAGE_BYTES_MAX, TEXT_WORDS_MAX};
 use flotilla_proto::record::Key;
+use flotilla_proto::schema::check_max;
 use flotilla_proto::{passed, shard, v1};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -341,6 +343,17 @@ fn build_response(
         Winners::Groups(winners) => {
             let records: BTreeMap<Key, Bytes> =
                 fetched.into_iter().map(|fetched| (fetched.hit.key, fetched.record)).collect();
+            let bytes: usize = records.values().map(Bytes::len).sum();
+            let grouped =
+                winners.iter().flat_map(|group| &group.hits).filter_map(|hit| records.get(&hit.key));
+            let copied_bytes = grouped.map(Bytes::len).sum::<usize>().saturating_sub(bytes);
+            check_max(
+                "group_by",
+                "bytes of records that belong to several groups",
+                MESSAGE_BYTES_MAX,
+                copied_bytes,
+            )?;
+            RequestAccount::reserve_for_response(2 * copied_bytes)?;
             for group in winners {
                 let fetched_hit = |hit: CandidateHit| {
                     let record = records.get(&hit.key)?.clone();
@@ -383,6 +396,7 @@ async fn add_highlights(
     response: &mut passed::SearchResponse,
 ) -> Result<(), Status> {
     let mut slice = TimeSlice::start();
+    let mut total_bytes = 0;
     for hits in response
         .groups
         .iter_mut()
@@ -394,6 +408,11 @@ async fn add_highlights(
             slice.yield_if_over().await;
             let mut record = decode_record("records", &hit.record).map_err(invalid_response)?;
             hit.highlights = highlighter.passages(&record.payload);
+            let bytes: usize = hit.highlights.iter().map(|passage| size_of::<String>() + passage.len()).sum();
+            total_bytes += bytes;
+            check_max("highlight", "bytes of passages", MESSAGE_BYTES_MAX, total_bytes)?;
+            // The response contains a copy.
+            RequestAccount::reserve_for_response(2 * bytes)?;
             record.payload = plan.visible_payload(record.payload);
             hit.record = record.encode_to_vec().into();
         }
