@@ -1,8 +1,9 @@
 //! Calls of Flotilla's own services within the process. Each call has the identity and the deadline of the request that causes it, so access
 //! rights, tenants, limits and slow-query logs apply as to a gRPC call.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
 use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Rights, check_port};
@@ -25,6 +26,10 @@ const COVERAGE: &str = "flotilla-coverage";
 /// The header with a warning about the request.
 const WARNING: &str = "flotilla-warning";
 
+/// Maximum number of retries of a write that continues a request, and the longest delay that is worth waiting for.
+const WRITE_RETRIES_MAX: usize = 10;
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+
 /// The authenticated caller of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
@@ -41,6 +46,8 @@ pub(crate) struct Backend {
     deadline: Option<Instant>,
     coverage: Arc<LastCoverage>,
     steps: Arc<RequestSteps>,
+    /// Whether a write of the request has succeeded.
+    has_written: Arc<AtomicBool>,
 }
 
 /// The number of partitions that the last response needed, and the number of those that answered. Also the first warning of any
@@ -128,7 +135,40 @@ impl Backend {
         deadline: Option<Instant>,
         coverage: Arc<LastCoverage>,
     ) -> Backend {
-        Backend { api, identity, deadline, coverage, steps: Arc::default() }
+        Backend { api, identity, deadline, coverage, steps: Arc::default(), has_written: Arc::default() }
+    }
+
+    /// Sends one of the writes of a request. After the first one, retries while the nodes are behind, because the request would
+    /// otherwise stop halfway. All these writes are idempotent.
+    pub(crate) async fn write<'a, M: Clone, T, F>(
+        &'a self,
+        message: M,
+        send: impl Fn(&'a Backend, M) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        if !self.has_written.load(Ordering::Relaxed) {
+            return send(self, message).await.inspect(|_| self.has_written.store(true, Ordering::Relaxed));
+        }
+        let mut retries = 0;
+        loop {
+            let mut failure = match send(self, message.clone()).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            match failure.retry_after {
+                Some(delay) if delay <= RETRY_DELAY_MAX && retries < WRITE_RETRIES_MAX => {
+                    tokio::time::sleep(delay).await
+                }
+                Some(_) => {
+                    failure.text.push_str("; the earlier parts of the request were applied");
+                    return Err(failure);
+                }
+                None => return Err(failure),
+            }
+            retries += 1;
+        }
     }
 
     /// Returns the schema of a collection with this stored name. Calls no node.

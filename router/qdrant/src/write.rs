@@ -109,7 +109,7 @@ impl PointWrite {
                         condition: condition.clone(),
                         ..Default::default()
                     };
-                    backend.upsert(request).await?;
+                    backend.write(request, Backend::upsert).await?;
                 }
                 Ok(())
             }
@@ -172,7 +172,7 @@ impl PointWriter<'_> {
         for target in targets {
             let collection = self.collection.name.clone();
             self.backend
-                .delete(v1::DeleteRequest { collection, target: Some(target), request: None })
+                .write(v1::DeleteRequest { collection, target: Some(target), request: None }, Backend::delete)
                 .await?;
         }
         Ok(())
@@ -213,7 +213,7 @@ impl PointWriter<'_> {
     async fn patch(self, list: v1::PatchList) -> Result<Vec<v1::Conflict>, Failure> {
         let target = Some(patch_request::Target::Patches(list));
         let request = v1::PatchRequest { collection: self.collection.name.clone(), target, request: None };
-        Ok(self.backend.patch(request).await?.conflicts)
+        Ok(self.backend.write(request, Backend::patch).await?.conflicts)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use flotilla_proto::convert::record_to_encoded;
+use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
 use flotilla_proto::limits::BATCH_MAX;
 use flotilla_proto::parse_memory::{take_memory, with_temporary_memory};
 use flotilla_proto::record::Record;
@@ -37,7 +37,29 @@ struct PointJson {
 struct ColumnsJson {
     ids: Vec<PointId>,
     vectors: VectorColumns,
-    payloads: Option<Vec<Option<PayloadJson>>>,
+    payloads: Option<Vec<Option<EncodedPayload>>>,
+}
+
+/// A payload as an encoded record. Many nested payloads would take much more memory in their parsed form.
+#[derive(Debug)]
+struct EncodedPayload(Vec<u8>);
+
+impl<'de> Deserialize<'de> for EncodedPayload {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<EncodedPayload, D::Error> {
+        let encoded = with_temporary_memory(|| {
+            let PayloadJson(payload) = PayloadJson::deserialize(deserializer)?;
+            Ok::<_, D::Error>(record_to_encoded(&Record { payload, ..Record::new(0) }))
+        })?;
+        take_memory::<D::Error>(encoded.capacity())?;
+        Ok(EncodedPayload(encoded))
+    }
+}
+
+impl EncodedPayload {
+    fn decode(self) -> Result<PayloadJson, String> {
+        let record = record_from_encoded(|| "batch".to_owned(), &self.0);
+        record.map(|record| PayloadJson(record.payload)).map_err(|violation| violation.to_string())
+    }
 }
 
 /// The vectors of all points, or those of each name.
@@ -236,7 +258,11 @@ impl PointEncoder {
             let vectors =
                 columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?.0)));
             let vector = NamedVectors(vectors.collect());
-            let bytes = self.add(PointJson { id, vector, payload: payloads.next().flatten() });
+            let bytes = self.add(PointJson {
+                id,
+                vector,
+                payload: payloads.next().flatten().map(EncodedPayload::decode).transpose()?,
+            });
             take_memory(bytes).map_err(|error: serde_json::Error| error.to_string())?;
         }
         Ok(())
