@@ -13,6 +13,9 @@ use super::batches::{Batch, RejectedRow, RowContent};
 use super::send;
 use crate::cells::for_each_leaf;
 
+/// A part of the error for a request that takes too much memory when it is decoded.
+const TOO_MANY_ELEMENTS: &str = "has too many elements";
+
 /// Patches the existing records of a batch. Moves rows that cannot be merged to the rejects of the batch, and leaves only records
 /// that do not exist yet, or that have no values. Returns the number of patched records. Waits for an overloaded server while `waits`
 /// returns true for its error.
@@ -45,9 +48,30 @@ pub async fn patch_existing(
     if patches.is_empty() {
         return Ok(0);
     }
-    let mut result = client.patch_despite_overload(&spec.name, patches, waits).await?;
-    result.conflicts.sort_by_key(|conflict| conflict.index);
-    let mut conflicts = result.conflicts.into_iter().peekable();
+    let mut patched = 0;
+    let mut conflicts = Vec::new();
+    let mut start = 0;
+    let mut part_len = patches.len();
+    while start < patches.len() {
+        let part = patches[start..].iter().take(part_len).cloned().collect();
+        match client.patch_despite_overload(&spec.name, part, &waits).await {
+            // Decoded patches with many small values can exceed the memory that the server allows for one request.
+            Err(error) if part_len > 1 && error.to_string().contains(TOO_MANY_ELEMENTS) => part_len /= 2,
+            result => {
+                let result = result?;
+                patched += result.patched;
+                conflicts.extend(
+                    result
+                        .conflicts
+                        .into_iter()
+                        .map(|conflict| Conflict { index: start + conflict.index, ..conflict }),
+                );
+                start += part_len;
+            }
+        }
+    }
+    conflicts.sort_by_key(|conflict| conflict.index);
+    let mut conflicts = conflicts.into_iter().peekable();
     for (index, (place, record)) in rows.into_iter().enumerate() {
         match conflicts.next_if(|conflict| conflict.index == index) {
             None => {}
@@ -62,7 +86,7 @@ pub async fn patch_existing(
             }
         }
     }
-    Ok(result.patched)
+    Ok(patched)
 }
 
 /// Returns whether a record has neither values nor vectors, so that an existing record with its key stays as it is.
