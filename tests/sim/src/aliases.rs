@@ -32,8 +32,9 @@ pub fn collection(name: &str) -> v1::CollectionSpec {
     v1::CollectionSpec { partitions: 1, ..api::collection(name, 2, Vec::new()) }
 }
 
+/// A unit vector, so that it is read back exactly as it was written.
 fn vector(home: usize) -> Vec<f32> {
-    vec![1.0, home as f32]
+    vec![(1 - home) as f32, home as f32]
 }
 
 /// Writes the shared records, and creates the alias. Can be repeated.
