@@ -153,7 +153,7 @@ impl MessageReader {
         }
     }
 
-    /// Waits for the end of a call with one message. Until then, the call is unfinished and holds only the bytes that it has sent.
+    /// Waits for the end of a call with one message. Until then, the call is unfinished and holds only its received message.
     async fn finish_message(&mut self) -> Result<(), Status> {
         while !self.is_stream() && !self.is_finished {
             if !self.unread.is_empty() {

@@ -1,7 +1,7 @@
 //! Receives the body of a request within the [budget](crate::budget), for all APIs.
 //!
-//! An unfinished body holds memory only for the bytes that have arrived, never for its declared length. It is decompressed only
-//! when it is complete, and it fails if it arrives too slowly.
+//! An unfinished body holds memory in proportion to the bytes that have arrived, never for its declared length. It is decompressed
+//! only when it is complete, and it fails if it arrives too slowly.
 
 use std::future::poll_fn;
 use std::io::{BufRead, Read};
@@ -23,6 +23,9 @@ use crate::budget::{RequestAccount, Reservation};
 const PROGRESS_BYTES: usize = 64 << 10;
 /// Number of bytes that are decompressed in one step.
 const DECOMPRESSED_STEP_BYTES: usize = 16 << 10;
+/// A buffer grows by this factor up to this size, and then doubles. Each step copies its content.
+const FAST_GROWTH_FACTOR: usize = 16;
+const FAST_GROWTH_BYTES_MAX: usize = 1 << 20;
 /// Decompression usually costs no more than other work on this multiple of the compressed size.
 pub const DECOMPRESSION_WORK_FACTOR: usize = 64;
 
@@ -112,14 +115,15 @@ impl ReservedBuffer {
         self.len_max.saturating_sub(self.bytes.len())
     }
 
-    /// Appends bytes. The capacity is at most twice the length.
+    /// Appends bytes. The capacity is at most 16 times the length, and above 1 MiB at most twice.
     ///
     /// # Errors
     /// As [`Reservation::grow`].
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
         let len = self.bytes.len() + bytes.len();
         if len > self.memory.bytes() {
-            let capacity = (2 * len).min(self.len_max).max(len);
+            let preferred = (FAST_GROWTH_FACTOR * len).min(FAST_GROWTH_BYTES_MAX).max(2 * len);
+            let capacity = preferred.min(self.len_max).max(len);
             self.memory.grow(capacity - self.memory.bytes())?;
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }

@@ -45,6 +45,9 @@ impl<'de> Deserialize<'de> for VectorJson {
     }
 }
 
+/// Number of values of a dense vector that are read before they are copied to it.
+const BLOCK_VALUES: usize = 256;
+
 /// Reads a dense vector or a multivector.
 pub(crate) fn read_list<'de, A: SeqAccess<'de>>(mut list: A) -> Result<Vector, A::Error> {
     let check_count = |count: usize| match count {
@@ -54,11 +57,21 @@ pub(crate) fn read_list<'de, A: SeqAccess<'de>>(mut list: A) -> Result<Vector, A
     match list.next_element::<FirstElement>()? {
         None => Ok(Vector::Dense(Vec::new())),
         Some(FirstElement::Number(first)) => {
-            let mut values = vec![first];
+            // The length is unknown. Blocks avoid the many allocations of a list that grows from one element.
+            let mut values = Vec::new();
+            let mut block = [first; BLOCK_VALUES];
+            let mut len = 1;
             while let Some(value) = list.next_element()? {
-                values.push(value);
-                check_count(values.len())?;
+                if len >= BLOCK_VALUES {
+                    values.extend_from_slice(&block);
+                    check_count(values.len() + 1)?;
+                    len = 0;
+                }
+                block[len] = value;
+                len += 1;
             }
+            values.extend_from_slice(&block[..len]);
+            check_count(values.len())?;
             Ok(Vector::Dense(values))
         }
         Some(FirstElement::List(first)) => {

@@ -46,7 +46,13 @@ impl Chunk {
         let mut keys = ByteStrings::with_capacity(rows.len(), rows.iter().map(|row| row.key.len()).sum());
         let mut payloads =
             ByteStrings::with_capacity(rows.len(), rows.iter().map(|row| row.payload.len()).sum());
-        let mut columns: Vec<ColumnData> = shapes.iter().map(|_| ColumnData::default()).collect();
+        let empty_column = |ordinal: usize| {
+            let vectors = rows.iter().flat_map(|row| &row.vectors);
+            let own = vectors.filter(|vector| usize::from(vector.ordinal) == ordinal);
+            let data = Vec::with_capacity(own.map(|vector| vector.values.len()).sum());
+            ColumnData { data, ..ColumnData::default() }
+        };
+        let mut columns: Vec<ColumnData> = (0..shapes.len()).map(empty_column).collect();
         for (row, position) in rows.iter().zip(0..) {
             keys.push(&row.key);
             payloads.push(&row.payload);
