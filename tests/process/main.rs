@@ -34,6 +34,7 @@ mod history;
 mod index_backlog;
 mod invalid_input;
 mod kill9;
+mod large_results;
 mod logs;
 mod monitoring;
 mod parquet_files;
