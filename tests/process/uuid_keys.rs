@@ -134,7 +134,8 @@ fn old_points_are_found_by_any_notation() {
     let dir = crate::folder();
     let server = start_with_old_folder(dir.path());
     let rest = Rest(server.address());
-    let (mut listed, mut offset) = (Vec::new(), Value::Null);
+    let mut listed = Vec::new();
+    let mut offset = Value::Null;
     loop {
         let mut page =
             rest.result("POST /collections/c/points/scroll", json!({"limit": 1, "offset": offset}));

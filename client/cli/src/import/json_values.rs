@@ -189,7 +189,9 @@ impl JsonValues {
     /// Reads the next value of an array, without checking its syntax.
     fn next_value(&mut self) -> anyhow::Result<bool> {
         // The first object can already be open.
-        let (mut depth, mut is_string, mut is_escaped) = (usize::from(!self.text.is_empty()), false, false);
+        let mut depth = usize::from(!self.text.is_empty());
+        let mut is_string = false;
+        let mut is_escaped = false;
         loop {
             let buffer = self.file.fill_buf()?;
             if buffer.is_empty() {
@@ -197,7 +199,8 @@ impl JsonValues {
                 ensure!(is_complete, "the file is truncated: its JSON array has no closing `]`");
                 return Ok(!self.text.is_empty());
             }
-            let (mut used, mut is_complete) = (0, false);
+            let mut used = 0;
+            let mut is_complete = false;
             for byte in buffer.iter().copied() {
                 let is_separator =
                     !is_string && depth == 0 && (b",]".contains(&byte) || byte.is_ascii_whitespace());

@@ -39,7 +39,8 @@ impl ImportArgs {
         if let (Some(records), Some(vectors)) = (rows, vectors) {
             ensure!(records == vectors, "{records} records but {vectors} vectors: the numbers must match");
         }
-        let (source, total) = (source.as_ref(), rows.or(vectors));
+        let source = source.as_ref();
+        let total = rows.or(vectors);
         let open = || {
             let no_records = || Ok(Records::empty(total.unwrap_or(0)));
             self.batches(source.map_or_else(no_records, ImportInput::open)?, existing.as_ref())
