@@ -117,6 +117,8 @@ def fill(binary, folder):
             upsert(server, first, 1_000)
         while server.rest("GET", "")["indexed_vectors_count"] < RECORDS:
             time.sleep(1)
+        # A quiet server removes its old log within a minute. This happens once, and must not count as a part of the calls.
+        time.sleep(60)
 
 
 def measure(binary):
