@@ -1,6 +1,7 @@
 //! A borrowed block of vectors.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum number of rows in a block. A graph search stores a row number and a flag in 32 bits.
@@ -11,6 +12,12 @@ pub trait RowReader: fmt::Debug + Sync {
     /// Returns the rows in the order of `rows`. `read` returns a row in place and is used for rows that are not cached. Returns
     /// `None` if it is better to read all rows in place.
     fn vectors<'a>(&self, rows: &[u32], read: &dyn Fn(u32) -> &'a [f32]) -> Option<Vec<Arc<[f32]>>>;
+
+    /// See [`Rows::will_read`].
+    fn will_read(&self, _rows: Range<usize>) {}
+
+    /// See [`Rows::release`].
+    fn release(&self, _rows: Range<usize>) {}
 }
 
 /// Vectors of equal length in one contiguous, row-major slice. Narrower values are packed into the words of a row, and `dims`
@@ -53,6 +60,21 @@ impl<'a> Rows<'a> {
     /// Returns the reader, if the rows stay on disk.
     pub fn file(&self) -> Option<&'a dyn RowReader> {
         self.file
+    }
+
+    /// Asks the kernel to load these rows from the disk, without waiting for them. Call it some megabytes ahead of a pass in
+    /// order, because files of vectors may have no read-ahead. Ignores rows that do not exist or are not in a file.
+    pub fn will_read(&self, rows: Range<usize>) {
+        if let Some(file) = self.file {
+            file.will_read(rows);
+        }
+    }
+
+    /// Removes these rows from the resident set after a pass over them, if they stay on disk. They remain readable.
+    pub fn release(&self, rows: Range<usize>) {
+        if let Some(file) = self.file {
+            file.release(rows);
+        }
     }
 
     /// Number of rows.
