@@ -20,11 +20,14 @@
 //! instruction set, and prefetches, each with its reason.
 
 pub(super) mod code_kernels;
+pub(super) mod hadamard;
+pub mod matrix;
 #[cfg(target_arch = "aarch64")]
 mod neon;
 pub mod prefetch;
 pub(super) mod product_kernels;
 mod scalar;
+pub mod vectorized;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 

@@ -12,8 +12,9 @@
 //! If all vectors are different, the index stores neither.
 
 use std::collections::{HashMap, HashSet};
-use std::hash::{DefaultHasher, Hasher as _};
 use std::iter::{repeat_n, successors};
+
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Cancelled, Neighbor, Progress, Rows, TopK};
 
@@ -34,12 +35,11 @@ pub struct Duplicates<'a> {
 /// [`Cancelled`] if `progress` was cancelled before the end.
 pub(super) fn find(rows: Rows<'_>, progress: &Progress) -> Result<Vec<u32>, Cancelled> {
     let bytes = |row: u32| bytemuck::cast_slice::<f32, u8>(rows.row(row));
-    let (mut firsts_by_hash, mut duplicates) = (HashMap::new(), Vec::new());
+    let mut firsts_by_hash = HashMap::with_capacity(rows.len());
+    let mut duplicates = Vec::new();
     for row in 0..rows.len() as u32 {
         progress.advance(0)?;
-        let mut hasher = DefaultHasher::new();
-        hasher.write(bytes(row));
-        let first = *firsts_by_hash.entry(hasher.finish()).or_insert(row);
+        let first = *firsts_by_hash.entry(xxh3_64(bytes(row))).or_insert(row);
         // Rows with equal hashes but different vectors are not grouped, which is correct but less efficient.
         if first != row && bytes(first) == bytes(row) {
             duplicates.push((first, row));

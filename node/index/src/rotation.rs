@@ -6,8 +6,17 @@
 //! blocks are transformed as eight columns, for SIMD, and then transposed; the next round mixes the columns. Every step is
 //! orthogonal, so distances and dot products do not change. The seed and the dims determine the rotation, so it is not stored.
 
+use super::distance::hadamard::transform;
+use super::distance::vectorized::vectorized;
+
+/// Most dims that are rotated on the stack. With more, an allocation takes little of the time.
+const STACK_DIMS_MAX: usize = 1024;
 /// Number of rounds. After two, the values of a unit vector with a single non-zero value were still visibly uneven.
 const ROUNDS: usize = 3;
+
+/// Values that start on a cache line. The transform is slower if its loads and stores cross cache lines.
+#[repr(align(64))]
+struct StackBuffer([f32; STACK_DIMS_MAX]);
 
 /// A rotation of vectors with `dims` values.
 #[derive(Clone, Debug)]
@@ -38,45 +47,31 @@ impl Rotation {
         if vector.len() != self.dims || self.dims == 0 {
             return;
         }
-        let mut buffer = vec![0.0; self.block];
+        if self.dims <= STACK_DIMS_MAX {
+            vectorized(
+                #[inline(always)]
+                || {
+                    let aligned = &mut StackBuffer([0.0; STACK_DIMS_MAX]).0[..self.dims];
+                    aligned.copy_from_slice(vector);
+                    self.apply_rounds(aligned, &mut StackBuffer([0.0; STACK_DIMS_MAX]).0[..self.block]);
+                    vector.copy_from_slice(aligned);
+                },
+            );
+        } else {
+            self.apply_rounds(vector, &mut vec![0.0; self.block]);
+        }
+    }
+
+    #[inline(always)]
+    fn apply_rounds(&self, vector: &mut [f32], buffer: &mut [f32]) {
         for signs in self.signs.chunks_exact(self.dims) {
             vector.iter_mut().zip(signs).for_each(|(value, sign)| *value *= sign);
-            transform(&mut vector[..self.block], &mut buffer);
+            transform(&mut vector[..self.block], buffer);
             if self.block < self.dims {
                 let start = self.dims - self.block;
-                transform(&mut vector[start..], &mut buffer);
+                transform(&mut vector[start..], buffer);
             }
         }
-    }
-}
-
-/// Values that are added in parallel.
-const LANES: usize = 8;
-
-/// Applies the orthogonal Walsh-Hadamard transform. The number of values must be a power of two.
-fn transform(values: &mut [f32], buffer: &mut [f32]) {
-    let rows = values.len() / LANES;
-    let is_long = rows >= LANES;
-    let mut half = if is_long { LANES } else { 1 };
-    let scale = ((values.len() / half) as f32).sqrt().recip();
-    while half < values.len() {
-        for pair in values.chunks_exact_mut(2 * half) {
-            let (low, high) = pair.split_at_mut(half);
-            for (a, b) in low.iter_mut().zip(high) {
-                (*a, *b) = (*a + *b, *a - *b);
-            }
-        }
-        half *= 2;
-    }
-    if is_long {
-        for (number, row) in values.as_chunks::<LANES>().0.iter().enumerate() {
-            for (lane, value) in row.iter().enumerate() {
-                buffer[lane * rows + number] = value * scale;
-            }
-        }
-        values.copy_from_slice(buffer);
-    } else {
-        values.iter_mut().for_each(|value| *value *= scale);
     }
 }
 
