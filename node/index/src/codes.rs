@@ -1,16 +1,19 @@
 //! Quantized codes of vectors. A search reads the codes first, and only a few full vectors.
 //!
-//! The centre of all rows is subtracted from each row, and the result is rotated ([`Rotation`]). There are three kinds of
+//! The centre of the rows, a median, is subtracted from each row, and the result is rotated ([`Rotation`]). There are three kinds of
 //! codes. Each gives an estimate of the dot product of the centred query and the centred row, and thus of every supported
 //! [`Distance`]:
 //!
-//! * **Scalar codes**: one byte per value, a multiple of 1/127 of the largest value of the row. The rounding error is far
-//!   smaller than the differences between neighbours.
+//! * **Scalar codes**: one byte per value, a multiple of 1/127 of the largest value of the row. The rounding error is
+//!   usually far smaller than the differences between neighbours.
 //! * **Sketches**: one bit per value, its sign, as in RaBitQ (Gao & Long, SIGMOD 2024). Over random rotations, the estimate is
 //!   unbiased. Its error is below a bound that is known for each row, with a probability that depends on the factor of the
 //!   bound.
 //! * **Product codes**: one byte per subvector of eight values, the number of the nearest of 256 centroids (product
 //!   quantization: Jégou, Douze & Schmid, TPAMI 2011; see [`codebooks`]). They are as small as sketches but more accurate.
+//!
+//! Each estimate has an error that grows with the distances of the row and the query from the centre. It determines which rows
+//! are re-ranked ([`Shortlist`](crate::Shortlist)), so data that suits the codes badly costs time, not recall.
 //!
 //! **A graph search** reads the links of a vertex together with the sketches of the linked rows ([`link_sketches`]), as in SymphonyQG
 //! (Gou, Gao, Xu & Long, SIGMOD 2025). They are stored in one block, and one kernel call determines which links may be near
@@ -36,6 +39,7 @@
 //! The rest is checked with the whole file. Damage there only causes wrong results, never a panic.
 
 mod aligned_bytes;
+mod centred_vector;
 pub mod codebooks;
 pub mod link_sketches;
 pub mod packed;
@@ -52,6 +56,7 @@ mod tests;
 use std::sync::Arc;
 
 use self::aligned_bytes::AlignedBytes;
+use self::centred_vector::CentredVector;
 use self::codebooks::Codebooks;
 use self::link_sketches::LinkSketches;
 use self::parallel::{RowParts, in_parallel};
@@ -62,6 +67,7 @@ pub use self::sketch_query::SketchQuery;
 use super::distance::code_kernels::SketchTable;
 use super::distance::prefetch::prefetch;
 use super::distance::product_kernels::CentroidBlock;
+use super::distance::vectorized::vectorized;
 use super::rotation::Rotation;
 use super::{Backing, Cancelled, Distance, Duplicates, Graph, IndexError, Progress, Rows};
 
@@ -151,16 +157,6 @@ struct RowCodes<'a> {
     bytes: &'a [u8],
     /// Length of a row's code in bytes.
     stride: usize,
-}
-
-/// A query or a row after subtraction of the centre and rotation.
-struct CentredVector {
-    values: Vec<f32>,
-    length: f32,
-    /// Part of the distance that is the same for all rows.
-    base: f32,
-    /// Factor of the dot product in the distance.
-    weight: f32,
 }
 
 fn dot(a: &[f32], b: &[f32]) -> f32 {
@@ -279,7 +275,7 @@ impl Codes {
         buffer.part_mut(0..HEADER).copy_from_slice(&header.encode());
         let values = buffer.part_mut(HEADER..HEADER + dims * 4).chunks_exact_mut(4);
         values.zip(&centre).for_each(|(to, value)| to.copy_from_slice(&value.to_le_bytes()));
-        let centred_row = |row: u32| CentredVector::new(rows.row(row), &centre, &rotation, distance);
+        let centred_row = |row: u32| CentredVector::of_row(rows.row(row), &centre, &rotation, Vec::new());
         let codebooks = match kind {
             CodeKind::Product => {
                 Some(Codebooks::train(dims, len, duplicates, centred_row, seed, threads, progress)?)
@@ -292,8 +288,8 @@ impl Codes {
             .copy_from_slice(codebook_bytes);
         let (bytes, sketches) =
             buffer.part_mut(layout.rows..layout.fans).split_at_mut(layout.sketches - layout.rows);
-        let encode_row = |row: u32, code: &mut [u8], sketch: &mut [u8]| {
-            let centred = centred_row(row);
+        let encode_row = |row: u32, code: &mut [u8], sketch: &mut [u8], buffer: &mut Vec<f32>| {
+            let centred = CentredVector::of_row(rows.row(row), &centre, &rotation, std::mem::take(buffer));
             let add = match distance {
                 Distance::Euclidean => centred.length * centred.length,
                 _ => -dot(rows.row(row), &centre),
@@ -303,6 +299,7 @@ impl Codes {
                 Some(codebooks) => codebooks.write(&centred, add, code),
                 None => write_bytes(&centred.values, add, code),
             }
+            *buffer = centred.values;
         };
         let (codes, sketches) = (RowParts::new(bytes, layout.row), RowParts::new(sketches, layout.sketch));
         in_parallel(len, threads, codes, sketches, progress, encode_row)?;
@@ -328,7 +325,7 @@ impl Codes {
         let (dims, stride) =
             (self.header.dims, link_sketches::block_words(self.header.dims) * 4 * self.header.blocks);
         let sketch = |row: u32| part(sketches, row, self.layout.sketch);
-        let write_row = |vertex: u32, to: &mut [u8], _: &mut [u8]| {
+        let write_row = |vertex: u32, to: &mut [u8], _: &mut [u8], _: &mut Vec<f32>| {
             link_sketches::write_blocks(graph.links(vertex), dims, sketch, to)
         };
         in_parallel(
@@ -420,7 +417,7 @@ impl Codes {
     }
 
     fn centred(&self, query: &[f32]) -> CentredVector {
-        CentredVector::new(query, &self.centre, &self.rotation, self.header.distance)
+        CentredVector::of_query(query, &self.centre, &self.rotation, self.header.distance)
     }
 
     #[inline]
@@ -490,27 +487,11 @@ impl RowCode<'_> {
             _ => RowCode { bytes: &[], add: f32::INFINITY, unit: 0.0 },
         }
     }
-}
 
-impl CentredVector {
-    fn new(vector: &[f32], centre: &[f32], rotation: &Rotation, distance: Distance) -> CentredVector {
-        let mut values: Vec<f32> = vector.iter().zip(centre).map(|(value, mean)| value - mean).collect();
-        values.resize(centre.len(), 0.0);
-        let squared_length = dot(&values, &values);
-        let (base, weight) = match distance {
-            Distance::Euclidean => (squared_length, -2.0),
-            Distance::Cosine => (1.0 - dot(&values, centre), -1.0),
-            _ => (-dot(&values, centre), -1.0),
-        };
-        rotation.apply(&mut values);
-        CentredVector { values, length: squared_length.sqrt(), base, weight }
-    }
-
-    /// Returns the values scaled to length 1, or zeros if that is not possible.
-    fn direction(&self) -> Vec<f32> {
-        let scale = self.length.recip();
-        let is_sound = self.length.is_finite() && scale.is_finite();
-        self.values.iter().map(|value| if is_sound { value * scale } else { 0.0 }).collect()
+    /// Returns the error of 32-bit floats in a distance with the query's `base`. The terms can be much larger than their sum.
+    #[inline]
+    fn rounding_error(self, base: f32) -> f32 {
+        f32::EPSILON * (base.abs() + self.add.abs())
     }
 }
 
@@ -530,18 +511,27 @@ impl std::fmt::Debug for Codes {
 /// Writes the scalar code of a row, followed by `add` and `unit`. Writes nothing if the section is empty.
 fn write_bytes(values: &[f32], add: f32, to: &mut [u8]) {
     let Some((code, factors)) = to.split_last_chunk_mut::<FACTORS>() else { return };
-    let unit = unit(values);
-    let scale = if unit > 0.0 { unit.recip() } else { 0.0 };
-    code.iter_mut().zip(values).for_each(|(to, value)| *to = nearest(value * scale) as u8);
+    let unit = quantize(values, bytemuck::cast_slice_mut(code));
     factors[..4].copy_from_slice(&add.to_le_bytes());
     factors[4..].copy_from_slice(&unit.to_le_bytes());
 }
 
-/// Returns the value of one step of a scalar code, so that the largest value becomes 127. Returns 0 if all values are zero or
-/// one is not finite.
-fn unit(values: &[f32]) -> f32 {
-    let max = values.iter().fold(0.0f32, |max, value| max.max(value.abs()));
-    if max > 0.0 && max.is_finite() { max / 127.0 } else { 0.0 }
+/// Rounds the values to multiples of a step, so that the largest becomes 127, and returns the step. It is 0 if all values are zero
+/// or one is not finite.
+fn quantize(values: &[f32], code: &mut [i8]) -> f32 {
+    vectorized(
+        #[inline(always)]
+        || {
+            // The bits of positive floats have the order of the floats, and a maximum of integers is vectorized.
+            let max = f32::from_bits(values.iter().fold(0, |max, value| max.max(value.abs().to_bits())));
+            let unit = if max.is_finite() { max / 127.0 } else { 0.0 };
+            let scale = if unit > 0.0 { unit.recip() } else { 0.0 };
+            for (to, value) in code.iter_mut().zip(values) {
+                *to = nearest(value * scale);
+            }
+            unit
+        },
+    )
 }
 
 /// Adding this to a small number leaves the nearest integer in the lowest bits. This is faster than a cast, which also checks
@@ -549,7 +539,7 @@ fn unit(values: &[f32]) -> f32 {
 const ROUNDING: f32 = (3 << 22) as f32;
 
 /// Rounds a value from -127 to 127 to the nearest integer.
-#[inline]
+#[inline(always)]
 fn nearest(value: f32) -> i8 {
-    ((value + ROUNDING).to_bits() as i32 - ROUNDING.to_bits() as i32).clamp(-127, 127) as i8
+    ((value + ROUNDING).to_bits().wrapping_sub(ROUNDING.to_bits()) as i32).clamp(-127, 127) as i8
 }

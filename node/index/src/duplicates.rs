@@ -16,10 +16,13 @@ use std::iter::{repeat_n, successors};
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::neighbor::{from_ordered, to_ordered};
 use super::{Cancelled, Neighbor, Progress, Rows, TopK};
 
 /// Marks the last row of a group.
 const NONE: u32 = u32::MAX;
+/// Maximum number of rows that determine the centre. Its error adds about 0.3 % to the squared length of a centred row.
+const CENTRE_SAMPLE_ROWS: usize = 512;
 
 /// The groups of equal rows of an index. Empty if all rows are different.
 #[derive(Clone, Copy, Debug, Default)]
@@ -98,16 +101,24 @@ impl<'a> Duplicates<'a> {
         successors(Some(self.first(row)), next)
     }
 
-    /// Returns the mean of the distinct rows. Values that are not finite count as zero.
+    /// Returns the median of each value over a sample of the distinct rows. Unlike the mean, it stays among the rows if a few of
+    /// them are far away. Values that are not finite count as zero.
     pub(super) fn centre(self, rows: Rows<'_>) -> Vec<f32> {
-        let (mut sums, mut count) = (vec![0.0f64; rows.dims()], 0.0f64);
-        for row in (0..rows.len() as u32).filter(|row| self.is_first(*row)) {
-            count += 1.0;
-            for (sum, value) in sums.iter_mut().zip(rows.row(row)) {
-                *sum += if value.is_finite() { f64::from(*value) } else { 0.0 };
-            }
+        let distinct = (0..rows.len() as u32).filter(|row| self.is_first(*row));
+        let step = distinct.clone().count().div_ceil(CENTRE_SAMPLE_ROWS).max(1);
+        let sample: Vec<&[f32]> = distinct.step_by(step).map(|row| rows.row(row)).collect();
+        if sample.is_empty() {
+            return vec![0.0; rows.dims()];
         }
-        sums.into_iter().map(|sum| (sum / count.max(1.0)) as f32).collect()
+        let mut values = Vec::with_capacity(sample.len());
+        let median = |dim: usize| {
+            values.clear();
+            values.extend(
+                sample.iter().map(|row| to_ordered(if row[dim].is_finite() { row[dim] } else { 0.0 })),
+            );
+            from_ordered(*values.select_nth_unstable(sample.len() / 2).1)
+        };
+        (0..rows.dims()).map(median).collect()
     }
 
     /// Whether `accepts` returns true for the first row of a group, or for any other row of the group.

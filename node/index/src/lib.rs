@@ -47,6 +47,7 @@ pub mod rotation;
 pub mod row_filter;
 pub mod row_lists;
 pub mod rows;
+pub mod shortlist;
 pub mod vector_query;
 
 #[cfg(test)]
@@ -77,6 +78,7 @@ pub use quantized_graph::{Quantization, QuantizedGraph};
 pub use row_filter::RowFilter;
 pub use row_lists::RowLists;
 pub use rows::{InvalidShape, MAX_ROWS, Rows};
+pub use shortlist::Shortlist;
 pub use vector_query::VectorQuery;
 
 /// The bytes over which an index is opened in place: a memory map, a `Vec<u8>`, a `Bytes`.
@@ -96,8 +98,8 @@ pub struct Stats {
 pub struct Effort {
     /// Candidates that a graph search keeps (`ef`), at least `k`. Other kinds of index scale their work with it.
     pub width: usize,
-    /// Number of candidates found by quantized codes that are re-ranked with the full vectors. `None` uses the default of the
-    /// codes.
+    /// Number of candidates found by quantized codes that are re-ranked with the full vectors. With `None`, the error bounds
+    /// of the codes determine it.
     pub rerank_count: Option<usize>,
 }
 

@@ -80,7 +80,7 @@ impl Codebooks {
         let distinct: Vec<u32> = (0..rows as u32).filter(|row| duplicates.is_first(*row)).collect();
         let sampled_rows = train::sample_rows(distinct.len(), seed);
         let mut sample = vec![[0.0f32; SUBVECTOR_DIMS]; sampled_rows.len() * groups];
-        let write_directions = |i: u32, to: &mut [u8], _: &mut [u8]| {
+        let write_directions = |i: u32, to: &mut [u8], _: &mut [u8], _: &mut Vec<f32>| {
             let centred = centred_row(distinct[sampled_rows[i as usize] as usize]);
             let to: &mut [[f32; SUBVECTOR_DIMS]] = bytemuck::cast_slice_mut(to);
             to.iter_mut().zip(split(&centred.direction())).for_each(|(to, group)| *to = group);
@@ -94,7 +94,7 @@ impl Codebooks {
             RowParts::new(bytemuck::cast_slice_mut(&mut centroids), blocks * size_of::<CentroidBlock>());
         let half_parts =
             RowParts::new(bytemuck::cast_slice_mut(&mut halves), blocks * size_of::<[f32; LANES]>());
-        in_parallel(groups, threads, parts, half_parts, progress, |group, codebook, halves| {
+        in_parallel(groups, threads, parts, half_parts, progress, |group, codebook, halves, _| {
             let points = sample.iter().skip(group as usize).step_by(groups).copied().collect::<Vec<_>>();
             let (codebook, halves) = (bytemuck::cast_slice_mut(codebook), bytemuck::cast_slice_mut(halves));
             train::train_codebook(

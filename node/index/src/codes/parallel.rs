@@ -25,7 +25,7 @@ impl<'a> RowParts<'a> {
     }
 }
 
-/// Calls `work` for each of `len` rows with its parts of two sections. Uses up to `threads` threads, each for a contiguous
+/// Calls `work` for each of `len` rows with its parts of two sections, and a buffer. Uses up to `threads` threads, each for a contiguous
 /// range of rows.
 pub(super) fn in_parallel(
     len: usize,
@@ -33,13 +33,14 @@ pub(super) fn in_parallel(
     mut first: RowParts<'_>,
     mut second: RowParts<'_>,
     progress: &Progress,
-    work: impl Fn(u32, &mut [u8], &mut [u8]) + Sync,
+    work: impl Fn(u32, &mut [u8], &mut [u8], &mut Vec<f32>) + Sync,
 ) -> Result<(), Cancelled> {
     let chunk_len = len.div_ceil(threads.max(1)).max(1);
     let process_chunk =
         |rows: Range<usize>, mut first: RowParts<'_>, mut second: RowParts<'_>| -> Result<(), Cancelled> {
+            let mut buffer = Vec::new();
             for row in rows {
-                work(row as u32, first.take(1).bytes, second.take(1).bytes);
+                work(row as u32, first.take(1).bytes, second.take(1).bytes, &mut buffer);
                 progress.advance(0)?;
             }
             Ok(())

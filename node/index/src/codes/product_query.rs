@@ -9,6 +9,9 @@ use super::{CentredVector, Codes, ROUNDING, RowCode, RowCodes, codebooks};
 
 /// Maximum value of a table entry.
 const ENTRY_MAX: f32 = 255.0;
+/// Maximum length of the difference between a row and its code, in units. With a similarity `s` between them, the length is about
+/// `sqrt(s * (1 - s))`.
+const RESIDUAL_MAX: f32 = 0.5;
 
 /// A query that is prepared for product codes.
 #[derive(Debug)]
@@ -21,6 +24,10 @@ pub struct ProductQuery<'a> {
     /// The distance is `base + add + unit * (step * sum + lowest)`, where `sum` adds up the table entries of a row.
     step: f32,
     lowest: f32,
+    /// See [`CentredVector::factor`].
+    factor: f32,
+    /// Standard deviation of a distance, for a row with a `unit` of 1.
+    error: f32,
 }
 
 impl<'a> ProductQuery<'a> {
@@ -51,13 +58,28 @@ impl<'a> ProductQuery<'a> {
             base: centred.base,
             step: centred.weight * step,
             lowest: centred.weight * lowest_sum,
+            factor: centred.factor,
+            error: RESIDUAL_MAX * centred.length * centred.weight.abs() / (codes.dims() as f32).sqrt(),
         }
     }
 
     #[inline]
     pub(super) fn distance_to_code(&self, row: RowCode<'_>) -> f32 {
         let codes: &[u8] = bytemuck::cast_slice(row.bytes);
-        self.base + row.add + row.unit * (self.step * sum(&self.counts, codes) as f32 + self.lowest)
+        let product = self.step * sum(&self.counts, codes) as f32 + self.lowest;
+        self.factor * (self.base + row.add + row.unit * product)
+    }
+
+    /// Returns the error of the distance to a code, about one standard deviation.
+    #[inline]
+    pub(super) fn error_of_code(&self, row: RowCode<'_>) -> f32 {
+        self.factor * (self.error * row.unit + row.rounding_error(self.base))
+    }
+
+    /// Returns the error of the distance to a row, about one standard deviation.
+    #[inline]
+    pub(in super::super) fn error(&self, row: u32) -> f32 {
+        self.error_of_code(self.codes.row(row))
     }
 
     /// Returns the distance to a row, computed from its code.

@@ -1,12 +1,11 @@
 //! A query for scalar codes and for blocks of sketches.
 
 use super::super::distance::code_kernels::{BoundCondition, CODE_KERNELS, NibblePair, SLOTS, SketchBlock};
-use super::{CentredVector, Codes, ROUNDING, RowCode, RowCodes, nearest, unit};
+use super::super::distance::vectorized::vectorized;
+use super::{CentredVector, Codes, ROUNDING, RowCode, RowCodes, quantize};
 
-/// Factor of the error bound of sketches in a graph search. With 1.9, as in the paper, the error of one row in 30 exceeds its
-/// bound. A graph search tolerates such misses, because most rows have several links. Measured on 100,000 x 384 at `ef` 48
-/// (2026-11): recall 0.9518 with 0.3, 0.9522 with 0.5, and 0.9524 with 1.0, which reads 351 instead of 308 scalar codes.
-const ERROR_FACTOR: f32 = 0.5;
+/// Standard deviation of the error of a rounded value, in steps: `1 / sqrt(12)`.
+const STEP_ERROR: f32 = 0.289;
 /// Number of signs in a group.
 const GROUP: usize = 4;
 /// Number of combinations of the signs of a group.
@@ -35,30 +34,33 @@ pub struct ScalarQuery<'a> {
     /// `step` times a sum of table entries, plus `lowest`, is the sum of the signed values.
     step: f32,
     lowest: f32,
-    /// Factor of a row's error; negative, so that an estimate plus its error is a lower bound.
-    error_factor: f32,
+    /// Factor that converts the error of a sketch to the error of a distance.
+    sketch_error: f32,
+    /// Standard deviation of a distance from a scalar code, for a row with a `unit` of 1.
+    code_error: f32,
+    /// See [`CentredVector::factor`].
+    factor: f32,
 }
 
 impl<'a> ScalarQuery<'a> {
     pub(super) fn new(codes: &'a Codes, centred: &CentredVector) -> ScalarQuery<'a> {
-        let (counts, step, lowest) = lookup_tables(&centred.values);
+        let (counts, step, lowest) = vectorized(
+            #[inline(always)]
+            || lookup_tables(&centred.values),
+        );
         ScalarQuery { counts, step, lowest, ..ScalarQuery::without_sketches(codes, centred) }
-    }
-
-    /// Sets the factor of the error bound of sketches.
-    pub(super) fn with_error_factor(mut self, error_factor: f32) -> ScalarQuery<'a> {
-        self.error_factor *= error_factor / ERROR_FACTOR;
-        self
     }
 
     /// Prepares a query for scalar codes only, without the lookup tables.
     pub(super) fn without_sketches(codes: &'a Codes, centred: &CentredVector) -> ScalarQuery<'a> {
-        let CentredVector { ref values, length, base, weight } = *centred;
-        let unit = unit(values);
-        let scale = if unit > 0.0 { unit.recip() } else { 0.0 };
-        let mut bytes: Vec<i8> = values.iter().map(|value| nearest(value * scale)).collect();
-        bytes.resize(codes.header.width(), 0);
-        let error_factor = ERROR_FACTOR * length * weight;
+        let CentredVector { ref values, length, base, weight, factor } = *centred;
+        let mut bytes = vec![0; codes.header.width()];
+        let unit = quantize(values, &mut bytes);
+        // The rounding of the row is multiplied with the query, and the rounding of the query with the row. The largest value of
+        // a rotated row is rarely less than `sqrt(ln dims)` times their root mean square, which limits the length of its code.
+        let dims = values.len() as f32;
+        let code_length = 127.0 * (dims / dims.ln().max(1.0)).sqrt();
+        let code_error = STEP_ERROR * weight.abs() * length.hypot(unit * code_length);
         ScalarQuery {
             codes: codes.row_codes(),
             bytes,
@@ -68,25 +70,46 @@ impl<'a> ScalarQuery<'a> {
             unit,
             step: 0.0,
             lowest: 0.0,
-            error_factor,
+            sketch_error: length * weight.abs(),
+            code_error,
+            factor,
         }
     }
 
-    /// Returns a bit mask of the links in a block that may be nearer than `bound`.
+    /// Returns a bit mask of the links in a block that may be nearer than `bound`, if their sketches are wrong by up to
+    /// `error_factor` standard deviations.
     #[inline]
-    pub(in super::super) fn links_within(&self, block: &SketchBlock<'_>, bound: f32) -> u32 {
+    pub(in super::super) fn links_within(
+        &self,
+        block: &SketchBlock<'_>,
+        bound: f32,
+        error_factor: f32,
+    ) -> u32 {
         let condition = BoundCondition {
             step: self.weight * self.step,
             lowest: self.weight * self.lowest,
-            doubt: self.error_factor,
-            bound: bound - self.base,
+            doubt: -error_factor * self.sketch_error,
+            bound: bound / self.factor - self.base,
         };
         (CODE_KERNELS.sketches)(&self.counts, block, &condition)
     }
 
     #[inline]
     fn finish(&self, row: RowCode<'_>, product: i32) -> f32 {
-        self.base + row.add + self.weight * self.unit * row.unit * product as f32
+        self.factor * (self.base + row.add + self.weight * self.unit * product as f32 * row.unit)
+    }
+
+    /// Returns the error of the distance to a row, about one standard deviation.
+    #[inline]
+    pub(in super::super) fn error(&self, row: u32) -> f32 {
+        let row = self.codes.row(row);
+        self.factor * (self.code_error * row.unit + row.rounding_error(self.base))
+    }
+
+    /// Returns the error of the distance from the first sketch of a block, about one standard deviation.
+    #[inline]
+    pub fn sketch_error(&self, block: &SketchBlock<'_>) -> f32 {
+        self.factor * self.sketch_error * block.error[0]
     }
 
     #[inline]
@@ -110,6 +133,7 @@ impl<'a> ScalarQuery<'a> {
 
 /// Creates the lookup tables: for each group of four values, the sum for each of the 16 combinations of signs, in steps above
 /// the lowest sum of the group. Also returns the size of a step and the total of the lowest sums.
+#[inline(always)]
 fn lookup_tables(query: &[f32]) -> (Vec<NibblePair>, f32, f32) {
     let (groups, rest) = query.as_chunks::<GROUP>();
     let mut last = [0.0; GROUP];

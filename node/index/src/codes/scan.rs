@@ -1,8 +1,8 @@
 //! Scans of the codes of accepted rows. They are used if the filter rejects so many rows that a graph search is slower.
 //!
-//! The sketch of a row gives a lower bound for its distance. If the row may be among the nearest, the scan computes the
-//! distance from its scalar code, or from the full vector if there are no scalar codes. The best candidates by scalar code are
-//! then re-ranked with the full vectors. With product codes, the scan reads the code of every row.
+//! The sketch of a row gives a lower bound for its distance. If the row may be among the nearest, the scan computes a better
+//! estimate from its scalar code, if there is one. With product codes, the scan reads the code of every row. A [`Shortlist`]
+//! then re-ranks the candidates with the full vectors.
 //!
 //! Only the first of several equal rows is a candidate, because copies could displace better candidates.
 
@@ -12,22 +12,18 @@ use std::sync::Arc;
 use super::super::distance::code_kernels::BATCH_MAX;
 use super::super::distance::prefetch::prefetch;
 use super::super::duplicates::DuplicateSkipper;
-use super::super::{Duplicates, Neighbor, Stats, TopK, VectorQuery};
+use super::super::{Duplicates, Neighbor, Shortlist, Stats, TopK, VectorQuery};
 use super::packed::PackedCodes;
 use super::{CodeKind, Codes, ScalarQuery, SketchQuery};
 
 /// Factor of the error bound of sketches, for the codes of a graph.
-pub const ERROR_FACTOR: f32 = 1.5;
+pub const ERROR_FACTOR: f32 = 2.0;
+/// Factor of the error bound of scalar codes. Their errors are small, so a large factor adds few rows to re-rank.
+pub(crate) const SCALAR_ERROR_FACTOR: f32 = 3.0;
+/// Factor of the error bound of product codes.
+pub(crate) const PRODUCT_ERROR_FACTOR: f32 = 2.0;
 /// Minimum number of rows whose distances are computed together. The bound does not decrease before that.
 const BATCH_MIN: usize = 16;
-/// Scalar codes: the scan re-ranks this many times `k` candidates, and at least `RERANK_MIN` more than `k`.
-const RERANK_FACTOR: usize = 2;
-const RERANK_MIN: usize = 8;
-/// The same for product codes, which are less accurate. Measured on 100,000 x 384 for 10 hits at `ef` 100 (2026-11): recall
-/// 0.9608 with 40 candidates, 0.9752 with 60, 0.9789 with all 100. A scan of 800 random rows with 64 dims had a recall of 0.947
-/// with 100 candidates.
-const PRODUCT_RERANK_FACTOR: usize = 20;
-const PRODUCT_RERANK_MIN: usize = 190;
 /// Cache lines of a row to prefetch.
 const LINES_AHEAD: usize = 8;
 
@@ -71,7 +67,7 @@ pub struct CodeScan<'a> {
     pub query: &'a VectorQuery<'a>,
     /// Maximum number of results.
     pub k: usize,
-    /// Number of candidates to re-rank with the full vectors. `None` uses the default of the codes.
+    /// Number of candidates to re-rank with the full vectors. With `None`, the error bounds of the codes determine it.
     pub rerank_count: Option<usize>,
     /// Factor of the error bound of sketches, about one standard deviation. With a larger factor, the scan misses fewer rows and
     /// reads more.
@@ -90,42 +86,40 @@ impl CodeScan<'_> {
         skipper.expand(found)
     }
 
-    fn by_sketches(&self, mut rows: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
+    fn by_sketches(&self, rows: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
         let centred = self.codes.centred(self.query.vector);
         let sketch_query = SketchQuery::new(self.codes, &centred);
-        let mut candidates = ScanCandidates::new(self, ScalarQuery::without_sketches(self.codes, &centred));
-        let (mut batch, mut next_batch) = (RowBatch::default(), RowBatch::default());
+        let query = (self.codes.kind() == CodeKind::Scalar)
+            .then(|| ScalarQuery::without_sketches(self.codes, &centred));
+        let estimator = query.as_ref().map_or(Estimator::Sketches(&sketch_query), Estimator::Bytes);
+        let mut candidates = ScanCandidates::new(self, estimator);
         let prefetch_row = |row| self.codes.prefetch_sketch(row);
-        next_batch.fill(&mut rows, prefetch_row);
-        while next_batch.len > 0 {
-            std::mem::swap(&mut batch, &mut next_batch);
-            next_batch.fill(&mut rows, prefetch_row);
-            let bound = candidates.top.bound();
-            sketch_query.for_each(batch.rows(), |row, distance, error| {
-                if distance - self.error_factor * error <= bound {
+        for_each_batch(rows, prefetch_row, |batch| {
+            let bound = candidates.shortlist.bound();
+            sketch_query.for_each(batch, |row, distance, error| {
+                let lower_bound = distance - self.error_factor * error;
+                if lower_bound <= bound || lower_bound.is_nan() {
                     candidates.add(row);
                 }
             });
-            stats.visited += batch.len as u64;
-            candidates.measure();
-        }
-        candidates.finish(stats)
+            stats.visited += batch.len() as u64;
+            candidates.measure(stats);
+        });
+        self.rerank(candidates.shortlist, stats)
     }
 
-    fn by_tables(&self, mut rows: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
+    fn by_tables(&self, rows: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
         let tables = self.codes.product_query(self.query.vector);
-        let mut top = TopK::new(rerank_count(CodeKind::Product, self.k, self.rerank_count));
-        let (mut batch, mut next_batch) = (RowBatch::default(), RowBatch::default());
+        let mut shortlist = self.shortlist();
         let prefetch_row = |row| tables.prefetch(row);
-        next_batch.fill(&mut rows, prefetch_row);
-        while next_batch.len > 0 {
-            std::mem::swap(&mut batch, &mut next_batch);
-            next_batch.fill(&mut rows, prefetch_row);
-            measure(batch.rows(), &mut top, |row| tables.one(row), |rows| tables.four(rows));
-            stats.visited += batch.len as u64;
-            stats.distances += batch.len as u64;
-        }
-        self.rerank(top, stats)
+        for_each_batch(rows, prefetch_row, |batch| {
+            for row in batch {
+                shortlist.offer(*row, tables.one(*row), PRODUCT_ERROR_FACTOR * tables.error(*row));
+            }
+            stats.visited += batch.len() as u64;
+            stats.distances += batch.len() as u64;
+        });
+        self.rerank(shortlist, stats)
     }
 
     /// Returns the `k` nearest rows that are both packed and accepted, nearest first.
@@ -145,10 +139,14 @@ impl CodeScan<'_> {
         mut accepts: impl FnMut(u32) -> bool,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        let query = self.codes.scalar_query(self.query.vector).with_error_factor(self.error_factor);
-        let mut candidates = ScanCandidates::new(self, query);
+        let centred = self.codes.centred(self.query.vector);
+        let query = ScalarQuery::new(self.codes, &centred);
+        let sketch_query =
+            (self.codes.kind() == CodeKind::Binary).then(|| SketchQuery::new(self.codes, &centred));
+        let estimator = sketch_query.as_ref().map_or(Estimator::Bytes(&query), Estimator::Sketches);
+        let mut candidates = ScanCandidates::new(self, estimator);
         for block in packed.blocks() {
-            let mut mask = candidates.query.links_within(&block, candidates.top.bound());
+            let mut mask = query.links_within(&block, candidates.shortlist.bound(), self.error_factor);
             while mask != 0 {
                 let row = block.links[mask.trailing_zeros() as usize];
                 mask &= mask - 1;
@@ -157,12 +155,12 @@ impl CodeScan<'_> {
                 }
             }
             if candidates.batch.len() >= BATCH_MIN {
-                candidates.measure();
+                candidates.measure(stats);
             }
         }
         stats.visited += packed.len() as u64;
-        candidates.measure();
-        candidates.finish(stats)
+        candidates.measure(stats);
+        self.rerank(candidates.shortlist, stats)
     }
 
     fn packed_by_tables(
@@ -172,95 +170,117 @@ impl CodeScan<'_> {
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
         let tables = self.codes.product_query(self.query.vector);
-        let mut top = TopK::new(rerank_count(CodeKind::Product, self.k, self.rerank_count));
+        let mut shortlist = self.shortlist();
         for (row, code) in packed.rows().filter(|(row, _)| accepts(*row)) {
-            top.push(Neighbor { row, distance: tables.distance_to_code(code) });
+            shortlist.offer(
+                row,
+                tables.distance_to_code(code),
+                PRODUCT_ERROR_FACTOR * tables.error_of_code(code),
+            );
             stats.distances += 1;
         }
         stats.visited += packed.len() as u64;
-        self.rerank(top, stats)
+        self.rerank(shortlist, stats)
     }
 
-    fn rerank(&self, best: TopK, stats: &mut Stats) -> Vec<Neighbor> {
-        let best = best.into_sorted();
-        self.query.rescore(self.k, best.iter().map(|neighbor| neighbor.row), stats)
+    /// Returns an empty shortlist for this scan.
+    pub(crate) fn shortlist(&self) -> Shortlist {
+        Shortlist::new(self.k.max(self.rerank_count.unwrap_or(0)))
+    }
+
+    /// Returns the `k` nearest rows of a [`CodeScan::shortlist`].
+    pub(crate) fn rerank(&self, shortlist: Shortlist, stats: &mut Stats) -> Vec<Neighbor> {
+        let mut found = shortlist.finish(self.query, self.rerank_count.map(|count| count.max(self.k)), stats);
+        found.truncate(self.k);
+        found
     }
 }
 
-/// Rows that may be near enough, and the nearest rows found so far.
+/// Calls `scan` with batches of rows. The codes of the next batch are prefetched before.
+#[inline]
+fn for_each_batch(
+    mut rows: impl Iterator<Item = u32>,
+    prefetch_row: impl Fn(u32),
+    mut scan: impl FnMut(&[u32]),
+) {
+    let mut batch = RowBatch::default();
+    let mut next_batch = RowBatch::default();
+    next_batch.fill(&mut rows, &prefetch_row);
+    while next_batch.len > 0 {
+        std::mem::swap(&mut batch, &mut next_batch);
+        next_batch.fill(&mut rows, &prefetch_row);
+        scan(batch.rows());
+    }
+}
+
+/// The most accurate codes of the rows.
+#[derive(Clone, Copy)]
+enum Estimator<'a> {
+    Bytes(&'a ScalarQuery<'a>),
+    Sketches(&'a SketchQuery<'a>),
+}
+
+/// The rows that may be near enough according to their sketches.
 struct ScanCandidates<'a> {
     scan: &'a CodeScan<'a>,
-    query: ScalarQuery<'a>,
-    has_bytes: bool,
-    top: TopK,
+    estimator: Estimator<'a>,
+    shortlist: Shortlist,
+    /// Rows that were not yet offered to the shortlist.
     batch: Vec<u32>,
-    measured: u64,
 }
 
 impl<'a> ScanCandidates<'a> {
-    fn new(scan: &'a CodeScan<'a>, query: ScalarQuery<'a>) -> ScanCandidates<'a> {
-        let has_bytes = scan.codes.kind() == CodeKind::Scalar;
-        let candidate_count =
-            if has_bytes { rerank_count(CodeKind::Scalar, scan.k, scan.rerank_count) } else { scan.k };
-        let batch = Vec::with_capacity(BATCH_MAX);
-        ScanCandidates { scan, query, has_bytes, top: TopK::new(candidate_count), batch, measured: 0 }
+    fn new(scan: &'a CodeScan<'a>, estimator: Estimator<'a>) -> ScanCandidates<'a> {
+        ScanCandidates { scan, estimator, shortlist: scan.shortlist(), batch: Vec::with_capacity(BATCH_MAX) }
     }
 
-    /// Adds a row to the next batch, and prefetches the data for its distance.
+    /// Adds a row to the next batch, and prefetches its code.
     #[inline]
     fn add(&mut self, row: u32) {
-        if self.has_bytes {
-            self.query.prefetch(row);
-        } else {
-            prefetch(self.scan.query.rows.row(row), LINES_AHEAD);
+        match self.estimator {
+            Estimator::Bytes(query) => query.prefetch(row),
+            Estimator::Sketches(_) => self.scan.codes.prefetch_sketch(row),
         }
         self.batch.push(row);
     }
 
-    fn measure(&mut self) {
-        let (top, query) = (&mut self.top, &self.query);
-        if self.has_bytes {
-            measure(&self.batch, top, |row| query.one(row), |rows| query.four(rows));
-        } else {
-            self.scan.query.measure_rows(&self.batch, top);
+    /// Offers the rows of the batch to the shortlist.
+    fn measure(&mut self, stats: &mut Stats) {
+        let shortlist = &mut self.shortlist;
+        match self.estimator {
+            Estimator::Bytes(query) => {
+                let offer =
+                    |row, distance| shortlist.offer(row, distance, SCALAR_ERROR_FACTOR * query.error(row));
+                measure(&self.batch, offer, |row| query.one(row), |rows| query.four(rows));
+                stats.distances += self.batch.len() as u64;
+            }
+            Estimator::Sketches(query) => query.for_each(&self.batch, |row, distance, error| {
+                shortlist.offer(row, distance, self.scan.error_factor * error);
+            }),
         }
-        self.measured += self.batch.len() as u64;
         self.batch.clear();
     }
-
-    fn finish(self, stats: &mut Stats) -> Vec<Neighbor> {
-        stats.distances += self.measured;
-        if self.has_bytes { self.scan.rerank(self.top, stats) } else { self.top.into_sorted() }
-    }
-}
-
-/// Returns the number of candidates to re-rank for `k` hits: the requested number, or the default of the codes.
-pub fn rerank_count(kind: CodeKind, k: usize, requested: Option<usize>) -> usize {
-    if let Some(requested) = requested {
-        return requested.max(k);
-    }
-    let (factor, extra) = match kind {
-        CodeKind::Scalar => (RERANK_FACTOR, RERANK_MIN),
-        CodeKind::Binary => return usize::MAX,
-        CodeKind::Product => (PRODUCT_RERANK_FACTOR, PRODUCT_RERANK_MIN),
-    };
-    k.saturating_mul(factor).max(k.saturating_add(extra))
 }
 
 impl VectorQuery<'_> {
     /// Returns the `k` nearest of `best` by their full vectors. Does not check the filter again.
     pub fn rescore(&self, k: usize, best: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
-        let (rows, best) = (self.rows, best.collect::<Vec<u32>>());
-        stats.distances += best.len() as u64;
         let mut top = TopK::new(k);
-        match rows.file().and_then(|file| file.vectors(&best, &|row| rows.row(row))) {
-            Some(vectors) => self.measure_vectors(&vectors, &best, &mut top),
+        self.rescore_into(&best.collect::<Vec<u32>>(), &mut top, stats);
+        top.into_sorted()
+    }
+
+    /// Adds these rows to `top`, with the distances of their full vectors.
+    pub(crate) fn rescore_into(&self, best: &[u32], top: &mut TopK, stats: &mut Stats) {
+        let rows = self.rows;
+        stats.distances += best.len() as u64;
+        match rows.file().and_then(|file| file.vectors(best, &|row| rows.row(row))) {
+            Some(vectors) => self.measure_vectors(&vectors, best, top),
             None => {
                 best.iter().for_each(|row| prefetch(rows.row(*row), LINES_AHEAD));
-                self.measure_rows(&best, &mut top);
+                self.measure_rows(best, top);
             }
         }
-        top.into_sorted()
     }
 
     /// Like [`VectorQuery::measure_rows`], for vectors that were already read, in the order of `row_ids`.
@@ -270,7 +290,7 @@ impl VectorQuery<'_> {
         let next_vector = || next.borrow_mut().next().map_or(&[][..], |vector| &vector[..]);
         measure(
             row_ids,
-            top,
+            |row, distance| _ = top.push(Neighbor { row, distance }),
             |_| kernel.one(vector, next_vector()),
             |four| kernel.four(vector, &four.map(|_| next_vector())),
         );
@@ -280,15 +300,22 @@ impl VectorQuery<'_> {
         let VectorQuery { rows, vector, .. } = *self;
         let kernel = self.distance.kernel();
         let four = |four| kernel.four(vector, &rows.four(four));
-        measure(row_ids, top, |row| kernel.one(vector, rows.row(row)), four);
+        measure(
+            row_ids,
+            |row, distance| _ = top.push(Neighbor { row, distance }),
+            |row| kernel.one(vector, rows.row(row)),
+            four,
+        );
     }
 }
 
 #[inline]
-fn measure(row_ids: &[u32], top: &mut TopK, one: impl Fn(u32) -> f32, four: impl Fn([u32; 4]) -> [f32; 4]) {
-    let mut push = |row: u32, distance: f32| {
-        top.push(Neighbor { row, distance });
-    };
+fn measure(
+    row_ids: &[u32],
+    mut push: impl FnMut(u32, f32),
+    one: impl Fn(u32) -> f32,
+    four: impl Fn([u32; 4]) -> [f32; 4],
+) {
     let (fours, rest) = row_ids.as_chunks::<4>();
     for rows in fours {
         rows.iter().zip(four(*rows)).for_each(|(row, distance)| push(*row, distance));

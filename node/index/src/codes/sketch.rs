@@ -9,8 +9,13 @@
 //!
 //! With 384 dims, a sketch has 64 bytes, one cache line.
 
+use crate::distance::vectorized::vectorized;
+
 /// Length of the factors after the bits.
 const FACTORS: usize = 16;
+/// Error of a sum of signed values because the query is rounded to 16 levels, for a query of length 1. It only matters for rows
+/// that are almost equal to the vector of their signs.
+const QUERY_ERROR: f32 = 0.15;
 
 /// The factors that convert a sum of signs to a distance estimate.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -47,24 +52,48 @@ pub fn len(dims: usize) -> usize {
 /// Writes the sketch of a centred and rotated row. `length` is the length of the row.
 pub fn write(row: &[f32], length: f32, add: f32, to: &mut [u8]) {
     let Some((bits, rest)) = to.split_at_mut_checked(bits_len(row.len())) else { return };
-    let mut ones = 0;
-    for (byte, eight) in bits.iter_mut().zip(row.chunks(8)) {
-        *byte = eight.iter().enumerate().fold(0u8, |byte, (i, value)| byte | u8::from(*value > 0.0) << i);
-        ones += byte.count_ones();
-    }
+    let (ones, magnitude) = vectorized(
+        #[inline(always)]
+        || write_signs(row, bits),
+    );
     let dims = row.len() as f32;
     // Cosine between the row and the vector of its signs.
-    let similarity = row.iter().map(|value| value.abs()).sum::<f32>() / (length * dims.sqrt());
+    let similarity = magnitude / (length * dims.sqrt());
     let (scale, error) = if similarity > 0.0 && similarity.is_finite() {
         let error = ((1.0 - similarity * similarity).max(0.0)
             / (similarity * similarity * (dims - 1.0).max(1.0)))
         .sqrt();
-        (length / (similarity * dims.sqrt()), length * error)
+        let scale = length / (similarity * dims.sqrt());
+        let query_error = QUERY_ERROR / (similarity * dims.sqrt());
+        (scale, length * (error * error + query_error * query_error).sqrt())
     } else {
         (0.0, 0.0)
     };
     let words = [add.to_bits(), scale.to_bits(), error.to_bits(), ones];
     rest.chunks_exact_mut(4).zip(words).for_each(|(to, word)| to.copy_from_slice(&word.to_le_bytes()));
+}
+
+/// Writes the signs of the values. Returns the number of set bits and the sum of the magnitudes.
+#[inline(always)]
+fn write_signs(row: &[f32], bits: &mut [u8]) -> (u32, f32) {
+    let (words, rest) = row.as_chunks::<32>();
+    let mut last = [0.0; 32];
+    last[..rest.len()].copy_from_slice(rest);
+    let mut ones = 0;
+    let mut magnitudes = [0.0f32; 32];
+    for (number, to) in bits.as_chunks_mut::<4>().0.iter_mut().take(row.len().div_ceil(32)).enumerate() {
+        let values = words.get(number).unwrap_or(&last);
+        let mut word = 0u32;
+        for (i, value) in values.iter().enumerate() {
+            word |= u32::from(*value > 0.0) << i;
+        }
+        for (magnitude, value) in magnitudes.iter_mut().zip(values) {
+            *magnitude += value.abs();
+        }
+        *to = word.to_le_bytes();
+        ones += word.count_ones();
+    }
+    (ones, magnitudes.iter().sum())
 }
 
 /// Reads a sketch of `dims` values. Without bytes, the distance is infinite.

@@ -14,6 +14,8 @@ pub struct SketchQuery<'a> {
     /// For each word of a sketch: the four bit planes of the query, lowest bit first.
     planes: Vec<[u64; PLANES]>,
     terms: EstimateTerms,
+    /// See [`CentredVector::factor`].
+    factor: f32,
 }
 
 impl<'a> SketchQuery<'a> {
@@ -31,7 +33,7 @@ impl<'a> SketchQuery<'a> {
         let mut planes = vec![[0u64; PLANES]; centred.values.len().div_ceil(64)];
         for (planes, values) in planes.iter_mut().zip(centred.values.chunks(64)) {
             for (i, value) in values.iter().enumerate() {
-                let level = (((value - lowest) * scale).round().clamp(0.0, levels)) as u64;
+                let level = ((value - lowest) * scale + 0.5).clamp(0.0, levels) as u64;
                 for (number, plane) in planes.iter_mut().enumerate() {
                     *plane |= (level >> number & 1) << i;
                 }
@@ -47,7 +49,7 @@ impl<'a> SketchQuery<'a> {
             all: centred.values.iter().sum(),
             error_factor: (centred.length * centred.weight).abs(),
         };
-        SketchQuery { codes, planes, terms }
+        SketchQuery { codes, planes, terms, factor: centred.factor }
     }
 
     /// Calls `found` with each of these rows, its estimated distance, and the error of the estimate (about one standard
@@ -60,7 +62,7 @@ impl<'a> SketchQuery<'a> {
             (CODE_KERNELS.planes)(&self.planes, &sketches, &self.terms, rows, &mut estimates);
             for (row, (distance, error)) in rows.iter().zip(estimates.distances.iter().zip(&estimates.errors))
             {
-                found(*row, *distance, *error);
+                found(*row, self.factor * distance, self.factor * error);
             }
         }
     }

@@ -3,10 +3,37 @@
 use super::super::Codes;
 use super::super::codes::link_sketches::LinkSketches;
 use super::super::codes::row_query::CodedRowQuery;
+use super::super::codes::scan::{ERROR_FACTOR, PRODUCT_ERROR_FACTOR, SCALAR_ERROR_FACTOR};
 use super::super::codes::{ProductQuery, ScalarQuery, SketchQuery};
 use super::super::neighbor::to_ordered;
 use super::layer::{Layer, QueryDistance, RowMetric};
 use super::visited::Visited;
+
+/// A query whose distances are estimates from codes.
+pub(super) trait CodedDistance: QueryDistance {
+    /// Returns a bound of the error of the distance to a row.
+    fn error(&self, row: u32) -> f32;
+}
+
+impl CodedDistance for ScalarProbe<'_> {
+    fn error(&self, row: u32) -> f32 {
+        SCALAR_ERROR_FACTOR * self.query.error(row)
+    }
+}
+
+impl CodedDistance for SketchProbe<'_> {
+    fn error(&self, row: u32) -> f32 {
+        let mut bound = 0.0;
+        self.query.for_each(&[row], |_, _, error| bound = ERROR_FACTOR * error);
+        bound
+    }
+}
+
+impl CodedDistance for ProductProbe<'_> {
+    fn error(&self, row: u32) -> f32 {
+        PRODUCT_ERROR_FACTOR * self.tables.error(row)
+    }
+}
 
 /// A query for scalar codes. On layer 0, it first checks the sketches that are stored with the links, and then reads the scalar
 /// codes only of rows that may be near enough.
@@ -32,7 +59,7 @@ impl<'a> ScalarProbe<'a> {
     ) {
         fresh.clear();
         for block in vertices.iter().flat_map(|vertex| self.links.blocks_of(*vertex)) {
-            let mut mask = self.query.links_within(&block, bound);
+            let mut mask = self.query.links_within(&block, bound, 0.5);
             while mask != 0 {
                 let link = block.links[mask.trailing_zeros() as usize];
                 mask &= mask - 1;

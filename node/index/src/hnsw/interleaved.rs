@@ -86,7 +86,7 @@ impl Graph {
             let found: Vec<(u32, u32)> = scratch.beam.found().collect();
             self.pool().put_back(scratch);
             let mut stats = Stats { visited: expanded, distances: probe.distances };
-            (self.rerank(search, codes, &found, &mut stats), stats)
+            (self.rerank(search, codes, &probe, &found, &mut stats), stats)
         };
         let [first, second] = running;
         Some([finish(first, &searches[0]), finish(second, &searches[1])])

@@ -7,12 +7,12 @@ use std::mem::take;
 use parking_lot::Mutex;
 
 use super::super::codes::CodeKind;
-use super::super::codes::scan::{CodeScan, ERROR_FACTOR, rerank_count};
+use super::super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::super::neighbor::from_ordered;
 use super::super::row_filter::is_live;
 use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorQuery};
 use super::beam::Scratch;
-use super::coded::{ProductProbe, ScalarProbe, SketchProbe};
+use super::coded::{CodedDistance, ProductProbe, ScalarProbe, SketchProbe};
 use super::format::{FrozenLayer, Graph, GraphView};
 use super::layer::{Layer, Probe, QueryDistance, descend};
 use super::near_copies;
@@ -73,28 +73,30 @@ impl Graph {
     ) -> Vec<Neighbor> {
         let VectorQuery { rows, vector, filter, .. } = *query;
         let (len, width) = (rows.len().min(codes.len()), width(k, effort.width));
-        let (found, distances) = match codes.kind() {
+        let search = IndexSearch { query: *query, k, effort };
+        match codes.kind() {
             CodeKind::Scalar => {
                 let scalar_query = codes.scalar_query(vector);
                 let mut probe = ScalarProbe::new(codes, &scalar_query);
                 let found = self.search_candidates(&mut probe, len, width, filter, stats);
-                (found, probe.distances)
+                stats.distances += probe.distances;
+                self.rerank(&search, codes, &probe, &found, stats)
             }
             CodeKind::Binary => {
                 let sketch_query = codes.sketch_query(vector);
                 let mut probe = SketchProbe::new(codes, &sketch_query);
                 let found = self.search_candidates(&mut probe, len, width, filter, stats);
-                (found, probe.distances)
+                stats.distances += probe.distances;
+                self.rerank(&search, codes, &probe, &found, stats)
             }
             CodeKind::Product => {
                 let tables = codes.product_query(vector);
                 let mut probe = ProductProbe::new(&tables);
                 let found = self.search_candidates(&mut probe, len, width, filter, stats);
-                (found, probe.distances)
+                stats.distances += probe.distances;
+                self.rerank(&search, codes, &probe, &found, stats)
             }
-        };
-        stats.distances += distances;
-        self.rerank(&IndexSearch { query: *query, k, effort }, codes, &found, stats)
+        }
     }
 
     /// Returns the result of a search with codes. `found` contains the rows and distances of its candidates, nearest first.
@@ -102,18 +104,22 @@ impl Graph {
         &self,
         search: &IndexSearch<'_>,
         codes: &Codes,
+        probe: &impl CodedDistance,
         found: &[(u32, u32)],
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
         let IndexSearch { ref query, k, effort } = *search;
+        let (duplicates, rerank_count) = (Duplicates::default(), effort.rerank_count);
+        let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
         if near_copies::fill_beam(query, found) {
-            let (len, filter) = (query.rows.len().min(codes.len()), query.filter);
-            let (duplicates, rerank_count) = (Duplicates::default(), effort.rerank_count);
-            let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
-            return scan.scan_rows(self.accepted_vertices(len, filter), stats);
+            return scan
+                .scan_rows(self.accepted_vertices(query.rows.len().min(codes.len()), query.filter), stats);
         }
-        let best = found.iter().take(rerank_count(codes.kind(), k, effort.rerank_count)).map(|(row, _)| *row);
-        query.rescore(k, best, stats)
+        let mut shortlist = scan.shortlist();
+        for (row, distance) in found {
+            shortlist.offer(*row, from_ordered(*distance), probe.error(*row));
+        }
+        scan.rerank(shortlist, stats)
     }
 
     /// Returns the first row of each group of equal rows that has an accepted one, among the first `rows` rows.
