@@ -389,7 +389,9 @@ impl WorkerState {
         }
         let check = self.step(Track::Merging, |state| {
             let last = state.verified.lock().segment;
-            let next = state.check_segment_after(last)?.map(|check| check.number);
+            let next = state
+                .check_segment_after(last, Some(file_check::PERIODIC_CHECK_BYTES))?
+                .map(|check| check.number);
             *state.verified.lock() = VerifyProgress { segment: next.unwrap_or(0), at: clock::now() };
             Ok(next.is_some())
         });

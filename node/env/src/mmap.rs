@@ -8,11 +8,19 @@
 //! and renaming. If an operator truncates a mapped file, the process ends with SIGBUS. The checksums of the blocks detect
 //! changed bytes.
 
+mod unmapped;
+
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+pub use self::unmapped::UnmappedReader;
 use super::fs::{self, File, SealedBytes};
+
+/// Linux shortens a request to load a range to the read-ahead size of the device, which is 128 KiB by default.
+const PREFETCH_BYTES_MAX: usize = 128 << 10;
+/// A page fault can also map other cached pages within the aligned range of this size, which one page table covers.
+const FAULT_AROUND_BYTES_MAX: usize = 2 << 20;
 
 /// Expected access pattern of a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,11 +99,32 @@ impl Mmap {
 
     /// Asks the kernel to load a range, and returns immediately. The range may exceed the map.
     pub fn prefetch(&self, start: usize, len: usize) {
-        if let Some(SealedBytes::Real(map)) = &self.0
-            && start < map.len()
-            && let Err(error) = map.advise_range(memmap2::Advice::WillNeed, start, len.min(map.len() - start))
-        {
-            tracing::debug!(%error, start, len, "cannot prefetch a range of a file");
+        let Some(SealedBytes::Real(map)) = &self.0 else { return };
+        let end = start.saturating_add(len).min(map.len());
+        for start in (start..end).step_by(PREFETCH_BYTES_MAX) {
+            let len = PREFETCH_BYTES_MAX.min(end - start);
+            if let Err(error) = map.advise_range(memmap2::Advice::WillNeed, start, len) {
+                tracing::debug!(%error, start, len, "cannot prefetch a range of a file");
+            }
+        }
+    }
+
+    /// Removes a range from the resident set, with the pages that reads of it may have mapped too. The pages stay in the page
+    /// cache, and remain readable. The range may exceed the map.
+    pub fn release(&self, start: usize, len: usize) {
+        let Some(SealedBytes::Real(map)) = &self.0 else { return };
+        let end = start.saturating_add(len).min(map.len());
+        if start >= end {
+            return;
+        }
+        let address = map.as_ptr().addr();
+        let start = start.saturating_sub((address + start) % FAULT_AROUND_BYTES_MAX);
+        let end = ((address + end).next_multiple_of(FAULT_AROUND_BYTES_MAX) - address).min(map.len());
+        // SAFETY: the range is inside a read-only, shared map of a sealed file. The next access maps the same bytes again.
+        let result =
+            unsafe { map.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, start, end - start) };
+        if let Err(error) = result {
+            tracing::debug!(%error, start, end, "cannot release a range of a file");
         }
     }
 }
@@ -174,6 +203,7 @@ mod tests {
         fs::remove_file(&path).unwrap();
         for (start, len) in [(0, 12), (3, 4), (12, 1), (0, usize::MAX), (usize::MAX, 1)] {
             map.prefetch(start, len);
+            map.release(start, len);
         }
         assert_eq!(map.as_ref(), b"twelve bytes");
     }

@@ -2,6 +2,10 @@
 //!
 //! It is used if the filter accepts few rows, for rows of the growing segment that have no graph yet, and if a graph search
 //! returns too few rows. Distances are computed for four accepted rows at a time.
+//!
+//! Rows in large files are read in batches. The disk loads the next batch meanwhile, and finished batches leave the resident set.
+
+use std::ops::Range;
 
 use super::distance::prefetch::prefetch;
 use super::row_filter::is_live;
@@ -12,6 +16,18 @@ use super::{
 
 /// Number of rows between two checks for a cancellation. A multiple of 4.
 const CANCEL_CHECK_ROWS: u64 = 1_024;
+
+/// Maximum size of a batch of rows from files, in bytes and in rows.
+const BATCH_BYTES: usize = 8 << 20;
+const BATCH_ROWS: usize = 4_096;
+/// The unit in which the kernel reads files, in bytes.
+const PAGE_BYTES: usize = 4_096;
+
+/// Returns the range around the ascending `batch`, if it is cheaper to read all of it than each row separately.
+fn dense_range(batch: &[u32], row_bytes: usize) -> Option<Range<usize>> {
+    let range = *batch.first()? as usize..*batch.last()? as usize + 1;
+    (range.len() * row_bytes <= batch.len() * (row_bytes + PAGE_BYTES)).then_some(range)
+}
 
 impl VectorQuery<'_> {
     /// Adds every accepted row to `top` and returns their number. To scan a large block in parts, pass the number of the first
@@ -53,10 +69,10 @@ impl VectorQuery<'_> {
         top.into_sorted()
     }
 
-    /// Computes the distances of `row_ids`, which must exist, four rows at a time, and adds them to `top`.
+    /// Computes the distances of `row_ids`, which must exist and ascend, and adds them to `top`.
     fn offer(
         &self,
-        row_ids: impl Iterator<Item = u32>,
+        mut row_ids: impl Iterator<Item = u32>,
         base_row: u32,
         top: &mut TopK,
         is_cancelled: fn() -> bool,
@@ -64,6 +80,47 @@ impl VectorQuery<'_> {
         if top.k() == 0 {
             return 0;
         }
+        if self.rows.file().is_none() {
+            return self.offer_in_place(row_ids, base_row, top, is_cancelled);
+        }
+        let mut count = 0;
+        let mut next = self.request_batch(&mut row_ids);
+        while !next.is_empty() && !is_cancelled() {
+            let batch = std::mem::replace(&mut next, self.request_batch(&mut row_ids));
+            count += batch.len() as u64;
+            if let Some(range) = dense_range(&batch, self.row_bytes()) {
+                self.offer_in_place(batch.into_iter(), base_row, top, is_cancelled);
+                self.rows.release(range);
+            } else {
+                for found in self.rescore(top.k(), batch.into_iter(), &mut Stats::default()) {
+                    top.push(Neighbor { row: base_row.saturating_add(found.row), ..found });
+                }
+            }
+        }
+        count
+    }
+
+    fn row_bytes(&self) -> usize {
+        self.rows.dims() * size_of::<f32>()
+    }
+
+    /// Returns the next batch of `row_ids`, and starts to load it if its rows are close together.
+    fn request_batch(&self, row_ids: &mut dyn Iterator<Item = u32>) -> Vec<u32> {
+        let batch: Vec<u32> = row_ids.take((BATCH_BYTES / self.row_bytes()).clamp(1, BATCH_ROWS)).collect();
+        if let Some(range) = dense_range(&batch, self.row_bytes()) {
+            self.rows.will_read(range);
+        }
+        batch
+    }
+
+    /// Like [`VectorQuery::offer`], for rows in memory. Computes four distances at a time.
+    fn offer_in_place(
+        &self,
+        row_ids: impl Iterator<Item = u32>,
+        base_row: u32,
+        top: &mut TopK,
+        is_cancelled: fn() -> bool,
+    ) -> u64 {
         let VectorQuery { rows, distance, vector, .. } = *self;
         let mut push = |row: u32, distance: f32| {
             top.push(Neighbor { row: base_row.saturating_add(row), distance });

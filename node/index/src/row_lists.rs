@@ -1,8 +1,13 @@
 //! Lists of short rows: the vectors of a record that has several, or the index-value pairs of a sparse vector.
 //!
-//! A block of lists contains [`Rows`] and the end of each list. All searches here are exact.
+//! A block of lists contains [`Rows`] and the end of each list. No list spans two parts of the rows. All searches here are exact.
+
+use std::ops::Range;
 
 use super::{Distance, Neighbor, Rows, Stats, TopK};
+
+/// Read-ahead of a scan over lists in files, in 32-bit words.
+const READ_AHEAD_WORDS: usize = 1 << 20;
 
 /// A borrowed block of lists.
 #[derive(Clone, Copy, Debug)]
@@ -61,8 +66,8 @@ impl<'a> RowLists<'a> {
 
     /// Returns the values of all rows of a list. Empty if the list does not exist.
     pub fn words(&self, list: u32) -> &'a [f32] {
-        let ((start, end), dims) = (self.bounds(list), self.rows.dims());
-        self.rows.data().get(start as usize * dims..end as usize * dims).unwrap_or_default()
+        let (start, end) = self.bounds(list);
+        self.rows.values(start as usize..end as usize)
     }
 
     /// Returns the late-interaction distance: for each row of the query, the similarity of the most similar row of the list;
@@ -117,11 +122,29 @@ impl<'a> RowLists<'a> {
         mut distance: impl FnMut(u32) -> Option<f32>,
         top: &mut TopK,
     ) {
+        let mut loaded = 0..0;
         for row in (0..self.ends.len() as u32).filter(|list| accepts(*list)) {
+            if self.rows.file().is_some() {
+                self.load(row, &mut loaded);
+            }
             if let Some(distance) = distance(row) {
                 top.push(Neighbor { row, distance });
             }
         }
+        self.rows.release(loaded);
+    }
+
+    /// Replaces the `loaded` rows by a range that contains `list`, unless they contain it. Reads ahead only if the list is
+    /// adjacent to them, because a filter may skip most lists.
+    fn load(&self, list: u32, loaded: &mut Range<usize>) {
+        let (start, end) = self.bounds(list);
+        let rows = start as usize..end as usize;
+        if rows.end <= loaded.end {
+            return;
+        }
+        let ahead = if rows.start <= loaded.end { READ_AHEAD_WORDS / self.rows.dims() } else { 0 };
+        self.rows.release(std::mem::replace(loaded, rows.start..rows.end + ahead));
+        self.rows.will_read(loaded.clone());
     }
 }
 

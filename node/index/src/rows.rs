@@ -4,28 +4,35 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 /// Maximum number of rows in a block. A graph search stores a row number and a flag in 32 bits.
 pub const MAX_ROWS: usize = (1 << 31) - 1;
 
-/// Reads scattered rows of a file that is larger than memory, through a cache.
+/// Table entries per part in [`RowParts`], at least. With parts of similar size, 1 of 16 lookups or fewer needs a second step.
+const BLOCKS_PER_PART: usize = 8;
+
+/// Reads rows of files that may be larger than memory.
 pub trait RowReader: fmt::Debug + Sync {
-    /// Returns the rows in the order of `rows`. `read` returns a row in place and is used for rows that are not cached. Returns
+    /// Returns the rows in the order of `rows`. `read` returns a row in place and is used if a file cannot be read. Returns
     /// `None` if it is better to read all rows in place.
     fn vectors<'a>(&self, rows: &[u32], read: &dyn Fn(u32) -> &'a [f32]) -> Option<Vec<Arc<[f32]>>>;
 
     /// See [`Rows::will_read`].
-    fn will_read(&self, _rows: Range<usize>) {}
+    fn will_read(&self, rows: Range<usize>);
 
     /// See [`Rows::release`].
-    fn release(&self, _rows: Range<usize>) {}
+    fn release(&self, rows: Range<usize>);
 }
 
-/// Vectors of equal length in one contiguous, row-major slice. Narrower values are packed into the words of a row, and `dims`
-/// then counts words.
+/// Vectors of equal length in one row-major slice, or in several ([`RowParts`]). Narrower values are packed into the words of a
+/// row, and `dims` then counts words.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
+    /// Empty if `parts` is set, so that the bounds check of [`Rows::row`] also selects the representation.
     data: &'a [f32],
     dims: usize,
+    parts: Option<&'a RowParts>,
     file: Option<&'a dyn RowReader>,
 }
 
@@ -48,7 +55,7 @@ impl<'a> Rows<'a> {
         if dims == 0 || !data.len().is_multiple_of(dims) || data.len() / dims > MAX_ROWS {
             return Err(InvalidShape { values: data.len(), dims });
         }
-        Ok(Self { data, dims, file: None })
+        Ok(Self { data, dims, parts: None, file: None })
     }
 
     /// Sets the reader for rows that stay on disk.
@@ -79,12 +86,12 @@ impl<'a> Rows<'a> {
 
     /// Number of rows.
     pub fn len(&self) -> usize {
-        self.data.len() / self.dims
+        self.parts.map_or_else(|| self.data.len() / self.dims, |parts| parts.len)
     }
 
     /// True if there are no rows.
     pub fn is_empty(&self) -> bool {
-        self.data.is_empty()
+        self.data.is_empty() && self.parts.is_none()
     }
 
     /// Values per row.
@@ -92,22 +99,118 @@ impl<'a> Rows<'a> {
         self.dims
     }
 
-    /// All values, row by row.
-    pub fn data(&self) -> &'a [f32] {
-        self.data
+    /// Returns the values of consecutive rows, or an empty slice if they do not all exist in one part.
+    #[inline]
+    pub fn values(&self, rows: Range<usize>) -> &'a [f32] {
+        match self.data.get(rows.start * self.dims..rows.end * self.dims) {
+            Some(values) => values,
+            None => self.parts.and_then(|parts| parts.values(rows)).unwrap_or_default(),
+        }
     }
 
     /// Returns a row, or an empty slice if it does not exist.
     #[inline]
     pub fn row(&self, row: u32) -> &'a [f32] {
         let start = row as usize * self.dims;
-        self.data.get(start..start + self.dims).unwrap_or_default()
+        match self.data.get(start..start + self.dims) {
+            Some(values) => values,
+            None => self.parts.map_or(&[], |parts| parts.row(row)),
+        }
     }
 
     /// Returns four rows, for [`Kernel::four`](super::distance::Kernel::four).
     #[inline]
     pub fn four(&self, [a, b, c, d]: [u32; 4]) -> [&'a [f32]; 4] {
         [self.row(a), self.row(b), self.row(c), self.row(d)]
+    }
+}
+
+/// Consecutive rows in several buffers, for example in mapped files.
+#[derive(Debug)]
+pub struct RowParts {
+    parts: Vec<RowPart>,
+    /// For each block of `1 << block_shift` rows, the part that contains its first row.
+    blocks: Vec<u32>,
+    block_shift: u32,
+    dims: usize,
+    len: usize,
+}
+
+#[derive(Debug)]
+struct RowPart {
+    bytes: Bytes,
+    rows: Range<usize>,
+}
+
+impl RowPart {
+    #[inline]
+    fn values(&self) -> &[f32] {
+        bytemuck::try_cast_slice(&self.bytes).unwrap_or_default()
+    }
+}
+
+impl RowParts {
+    /// Divides the buffers into rows of `dims` values.
+    ///
+    /// # Errors
+    /// Same as [`Rows::new`], for each buffer and for their total. Also if a buffer is not aligned for `f32`.
+    pub fn new(buffers: impl IntoIterator<Item = Bytes>, dims: usize) -> Result<Self, InvalidShape> {
+        let mut parts = Vec::new();
+        let mut len = Rows::new(&[], dims)?.len();
+        for bytes in buffers {
+            let invalid = InvalidShape { values: len * dims + bytes.len() / size_of::<f32>(), dims };
+            let values =
+                if bytes.is_empty() { &[] } else { bytemuck::try_cast_slice(&bytes).map_err(|_| invalid)? };
+            let rows = len..len + Rows::new(values, dims)?.len();
+            len = rows.end;
+            if len > MAX_ROWS {
+                return Err(invalid);
+            }
+            parts.push(RowPart { bytes, rows });
+        }
+        let block_shift = (len / (parts.len() * BLOCKS_PER_PART).max(1)).max(1).ilog2();
+        let block_starts = (0..len).step_by(1 << block_shift);
+        let blocks =
+            block_starts.map(|row| parts.partition_point(|part| part.rows.end <= row) as u32).collect();
+        Ok(Self { parts, blocks, block_shift, dims, len })
+    }
+
+    /// Returns the rows of all parts.
+    pub fn rows(&self) -> Rows<'_> {
+        let empty = Rows { data: &[], dims: self.dims, parts: None, file: None };
+        match self.parts.as_slice() {
+            _ if self.len == 0 => empty,
+            [part] => Rows { data: part.values(), ..empty },
+            _ => Rows { parts: Some(self), ..empty },
+        }
+    }
+
+    /// Returns the number of the part that contains a row; `None` if the row does not exist.
+    #[inline]
+    pub fn part_of(&self, row: usize) -> Option<usize> {
+        let mut part = *self.blocks.get(row >> self.block_shift)? as usize;
+        while self.parts.get(part)?.rows.end <= row {
+            part += 1;
+        }
+        Some(part)
+    }
+
+    /// Returns the rows of a part. The range is empty if the part does not exist.
+    pub fn part_rows(&self, part: usize) -> Range<usize> {
+        self.parts.get(part).map_or(0..0, |part| part.rows.clone())
+    }
+
+    /// Not inlined, so that the loops over a single slice stay small.
+    #[inline(never)]
+    fn row(&self, row: u32) -> &[f32] {
+        self.values(row as usize..row as usize + 1).unwrap_or_default()
+    }
+
+    #[inline]
+    fn values(&self, rows: Range<usize>) -> Option<&[f32]> {
+        let part = self.parts.get(self.part_of(rows.start)?)?;
+        let start = (rows.start - part.rows.start) * self.dims;
+        part.values().get(start..start + rows.len() * self.dims)
     }
 }
 
@@ -123,6 +226,28 @@ mod tests {
         assert_eq!(rows.row(1), &[4.0, 5.0, 6.0]);
         assert!(rows.row(2).is_empty());
         assert!(rows.row(u32::MAX).is_empty());
+    }
+
+    fn buffer(values: &[f32]) -> Bytes {
+        Bytes::copy_from_slice(bytemuck::cast_slice(values))
+    }
+
+    #[test]
+    fn parts_contain_the_same_rows_as_one_slice() {
+        let data: Vec<f32> = (0..3_000).map(|value| value as f32).collect();
+        let whole = Rows::new(&data, 3).unwrap();
+        for ends in [&[1_000][..], &[0, 1, 2, 2, 3, 900, 901, 1_000, 1_000], &[512, 1_000]] {
+            let starts = [0].into_iter().chain(ends.iter().copied());
+            let buffers = starts.zip(ends).map(|(start, end)| buffer(whole.values(start..*end)));
+            let parts = RowParts::new(buffers, 3).unwrap();
+            let rows = parts.rows();
+            assert_eq!((rows.len(), rows.is_empty()), (1_000, false));
+            assert!((0..1_100).chain([u32::MAX]).all(|row| rows.row(row) == whole.row(row)), "{ends:?}");
+            assert_eq!(rows.values(600..700), whole.values(600..700));
+            assert_eq!(rows.values(0..1_000).is_empty(), ends.len() > 1);
+        }
+        assert!(RowParts::new([Bytes::new(), Bytes::new()], 3).unwrap().rows().is_empty());
+        assert!(RowParts::new([buffer(&[1.0; 2]), buffer(&[1.0; 4])], 3).is_err());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Checks the files of a replica, and repairs those that can be derived from its rows. Damaged rows quarantine the replica.
 //!
-//! The merging track checks one segment per interval. A deep verification, and a backup that has met damage, check all files.
+//! The merging track checks one segment per interval, or a piece of a large one. A deep verification, and a backup that has met damage, check all files.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,6 +16,9 @@ use super::{Worker, WorkerState};
 
 /// Maximum number of repairs that a replica remembers for the next deep verification.
 const REPAIRS_MAX: usize = 32;
+/// A periodic check reads at most this much of a segment's indexes, and as much of its data, in bytes. Reading all of a large
+/// segment would evict the page cache.
+pub(super) const PERIODIC_CHECK_BYTES: u64 = 64 << 20;
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state of the checks of one replica.
@@ -73,8 +76,12 @@ impl Worker {
 
 impl WorkerState {
     /// Checks the next segment, and starts its repair. Blocks.
-    pub(super) fn check_segment_after(&self, after: u64) -> Result<Option<SegmentCheck>, Fault> {
-        let Some(mut check) = self.store.verify_next(after)? else { return Ok(None) };
+    pub(super) fn check_segment_after(
+        &self,
+        after: u64,
+        bytes_max: Option<u64>,
+    ) -> Result<Option<SegmentCheck>, Fault> {
+        let Some(mut check) = self.store.verify_next(after, bytes_max)? else { return Ok(None) };
         check.faults().for_each(|fault| self.file_checks.record(fault));
         self.continue_repair(&mut check)?;
         Ok(Some(check))
@@ -99,7 +106,9 @@ impl WorkerState {
         }
         let mut after = 0;
         // A rewritten segment has a higher number than its source, so the loop also checks the new files.
-        while let Some(mut check) = self.run_check(move |state| state.check_segment_after(after)).await? {
+        while let Some(mut check) =
+            self.run_check(move |state| state.check_segment_after(after, None)).await?
+        {
             after = check.number;
             let mut is_complete = check.faults().next().is_none();
             while !is_complete && !has_caller_left() {

@@ -4,6 +4,7 @@
 //! otherwise an ascending table contains the row of each slot. A slot of a sparse vector or a multi-vector contains a list: the
 //! values are then the rows of all lists, and a table contains the end of each list.
 
+use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 
 use flotilla_index::{Bitset, Distance, Neighbor, RowFilter, RowLists, Rows, Stats, TopK, VectorQuery};
@@ -122,6 +123,26 @@ impl<'a> VectorColumn<'a> {
             Some(ends) => RowLists::from_checked(self.rows, ends).words(slot),
             None => self.rows.row(slot),
         }
+    }
+
+    /// Returns the position of a slot's words among those of all slots.
+    pub fn word_range(&self, slot: u32) -> Range<usize> {
+        let (start, end) = match self.ends {
+            Some(ends) => RowLists::from_checked(self.rows, ends).bounds(slot),
+            None => (slot, slot + 1),
+        };
+        start as usize * self.rows.dims()..end as usize * self.rows.dims()
+    }
+
+    /// Returns the range of [`VectorColumn::rows`] with the vectors of these rows of the block.
+    pub fn value_rows(&self, rows: Range<u32>) -> Range<usize> {
+        let [start, end] = [rows.start, rows.end].map(|row| {
+            let slot = self
+                .slot_rows
+                .map_or((row as usize).min(self.len()), |map| map.partition_point(|other| *other < row));
+            self.ends.map_or(slot, |ends| ends[..slot].last().map_or(0, |end| *end as usize))
+        });
+        start..end
     }
 
     /// Returns the row's vector as the user wrote it.

@@ -17,6 +17,7 @@ use flotilla_proto::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128, xxh3_128_with_seed};
 
+use super::backup::SealedFiles;
 use super::{Fault, StoredRow, View};
 
 /// Number of rows between two checks for cancellation.
@@ -117,12 +118,16 @@ impl DeepDigestScan {
     pub fn step(&mut self, bytes: usize, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Digest>, Fault> {
         let mut bytes_read = 0;
         while let Some(segment) = self.view.segment(self.segment) {
+            let sealed = segment.sealed_files();
             while self.row < segment.rows() {
                 if bytes_read >= bytes {
                     return Ok(None);
                 }
                 if is_cancelled() {
                     return Err(Fault::Cancelled);
+                }
+                if let Some(SealedFiles(sealed)) = &sealed {
+                    sealed.read_ahead(self.row);
                 }
                 if segment.is_live(self.row) {
                     let row = self.view.stored(segment, self.row)?;

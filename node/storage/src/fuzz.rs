@@ -65,7 +65,14 @@ pub fn manifest(bytes: &[u8]) {
 }
 
 fn open(dir: &Path) -> Result<Store, super::Fault> {
-    let options = Options { seal_rows: 40, graph_rows_min: 25, index_threads: 1, ..Options::default() };
+    // With these parts, the larger vector of the sample has several files.
+    let options = Options {
+        seal_rows: 40,
+        graph_rows_min: 25,
+        index_threads: 1,
+        part_bytes_min: 32,
+        ..Options::default()
+    };
     Store::open(dir, Arc::new(spec()), options).map(|(store, _)| store)
 }
 

@@ -7,6 +7,7 @@
 //!   versions              version of each row, u64
 //!   expiries              expiry time of each row, u64, milliseconds since 1970 or 0; only if any row expires
 //!   vectors.<o>.<type>    values of the vector with ordinal <o>, slot by slot; <type> is f32, f16, i8 or bit
+//!   vectors.<o>.<type>.<n>  further parts of these values, from 1 on; merges share parts through hard links
 //!   ends.<o>              end of each slot's values, for sparse vectors and multi-vectors
 //!   inverted.<o>          inverted index of a sparse vector
 //!   rows.<o>  norms.<o>   row of each slot, if some rows lack the vector; original lengths, if any vector was normalized
@@ -26,6 +27,8 @@
 //! Only the deletion marks change, and they are stored in memory.
 
 mod bloom;
+mod column;
+mod column_writer;
 mod damage;
 mod dead_bytes;
 mod draft;
@@ -34,6 +37,7 @@ mod file;
 mod graphs;
 mod header;
 mod keys;
+mod parts;
 mod view;
 
 use std::collections::BTreeMap;
@@ -43,9 +47,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flotilla_proto::ids::LogIndex;
-use flotilla_proto::schema::{FieldType, VectorForm};
+use flotilla_proto::schema::FieldType;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub(super) use column::PART_BYTES_MIN;
 pub(super) use damage::SegmentDamage;
 pub(super) use draft::{Draft, DraftOptions, Source};
 pub(super) use file::FileEntry;
@@ -54,25 +60,23 @@ pub(super) use graphs::BaseSegment;
 pub(super) use header::FORMAT as HEADER_KIND;
 pub(super) use header::{HEADER, SegmentHeader};
 
+use column::MappedColumn;
+use damage::CheckProgress;
 use expiry_times::{EXPIRIES, ExpiryTimes};
-use file::cast;
 use flotilla_env::fs;
 use flotilla_env::mmap::{Advice, Mmap};
 use flotilla_index::distance::prefetch::prefetch;
-use flotilla_index::rows::RowReader;
-use flotilla_index::{AnyIndex, IndexError, InvertedIndex, RowLists, Rows, VectorIndex};
+use flotilla_index::{AnyIndex, InvertedIndex, VectorIndex};
 use keys::Keys;
 use view::SealedView;
 
-use super::Fault;
 use super::backup::ContentDigest;
 use super::column::VectorColumn;
 use super::filter_cache::FilterCache;
 use super::lazy_codes::LazyCodes;
 use super::payload_index::{PayloadIndex, VerifyMode};
 use super::shape::Shapes;
-use super::{PrefetchPart, vectors};
-use crate::vector_cache::{VectorCache, VectorFile};
+use super::{Fault, PrefetchPart};
 
 const PAYLOAD_DIR: &str = "payload";
 
@@ -110,16 +114,12 @@ struct Files {
     needs_rewrite: AtomicBool,
 }
 
-#[derive(Debug)]
-struct MappedColumn {
-    values: Arc<Mmap>,
-    /// Reads vectors through the vector cache; set if searches read only a few scattered vectors.
-    on_disk: Option<VectorFile>,
-    map: Option<Mmap>,
-    norms: Option<Mmap>,
-    ends: Option<Mmap>,
-    sums: Mmap,
-    inverted: Option<InvertedIndex>,
+/// The deletion marks of a segment, summarized so that most counts need no pass over all rows.
+#[derive(Debug, Default)]
+struct DeadRows {
+    count: AtomicU32,
+    /// The highest mark of the counted rows.
+    mark_max: AtomicU64,
 }
 
 /// A sealed segment. Copies with other graphs are cheap, because they share files and deletion marks.
@@ -128,10 +128,12 @@ pub(super) struct SealedSegment {
     files: Arc<Files>,
     graphs: Vec<Option<(GraphEntry, AnyIndex)>>,
     deleted_at: Arc<[AtomicU64]>,
-    dead: Arc<AtomicU32>,
+    dead: Arc<DeadRows>,
     filters: FilterCache,
     /// By ordinal of the vector. Used only without a graph.
     codes: Vec<LazyCodes>,
+    /// See [`SealedSegment::find_damage_in_next`].
+    checked: Mutex<CheckProgress>,
 }
 
 impl SealedSegment {
@@ -178,11 +180,14 @@ impl SealedSegment {
         let shapes = &files.header.shapes.clone();
         let filters = FilterCache::new(files.header.rows, shapes.len());
         let (dead, codes) = (Arc::default(), shapes.iter().map(|_| LazyCodes::default()).collect());
-        let mut sealed = SealedSegment { files, graphs: Vec::new(), deleted_at, dead, filters, codes };
+        let checked = Mutex::default();
+        let mut sealed =
+            SealedSegment { files, graphs: Vec::new(), deleted_at, dead, filters, codes, checked };
         sealed.graphs = (0..shapes.len()).map(|_| None).collect();
         for entry in graphs {
             sealed.add_graph(entry);
         }
+        sealed.prepare_reads();
         Ok(sealed)
     }
 
@@ -191,7 +196,22 @@ impl SealedSegment {
         let mut copy = self.without_graphs();
         let existing = self.graphs.iter().flatten().map(|(entry, _)| entry);
         existing.chain(graphs).for_each(|entry| copy.add_graph(entry));
+        copy.prepare_reads();
         copy
+    }
+
+    /// Whether searches of this vector read small codes, and only a few scattered full vectors.
+    fn stays_on_disk(&self, ordinal: usize) -> bool {
+        self.files.header.shapes[ordinal].stays_on_disk()
+    }
+
+    /// Adapts the access to the vector files to the current indexes.
+    fn prepare_reads(&self) {
+        for (ordinal, column) in self.files.columns.iter().enumerate() {
+            if self.stays_on_disk(ordinal) {
+                column.values.keep_on_disk();
+            }
+        }
     }
 
     /// Returns the same segment without graphs.
@@ -201,7 +221,7 @@ impl SealedSegment {
         let files = Arc::clone(&self.files);
         let filters = FilterCache::new(files.header.rows, self.graphs.len());
         let codes = self.graphs.iter().map(|_| LazyCodes::default()).collect();
-        SealedSegment { files, graphs, deleted_at, dead, filters, codes }
+        SealedSegment { files, graphs, deleted_at, dead, filters, codes, checked: Mutex::default() }
     }
 
     fn add_graph(&mut self, entry: &GraphEntry) {
@@ -302,7 +322,7 @@ impl SealedSegment {
 
     /// Number of live rows.
     pub fn live(&self) -> u32 {
-        self.rows().saturating_sub(self.dead.load(Ordering::Relaxed))
+        self.rows().saturating_sub(self.dead.count.load(Ordering::Relaxed))
     }
 
     /// The log index of each row's deletion; 0 for live rows.
@@ -312,18 +332,18 @@ impl SealedSegment {
 
     /// Iterates over the rows deleted at or before `at`.
     pub fn deleted_rows_at(&self, at: LogIndex) -> impl Iterator<Item = u32> + '_ {
-        let marks = self.deleted_at.iter().map(|mark| mark.load(Ordering::Relaxed));
+        let marks = if self.live() == self.rows() { &[] } else { &self.deleted_at[..] };
+        let marks = marks.iter().map(|mark| mark.load(Ordering::Relaxed));
         marks.zip(0..).filter_map(move |(mark, row)| (mark != 0 && mark <= at).then_some(row))
     }
 
     /// Returns the number of rows that are not deleted at or before `at`.
     pub fn kept_at(&self, at: LogIndex) -> u32 {
-        match self.dead.load(Ordering::Relaxed) {
-            0 => self.rows(),
-            _ => self
-                .rows()
-                .saturating_sub(u32::try_from(self.deleted_rows_at(at).count()).unwrap_or(u32::MAX)),
+        let dead = self.dead.count.load(Ordering::Acquire);
+        if self.dead.mark_max.load(Ordering::Relaxed) <= at {
+            return self.rows().saturating_sub(dead);
         }
+        self.rows().saturating_sub(u32::try_from(self.deleted_rows_at(at).count()).unwrap_or(u32::MAX))
     }
 
     /// Marks a live row as deleted at the log index `at`. Returns false if the row is not live.
@@ -333,7 +353,8 @@ impl SealedSegment {
             return false;
         }
         mark.store(at, Ordering::Relaxed);
-        self.dead.fetch_add(1, Ordering::Relaxed);
+        self.dead.mark_max.fetch_max(at, Ordering::Relaxed);
+        self.dead.count.fetch_add(1, Ordering::Release);
         true
     }
 
@@ -399,19 +420,8 @@ impl SealedSegment {
 
     /// Returns the values of the vector with this ordinal.
     pub fn column(&self, ordinal: usize) -> Option<VectorColumn<'_>> {
-        let (mapped, shape) = (self.files.columns.get(ordinal)?, self.files.header.shapes.get(ordinal)?);
-        Some(VectorColumn {
-            rows: Rows::new(cast(&mapped.values)?, shape.words())
-                .ok()?
-                .with_file(mapped.on_disk.as_ref().map(|file| file as &dyn RowReader)),
-            ends: mapped.ends.as_ref().and_then(|ends| cast(ends)),
-            shape,
-            distance: shape.distance(),
-            slot_rows: mapped.map.as_ref().and_then(|map| cast(map)),
-            norms: mapped.norms.as_ref().and_then(|norms| cast(norms)),
-            checksums: cast(&mapped.sums),
-            codes: self.codes.get(ordinal)?,
-        })
+        let shape = self.files.header.shapes.get(ordinal)?;
+        Some(self.files.columns.get(ordinal)?.borrow(shape, self.codes.get(ordinal)?))
     }
 
     /// Returns the inverted index of the vector with this ordinal.
@@ -450,12 +460,7 @@ impl SealedSegment {
     /// Number of bytes that searches may access: mapped keys, vectors and graphs, and the deletion marks.
     pub fn memory_bytes(&self) -> u64 {
         let graphs: u64 = self.graphs.iter().flatten().map(|(entry, _)| entry.file.len).sum();
-        let lists = |column: &MappedColumn| {
-            column.ends.as_ref().map_or(0, |ends| ends.len()) as u64
-                + column.inverted.as_ref().map_or(0, InvertedIndex::bytes)
-        };
-        let values = self.files.columns.iter().map(|column| column.values.len() as u64 + lists(column));
-        let values: u64 = values.sum();
+        let values: u64 = self.files.columns.iter().map(MappedColumn::searched_bytes).sum();
         graphs + values + self.files.keys.bytes() + u64::from(self.rows()) * 16
     }
 
@@ -485,54 +490,5 @@ impl SealedSegment {
     /// Whether nothing else uses the folder any more.
     pub fn is_last_holder(self: &Arc<Self>) -> bool {
         Arc::strong_count(self) == 1 && Arc::strong_count(&self.files) == 1
-    }
-}
-
-impl MappedColumn {
-    fn open(dir: &Path, header: &SegmentHeader, ordinal: usize) -> Result<MappedColumn, Fault> {
-        let (column, shape) = (&header.columns[ordinal], &header.shapes[ordinal]);
-        let values = Arc::new(header.file(dir, &header::vectors_name(ordinal, shape))?.map(dir)?);
-        let is_on_disk = shape.stays_on_disk() && values.is_mapped();
-        if is_on_disk && let Err(error) = values.advise(Advice::Random) {
-            tracing::debug!(%error, "cannot turn off read-ahead of vectors; searches may read more than needed");
-        }
-        let cache = VectorCache::existing().filter(|_| is_on_disk);
-        let on_disk = cache.map(|cache| cache.register_map(&values, shape.words() * 4));
-        let map = column.has_map.then(|| header.file(dir, &header::rows_name(ordinal))?.map_checked(dir));
-        let norms =
-            column.has_norms.then(|| header.file(dir, &header::norms_name(ordinal))?.map_checked(dir));
-        let sums = header.file(dir, &header::sums_name(ordinal))?.map_checked(dir)?;
-        let (map, norms) = (map.transpose()?, norms.transpose()?);
-        let count = column.count as usize;
-        let fits = |mapped: Option<&Mmap>| mapped.is_none_or(|mapped| mapped.len() == count * 4);
-        let mut mapped = MappedColumn { values, on_disk, map, norms, ends: None, sums, inverted: None };
-        let is_consistent = match vectors::is_list(&shape.spec) {
-            false => mapped.values.len() == count * shape.words() * 4,
-            true => mapped.open_lists(dir, header, ordinal)?,
-        };
-        let tables = [mapped.map.as_ref(), mapped.norms.as_ref(), mapped.ends.as_ref(), Some(&mapped.sums)];
-        if !is_consistent || !tables.into_iter().all(fits) {
-            let reason = format!("wrong length for {count} vectors of {} dimensions", shape.spec.dims);
-            return Err(Fault::damaged(dir.join(header::vectors_name(ordinal, shape)), 0, reason));
-        }
-        Ok(mapped)
-    }
-
-    /// Opens the ends of the lists and, for sparse vectors, the inverted index. Returns false if the number of values does not
-    /// match the ends.
-    fn open_lists(&mut self, dir: &Path, header: &SegmentHeader, ordinal: usize) -> Result<bool, Fault> {
-        let shape = &header.shapes[ordinal];
-        let ends = self.ends.insert(header.file(dir, &header::ends_name(ordinal))?.map_checked(dir)?);
-        let rows = cast(&self.values).and_then(|values| Rows::new(values, shape.words()).ok());
-        let lists = rows.zip(cast(ends)).map(|(rows, ends)| RowLists::new(rows, ends));
-        if shape.spec.form == VectorForm::Sparse {
-            // Opening verifies the checksums that the inverted index contains.
-            let entry = header.file(dir, &header::inverted_name(ordinal))?;
-            let opened =
-                InvertedIndex::open(Arc::new(entry.map(dir)?), header.columns[ordinal].count as usize);
-            let damaged = |error: IndexError| Fault::damaged(entry.path(dir), 0, error.to_string());
-            self.inverted = Some(opened.map_err(damaged)?);
-        }
-        Ok(matches!(lists, Some(Ok(_))))
     }
 }

@@ -17,7 +17,7 @@ const BODY_MAX: u64 = 1 << 30;
 pub(super) struct FileFormat {
     /// The first bytes of the file.
     pub magic: [u8; 8],
-    /// The format version that this program writes, and the only one it reads.
+    /// The format version that this program writes.
     pub version: u32,
 }
 
@@ -43,6 +43,11 @@ impl FileFormat {
 
     /// Returns the body of the file at `path`.
     pub fn read(&self, path: &Path) -> Result<Vec<u8>, Fault> {
+        self.read_since(path, self.version)
+    }
+
+    /// Like [`FileFormat::read`], but also accepts the versions from `version_min` on.
+    pub fn read_since(&self, path: &Path, version_min: u32) -> Result<Vec<u8>, Fault> {
         let file = fs::open(path).map_err(|error| Fault::io(path, &error))?;
         let len = file.len().map_err(|error| Fault::io(path, &error))?;
         if len < HEADER_BYTES as u64 || len > BODY_MAX + HEADER_BYTES as u64 {
@@ -65,7 +70,7 @@ impl FileFormat {
         {
             return Err(Fault::damaged(path, HEADER_BYTES as u64, "the checksum does not match"));
         }
-        if found != self.version {
+        if !(version_min..=self.version).contains(&found) {
             return Err(Fault::other_format(path, found, self.version));
         }
         Ok(bytes.split_off(HEADER_BYTES))

@@ -48,7 +48,7 @@ pub use self::rest::RestOutcome;
 use super::growing::GrowingSegment;
 use super::manifest::MANIFEST;
 use super::plan::PlanLimits;
-use super::sealed::SealedSegment;
+use super::sealed::{PART_BYTES_MIN, SealedSegment};
 use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
 use super::{Compression, Digest, Fault, OwnershipDiff};
@@ -78,6 +78,8 @@ pub struct Options {
     pub segment_bytes_max: u64,
     /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these vectors.
     pub backlog_max: usize,
+    /// Minimum size of a vector file that a merge links instead of copying it, in bytes. New files have up to 12 times this size.
+    pub part_bytes_min: u64,
     /// Compression of the payloads in new segments.
     pub compression: Compression,
 }
@@ -94,6 +96,7 @@ impl Default for Options {
             segment_rows_max: 1_000_000,
             segment_bytes_max: 10 << 30,
             backlog_max: 40_000,
+            part_bytes_min: PART_BYTES_MIN,
             compression: Compression::default(),
         }
     }

@@ -11,8 +11,6 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use flotilla_env::mmap::Mmap;
-use flotilla_index::rows::RowReader;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 
@@ -105,17 +103,8 @@ impl VectorCache {
 
     /// Registers a file of this many bytes, with vectors that stay on disk.
     pub fn register_file(&'static self, bytes: u64) -> VectorFile {
-        self.register(bytes, None)
-    }
-
-    /// Registers a mapped file with rows of this many bytes.
-    pub fn register_map(&'static self, map: &Arc<Mmap>, row_bytes: usize) -> VectorFile {
-        self.register(map.len() as u64, Some((map.clone(), row_bytes)))
-    }
-
-    fn register(&'static self, bytes: u64, map: Option<(Arc<Mmap>, usize)>) -> VectorFile {
         self.on_disk.fetch_add(bytes, Ordering::Relaxed);
-        VectorFile { cache: self, number: self.files.fetch_add(1, Ordering::Relaxed), bytes, map }
+        VectorFile { cache: self, number: self.files.fetch_add(1, Ordering::Relaxed), bytes }
     }
 
     /// Enables the cache if the registered files exceed half of `limit`, the process's memory limit in bytes (zero: unknown).
@@ -142,43 +131,31 @@ impl VectorCache {
     }
 }
 
-/// An open file with vectors that stay on disk.
+/// The open files of a column with vectors that stay on disk.
 #[derive(Debug)]
 pub struct VectorFile {
     cache: &'static VectorCache,
     number: u64,
     bytes: u64,
-    /// The map for requests to the disk, and the size of a row in bytes.
-    map: Option<(Arc<Mmap>, usize)>,
 }
 
-impl RowReader for VectorFile {
-    /// Returns cached vectors, and caches the others as `read` returns them. Requests all missing rows from the disk at once, so
-    /// that one wait serves all of them.
-    fn vectors<'a>(&self, rows: &[u32], read: &dyn Fn(u32) -> &'a [f32]) -> Option<Vec<Arc<[f32]>>> {
-        let entries =
-            self.cache.entries.as_ref().filter(|_| self.cache.is_enabled.load(Ordering::Relaxed))?;
-        let mut vectors: Vec<Option<Arc<[f32]>>> =
+impl VectorFile {
+    /// Returns the vectors in the order of `rows`. Calls `read` once with all rows that are not cached, and caches its result.
+    pub fn vectors(&self, rows: &[u32], read: impl FnOnce(&[u32]) -> Vec<Arc<[f32]>>) -> Vec<Arc<[f32]>> {
+        let is_enabled = self.cache.is_enabled.load(Ordering::Relaxed);
+        let Some(entries) = self.cache.entries.as_ref().filter(|_| is_enabled) else { return read(rows) };
+        let cached: Vec<Option<Arc<[f32]>>> =
             rows.iter().map(|row| entries.get(&(self.number, *row))).collect();
-        let missing_rows =
-            || rows.iter().zip(&vectors).filter(|(_, vector)| vector.is_none()).map(|(row, _)| *row);
-        let misses = missing_rows().count() as u64;
-        if misses > 1
-            && let Some((map, row_bytes)) = &self.map
-        {
-            missing_rows().for_each(|row| map.prefetch(row as usize * row_bytes, *row_bytes));
+        let missing: Vec<u32> =
+            rows.iter().zip(&cached).filter(|(_, vector)| vector.is_none()).map(|(row, _)| *row).collect();
+        let loaded = read(&missing);
+        for (row, vector) in missing.iter().zip(&loaded) {
+            entries.insert((self.number, *row), Arc::clone(vector));
         }
-        let vectors = rows.iter().zip(&mut vectors).map(|(row, vector)| {
-            vector.take().unwrap_or_else(|| {
-                let vector: Arc<[f32]> = read(*row).into();
-                entries.insert((self.number, *row), vector.clone());
-                vector
-            })
-        });
-        let vectors: Vec<Arc<[f32]>> = vectors.collect();
-        self.cache.misses.fetch_add(misses, Ordering::Relaxed);
-        self.cache.hits.fetch_add(rows.len() as u64 - misses, Ordering::Relaxed);
-        Some(vectors)
+        self.cache.misses.fetch_add(missing.len() as u64, Ordering::Relaxed);
+        self.cache.hits.fetch_add((rows.len() - missing.len()) as u64, Ordering::Relaxed);
+        let mut loaded = loaded.into_iter();
+        cached.into_iter().filter_map(|vector| vector.or_else(|| loaded.next())).collect()
     }
 }
 
@@ -190,10 +167,6 @@ impl Drop for VectorFile {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_index::{Distance, Rows, Stats, VectorQuery};
-    use rand::rngs::SmallRng;
-    use rand::{Rng as _, SeedableRng as _};
-
     use super::*;
 
     fn cache(bytes_max: u64, eviction: Eviction) -> &'static VectorCache {
@@ -206,26 +179,29 @@ mod tests {
         (0..rows * DIMS).map(|value| value as f32).collect()
     }
 
+    fn read(data: &[f32], rows: &[u32]) -> Vec<Arc<[f32]>> {
+        rows.iter().map(|row| data[*row as usize * DIMS..][..DIMS].into()).collect()
+    }
+
     #[test]
     fn cache_returns_read_vectors_within_size_limit() {
         for eviction in [Eviction::Lru, Eviction::Lfu] {
             let cache = cache(100 * (DIMS * 4 + ENTRY_OVERHEAD_BYTES) as u64, eviction);
             let (data, other) = (data(1_000), vec![7.0; 1_000 * DIMS]);
-            let row = |row: u32| &data[row as usize * DIMS..][..DIMS];
             let file = cache.register_file(64_000);
-            assert!(file.vectors(&[1], &row).is_none(), "the memory limit is unknown");
+            file.vectors(&[1], |rows| read(&data, rows));
+            assert_eq!(cache.stats(), VectorCacheStats::default(), "the memory limit is unknown");
             cache.set_memory_limit(100_000);
             for round in 0..5_u32 {
                 let rows: Vec<u32> = (0..1_000).map(|n| (n * 7 + round) % 1_000).collect();
-                let vectors = file.vectors(&rows, &row).unwrap();
-                assert!(rows.iter().zip(&vectors).all(|(number, vector)| vector[..] == *row(*number)));
+                assert_eq!(file.vectors(&rows, |rows| read(&data, rows)), read(&data, &rows));
             }
             let stats = cache.stats();
             assert_eq!(stats.hits + stats.misses, 5_000);
             assert!(stats.misses >= 4_000, "{stats:?}");
             // Another file has different vectors at the same rows.
             let second = cache.register_file(64_000);
-            let vectors = second.vectors(&[3], &|number| &other[number as usize * DIMS..][..DIMS]).unwrap();
+            let vectors = second.vectors(&[3], |rows| read(&other, rows));
             assert_eq!(vectors[0][..], [7.0; DIMS]);
             cache.entries.as_ref().unwrap().run_pending_tasks();
             assert!(cache.stats().bytes <= 100 * (DIMS * 4 + ENTRY_OVERHEAD_BYTES) as u64);
@@ -233,67 +209,20 @@ mod tests {
     }
 
     #[test]
-    fn rerank_is_the_same_with_cache() {
-        let mut rng = SmallRng::seed_from_u64(0x5EED);
-        let data: Vec<f32> = (0..500 * DIMS).map(|_| rng.random_range(-1.0..1.0)).collect();
-        let rows = Rows::new(&data, DIMS).unwrap();
-        let cache = cache(200 * (DIMS * 4 + ENTRY_OVERHEAD_BYTES) as u64, Eviction::Lru);
-        let file = cache.register_file(data.len() as u64 * 4);
-        cache.set_memory_limit(1_000);
-        for distance in [Distance::Euclidean, Distance::Manhattan, Distance::Dot, Distance::Cosine] {
-            for _ in 0..50 {
-                let query: Vec<f32> = (0..DIMS).map(|_| rng.random_range(-1.0..1.0)).collect();
-                let candidates: Vec<u32> =
-                    (0..rng.random_range(0..90)).map(|_| rng.random_range(0..500)).collect();
-                let rerank = |rows| {
-                    let query = VectorQuery::new(rows, distance, &query);
-                    query.rescore(10, candidates.iter().copied(), &mut Stats::default())
-                };
-                assert_eq!(rerank(rows), rerank(rows.with_file(Some(&file))), "{distance:?}");
-            }
-        }
-        let stats = cache.stats();
-        assert!(stats.hits > 500 && stats.misses > 500, "{stats:?}");
-    }
-
-    #[test]
-    fn misses_are_read_from_mapped_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("vectors");
-        let data = data(1_000);
-        flotilla_env::fs::write_atomic(&path, bytemuck::cast_slice(&data)).unwrap();
-        let map = Arc::new(Mmap::open(&path).unwrap());
-        let cache = cache(1 << 20, Eviction::Lru);
-        let file = cache.register_map(&map, DIMS * 4);
-        cache.set_memory_limit(1_000);
-        let values: &[f32] = bytemuck::cast_slice(&map);
-        let row =
-            |row: u32| values.get(row as usize * DIMS..).and_then(|rest| rest.get(..DIMS)).unwrap_or(&[]);
-        for rows in [&[][..], &[3], &[999, 3, 500, 500], &[1_000, u32::MAX, 0]] {
-            let vectors = file.vectors(rows, &row).unwrap();
-            let expected_row = |number: u32| &data[number as usize * DIMS..][..DIMS];
-            let expected =
-                rows.iter().map(|number| if *number < 1_000 { expected_row(*number) } else { &[] });
-            assert!(expected.eq(vectors.iter().map(|vector| &vector[..])), "{rows:?}");
-        }
-        assert_eq!((cache.stats().hits, cache.stats().misses), (1, 7));
-    }
-
-    #[test]
     fn hot_vectors_are_cached_until_cleared() {
         let cache = cache(1 << 20, Eviction::Lru);
         let (data, file) = (data(10), cache.register_file(1_000));
-        let row = |row: u32| &data[row as usize * DIMS..][..DIMS];
         cache.set_memory_limit(1_000);
-        (0..10).for_each(|_| drop(file.vectors(&[1, 2, 3], &row)));
+        (0..10).for_each(|_| drop(file.vectors(&[1, 2, 3], |rows| read(&data, rows))));
         assert_eq!((cache.stats().hits, cache.stats().misses), (27, 3));
         cache.clear();
-        drop(file.vectors(&[1], &row));
+        assert_eq!(file.vectors(&[1], |rows| read(&data, rows)), read(&data, &[1]));
         assert_eq!(cache.stats().misses, 4);
         // Closed files do not count.
         drop(file);
         cache.set_memory_limit(1_000);
-        assert!(cache.register_file(10).vectors(&[1], &row).is_none());
+        cache.register_file(10).vectors(&[1], |rows| read(&data, rows));
+        assert_eq!(cache.stats().misses, 4);
         assert!(VectorCache::new(Options { bytes_max: 0, eviction: Eviction::Lru }).entries.is_none());
     }
 }

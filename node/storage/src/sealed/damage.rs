@@ -6,11 +6,13 @@
 //! | header, Bloom filter, inverted index, payload index | write the segment again from its rows |
 //! | keys, versions, expiry times, vectors, payloads | none on this node |
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use flotilla_env::fs;
 
-use super::{PAYLOAD_DIR, SealedSegment, SegmentHeader, keys};
+use super::file::{FileEntry, RunningChecksum};
+use super::{PAYLOAD_DIR, SealedSegment, SegmentHeader, is_graph_file, keys};
 use crate::Fault;
 use crate::payload_index::PAYLOADS_FILE;
 
@@ -21,6 +23,42 @@ pub(crate) struct SegmentDamage {
     pub graph: Option<Fault>,
     /// The faults of the files that a rewrite of the segment replaces.
     pub derived: Vec<Fault>,
+}
+
+/// The positions at which the next check of a segment continues.
+#[derive(Debug, Default)]
+pub(super) struct CheckProgress {
+    indexes: FileCursor,
+    data: FileCursor,
+}
+
+/// A position in a list of files that is checked again and again.
+#[derive(Debug, Default)]
+struct FileCursor {
+    file: usize,
+    checksum: RunningChecksum,
+}
+
+impl FileCursor {
+    /// Verifies the next `budget` bytes, but no file twice. Returns the files that are damaged or cannot be read.
+    fn advance<'a>(
+        &mut self,
+        dir: &Path,
+        files: &[&'a FileEntry],
+        mut budget: u64,
+    ) -> Vec<(&'a FileEntry, Fault)> {
+        let mut faults = Vec::new();
+        for _ in 0..files.len() {
+            let entry = files[self.file];
+            match entry.verify_next(dir, &mut self.checksum, &mut budget) {
+                Ok(false) => break,
+                Ok(true) => {}
+                Err(fault) => faults.push((entry, fault)),
+            }
+            *self = FileCursor { file: (self.file + 1) % files.len(), checksum: RunningChecksum::default() };
+        }
+        faults
+    }
 }
 
 /// Whether a new segment can be written without reading this file.
@@ -43,18 +81,39 @@ impl SealedSegment {
     /// # Errors
     /// If a file with the data of rows is damaged or cannot be read.
     pub fn find_damage(&self) -> Result<SegmentDamage, Fault> {
+        self.check(&mut CheckProgress::default(), u64::MAX)
+    }
+
+    /// Like [`SealedSegment::find_damage`], but reads at most `bytes_max` bytes of indexes and as many of data. The next call
+    /// continues there. Indexes have their own budget, so that their check does not wait for that of the vectors.
+    pub fn find_damage_in_next(&self, bytes_max: u64) -> Result<SegmentDamage, Fault> {
+        self.check(&mut self.checked.lock(), bytes_max)
+    }
+
+    fn check(&self, progress: &mut CheckProgress, bytes_max: u64) -> Result<SegmentDamage, Fault> {
         let dir = &self.files.dir;
-        let mut derived = Vec::from_iter(SegmentHeader::read(dir).err());
-        for entry in &self.files.header.files {
-            match entry.verify(dir) {
-                Err(fault) if is_derived(&entry.name) => derived.push(fault),
-                Err(Fault::Io { file, .. }) if matches!(fs::exists(&file), Ok(false)) => {
-                    return Err(Fault::damaged(file, 0, "the file is missing"));
+        let mut damage =
+            SegmentDamage { graph: None, derived: Vec::from_iter(SegmentHeader::read(dir).err()) };
+        let (derived, data): (Vec<_>, Vec<_>) =
+            self.files().iter().partition(|entry| is_derived(&entry.name));
+        if let Some((_, fault)) = progress.data.advance(dir, &data, bytes_max).into_iter().next() {
+            return Err(match fault {
+                Fault::Io { file, .. } if matches!(fs::exists(&file), Ok(false)) => {
+                    Fault::damaged(file, 0, "the file is missing")
                 }
-                result => result?,
+                fault => fault,
+            });
+        }
+        let graphs = self.graphs.iter().flatten().map(|(entry, _)| &entry.file);
+        let indexes: Vec<&FileEntry> = graphs.chain(derived).collect();
+        for (entry, fault) in progress.indexes.advance(dir, &indexes, bytes_max) {
+            if is_graph_file(&entry.name) {
+                damage.graph.get_or_insert(fault);
+            } else {
+                damage.derived.push(fault);
             }
         }
-        Ok(SegmentDamage { graph: self.verify_graphs().err(), derived })
+        Ok(damage)
     }
 
     /// Verifies every byte of the graphs.

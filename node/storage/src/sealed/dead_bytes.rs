@@ -15,8 +15,7 @@ const ROW_BYTES: usize = 32;
 impl SealedSegment {
     /// Returns the approximate size on disk of the rows deleted at or before `at`, and of the vectors that are dropped in `shapes`.
     pub fn dead_bytes(&self, at: LogIndex, shapes: &[VectorShape]) -> Result<u64, Fault> {
-        let deleted: Vec<u32> =
-            if self.live() == self.rows() { Vec::new() } else { self.deleted_rows_at(at).collect() };
+        let deleted: Vec<u32> = self.deleted_rows_at(at).collect();
         if deleted.len() == self.rows() as usize {
             return Ok(self.disk_bytes());
         }
@@ -26,9 +25,9 @@ impl SealedSegment {
         }
         total += ROW_BYTES * self.rows() as usize + self.files.keys.bytes() as usize;
         for (ordinal, (mapped, shape)) in self.files.columns.iter().zip(shapes).enumerate() {
-            total += mapped.values.len();
+            total += mapped.values.bytes() as usize;
             if shape.is_dropped {
-                dead += mapped.values.len();
+                dead += mapped.values.bytes() as usize;
             } else if let Some(column) = self.column(ordinal) {
                 let slots = deleted.iter().filter_map(|row| column.slot(*row));
                 dead += slots.map(|slot| size_of_val(column.words(slot))).sum::<usize>();

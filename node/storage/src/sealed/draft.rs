@@ -4,8 +4,8 @@
 //! manifest contains the segment. Rows deleted later are kept with their deletion marks, because a replay from `floor` expects
 //! them. Rows keep their order, source by source. All versions are at or below `floor`, so each key occurs at most once.
 //!
-//! **Memory.** Values are streamed through buffers. Vectors of sealed sources are read from their files instead of their maps, so
-//! that a merge does not load them all into memory. Only a few integers per row stay in memory.
+//! **Memory.** Values are streamed through buffers, and most vectors are [linked](super::column_writer) instead of copied. Only a
+//! few integers per row stay in memory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,21 +14,18 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_env::fs;
-use flotilla_env::mmap::Mmap;
-use flotilla_index::{Progress, RowLists, Rows, inverted};
+use flotilla_index::Progress;
 use flotilla_proto::ids::LogIndex;
-use flotilla_proto::schema::{FieldType, VectorForm};
+use flotilla_proto::schema::FieldType;
 
+use super::column_writer::ColumnWriter;
 use super::expiry_times::EXPIRIES;
-use super::file::{FileEntry, FileWriter, cast};
-use super::header::{
-    ColumnHeader, SegmentHeader, ends_name, inverted_name, norms_name, rows_name, sums_name, vectors_name,
-};
+use super::file::{FileEntry, FileWriter};
+use super::header::{ColumnHeader, SegmentHeader};
 use super::{BaseSegment, SealedSegment, keys};
-use crate::column::slot_checksum;
 use crate::growing::ChunkList;
 use crate::shape::{Shapes, VectorShape};
-use crate::{Compression, Fault, payload_index, vectors};
+use crate::{Compression, Fault, payload_index};
 
 /// Number of rows between two checks for cancellation.
 const CANCEL_CHECK_ROWS: u32 = 1_024;
@@ -116,8 +113,16 @@ pub(crate) struct DraftOptions<'a> {
     pub fields: &'a BTreeMap<String, FieldType>,
     /// Compression of the payloads.
     pub compression: Compression,
+    /// See [`Options::part_bytes_min`](crate::Options::part_bytes_min).
+    pub part_bytes_min: u64,
     /// Cancels the work.
     pub progress: &'a Progress,
+}
+
+impl DraftOptions<'_> {
+    pub(super) fn check_cancelled(&self) -> Result<(), Fault> {
+        if self.progress.is_cancelled() { Err(Fault::Cancelled) } else { Ok(()) }
+    }
 }
 
 impl Draft {
@@ -191,7 +196,7 @@ impl Draft {
         }
         fs::create_dir_all(options.dir).map_err(io)?;
         let mut files = Vec::from(keys::write(options.dir, self.rows, &|row| self.key(row))?);
-        check_cancelled(options.progress)?;
+        options.check_cancelled()?;
         files.push(self.write_versions(options.dir)?);
         files.extend(self.write_expiries(options.dir)?);
         let mut columns = Vec::new();
@@ -240,45 +245,15 @@ impl Draft {
         shape: &VectorShape,
         files: &mut Vec<FileEntry>,
     ) -> Result<ColumnHeader, Fault> {
-        let mut file = FileWriter::create(options.dir, &vectors_name(ordinal, shape))?;
-        let (mut map, mut norms, mut sums) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut ends, mut words) = (Vec::new(), 0);
+        let mut writer = ColumnWriter::new(options, ordinal, shape);
         for ((source, kept), start) in self.sources.iter().zip(&self.kept).zip(&self.starts) {
-            let mut reader = ValueReader::of(source, ordinal, shape)?;
-            for (row, new_row) in kept.iter().zip(*start..) {
-                if new_row.is_multiple_of(CANCEL_CHECK_ROWS) {
-                    check_cancelled(options.progress)?;
-                }
-                if let Some((values, norm)) = reader.read(*row)? {
-                    file.write(bytemuck::cast_slice(values))?;
-                    map.push(new_row);
-                    norms.push(norm);
-                    sums.push(slot_checksum(values, norm));
-                    words += values.len();
-                    if vectors::is_list(&shape.spec) {
-                        ends.push(u32::try_from(words / shape.words()).unwrap_or(u32::MAX));
-                    }
-                }
+            match source {
+                _ if shape.is_dropped => {}
+                Source::Frozen(chunks) => writer.add_frozen(chunks, kept, *start)?,
+                Source::Sealed(sealed) => writer.add_sealed(sealed, kept, *start)?,
             }
-            reader.finish()?;
         }
-        files.push(file.finish()?);
-        files.push(write_file(options.dir, &sums_name(ordinal), bytemuck::cast_slice(&sums))?);
-        let count = u32::try_from(map.len()).unwrap_or(u32::MAX);
-        let (has_map, has_norms) = (count < self.rows, norms.iter().any(|norm| *norm != 1.0));
-        if has_map {
-            files.push(write_file(options.dir, &rows_name(ordinal), bytemuck::cast_slice(&map))?);
-        }
-        if has_norms {
-            files.push(write_file(options.dir, &norms_name(ordinal), bytemuck::cast_slice(&norms))?);
-        }
-        if vectors::is_list(&shape.spec) {
-            files.push(write_file(options.dir, &ends_name(ordinal), bytemuck::cast_slice(&ends))?);
-        }
-        if shape.spec.form == VectorForm::Sparse {
-            files.push(write_inverted(options, ordinal, shape, &ends)?);
-        }
-        Ok(ColumnHeader { count, has_map, has_norms })
+        writer.finish(self.rows, files)
     }
 
     /// Returns the payload indexes of the source segments, if all sources are sealed and intact, and all their rows are kept.
@@ -297,7 +272,7 @@ impl Draft {
         fs::create_dir_all(&dir).map_err(|error| Fault::io(&dir, &error))?;
         let mut payloads = self.row_sources().zip(0_u32..).map(|((source, row), new_row)| {
             if new_row.is_multiple_of(CANCEL_CHECK_ROWS) {
-                check_cancelled(options.progress)?;
+                options.check_cancelled()?;
             }
             self.sources[source].payload(row)
         });
@@ -312,158 +287,5 @@ impl Draft {
             files.push(FileEntry::of(options.dir, &format!("{}/{name}", super::PAYLOAD_DIR))?);
         }
         Ok(())
-    }
-}
-
-fn check_cancelled(progress: &Progress) -> Result<(), Fault> {
-    if progress.is_cancelled() { Err(Fault::Cancelled) } else { Ok(()) }
-}
-
-fn write_file(dir: &Path, name: &str, bytes: &[u8]) -> Result<FileEntry, Fault> {
-    let mut file = FileWriter::create(dir, name)?;
-    file.write(bytes)?;
-    file.finish()
-}
-
-/// Writes the inverted index for the lists in the file that was just written.
-fn write_inverted(
-    options: &DraftOptions<'_>,
-    ordinal: usize,
-    shape: &VectorShape,
-    ends: &[u32],
-) -> Result<FileEntry, Fault> {
-    let path = options.dir.join(vectors_name(ordinal, shape));
-    let map = Mmap::open(&path).map_err(|error| Fault::io(&path, &error))?;
-    let rows = cast(&map).and_then(|values| Rows::new(values, shape.words()).ok());
-    let Some(lists) = rows.and_then(|rows| RowLists::new(rows, ends).ok()) else {
-        return Err(Fault::damaged(path, 0, "the file does not contain the lists that were written"));
-    };
-    let mut file = FileWriter::create(options.dir, &inverted_name(ordinal))?;
-    inverted::write(lists, inverted::POSTINGS_PER_PASS, &mut |bytes| {
-        check_cancelled(options.progress)?;
-        file.write(bytes)
-    })?;
-    file.finish()
-}
-
-/// Reads the vectors of a source's rows, in ascending order.
-enum ValueReader<'a> {
-    /// The source does not contain this vector.
-    Absent,
-    Frozen(&'a ChunkList, usize, &'a VectorShape),
-    Sealed(FileReader<'a>),
-}
-
-/// Reads a sealed column sequentially from its file, in blocks. It reads each byte once and verifies the file's checksum at the
-/// end: otherwise the copy would get a new, valid checksum for damaged data.
-struct FileReader<'a> {
-    sealed: &'a SealedSegment,
-    ordinal: usize,
-    entry: &'a FileEntry,
-    file: fs::File,
-    path: PathBuf,
-    crc: crc32fast::Hasher,
-    /// The words in memory, and the position of the first one in the file.
-    block: Vec<f32>,
-    first: usize,
-}
-
-const BLOCK_BYTES: usize = 1 << 20;
-
-impl<'a> ValueReader<'a> {
-    fn of(source: &'a Source, ordinal: usize, shape: &'a VectorShape) -> Result<ValueReader<'a>, Fault> {
-        match source {
-            _ if shape.is_dropped => Ok(ValueReader::Absent),
-            Source::Frozen(chunks) => Ok(ValueReader::Frozen(chunks, ordinal, shape)),
-            Source::Sealed(sealed) if sealed.column(ordinal).is_none_or(|column| column.rows.is_empty()) => {
-                Ok(ValueReader::Absent)
-            }
-            Source::Sealed(sealed) => {
-                let entry = sealed.files.header.file(sealed.dir(), &vectors_name(ordinal, shape))?;
-                let path = entry.path(sealed.dir());
-                let file = fs::open(&path).map_err(|error| Fault::io(&path, &error))?;
-                let (crc, block) = (crc32fast::Hasher::new(), Vec::new());
-                let reader = FileReader { sealed, ordinal, entry, file, path, crc, block, first: 0 };
-                Ok(ValueReader::Sealed(reader))
-            }
-        }
-    }
-
-    /// Verifies the checksum of the source's file, if the rows were read from one.
-    fn finish(self) -> Result<(), Fault> {
-        match self {
-            ValueReader::Absent | ValueReader::Frozen(..) => Ok(()),
-            ValueReader::Sealed(reader) => reader.finish(),
-        }
-    }
-
-    fn read(&mut self, row: u32) -> Result<Option<(&[f32], f32)>, Fault> {
-        match self {
-            ValueReader::Absent => Ok(None),
-            ValueReader::Frozen(chunks, ordinal, shape) => {
-                Ok(chunks.place(row).and_then(|(chunk, local)| {
-                    let column = chunk.column(*ordinal, shape)?;
-                    let slot = column.slot(local)?;
-                    Some((column.words(slot), column.norm(slot)))
-                }))
-            }
-            ValueReader::Sealed(reader) => reader.read(row),
-        }
-    }
-}
-
-impl FileReader<'_> {
-    fn read(&mut self, row: u32) -> Result<Option<(&[f32], f32)>, Fault> {
-        let Some(column) = self.sealed.column(self.ordinal) else { return Ok(None) };
-        let Some(slot) = column.slot(row) else { return Ok(None) };
-        let dims = column.rows.dims();
-        let (start, end) = match column.ends {
-            Some(ends) => RowLists::from_checked(column.rows, ends).bounds(slot),
-            None => (slot, slot + 1),
-        };
-        let (start, end) = (start as usize * dims, end as usize * dims);
-        while end > self.read_to() {
-            // Earlier rows are no longer needed, because rows are read in ascending order.
-            let consumed = start.saturating_sub(self.first).min(self.block.len());
-            self.block.drain(..consumed);
-            self.first += consumed;
-            if self.read_block()? == 0 {
-                return Err(Fault::damaged(
-                    &self.path,
-                    self.read_to() as u64 * 4,
-                    "the file ends before its last row",
-                ));
-            }
-        }
-        let words = self.block.get(start - self.first..end - self.first);
-        Ok(words.map(|words| (words, column.norm(slot))))
-    }
-
-    /// Returns the number of words read so far.
-    fn read_to(&self) -> usize {
-        self.first + self.block.len()
-    }
-
-    /// Reads the next block and returns its number of words.
-    fn read_block(&mut self) -> Result<usize, Fault> {
-        let (offset, buffered) = (self.read_to() as u64 * 4, self.block.len());
-        let remaining = self.entry.len.saturating_sub(offset) / 4;
-        let words = usize::try_from(remaining).unwrap_or(usize::MAX).min(BLOCK_BYTES / 4);
-        self.block.resize(buffered + words, 0.0);
-        let bytes: &mut [u8] = bytemuck::cast_slice_mut(&mut self.block[buffered..]);
-        self.file.read_exact_at(bytes, offset).map_err(|error| Fault::io(&self.path, &error))?;
-        self.crc.update(bytes);
-        Ok(words)
-    }
-
-    /// Reads the rest of the file and verifies its checksum.
-    fn finish(mut self) -> Result<(), Fault> {
-        loop {
-            self.first = self.read_to();
-            self.block.clear();
-            if self.read_block()? == 0 {
-                return self.entry.verify_crc(&self.path, self.crc.finalize());
-            }
-        }
     }
 }

@@ -51,6 +51,11 @@ impl FileWriter {
         Ok(())
     }
 
+    /// Number of bytes appended so far.
+    pub fn bytes(&self) -> u64 {
+        self.len + self.buffer.len() as u64
+    }
+
     fn flush(&mut self) -> Result<(), Fault> {
         let mut buffer = std::mem::take(&mut self.buffer);
         self.write_through(&buffer)?;
@@ -77,8 +82,10 @@ impl FileWriter {
 impl FileEntry {
     /// Returns the entry of an existing file; reads all of it.
     pub fn of(dir: &Path, name: &str) -> Result<FileEntry, Fault> {
-        let (len, crc) = len_and_crc(&dir.join(name))?;
-        Ok(FileEntry { name: name.to_owned(), len, crc })
+        let mut checksum = RunningChecksum::default();
+        let mut budget = u64::MAX;
+        checksum.read(&dir.join(name), &mut budget)?;
+        Ok(FileEntry { name: name.to_owned(), len: checksum.len, crc: checksum.crc.finalize() })
     }
 
     /// Returns the file's path.
@@ -102,10 +109,24 @@ impl FileEntry {
 
     /// Fails if the file's length or checksum is wrong; reads all of it.
     pub fn verify(&self, dir: &Path) -> Result<(), Fault> {
+        let mut budget = u64::MAX;
+        self.verify_next(dir, &mut RunningChecksum::default(), &mut budget).map(drop)
+    }
+
+    /// Continues a verification after the bytes in `checksum`, and subtracts the bytes that it reads from `budget`. Returns false
+    /// if the budget ends before the file.
+    pub fn verify_next(
+        &self,
+        dir: &Path,
+        checksum: &mut RunningChecksum,
+        budget: &mut u64,
+    ) -> Result<bool, Fault> {
         let path = self.path(dir);
-        let (len, crc) = len_and_crc(&path)?;
-        self.verify_len(&path, len)?;
-        self.verify_crc(&path, crc)
+        if !checksum.read(&path, budget)? {
+            return Ok(false);
+        }
+        self.verify_len(&path, checksum.len)?;
+        self.verify_crc(&path, checksum.crc.clone().finalize()).map(|()| true)
     }
 
     /// Fails if the checksum is wrong.
@@ -130,17 +151,30 @@ impl FileEntry {
     }
 }
 
-fn len_and_crc(path: &Path) -> Result<(u64, u32), Fault> {
-    let file = fs::open(path).map_err(|error| Fault::io(path, &error))?;
-    let (mut hasher, mut len, mut buffer) = (crc32fast::Hasher::new(), 0_u64, vec![0; 1 << 18]);
-    loop {
-        match file.read_at(&mut buffer, len).map_err(|error| Fault::io(path, &error))? {
-            0 => return Ok((len, hasher.finalize())),
-            count => {
-                hasher.update(&buffer[..count]);
-                len += count as u64;
+/// The checksum of the first `len` bytes of a file.
+#[derive(Debug, Default)]
+pub(crate) struct RunningChecksum {
+    crc: crc32fast::Hasher,
+    len: u64,
+}
+
+impl RunningChecksum {
+    /// Adds the next bytes of the file, and subtracts them from `budget`. Returns whether it has reached the end of the file.
+    fn read(&mut self, path: &Path, budget: &mut u64) -> Result<bool, Fault> {
+        let file = fs::open(path).map_err(|error| Fault::io(path, &error))?;
+        let mut buffer = vec![0; 1 << 18];
+        while *budget > 0 {
+            let len = (buffer.len() as u64).min(*budget) as usize;
+            let count =
+                file.read_at(&mut buffer[..len], self.len).map_err(|error| Fault::io(path, &error))?;
+            if count == 0 {
+                return Ok(true);
             }
+            self.crc.update(&buffer[..count]);
+            self.len += count as u64;
+            *budget -= count as u64;
         }
+        Ok(false)
     }
 }
 

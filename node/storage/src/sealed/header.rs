@@ -14,12 +14,19 @@ use crate::stamped_file::FileFormat;
 pub(crate) const HEADER: &str = "SEGMENT";
 
 /// The format version applies to all files in the folder.
-pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 7 };
+pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 8 };
+/// The format of segments with one part per vector. Version 0.1.0 reads it, and reports the other one as a newer format.
+const SINGLE_PART_FORMAT: FileFormat = FileFormat { version: 7, ..FORMAT };
 
 pub(super) const VERSIONS: &str = "versions";
 
-pub(super) fn vectors_name(ordinal: usize, shape: &VectorShape) -> String {
-    format!("vectors.{ordinal}.{}", shape.spec.form.datatype().name())
+/// Name of a file with values of a vector. Parts are numbered from 0, and each vector has at least one.
+pub(super) fn part_name(ordinal: usize, shape: &VectorShape, part: usize) -> String {
+    let datatype = shape.spec.form.datatype().name();
+    match part {
+        0 => format!("vectors.{ordinal}.{datatype}"),
+        _ => format!("vectors.{ordinal}.{datatype}.{part}"),
+    }
 }
 
 /// Name of the file with the row of each slot; exists if some rows lack the vector.
@@ -82,15 +89,18 @@ impl SegmentHeader {
         let path = dir.join(HEADER);
         let body =
             postcard::to_allocvec(self).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
-        FORMAT.write(&path, &body)
+        let has_several_parts = (0..self.shapes.len()).any(|ordinal| self.parts(ordinal).len() > 1);
+        let format = if has_several_parts { FORMAT } else { SINGLE_PART_FORMAT };
+        format.write(&path, &body)
     }
 
     /// Reads the header and checks its consistency.
     pub fn read(dir: &Path) -> Result<SegmentHeader, Fault> {
         let path = dir.join(HEADER);
         let damaged = |reason: String| Fault::damaged(&path, 0, reason);
+        let body = FORMAT.read_since(&path, SINGLE_PART_FORMAT.version)?;
         let header: SegmentHeader =
-            postcard::from_bytes(&FORMAT.read(&path)?).map_err(|error| damaged(error.to_string()))?;
+            postcard::from_bytes(&body).map_err(|error| damaged(error.to_string()))?;
         let fits = |column: &ColumnHeader| match column.has_map {
             true => column.count < header.rows,
             false => column.count == header.rows,
@@ -99,6 +109,16 @@ impl SegmentHeader {
             return Err(damaged("its columns do not match its rows".to_owned()));
         }
         Ok(header)
+    }
+
+    /// Returns the files with the values of a vector, in the order of their slots. They are adjacent in [`SegmentHeader::files`].
+    pub fn parts(&self, ordinal: usize) -> &[FileEntry] {
+        let Some(shape) = self.shapes.get(ordinal) else { return &[] };
+        let first_name = part_name(ordinal, shape, 0);
+        let Some(first) = self.files.iter().position(|entry| entry.name == first_name) else { return &[] };
+        let files = &self.files[first..];
+        let count = (0..files.len()).take_while(|part| files[*part].name == part_name(ordinal, shape, *part));
+        &files[..count.count()]
     }
 
     pub fn file(&self, dir: &Path, name: &str) -> Result<&FileEntry, Fault> {

@@ -89,8 +89,8 @@ impl SealedView {
         if column.is_intact(row) {
             return Ok(Some(column));
         }
-        let path = self.sealed.dir().join(header::vectors_name(ordinal, column.shape));
         let slot = column.slot(row).unwrap_or_default();
+        let path = self.sealed.part_path(ordinal, slot);
         Err(Fault::damaged(path, 0, format!("the checksum of vector {slot} does not match")))
     }
 

@@ -12,7 +12,7 @@ use flotilla_proto::ids::LogIndex;
 use self::copy_deletions as copy_deletions_unless_planted;
 #[cfg(feature = "sim")]
 use super::planted::copy_deletions_unless_planted;
-use super::{DurableMachine, FrozenState, RetiredSegment, State, Store, segment_dir};
+use super::{DurableMachine, FrozenState, Options, RetiredSegment, State, Store, segment_dir};
 use crate::Fault;
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
@@ -180,7 +180,7 @@ impl Store {
     /// Fails if the merged segment would leave too little disk space for the log: a full disk stops all writes, not only the
     /// merge.
     fn has_space_for(&self, segments: &[Arc<SealedSegment>]) -> Result<(), Fault> {
-        let needed: u64 = segments.iter().map(|segment| live_bytes(segment)).sum();
+        let needed = self.merge_bytes(segments);
         let free = self.free_bytes()?;
         if needed <= free {
             return Ok(());
@@ -189,6 +189,19 @@ impl Store {
             "merging needs {needed} bytes, {free} bytes are free besides a reserve; enlarge the disk"
         );
         Err(Fault::Io { file: self.dir.clone(), reason, is_full: true })
+    }
+
+    /// Returns the approximate number of bytes that a merge of these segments writes.
+    pub(super) fn merge_bytes(&self, segments: &[Arc<SealedSegment>]) -> u64 {
+        let state = self.state.lock();
+        let floor = state.durable;
+        let shapes = Arc::clone(&state.durable_shapes);
+        drop(state);
+        let written = segments.iter().map(|segment| {
+            let linked = segment.linked_bytes(floor, &shapes, self.options.part_bytes_min);
+            live_share(segment, segment.disk_bytes().saturating_sub(linked))
+        });
+        written.sum()
     }
 
     /// Returns the free disk space that a merge may use, in bytes.
@@ -251,8 +264,17 @@ impl Store {
         progress: &Progress,
     ) -> Result<SealedSegment, Fault> {
         let (dir, spec) = (segment_dir(&self.dir, number), self.spec());
-        let (fields, compression) = (&spec.fields, self.options.compression);
-        draft.write(&DraftOptions { dir: &dir, number, shapes, fields, compression, progress })?;
+        let Options { compression, part_bytes_min, .. } = self.options;
+        let fields = &spec.fields;
+        draft.write(&DraftOptions {
+            dir: &dir,
+            number,
+            shapes,
+            fields,
+            compression,
+            part_bytes_min,
+            progress,
+        })?;
         SealedSegment::open(&dir, shapes, &[], VerifyMode::OnOpen)
     }
 
@@ -380,7 +402,11 @@ fn extensible_first(segments: &[Arc<SealedSegment>], floor: LogIndex) -> Vec<Arc
 
 /// Returns the approximate size of the segment's live rows on disk, in bytes.
 pub(super) fn live_bytes(segment: &SealedSegment) -> u64 {
-    (segment.disk_bytes() as f64 * f64::from(segment.live()) / f64::from(segment.rows().max(1))) as u64
+    live_share(segment, segment.disk_bytes())
+}
+
+fn live_share(segment: &SealedSegment, bytes: u64) -> u64 {
+    (bytes as f64 * f64::from(segment.live()) / f64::from(segment.rows().max(1))) as u64
 }
 
 /// Number of members per row up to which a row has weight 1. Members are the vectors or pairs of a row that contains a list.

@@ -62,16 +62,17 @@ struct Candidate {
     number: u64,
     bytes: u64,
     dead_bytes: u64,
+    /// The part of the live bytes that a rewrite links instead of copying.
+    linked_bytes: u64,
 }
 
 impl Candidate {
     /// Returns the free disk space that a rewrite needs. Removing a segment without live rows needs only a new manifest.
     fn needed_bytes(&self) -> u64 {
-        match self.bytes.saturating_sub(self.dead_bytes) {
-            0 => 0,
-            // The addition covers the error of the estimate.
-            live => live + live / 32 + FREE_BYTES_MIN,
-        }
+        let live = self.bytes.saturating_sub(self.dead_bytes);
+        let written = live.saturating_sub(self.linked_bytes);
+        // The addition covers the error of the estimate.
+        if live == 0 { 0 } else { written + written / 32 + FREE_BYTES_MIN }
     }
 
     fn dead_share(&self) -> f64 {
@@ -160,7 +161,13 @@ impl Store {
                 continue;
             }
             let dead_bytes = segment.dead_bytes(durable, &shapes)?;
-            candidates.push(Candidate { number: segment.number(), bytes: segment.disk_bytes(), dead_bytes });
+            let linked_bytes = segment.linked_bytes(durable, &shapes, self.options.part_bytes_min);
+            candidates.push(Candidate {
+                number: segment.number(),
+                bytes: segment.disk_bytes(),
+                dead_bytes,
+                linked_bytes,
+            });
         }
         if let ReclaimGoal::DeadShare(divisor) = goal {
             let bytes: u64 = candidates.iter().map(|candidate| candidate.bytes).sum();

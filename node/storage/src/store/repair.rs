@@ -24,15 +24,20 @@ impl SegmentCheck {
 }
 
 impl Store {
-    /// Verifies every byte of the sealed segment with the lowest number above `after`; `None` if there are no more segments.
+    /// Verifies the sealed segment with the lowest number above `after`; `None` if there are no more segments. With `bytes_max`,
+    /// reads at most that much of its indexes and that much of its data, and the next such check of the segment continues there.
     ///
     /// # Errors
     /// If the rows of the segment are damaged, so that only another replica or a backup has them.
-    pub fn verify_next(&self, after: u64) -> Result<Option<SegmentCheck>, Fault> {
+    pub fn verify_next(&self, after: u64, bytes_max: Option<u64>) -> Result<Option<SegmentCheck>, Fault> {
         let sealed = self.state.lock().sealed.clone();
         let later = sealed.into_iter().filter(|segment| segment.number() > after);
         let Some(segment) = later.min_by_key(|segment| segment.number()) else { return Ok(None) };
-        Ok(Some(SegmentCheck { number: segment.number(), damage: segment.find_damage()? }))
+        let damage = match bytes_max {
+            Some(bytes_max) => segment.find_damage_in_next(bytes_max)?,
+            None => segment.find_damage()?,
+        };
+        Ok(Some(SegmentCheck { number: segment.number(), damage }))
     }
 
     /// Removes damaged graphs, and lets [`Store::compact`] replace a segment with other damaged files. Returns whether the store uses

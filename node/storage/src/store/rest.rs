@@ -69,6 +69,9 @@ impl Store {
         let limits = self.options.limits();
         let disk_bytes = fs::total_bytes(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
         let free_bytes = self.free_bytes()?.saturating_sub(disk_bytes / FREE_DISK_DIVISOR);
+        // The plan compares the sizes of whole segments, but linked vectors need no space.
+        let sealed = self.state.lock().sealed.clone();
+        let free_bytes = if self.merge_bytes(&sealed) <= free_bytes { u64::MAX } else { free_bytes };
         Ok(PlanLimits {
             rows_max: limits.rows_max.min(rows_max),
             bytes_max: limits.bytes_max.min(free_bytes),

@@ -11,6 +11,7 @@ mod expiry;
 mod fields;
 mod load;
 mod long_words;
+mod parts;
 mod power_cuts;
 mod quantized;
 mod random_history;
@@ -41,7 +42,14 @@ fn spec() -> Arc<CollectionSpec> {
 }
 
 fn options() -> Options {
-    Options { seal_rows: 40, graph_rows_min: 25, index_threads: 1, fan_in: 3, ..Options::default() }
+    Options {
+        seal_rows: 40,
+        graph_rows_min: 25,
+        index_threads: 1,
+        fan_in: 3,
+        part_bytes_min: 128,
+        ..Options::default()
+    }
 }
 
 fn open(dir: &Path) -> (Store, RestoredState) {

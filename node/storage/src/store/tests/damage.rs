@@ -173,16 +173,16 @@ fn verify_next_rebuilds_damaged_graph() {
         store.seal().unwrap();
         store.build_graph(&Progress::new()).unwrap();
     }
-    let first = store.verify_next(0).unwrap().unwrap().number;
-    let second = store.verify_next(first).unwrap().unwrap().number;
-    assert!(store.verify_next(second).unwrap().is_none());
+    let first = store.verify_next(0, None).unwrap().unwrap().number;
+    let second = store.verify_next(first, None).unwrap().unwrap().number;
+    assert!(store.verify_next(second, None).unwrap().is_none());
     let graph = dir.path().join(format!("seg-{second}/graph.0"));
     let mut bytes = fs::read(&graph).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::remove_file(&graph).unwrap();
     fs::write(&graph, bytes).unwrap();
-    let mut check = store.verify_next(first).unwrap().unwrap();
+    let mut check = store.verify_next(first, None).unwrap().unwrap();
     assert_eq!((check.number, check.faults().count()), (second, 1));
     assert!(store.repair(&mut check).unwrap());
     let indexed = |store: &Store| store.view().segments().filter(|segment| segment.is_indexed("a")).count();
@@ -196,5 +196,5 @@ fn verify_next_rebuilds_damaged_graph() {
     bytes[3] ^= 1;
     fs::remove_file(&versions).unwrap();
     fs::write(&versions, bytes).unwrap();
-    assert!(matches!(store.verify_next(first), Err(Fault::Damaged { file, .. }) if file == versions));
+    assert!(matches!(store.verify_next(first, None), Err(Fault::Damaged { file, .. }) if file == versions));
 }

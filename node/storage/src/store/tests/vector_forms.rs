@@ -327,7 +327,7 @@ fn narrow_components_use_less_disk() {
         let vectors = [("v".to_owned(), shape)].into();
         let spec = CollectionSpec { name: "c".into(), vectors, partitions: 1, ..Default::default() };
         let dir = tempfile::tempdir().unwrap();
-        let (store, _) = Store::open(dir.path(), Arc::new(spec.clone()), options()).unwrap();
+        let (store, _) = Store::open(dir.path(), Arc::new(spec.clone()), Options::default()).unwrap();
         let record = |n: u64| Record::new(n).vector("v", vec![1.0; 256]);
         let rows = (0..100).map(|n| StoredRow::from_domain(&record(n), &spec).unwrap()).collect();
         store.upsert(1, rows).unwrap();
