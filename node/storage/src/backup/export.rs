@@ -5,6 +5,9 @@
 //! two views, and contains only pages. So its size depends on the writes between the views, and not on the merges.
 //! [`lost_base`] describes the changes if the earlier view is not available.
 //!
+//! Large vector files are blobs of their own, with the same fingerprint in each segment that links them. So a complete export after a
+//! merge shares them with the previous one.
+//!
 //! An export stores only the positions of rows. Its views keep the files and the rows alive.
 
 mod lost_base;
@@ -173,7 +176,10 @@ impl Export {
         let digest = sealed.content_digest();
         if digest.get().is_none() {
             let mut all_rows = ContentDigest::default();
-            (0..segment.rows()).try_for_each(|row| segment.stored(row).map(|row| all_rows.add(&row)))?;
+            for row in 0..segment.rows() {
+                sealed.read_ahead(row);
+                all_rows.add(&segment.stored(row)?);
+            }
             digest.get_or_init(|| all_rows);
         }
         digest.get().into_iter().for_each(|digest| self.digest.merge(digest));
@@ -189,23 +195,34 @@ impl Export {
         let header = FileEntry::of(sealed.dir(), HEADER)?;
         // No other file contains the checksum of the header, so its entry would also match damaged bytes.
         SegmentHeader::read(sealed.dir())?;
-        let row_files: Vec<FileEntry> = sealed.files().iter().cloned().chain([header]).collect();
+        let mut row_files: Vec<FileEntry> = sealed.files().iter().cloned().chain([header]).collect();
         let identity = describe(&row_files);
+        let parts = sealed.shared_parts()?;
+        row_files.retain(|file| parts.iter().all(|(part, _)| part.name != file.name));
         // A graph is built later than its segment, so it is a separate blob.
         for files in [row_files].into_iter().chain(sealed.graphs().into_iter().map(|graph| vec![graph.file]))
         {
-            let listed = files.iter().map(|file| v1::BlobFile {
-                path: format!("seg-{}/{}", sealed.number(), file.name),
-                bytes: file.len,
-            });
-            let blob = v1::Blob {
-                bytes: files.iter().map(|file| file.len).sum(),
-                files: listed.collect(),
-                ..blob_of(Kind::Files, (identity.clone() + &describe(&files)).as_bytes())
-            };
-            self.blobs.push((blob, BlobSource::Files(sealed.clone(), files, OnceLock::new())));
+            let description = identity.clone() + &describe(&files);
+            self.add_files(sealed, files, description.as_bytes());
+        }
+        for (part, fingerprint) in parts {
+            self.add_files(sealed, vec![part], &fingerprint.to_le_bytes());
         }
         SegmentEntry::with_deleted(sealed, &deleted)
+    }
+
+    /// Adds a blob of files. Equal values of `identity` must imply equal content.
+    fn add_files(&mut self, sealed: &Arc<SealedSegment>, files: Vec<FileEntry>, identity: &[u8]) {
+        let listed = files.iter().map(|file| v1::BlobFile {
+            path: format!("seg-{}/{}", sealed.number(), file.name),
+            bytes: file.len,
+        });
+        let blob = v1::Blob {
+            bytes: files.iter().map(|file| file.len).sum(),
+            files: listed.collect(),
+            ..blob_of(Kind::Files, identity)
+        };
+        self.blobs.push((blob, BlobSource::Files(sealed.clone(), files, OnceLock::new())));
     }
 
     /// Subtracts the records of `base` that were deleted or replaced, and adds pages for the former.

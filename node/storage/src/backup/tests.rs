@@ -21,7 +21,7 @@ fn spec() -> Arc<CollectionSpec> {
 }
 
 fn options() -> Options {
-    Options { graph_rows_min: 10, fan_in: 2, index_threads: 1, ..Options::default() }
+    Options { graph_rows_min: 10, fan_in: 2, index_threads: 1, part_bytes_min: 16, ..Options::default() }
 }
 
 fn row(key: u64, value: f32) -> StoredRow {
@@ -221,4 +221,37 @@ fn staged_files_stay_inside_the_folder() {
     assert_eq!(folder.files().unwrap(), []);
     assert!(write("seg-1/keys", 1).unwrap_err().to_string().contains("a piece of the file is missing"));
     assert!(folder.view().is_err(), "the manifest is missing");
+}
+
+#[test]
+fn linked_vectors_keep_their_fingerprints() {
+    const DIMS: usize = 4_096;
+    const ROWS: u64 = crate::sealed::PART_BYTES_MIN / (DIMS as u64 * 4);
+    let vectors = [("v".to_owned(), VectorSpec::new(DIMS as u32, Distance::Dot, IndexKind::Flat))].into();
+    let spec = Arc::new(CollectionSpec { name: "c".into(), vectors, ..CollectionSpec::default() });
+    let options = Options { fan_in: 2, ..Options::default() };
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(&dir.path().join("source"), spec.clone(), options).unwrap().0;
+    for index in 1..=2 {
+        let records = (index * ROWS..(index + 1) * ROWS)
+            .map(|key| Record::new(key).vector("v", vec![key as f32; DIMS]));
+        store
+            .upsert(index, records.map(|record| StoredRow::from_domain(&record, &spec).unwrap()).collect())
+            .unwrap();
+        store.publish(index);
+        store.freeze(index, Vec::new());
+        store.seal().unwrap();
+    }
+    let hidden = KeySet::default();
+    let before =
+        Export::complete(OwnedRows { view: store.view(), hidden: hidden.clone() }).unwrap().content();
+    assert!(store.compact(&Progress::new()).unwrap());
+    let export = Export::complete(OwnedRows { view: store.view(), hidden: hidden.clone() }).unwrap();
+    let mut shared = export.content().blobs;
+    shared.retain(|blob| before.blobs.iter().any(|old| old.fingerprint == blob.fingerprint));
+    assert_eq!(shared.iter().map(|blob| blob.bytes).collect::<Vec<_>>(), [crate::sealed::PART_BYTES_MIN; 2]);
+    assert_ne!(shared[0].fingerprint, shared[1].fingerprint);
+    let mut folder = StagedFolder::open(&dir.path().join("target"), spec, options).unwrap();
+    restore(&export, &mut folder);
+    assert!(records(&folder.view().unwrap(), &hidden) == records(&store.view(), &hidden));
 }
