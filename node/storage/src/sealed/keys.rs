@@ -28,7 +28,8 @@ pub(super) struct Keys {
     key_len: Option<usize>,
 }
 
-/// The first 16 bytes of a key, in an order-preserving form. Sorting by them rarely has to compare whole keys.
+/// The first 16 bytes after the start that all keys share, in an order-preserving form. Sorting by them rarely has to compare whole
+/// keys.
 type KeyPrefix = [u64; 2];
 
 fn key_prefix(key: &[u8]) -> KeyPrefix {
@@ -47,13 +48,19 @@ pub(super) fn write<'a>(
 ) -> Result<[FileEntry; 2], Fault> {
     let mut file = FileWriter::create(dir, KEYS)?;
     let mut end = 0_u64;
+    let mut common = if rows == 0 { &[] } else { key(0)? };
     for row in 0..rows {
-        end += key(row)?.len() as u64;
+        let key = key(row)?;
+        if !key.starts_with(common) {
+            common = &common[..common.iter().zip(key).take_while(|(a, b)| a == b).count()];
+        }
+        end += key.len() as u64;
         file.write(&end.to_le_bytes())?;
     }
     // The loop above has read every key, so this does not fail.
     let read_key = |row: u32| key(row).unwrap_or_default();
-    let mut sorted: Vec<(KeyPrefix, u32)> = (0..rows).map(|row| (key_prefix(read_key(row)), row)).collect();
+    let mut sorted: Vec<(KeyPrefix, u32)> =
+        (0..rows).map(|row| (key_prefix(&read_key(row)[common.len()..]), row)).collect();
     sorted.sort_unstable_by(|(a, row_a), (b, row_b)| {
         a.cmp(b).then_with(|| read_key(*row_a).cmp(read_key(*row_b)))
     });
