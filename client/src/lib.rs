@@ -83,7 +83,7 @@ pub use flotilla_proto::placement::{AliasChange, CollectionPlacement, Node, Part
 pub use flotilla_proto::record::{Key, Payload, Record, Value};
 pub use flotilla_proto::schema::{
     CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, Strategy,
-    VectorSpec,
+    TargetRecall, VectorSpec,
 };
 pub use flotilla_proto::v1::{
     CollectionStatus, CompactCollectionResponse, Coverage, PartitionPlan, ReplicaDigest, VerifyResponse,

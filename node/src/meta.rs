@@ -296,6 +296,12 @@ impl MetaGroup {
 
     /// Makes a change. Only the leader of the group can do this.
     pub async fn change(&self, change: Change) -> Result<Outcome, ApiError> {
+        let nodes = self.group().replica_nodes();
+        if let Some(node) = self.node_context.peers.find_outdated(nodes, change.command_set()) {
+            return Err(ApiError::Unavailable(format!(
+                "node {node} runs an older version, which cannot apply this change: upgrade the node"
+            )));
+        }
         let command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         catalogue::decode_outcome(&self.propose(command).await?)?
     }

@@ -6,6 +6,7 @@
 mod change;
 mod datetime;
 mod field;
+mod target_recall;
 mod vector;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ pub use crate::checks::{
 pub use change::{CollectionChange, VectorSlot};
 pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
 pub use field::{FieldType, uuid_of, uuid_text};
+pub use target_recall::TargetRecall;
 pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
 
 /// A distance function. Indexes use distances (smaller is nearer), the API uses scores (larger is better).
@@ -219,6 +221,10 @@ pub struct CollectionSpec {
     /// How nodes store the vectors, after one was added or dropped: see [`CollectionSpec::stored_vectors`]. Only the server sets it.
     #[serde(default)]
     pub vector_slots: Vec<VectorSlot>,
+    /// The target recall of vectors with an approximate index, by name. The others have the default: see
+    /// [`CollectionSpec::target_recall`]. Binary serialization omits this field.
+    #[serde(default, with = "target_recall", skip_serializing_if = "BTreeMap::is_empty")]
+    pub target_recalls: BTreeMap<String, TargetRecall>,
 }
 
 /// How keys are assigned to slots. Each slot belongs to one partition.
@@ -356,6 +362,7 @@ impl CollectionSpec {
         if let Some(name) = self.idf_vectors.iter().find(|name| !is_sparse(name)) {
             return Err(Violation::new(format!("spec.vectors[{name}].idf"), "requires a sparse vector"));
         }
+        self.check_target_recalls()?;
         self.check_fields()
     }
 

@@ -129,10 +129,9 @@ async fn fill(client: &Client, count: u64) {
         async || (client.get_collection("docs").await.unwrap().1.growing_records == 0).then_some(());
     eventually("the records are sealed", TIMEOUT, is_sealed).await.unwrap();
     let (add_vectors, drop_vectors) = ([("added".into(), vector_spec())].into(), vec!["dropped".into()]);
-    client
-        .update_collection("docs", &CollectionChange { add_vectors, drop_vectors, ..Default::default() })
-        .await
-        .unwrap();
+    let target_recalls = [("added".into(), "0.9".parse().ok())].into();
+    let change = CollectionChange { add_vectors, drop_vectors, target_recalls, ..Default::default() };
+    client.update_collection("docs", &change).await.unwrap();
     client.delete_keys("docs", 0..20_u64).await.unwrap();
     let with_added = |n| record(n).vector("added", unit_vector(n + 2, DIMS));
     client.upsert("docs", (count - 10..count + 10).map(with_added).collect()).await.unwrap();
@@ -194,7 +193,10 @@ async fn restore_has_the_same_records_in_any_shape() {
         assert_eq!(repository.run(&url, &line)["collections"][0]["digest"], digest);
         assert_eq!(records(&client, &name).await, expected);
         let (collection, status) = client.get_collection(&name).await.unwrap();
-        assert_eq!(collection.spec.partitions, partitions);
+        assert_eq!(
+            (collection.spec.partitions, collection.spec.target_recall("added", 0)),
+            (partitions, 0.9)
+        );
         assert!(partitions != 2 || status.index_progress == 1.0, "the same partitions keep their graphs");
         let search = Search::new(unit_vector(77, DIMS)).vector_name("default").limit(1);
         assert_eq!(client.search(&name, search).await.unwrap().hits[0].record.key, 77_u64.into());
@@ -221,6 +223,7 @@ async fn restore_has_the_same_records_in_any_shape() {
         (records(&client, "docs").await, records(&client, "empty").await.len()),
         (expected[1..].to_vec(), 1)
     );
+    assert_eq!(client.get_collection("docs").await.unwrap().0.spec.target_recall("added", 0), 0.9);
     let verified = run(command(crate::binary(), &["verify", "--deep", "--to", &target.url()])).unwrap();
     assert_eq!(verified.code, Some(0), "{verified:?}");
 }

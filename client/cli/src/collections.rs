@@ -3,17 +3,19 @@
 mod arguments;
 mod compact;
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_client::{Client, Collection};
 use flotilla_proto::schema::{
-    CollectionSpec, Datatype, Distance, FieldType, IndexKind, Quantization, Strategy, VectorForm, VectorSpec,
+    CollectionSpec, Datatype, Distance, FieldType, IndexKind, Quantization, Strategy, TargetRecall,
+    VectorForm, VectorSpec,
 };
 use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
-use self::arguments::{parse_delimiter, parse_ef_search, parse_field, parse_vector};
+use self::arguments::{parse_delimiter, parse_ef_search, parse_field, parse_target_recall, parse_vector};
 use self::compact::CompactArgs;
 use crate::collection_name::CollectionName;
 use crate::field_arg;
@@ -64,6 +66,7 @@ enum CollectionsCommand {
     /// Adds and drops fields and vectors, and changes the default search effort
     #[command(after_help = "Examples:
   flotilla collections update docs --field owner:keyword --field about:text:english
+  flotilla collections update docs --target-recall 0.99
   flotilla collections update docs --ef-search default:200
   flotilla collections update docs --vector large:1024 --drop-vector small --yes
 
@@ -139,6 +142,10 @@ struct CreateArgs {
     /// Weight the searches of this sparse vector by inverse document frequency
     #[arg(long, value_name = "NAME")]
     idf: Vec<String>,
+    /// Share of the nearest records that searches without options find, [VECTOR:]SHARE, above 0 and at most 1. Without VECTOR, it
+    /// applies to all vectors with an approximate index [default: the server's, or 0.98 for up to 200,000 records and 0.95 for more]
+    #[arg(long, value_name = "TARGET", value_parser = parse_target_recall)]
+    target_recall: Vec<(String, Option<TargetRecall>)>,
     /// Reject undeclared fields
     #[arg(long)]
     strict: bool,
@@ -148,7 +155,7 @@ struct CreateArgs {
 }
 
 #[derive(Args, Debug)]
-#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf"])]
+#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf", "target_recall"])]
 struct UpdateArgs {
     #[command(flatten)]
     target: Target,
@@ -178,6 +185,10 @@ struct UpdateArgs {
     /// Default number of candidates in graph searches (ef), VECTOR:N
     #[arg(long, value_name = "EF", value_parser = parse_ef_search)]
     ef_search: Vec<(String, u32)>,
+    /// Share of the nearest records that searches without options find, [VECTOR:]SHARE, as for `flotilla collections create`. With
+    /// the share `default`, the target follows the size of the collection again
+    #[arg(long, value_name = "TARGET", value_parser = parse_target_recall)]
+    target_recall: Vec<(String, Option<TargetRecall>)>,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
@@ -214,7 +225,7 @@ impl CreateArgs {
             Some(delimiter) => Strategy::ShardKey { delimiter },
             None => Strategy::SERVER_DEFAULT,
         };
-        let spec = CollectionSpec {
+        let mut spec = CollectionSpec {
             name: self.name.get().to_owned(),
             strategy,
             vectors: self.vectors.into_iter().collect(),
@@ -226,6 +237,7 @@ impl CreateArgs {
                 .collect(),
             idf_vectors: self.idf.into_iter().collect(),
             vector_slots: Vec::new(),
+            target_recalls: BTreeMap::new(),
             fields: self.fields.into_iter().collect(),
             partitions: self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS),
             strict: self.strict,
@@ -233,6 +245,10 @@ impl CreateArgs {
         };
         if let Some(name) = spec.idf_vectors.iter().find(|name| !spec.vectors.contains_key(*name)) {
             anyhow::bail!("--idf {name}: no --vector has this name");
+        }
+        // The empty name sorts first, so the targets of single vectors override it.
+        for (vector, target) in BTreeMap::from_iter(self.target_recall) {
+            spec.set_target_recall(&vector, target)?;
         }
         self.target.client().await?.create_collection(&spec).await?;
         print_change(self.output, "created", &spec.name)
@@ -249,6 +265,7 @@ impl UpdateArgs {
             drop_vectors: self.drop_vectors,
             idf: self.idf.into_iter().map(|name| (name, true)).collect(),
             ef_search: self.ef_search.into_iter().collect(),
+            target_recalls: self.target_recall.into_iter().collect(),
         };
         self.target.client().await?.update_collection(self.name.get(), &change).await?;
         print_change(self.output, "updated", self.name.get())

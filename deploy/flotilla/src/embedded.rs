@@ -108,6 +108,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
         is_range: config.cluster.is_range,
         index: config.index,
         quantization: config.quantization,
+        target_recall: config.target_recall,
     };
     node.resources.memory_bytes = config.memory.max_heap_mb << 20;
     node.resources.reserve_bytes = config.storage.reserve_bytes;

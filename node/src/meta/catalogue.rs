@@ -10,6 +10,7 @@
 
 mod aliases;
 mod collections;
+pub(super) mod encoding;
 pub mod lost_nodes;
 pub mod moves;
 mod nodes;
@@ -33,6 +34,7 @@ use flotilla_proto::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use self::encoding::Extended;
 use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
 use self::scaling::ScaleTarget;
@@ -270,14 +272,19 @@ impl Default for Catalogue {
 impl Change {
     /// Encodes the change for the log: a version byte, then postcard.
     pub fn encode(&self) -> Result<Bytes, postcard::Error> {
-        postcard::to_extend(self, vec![VERSION]).map(Bytes::from)
+        encoding::encode(self, vec![VERSION]).map(Bytes::from)
+    }
+
+    /// Returns the first [`COMMAND_SET`](crate::machine::command::COMMAND_SET) that applies the whole change.
+    pub fn command_set(&self) -> u32 {
+        if self.extension().is_empty() { 0 } else { 2 }
     }
 }
 
 /// Decodes the reply of the group.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Result<Outcome, ApiError>, ApiError> {
     let outcome: Result<Outcome, ChangeError> =
-        postcard::from_bytes(bytes).map_err(|e| ApiError::Internal(e.to_string()))?;
+        encoding::decode(bytes).map_err(|e| ApiError::Internal(e.to_string()))?;
     Ok(outcome.map_err(ApiError::from))
 }
 
@@ -285,14 +292,14 @@ impl Catalogue {
     /// Applies an encoded change and returns the encoded outcome.
     pub fn apply(&mut self, command: &[u8]) -> Result<Vec<u8>, postcard::Error> {
         let change = match command.split_first() {
-            Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|e| e.to_string()),
+            Some((&VERSION, body)) => encoding::decode(body).map_err(|e| e.to_string()),
             _ => Err("this node cannot decode the change: another version wrote it".to_owned()),
         };
         let outcome = match change {
             Ok(change) => self.apply_change(change),
             Err(reason) => Err(ChangeError::Invalid("change".to_owned(), reason)),
         };
-        postcard::to_stdvec(&outcome)
+        encoding::encode(&outcome, Vec::new())
     }
 
     fn apply_change(&mut self, change: Change) -> Result<Outcome, ChangeError> {

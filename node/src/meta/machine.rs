@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::catalogue::Catalogue;
+use super::catalogue::encoding::{self, Extended};
 use super::derived::{self, DerivedStore};
 use crate::machine::{Machine, Reply};
 
@@ -35,6 +36,18 @@ struct CatalogueState {
     applied: LogIndex,
     mark: Vec<u8>,
     catalogue: Catalogue,
+}
+
+impl Extended for CatalogueState {
+    type Extension = <Catalogue as Extended>::Extension;
+
+    fn extension(&self) -> Self::Extension {
+        self.catalogue.extension()
+    }
+
+    fn set_extension(&mut self, extension: Self::Extension) {
+        self.catalogue.set_extension(extension);
+    }
 }
 
 /// The catalogue as the rest of the node reads it. It outlives the machine, which is reopened after a snapshot.
@@ -109,7 +122,7 @@ impl MetaMachine {
         let from_file = read_file(&file)?;
         let from_derived = derived
             .get(STATE)
-            .and_then(|bytes| postcard::from_bytes::<CatalogueState>(&bytes).ok())
+            .and_then(|bytes| encoding::decode::<CatalogueState>(&bytes).ok())
             .filter(|state| Some(state.applied) <= log_last);
         let durable_mark = from_file.as_ref().map(|state| state.mark.clone()).unwrap_or_default();
         let state = match (from_derived, from_file) {
@@ -149,11 +162,11 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return Err(damaged(16, "the checksum does not match"));
     }
-    postcard::from_bytes(body).map(Some).map_err(|e| damaged(16, &e.to_string()))
+    encoding::decode(body).map(Some).map_err(|e| damaged(16, &e.to_string()))
 }
 
 fn encode(state: &CatalogueState) -> Result<Vec<u8>, Fault> {
-    let encoded = postcard::to_stdvec(state);
+    let encoded = encoding::encode(state, Vec::new());
     encoded.map_err(|e| Fault::Io { file: "catalogue".into(), reason: e.to_string(), is_full: false })
 }
 

@@ -169,8 +169,7 @@ impl Replica {
         if command_set == 0 {
             return Ok(());
         }
-        let mut nodes = self.group.replica_nodes().into_iter();
-        match nodes.find(|node| self.peers.command_set(*node).is_some_and(|known| known < command_set)) {
+        match self.peers.find_outdated(self.group.replica_nodes(), command_set) {
             None => Ok(()),
             Some(node) => Err(ApiError::Unavailable(format!(
                 "node {node} runs an older version, which cannot apply this write to partition {}: upgrade the node",

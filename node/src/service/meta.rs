@@ -11,7 +11,7 @@ use flotilla_proto::convert::{
 };
 use flotilla_proto::limits::PARTITIONS_MAX;
 use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::schema::{Hnsw, IndexKind, Quantization};
+use flotilla_proto::schema::{Hnsw, IndexKind, Quantization, TargetRecall};
 use flotilla_proto::shard::{self, meta_server};
 use flotilla_proto::tenant::{Tenancy, TenantClass, check_tenant};
 use flotilla_proto::v1;
@@ -52,6 +52,8 @@ pub struct CollectionDefaults {
     pub index: IndexKind,
     /// Quantization for HNSW indexes that do not specify it; `None`: full vectors only.
     pub quantization: Option<Quantization>,
+    /// Target recall of approximate indexes that do not specify it; `None`: the target follows the size of the collection.
+    pub target_recall: Option<TargetRecall>,
 }
 
 impl Default for CollectionDefaults {
@@ -62,6 +64,7 @@ impl Default for CollectionDefaults {
             is_range: false,
             index: IndexKind::default(),
             quantization: Some(Quantization::default()),
+            target_recall: None,
         }
     }
 }
@@ -81,7 +84,7 @@ impl CollectionDefaults {
         self.fill_vectors(&mut spec.vectors);
     }
 
-    /// Sets the missing index and quantization of vectors.
+    /// Sets the missing index, quantization and target recall of vectors.
     fn fill_vectors(&self, vectors: &mut std::collections::BTreeMap<String, v1::VectorParams>) {
         let is_list = |vector: &v1::VectorParams| {
             matches!(vector.kind(), v1::VectorKind::Sparse | v1::VectorKind::Multi)
@@ -109,6 +112,16 @@ impl CollectionDefaults {
                     Some(Quantization::Product) => v1::Quantization::Product,
                     None => v1::Quantization::None,
                 });
+            }
+        }
+        for vector in vectors.values_mut() {
+            let is_approximate = match vector.index() {
+                v1::IndexKind::Hnsw | v1::IndexKind::Lsh => true,
+                v1::IndexKind::Flat => false,
+                v1::IndexKind::Unspecified => vector.hnsw.is_some(),
+            };
+            if is_approximate && vector.target_recall.is_none() {
+                vector.target_recall = self.target_recall.map(f32::from);
             }
         }
     }
@@ -206,7 +219,11 @@ impl meta_server::Meta for MetaService {
     ) -> Result<Response<v1::UpdateCollectionResponse>, Status> {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
-        self.defaults.fill_vectors(&mut request.add_vectors);
+        // A target for all vectors includes the new ones, so it overrides the default of the server.
+        let has_common_target = request.target_recall.contains_key("")
+            || request.reset_target_recall.iter().any(String::is_empty);
+        let target_recall = self.defaults.target_recall.filter(|_| !has_common_target);
+        CollectionDefaults { target_recall, ..self.defaults }.fill_vectors(&mut request.add_vectors);
         let (name, change) = (request.name.clone(), collection_change_from_wire(request)?);
         let placement = with_timeout(timeout, async {
             let placement = self.meta.update(name, change).await?;

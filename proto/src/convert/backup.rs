@@ -9,7 +9,7 @@ use crate::v1;
 pub fn columns_to_wire(slots: &[VectorSlot]) -> Vec<v1::VectorColumn> {
     let to_wire = |slot: &VectorSlot| v1::VectorColumn {
         column: slot.column.clone(),
-        params: Some(vector_to_wire(&slot.spec, false)),
+        params: Some(vector_to_wire(&slot.spec)),
         is_dropped: slot.is_dropped,
     };
     slots.iter().map(to_wire).collect()

@@ -11,7 +11,7 @@ use crate::placement::CollectionPlacement;
 use crate::record::Key;
 use crate::schema::{
     CollectionSpec, Datatype, Distance, FieldType, Hnsw, IndexKind, Lsh, PRESETS, Quantization, Strategy,
-    VectorForm, VectorSpec,
+    TargetRecall, VectorForm, VectorSpec,
 };
 use crate::v1;
 
@@ -19,6 +19,7 @@ use crate::v1;
 pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violation> {
     let idf_vectors =
         spec.vectors.iter().filter(|(_, params)| params.idf).map(|(name, _)| name.clone()).collect();
+    let target_recalls = target_recalls_from_wire("spec.vectors", &spec.vectors)?;
     let vectors = spec
         .vectors
         .into_iter()
@@ -45,7 +46,23 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
         lenient_fields: spec.lenient_fields.into_iter().collect(),
         idf_vectors,
         vector_slots: Vec::new(),
+        target_recalls,
     })
+}
+
+/// Returns the targets of the vectors that have one. `location` is the name of the vectors in the request.
+pub(super) fn target_recalls_from_wire(
+    location: &str,
+    vectors: &BTreeMap<String, v1::VectorParams>,
+) -> Result<BTreeMap<String, TargetRecall>, Violation> {
+    let mut targets = BTreeMap::new();
+    for (name, params) in vectors {
+        if let Some(share) = params.target_recall {
+            let field = format!("{location}[{name}].target_recall");
+            targets.insert(name.clone(), TargetRecall::from_field(field, share)?);
+        }
+    }
+    Ok(targets)
 }
 
 /// Converts the strategy. A delimiter selects the strategy `shard_key`, which requires one.
@@ -299,7 +316,7 @@ fn hnsw_from_wire(name: &str, params: v1::HnswParams) -> Result<Hnsw, Violation>
     })
 }
 
-pub(super) fn vector_to_wire(v: &VectorSpec, idf: bool) -> v1::VectorParams {
+pub(super) fn vector_to_wire(v: &VectorSpec) -> v1::VectorParams {
     let distance = match v.distance {
         Distance::Cosine => v1::Distance::Cosine,
         Distance::Dot => v1::Distance::Dot,
@@ -346,20 +363,21 @@ pub(super) fn vector_to_wire(v: &VectorSpec, idf: bool) -> v1::VectorParams {
         quantization: quantization.into(),
         datatype: datatype.into(),
         kind: kind.into(),
-        idf,
+        ..Default::default()
     }
 }
 
 /// Converts a description to a message.
 pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
     let (fields, languages) = fields_to_wire(&spec.fields);
+    let vectors = spec.vectors.iter().map(|(name, vector)| {
+        let idf = spec.idf_vectors.contains(name);
+        let target_recall = spec.target_recalls.get(name).copied().map(f32::from);
+        (name.clone(), v1::VectorParams { idf, target_recall, ..vector_to_wire(vector) })
+    });
     v1::CollectionSpec {
         name: spec.name.clone(),
-        vectors: spec
-            .vectors
-            .iter()
-            .map(|(name, v)| (name.clone(), vector_to_wire(v, spec.idf_vectors.contains(name))))
-            .collect(),
+        vectors: vectors.collect(),
         lenient_fields: spec.lenient_fields.iter().cloned().collect(),
         fields,
         languages,

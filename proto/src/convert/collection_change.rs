@@ -1,10 +1,14 @@
 //! Changes of collections and of aliases.
 
-use super::collection::{fields_from_wire, fields_to_wire, vector_from_wire, vector_to_wire};
+use std::collections::BTreeMap;
+
+use super::collection::{
+    fields_from_wire, fields_to_wire, target_recalls_from_wire, vector_from_wire, vector_to_wire,
+};
 use crate::api_error::Violation;
 use crate::limits::BATCH_MAX;
 use crate::placement::AliasChange;
-use crate::schema::{CollectionChange, check_max};
+use crate::schema::{CollectionChange, TargetRecall, check_max};
 use crate::tenant::check_collection;
 use crate::v1;
 use crate::v1::alias_change::Action;
@@ -13,7 +17,9 @@ use crate::v1::alias_change::Action;
 pub fn collection_change_from_wire(
     request: v1::UpdateCollectionRequest,
 ) -> Result<CollectionChange, Violation> {
-    let (mut idf, mut add_vectors) = (request.idf, std::collections::BTreeMap::new());
+    let target_recalls = target_changes_from_wire(&request)?;
+    let mut idf = request.idf;
+    let mut add_vectors = BTreeMap::new();
     for (name, params) in request.add_vectors {
         idf.extend(params.idf.then(|| (name.clone(), true)));
         add_vectors.insert(name.clone(), vector_from_wire(&name, params)?);
@@ -26,14 +32,37 @@ pub fn collection_change_from_wire(
         drop_vectors: request.drop_vectors,
         idf,
         ef_search: request.ef_search,
+        target_recalls,
     })
+}
+
+/// Returns the new target recall by vector name, or `None` for the default.
+fn target_changes_from_wire(
+    request: &v1::UpdateCollectionRequest,
+) -> Result<BTreeMap<String, Option<TargetRecall>>, Violation> {
+    let added = target_recalls_from_wire("add_vectors", &request.add_vectors)?;
+    let mut targets: BTreeMap<_, _> = added.into_iter().map(|(name, target)| (name, Some(target))).collect();
+    targets.extend(request.reset_target_recall.iter().map(|name| (name.clone(), None)));
+    for (name, share) in &request.target_recall {
+        let field =
+            if name.is_empty() { "target_recall".to_owned() } else { format!("target_recall[{name}]") };
+        if targets.get(name) == Some(&None) {
+            return Err(Violation::new(
+                field,
+                "cannot be combined with reset_target_recall for the same vector",
+            ));
+        }
+        targets.insert(name.clone(), Some(TargetRecall::from_field(field, *share)?));
+    }
+    Ok(targets)
 }
 
 /// Converts the change of the collection `name` to a message.
 pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::UpdateCollectionRequest {
     let (add_fields, languages) = fields_to_wire(&change.add_fields);
-    let add_vectors =
-        change.add_vectors.iter().map(|(name, spec)| (name.clone(), vector_to_wire(spec, false)));
+    let add_vectors = change.add_vectors.iter().map(|(name, spec)| (name.clone(), vector_to_wire(spec)));
+    let targets = change.target_recalls.iter();
+    let resets = targets.clone().filter(|(_, target)| target.is_none());
     v1::UpdateCollectionRequest {
         name: name.to_owned(),
         add_fields,
@@ -44,6 +73,10 @@ pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::U
         drop_vectors: change.drop_vectors.clone(),
         idf: change.idf.clone(),
         ef_search: change.ef_search.clone(),
+        target_recall: targets
+            .filter_map(|(name, target)| Some((name.clone(), f32::from((*target)?))))
+            .collect(),
+        reset_target_recall: resets.map(|(name, _)| name.clone()).collect(),
     }
 }
 

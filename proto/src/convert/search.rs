@@ -2,6 +2,7 @@
 
 use crate::api_error::Violation;
 use crate::limits::{EF_MAX, OVERSAMPLING_MAX};
+use crate::schema::TargetRecall;
 use crate::v1;
 
 /// Checks the ranges of `ef`, `target_recall` and `oversampling`, and rejects invalid combinations.
@@ -20,11 +21,8 @@ pub fn check_search_effort(request: &v1::SearchRequest) -> Result<(), Violation>
         }
     }
     let Some(target) = request.target_recall else { return Ok(()) };
+    TargetRecall::from_field("target_recall", target)?;
     let reject = |reason: String| Err(Violation::new("target_recall", reason));
-    // The comparison is false for NaN.
-    if !(target > 0.0 && target <= 1.0) {
-        return reject(format!("must be above 0 and at most 1, got {target}"));
-    }
     if let Some(times) = request.oversampling {
         return reject(format!("cannot be combined with oversampling, which is {times}"));
     }

@@ -533,7 +533,7 @@ pub struct HnswParams {
     #[prost(uint32, tag = "4")]
     pub ef_search: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VectorParams {
     /// 1 to 65,536; sparse vectors: 0
     #[prost(uint32, tag = "1")]
@@ -560,6 +560,10 @@ pub struct VectorParams {
     /// records with this vector in all partitions, and n the number of those with the index (inverse document frequency).
     #[prost(bool, tag = "9")]
     pub idf: bool,
+    /// The share of the nearest records that searches return if they set no ef, oversampling or target_recall; above 0 and at most 1.
+    /// Not for index flat. Absent: the server's default, or else 0.98 for collections of up to 200,000 records and 0.95 for larger ones.
+    #[prost(float, optional, tag = "10")]
+    pub target_recall: ::core::option::Option<f32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionSpec {
@@ -698,6 +702,15 @@ pub struct UpdateCollectionRequest {
     /// new value of VectorParams.idf, by vector name
     #[prost(btree_map = "string, bool", tag = "9")]
     pub idf: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, bool>,
+    /// New value of VectorParams.target_recall, by vector name. The empty name selects all vectors with an approximate index.
+    #[prost(btree_map = "string, float", tag = "10")]
+    pub target_recall: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        f32,
+    >,
+    /// vectors that return to the target recall for the size of the collection
+    #[prost(string, repeated, tag = "11")]
+    pub reset_target_recall: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollectionResponse {
@@ -6563,7 +6576,7 @@ pub mod cluster_server {
     }
 }
 /// A vector that a collection has or had. Stored rows refer to it by its position.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VectorColumn {
     /// the name in segments
     #[prost(string, tag = "1")]

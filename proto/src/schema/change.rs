@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CollectionSpec, FieldType, VectorSpec};
+use super::{CollectionSpec, FieldType, TargetRecall, VectorSpec};
 use crate::api_error::Violation;
 use crate::limits::VECTOR_SLOTS_MAX;
 
@@ -53,6 +53,9 @@ pub struct CollectionChange {
     pub idf: BTreeMap<String, bool>,
     /// New default `ef` of searches, by vector name.
     pub ef_search: BTreeMap<String, u32>,
+    /// New target recall, by vector name: see [`CollectionSpec::set_target_recall`]. Serialization omits this field.
+    #[serde(skip)]
+    pub target_recalls: BTreeMap<String, Option<TargetRecall>>,
 }
 
 impl CollectionSpec {
@@ -115,6 +118,10 @@ impl CollectionSpec {
                 spec.idf_vectors.remove(&vector)
             };
         }
+        // The empty name comes first, so the targets of single vectors override it.
+        for (vector, target) in change.target_recalls {
+            spec.set_target_recall(&vector, target)?;
+        }
         spec.check()?;
         Ok(spec)
     }
@@ -157,6 +164,7 @@ impl CollectionSpec {
             slot.ok_or_else(|| self.missing_vector(format!("drop_vectors[{name}]")))?.is_dropped = true;
             self.vectors.remove(name);
             self.idf_vectors.remove(name);
+            self.target_recalls.remove(name);
         }
         for (name, spec) in &change.add_vectors {
             let invalid = |reason: String| Err(Violation::new(format!("add_vectors[{name}]"), reason));

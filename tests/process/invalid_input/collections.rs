@@ -195,6 +195,13 @@ fn schemas() -> Vec<InvalidCase> {
         invalid("m 257", hnsw(257, 0, 0), &["hnsw.m", "2 to 256", "got 257"]),
         invalid("ef_construction", hnsw(0, 65_537, 0), &["hnsw.ef_construction", "1 to 65536", "65537"]),
         invalid("ef_search", hnsw(0, 0, u32::MAX), &["hnsw.ef_search", "1 to 65536"]),
+        invalid("target 0", vector(|v| v.target_recall = Some(0.0)), &["target_recall", "above 0", "got 0"]),
+        invalid(
+            "target 95",
+            vector(|v| v.target_recall = Some(95.0)),
+            &["target_recall", "at most 1", "got 95"],
+        ),
+        invalid("target NaN", vector(|v| v.target_recall = Some(f32::NAN)), &["target_recall", "got NaN"]),
         invalid("17 vectors and one", many_vectors(), &["spec.vectors", "18 vectors", "limit is 16"]),
         invalid("257 fields", many_fields(), &["spec.fields", "257 fields", "limit is 256"]),
         invalid("257 partitions", partitions(257), &["spec.partitions", "1 to 256", "got 257"]),

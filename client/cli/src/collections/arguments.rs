@@ -7,6 +7,13 @@ pub(super) fn parse_ef_search(word: &str) -> Result<(String, u32), String> {
     Ok((name.to_owned(), ef.parse().map_err(|_| format!("`{ef}` is not an integer"))?))
 }
 
+/// Parses `[VECTOR:]SHARE`. The name is empty for all vectors, and the share `default` gives no target.
+pub(super) fn parse_target_recall(word: &str) -> Result<(String, Option<TargetRecall>), String> {
+    let (name, share) = word.rsplit_once(':').unwrap_or(("", word));
+    let target = if share == "default" { None } else { Some(share.parse()?) };
+    Ok((name.to_owned(), target))
+}
+
 pub(super) fn parse_vector(word: &str) -> Result<(String, VectorSpec), String> {
     let parts: Vec<&str> = word.split(':').collect();
     let (name, dims) = match parts.as_slice() {

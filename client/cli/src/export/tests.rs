@@ -137,6 +137,7 @@ fn unusual_spec() -> CollectionSpec {
         fields: fields.map(|(path, kind)| (path.to_owned(), kind)).into(),
         partitions: 3,
         strategy: Strategy::ShardKey { delimiter: b'/' },
+        target_recalls: [("image".to_owned(), "0.9".parse().unwrap())].into(),
         ..CollectionSpec::default()
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use flotilla_node::meta::autoscale;
 use flotilla_node::storage::Compression;
 use flotilla_node::storage::vector_cache::Eviction;
-use flotilla_proto::schema::{Hnsw, IndexKind, Lsh, Quantization};
+use flotilla_proto::schema::{Hnsw, IndexKind, Lsh, Quantization, TargetRecall};
 use flotilla_qdrant::QdrantApi;
 use flotilla_router::TenantSettings;
 use flotilla_router::admission::Limits;
@@ -237,6 +237,8 @@ pub struct Config {
     pub performance: Performance,
     /// Default index of a new collection's vectors.
     pub index: IndexKind,
+    /// Default target recall of a new collection's vectors; `None`: the target follows the size of the collection.
+    pub target_recall: Option<TargetRecall>,
     /// Maximum number of unindexed vectors of a partition; above it, writes wait.
     pub backlog_max: u64,
     /// Seconds between two recall measurements of a replica; 0 disables them.
@@ -335,6 +337,7 @@ impl From<&Settings> for Config {
                 max_lag_ms: settings.number("replication.max_lag_ms"),
                 compare_seconds: settings.number("replication.compare_seconds"),
             },
+            target_recall: settings.text("index.target_recall").parse().ok(),
             backlog_max: settings.number("index.backlog_max"),
             recall_seconds: settings.number("index.recall_seconds"),
             memory: Memory {

@@ -259,6 +259,13 @@ pub const KEYS: &[Key] = &[
         "candidates",
         "Candidates that are kept during a search in a new collection, unless the request sets another number.",
     ),
+    Key {
+        name: "index.target_recall",
+        kind: ValueKind::Ratio { default: "0" },
+        unit: "",
+        is_live: false,
+        doc: "Target recall of new collections. With 0, it follows their size: 0.98 for up to 200,000 records, 0.95 for more.",
+    },
     number(
         "index.backlog_max",
         [40_000, 1_000, 1 << 30],
