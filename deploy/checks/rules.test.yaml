@@ -12,8 +12,9 @@ tests:
       - {series: 'flotilla_replica_divergence_total{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "0x90"}
       - {series: 'flotilla_replica_quarantined{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "0x90"}
       - {series: 'flotilla_partition_waiting_vectors{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "900x90"}
-      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "0.98x90"}
-      - {series: 'flotilla_recall_samples{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "50x90"}
+      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="default"}', values: "0.98x90"}
+      - {series: 'flotilla_recall_upper_bound{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="default"}', values: "1x90"}
+      - {series: 'flotilla_recall_target{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="default"}', values: "0.98x90"}
       - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="lanes_full"}', values: "0x90"}
       - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="lanes_poisoned"}', values: "0x90"}
       - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="syncs"}', values: "0+600x90"}
@@ -95,15 +96,28 @@ tests:
       - {expr: 'count by (operation) (ALERTS{alertname="FlotillaPartialResponses",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{operation="search"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaNodeUnreachable",alertstate="firing"})', eval_time: 30m, exp_samples: [{labels: '{pod="flotilla-router-a"}', value: 1}]}
 
-  - name: low recall fires only with enough measured searches
+  - name: low recall fires if the target is above the sampling noise
     interval: 1m
     input_series:
-      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "0.7x60"}
-      - {series: 'flotilla_recall_samples{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "25x60"}
-      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="2"}', values: "0.5x60"}
-      - {series: 'flotilla_recall_samples{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="2"}', values: "3x60"}
+      # Below a high target, until the recall recovers.
+      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="text"}', values: "0.92x60 0.95x20"}
+      - {series: 'flotilla_recall_upper_bound{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="text"}', values: "0.96x60 1x20"}
+      - {series: 'flotilla_recall_target{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="text"}', values: "0.99x81"}
+      # Another vector of the partition reaches its low target.
+      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="image"}', values: "0.72x81"}
+      - {series: 'flotilla_recall_upper_bound{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="image"}', values: "0.78x81"}
+      - {series: 'flotilla_recall_target{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1",vector="image"}', values: "0.7x81"}
+      # Too few samples.
+      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="2",vector="text"}', values: "0.5x81"}
+      - {series: 'flotilla_recall_upper_bound{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="2",vector="text"}', values: "1x81"}
+      - {series: 'flotilla_recall_target{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="2",vector="text"}', values: "0.95x81"}
+      # Below the target, until the target is lowered.
+      - {series: 'flotilla_recall_at_k{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="3",vector="text"}', values: "0.84x81"}
+      - {series: 'flotilla_recall_upper_bound{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="3",vector="text"}', values: "0.89x81"}
+      - {series: 'flotilla_recall_target{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="3",vector="text"}', values: "0.95x60 0.8x20"}
     promql_expr_test:
-      - {expr: 'count by (partition) (ALERTS{alertname="FlotillaRecallLow",alertstate="firing"})', eval_time: 50m, exp_samples: [{labels: '{partition="1"}', value: 1}]}
+      - {expr: 'count by (partition, vector) (ALERTS{alertname="FlotillaRecallLow",alertstate="firing"})', eval_time: 50m, exp_samples: [{labels: '{partition="1",vector="text"}', value: 1}, {labels: '{partition="3",vector="text"}', value: 1}]}
+      - {expr: 'count(ALERTS{alertname="FlotillaRecallLow"})', eval_time: 70m, exp_samples: []}
 
   - name: a process is down, and its partition has another replica
     interval: 1m

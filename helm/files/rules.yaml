@@ -96,12 +96,12 @@ groups:
           description: "{{ $labels.pod }} could not write {{ $value | humanize }} lines of its audit log in the last hour."
       - alert: FlotillaRecallLow
         expr: |
-          min by (namespace, release, partition) (flotilla_recall_at_k{$own} and on (namespace, release, pod, partition) flotilla_recall_samples{$own} >= 20) < 0.9
+          min by (namespace, release, partition, vector) (flotilla_recall_at_k{$own} and (flotilla_recall_upper_bound{$own} < flotilla_recall_target{$own}))
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: Searches miss near records
-          description: "Searches in partition {{ $labels.partition }} return {{ $value | humanizePercentage }} of the nearest records."
+          description: "Searches of vector {{ $labels.vector }} in partition {{ $labels.partition }} return {{ $value | humanizePercentage }} of the nearest records, less than its target."
 
   - name: flotilla.replicas
     rules:

@@ -43,6 +43,7 @@ mod usage;
 mod views;
 mod write;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -66,7 +67,7 @@ use self::ownership::OwnershipState;
 use self::query_cache::QueryCache;
 use self::quota::StorageQuotas;
 pub use self::read_view::ReadTerms;
-use self::recall::RecallMonitor;
+use self::recall::{RecallEstimate, RecallMonitor};
 pub use self::record_batch::RecordBatch;
 use self::record_encoder::RecordEncoder;
 pub use self::scan::{RecordPage, ScanQuery, ScanStart};
@@ -411,9 +412,9 @@ impl Replica {
         self.worker.indexing_progress(status.waiting_vectors)
     }
 
-    /// Returns the measured recall of searches (0 to 1), if any were sampled, and the number of samples.
-    pub fn recall_stats(&self) -> (Option<f64>, u64) {
-        self.recall.stats()
+    /// Returns the target and the measured recall of each vector with an approximate index.
+    pub fn recall_estimates(&self, status: &StoreStatus) -> BTreeMap<String, RecallEstimate> {
+        self.recall.estimates(&self.store.spec(), status.records)
     }
 
     /// Returns the group's (term, last log index, purged log index), and the applied log index.

@@ -102,7 +102,7 @@ pub struct Options {
     pub lag: lag::Options,
     /// Background work of the partitions.
     pub worker: worker::Options,
-    /// Interval at which each replica compares one search with an exact search, to measure recall. Zero disables it.
+    /// Interval at which each replica compares one search of each vector with an exact search, to measure recall. Zero disables it.
     pub recall_interval: Duration,
     /// Interval at which a node that runs alone closes the replicas without records that no request has used.
     pub idle_interval: Duration,

@@ -18,6 +18,7 @@ mod scaling;
 mod search_result;
 mod shard;
 mod splits;
+mod vector_status;
 mod write;
 mod write_stream;
 

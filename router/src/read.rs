@@ -19,6 +19,7 @@ use flotilla_proto::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
 use flotilla_proto::placement::Partition;
 use flotilla_proto::projection::Projection;
 use flotilla_proto::record::Key;
+use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::schema::{VectorSpec, check_key, check_max};
 use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
@@ -215,7 +216,7 @@ pub async fn collection_status(
         if results.iter().any(|result| matches!(result, Err(CallError::StaleView))) {
             continue;
         }
-        let mut status = sum_status(view.partitions.iter().map(|p| p.id).zip(results))?;
+        let mut status = sum_status(&view.spec, view.partitions.iter().map(|p| p.id).zip(results))?;
         let lost_quorum = |partition| router.monitor.partition_error(name, partition, false);
         if let (Some(coverage), Some(error)) =
             (&mut status.coverage, view.partitions.iter().find_map(lost_quorum))
@@ -231,8 +232,25 @@ pub async fn collection_status(
     }
 }
 
+/// Adds the status of a vector in one partition to `total`. The measured recall is weighted by the number of samples.
+fn add_vector_status(total: &mut v1::VectorStatus, part: v1::VectorStatus) {
+    if let Some(v1::Recall { measured: Some(measured), samples: samples @ 1.., .. }) = part.recall {
+        let recall = total.recall.get_or_insert_default();
+        recall.samples += samples;
+        let mean = recall.measured.unwrap_or(measured);
+        recall.measured = Some(mean + (measured - mean) * samples as f32 / recall.samples as f32);
+    }
+    total.below_target.extend(part.below_target);
+    for (kind, size) in part.indexes {
+        let sum = total.indexes.entry(kind).or_default();
+        sum.vectors += size.vectors;
+        sum.disk_bytes += size.disk_bytes;
+    }
+}
+
 /// Adds up the status of all partitions. The indexing progress is weighted by the number of records.
 fn sum_status(
+    spec: &CollectionSpec,
     results: impl Iterator<Item = (PartitionId, Result<PartitionResponse<shard::StatusResponse>, CallError>)>,
 ) -> Result<v1::CollectionStatus, Status> {
     let mut total = v1::CollectionStatus { index_eta_ms: Some(0), ..Default::default() };
@@ -259,6 +277,9 @@ fn sum_status(
                 total.index_eta_ms =
                     total.index_eta_ms.zip(part.index_eta_ms).map(|(longest, more)| longest.max(more));
                 total.indexing.extend(part.indexing);
+                for (name, vector) in part.vectors {
+                    add_vector_status(total.vectors.entry(name).or_default(), vector);
+                }
             }
             Err(CallError::Failed(status)) => {
                 coverage.record_missing(partition, &status);
@@ -271,6 +292,11 @@ fn sum_status(
         Some(status) if answered == 0 => Err(status),
         None if answered == 0 => Err(ApiError::Internal("the collection has no partitions".into()).into()),
         _ => {
+            // Partitions only estimate the size of the collection, and unused ones report no vectors.
+            for name in spec.approximate_vectors() {
+                let recall = total.vectors.entry(name.clone()).or_default().recall.get_or_insert_default();
+                recall.target = spec.target_recall(name, total.records);
+            }
             total.index_progress = progress / f64::max(weights, 1.0);
             total.coverage = Some(coverage.finish()?);
             Ok(total)

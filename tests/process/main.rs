@@ -58,6 +58,7 @@ mod returned_values;
 mod search;
 mod security;
 mod startup;
+mod target_recall;
 mod text_search;
 mod traces;
 mod uuid_keys;

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod compact;
+mod vector_status;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -303,11 +304,18 @@ async fn list(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
 async fn describe(client: &Client, name: &str, output: OutputFormat) -> anyhow::Result<()> {
     let (Collection { spec, replicas, .. }, status) = client.get_collection(name).await?;
     status.coverage.iter().for_each(crate::read_args::print_warnings);
+    for warning in recall_warnings(name, &status) {
+        eprintln!("warning: {warning}");
+    }
     let text = match output {
         OutputFormat::Table => description(&spec, replicas, &status),
         OutputFormat::Json => format!("{}\n", document(&spec, replicas, &status)),
     };
     Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
+}
+
+fn recall_warnings(collection: &str, status: &CollectionStatus) -> impl Iterator<Item = String> {
+    status.vectors.iter().filter_map(move |(name, vector)| vector_status::warning(collection, name, vector))
 }
 
 fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) -> String {
@@ -327,6 +335,11 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
     for (name, vector) in &spec.vectors {
         let idf = if spec.idf_vectors.contains(name) { ", idf" } else { "" };
         row(&format!("vector {name}"), format_vector(vector) + idf);
+        if let Some(status) = status.vectors.get(name) {
+            let is_default = !spec.target_recalls.contains_key(name);
+            row("  recall", vector_status::format_recall(status, is_default));
+            row("  index", vector_status::format_indexes(status));
+        }
     }
     for (path, kind) in &spec.fields {
         let lenient = if spec.lenient_fields.contains(path) { ", lenient" } else { "" };
@@ -444,7 +457,9 @@ fn distance_name(distance: Distance) -> &'static str {
 
 fn document(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) -> serde_json::Value {
     let mut document = spec_json(spec, replicas);
+    let vectors = status.vectors.iter().map(|(name, vector)| (name.clone(), vector_status::to_json(vector)));
     document["status"] = json!({
+        "vectors": vectors.collect::<serde_json::Map<_, _>>(),
         "records": status.records,
         "segments": status.segments,
         "growing_records": status.growing_records,
@@ -473,6 +488,7 @@ fn spec_json(spec: &CollectionSpec, replicas: u32) -> serde_json::Value {
         let json = json!({
             "dims": vector.dims, "distance": distance_name(vector.distance), "index": index,
             "kind": vector.form.name(), "datatype": vector.form.datatype().name(),
+            "target_recall": spec.target_recalls.get(name).map(|target| vector_status::share_json((*target).into())),
         });
         (name.clone(), json)
     };

@@ -1,24 +1,28 @@
 //! Measures the recall of live searches: the share of the nearest records that they return.
 //!
 //! At intervals, the node compares the result of one search with an exact scan of the same view. The search does not wait for
-//! the comparison. A node runs one comparison at a time and skips samples in the meantime. [`RecallMonitor`] stores a moving average
-//! over the compared searches, whatever their limits were.
+//! the comparison. A node runs one comparison at a time and skips samples in the meantime. [`RecallMonitor`] stores the newest
+//! samples of each vector, whatever their limits were. Only searches that must reach the target recall of the vector count.
 
+mod window;
+
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_query::SearchResult;
+use flotilla_proto::schema::{CollectionSpec, IndexKind};
+use flotilla_query::{PartitionSearch, SearchResult};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Weight of the newest sample in the moving average.
-const NEWEST_SAMPLE_WEIGHT: f64 = 0.1;
+pub use self::window::RecallEstimate;
+use self::window::SampleWindow;
 
 /// Settings of the recall measurement, and the permit that limits the comparisons of a node.
 #[derive(Clone, Debug)]
 pub struct RecallSampling {
-    /// Interval between the samples of a replica. Zero disables the measurement.
+    /// Interval between the samples of a vector in a replica. Zero disables the measurement.
     pub every: Duration,
     permits: Arc<Semaphore>,
 }
@@ -30,54 +34,100 @@ impl RecallSampling {
     }
 }
 
-/// The measured recall of one replica.
+/// The measured recall of the vectors of one replica.
 #[derive(Debug)]
 pub struct RecallMonitor {
     sampling: RecallSampling,
-    state: Mutex<RecallState>,
+    vectors: Mutex<BTreeMap<String, VectorRecall>>,
 }
 
-#[derive(Debug, Default)]
-struct RecallState {
-    last: Option<Instant>,
-    mean: Option<f64>,
-    samples: u64,
+#[derive(Debug)]
+struct VectorRecall {
+    settings: RecallSettings,
+    last: Instant,
+    window: SampleWindow,
+}
+
+/// The settings that determine the recall of a vector. Samples are only valid for the settings of their searches.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct RecallSettings {
+    /// Distinguishes a vector from a dropped one of the same name.
+    ordinal: usize,
+    index: IndexKind,
+    target: f32,
+}
+
+impl RecallSettings {
+    /// Returns `None` unless the vector has an approximate index. `records` is the number of live records of the partition.
+    fn new(spec: &CollectionSpec, vector: &str, records: u64) -> Option<RecallSettings> {
+        let index =
+            spec.vectors.get(vector).map(|spec| spec.index).filter(|index| *index != IndexKind::Flat)?;
+        let target = spec.target_recall(vector, records.saturating_mul(u64::from(spec.partitions)));
+        Some(RecallSettings { ordinal: spec.vector_ordinal(vector)?, index, target })
+    }
+
+    /// Whether the search must reach the target, because it sets no effort and no lower target.
+    fn apply_to(&self, search: &PartitionSearch) -> bool {
+        let ef_search = self.index.hnsw().copied().unwrap_or_default().ef_search;
+        let has_default_ef = search.ef == ef_search as usize
+            && search.candidates_per_hit == flotilla_query::candidates_per_hit(&self.index);
+        has_default_ef
+            && search.oversampling.is_none()
+            && search.target_recall.is_none_or(|target| target >= self.target)
+    }
 }
 
 /// A search that will be compared with an exact scan.
 #[derive(Debug)]
 pub(super) struct RecallSample {
     recall: Weak<RecallMonitor>,
+    vector: String,
+    fingerprint: u64,
     _permit: OwnedSemaphorePermit,
 }
 
 impl RecallMonitor {
     pub(super) fn new(sampling: RecallSampling) -> Arc<RecallMonitor> {
-        Arc::new(RecallMonitor { sampling, state: Mutex::default() })
+        Arc::new(RecallMonitor { sampling, vectors: Mutex::default() })
     }
 
-    /// Returns the average recall, if it was measured, and the number of samples.
-    pub fn stats(&self) -> (Option<f64>, u64) {
-        let state = self.state.lock();
-        (state.mean, state.samples)
+    /// Returns the recall of each vector with an approximate index. `records` is the number of live records of the partition.
+    pub(super) fn estimates(&self, spec: &CollectionSpec, records: u64) -> BTreeMap<String, RecallEstimate> {
+        let vectors = self.vectors.lock();
+        let empty = SampleWindow::default();
+        let estimates = spec.vectors.keys().filter_map(|name| {
+            let settings = RecallSettings::new(spec, name, records)?;
+            let current = vectors.get(name).filter(|vector| vector.settings == settings);
+            Some((name.clone(), current.map_or(&empty, |vector| &vector.window).estimate(settings.target)))
+        });
+        estimates.collect()
     }
 
-    /// Returns a sample if the interval has passed and no other comparison is running.
-    pub(super) fn sample(self: &Arc<RecallMonitor>) -> Option<RecallSample> {
+    /// Returns a sample if the search relies on the target, the interval of its vector has passed, and no other comparison is running.
+    pub(super) fn sample(
+        self: &Arc<RecallMonitor>,
+        search: &PartitionSearch,
+        spec: &CollectionSpec,
+        records: u64,
+    ) -> Option<RecallSample> {
         let every = self.sampling.every;
-        let mut state = self.state.lock();
-        if every.is_zero() || state.last.is_some_and(|last| last.elapsed() < every) {
+        let mut vectors = self.vectors.lock();
+        if every.is_zero() || vectors.get(&search.vector).is_some_and(|vector| vector.last.elapsed() < every)
+        {
             return None;
         }
+        let settings = RecallSettings::new(spec, &search.vector, records)
+            .filter(|settings| settings.apply_to(search))?;
         let permit = self.sampling.permits.clone().try_acquire_owned().ok()?;
-        state.last = Some(clock::now());
-        Some(RecallSample { recall: Arc::downgrade(self), _permit: permit })
-    }
-
-    fn add_sample(&self, share: f64) {
-        let mut state = self.state.lock();
-        state.samples += 1;
-        state.mean = Some(state.mean.map_or(share, |mean| mean + NEWEST_SAMPLE_WEIGHT * (share - mean)));
+        let former = vectors.remove(&search.vector).filter(|vector| vector.settings == settings);
+        let window = former.map(|vector| vector.window).unwrap_or_default();
+        vectors.insert(search.vector.clone(), VectorRecall { settings, last: clock::now(), window });
+        Some(RecallSample {
+            recall: Arc::downgrade(self),
+            vector: search.vector.clone(),
+            fingerprint: search.fingerprint(),
+            _permit: permit,
+        })
     }
 }
 
@@ -87,7 +137,7 @@ impl RecallSample {
         self.recall.strong_count() == 0
     }
 
-    /// Compares the results and adds the recall to the average. Hits at the distance of the last exact hit count as correct. If
+    /// Compares the results and adds the recall to the samples. Hits at the distance of the last exact hit count as correct. If
     /// several `partitions` share the hits of the collection, only this partition's share is compared: searches do not return
     /// the others.
     pub(super) fn compare(&self, result: &SearchResult, exact: &SearchResult, partitions: u32) {
@@ -95,8 +145,10 @@ impl RecallSample {
         let Some(furthest) = exact.hits[..share].last() else { return };
         let is_correct = |distance: f32| distance <= furthest.distance || distance.is_nan();
         let correct = result.hits.iter().filter(|hit| is_correct(hit.distance)).count();
-        if let Some(recall) = self.recall.upgrade() {
-            recall.add_sample((correct as f64 / share as f64).min(1.0));
+        if let Some(recall) = self.recall.upgrade()
+            && let Some(vector) = recall.vectors.lock().get_mut(&self.vector)
+        {
+            vector.window.add(self.fingerprint, (correct as f64 / share as f64).min(1.0));
         }
     }
 }
@@ -104,6 +156,7 @@ impl RecallSample {
 #[cfg(test)]
 mod tests {
     use flotilla_proto::record::Key;
+    use flotilla_proto::schema::{CollectionChange, Distance, Hnsw, VectorSpec};
     use flotilla_query::PartialHit;
 
     use super::*;
@@ -119,40 +172,102 @@ mod tests {
         SearchResult { hits: (0..).zip(distances).map(hit).collect(), ..SearchResult::default() }
     }
 
-    #[test]
-    fn comparisons_are_limited_in_number_and_rate() {
-        let recall = RecallMonitor::new(RecallSampling::new(Duration::from_secs(3_600)));
-        let sample = recall.sample().unwrap();
-        assert!(recall.sample().is_none());
-        sample.compare(&result_of(&[1.0, 2.0, 9.0]), &result_of(&[1.0, 2.0, 3.0, 4.0]), 1);
-        assert_eq!(recall.stats(), (Some(0.5), 1));
-        sample.compare(&result_of(&[4.0; 4]), &result_of(&[1.0, 2.0, 3.0, 4.0]), 1);
-        assert_eq!(
-            recall.stats(),
-            (Some(0.55), 2),
-            "ties are correct, and the newest sample has a weight of 0.1"
-        );
-        sample.compare(&result_of(&[]), &result_of(&[]), 1);
-        assert_eq!(recall.stats().1, 2);
-        drop(sample);
-        assert!(recall.sample().is_none(), "the interval has not passed");
+    fn spec() -> CollectionSpec {
+        let indexes = [("a", IndexKind::default()), ("b", IndexKind::default()), ("flat", IndexKind::Flat)];
+        let vectors =
+            indexes.map(|(name, index)| (name.to_owned(), VectorSpec::new(1, Distance::Dot, index)));
+        CollectionSpec { name: "c".into(), partitions: 2, vectors: vectors.into(), ..Default::default() }
+    }
 
-        let shared = RecallSampling::new(Duration::from_nanos(1));
-        let [one, other] = [RecallMonitor::new(shared.clone()), RecallMonitor::new(shared)];
-        let running = one.sample().unwrap();
-        assert!(other.sample().is_none() && !running.is_canceled());
-        drop(one);
-        assert!(running.is_canceled());
-        drop(running);
-        assert!(other.sample().is_some());
-        assert!(RecallMonitor::new(RecallSampling::new(Duration::ZERO)).sample().is_none());
+    /// Returns a search without options.
+    fn search(vector: &str) -> PartitionSearch {
+        PartitionSearch {
+            vector: vector.to_owned(),
+            ef: Hnsw::default().ef_search as usize,
+            candidates_per_hit: flotilla_query::candidates_per_hit(&IndexKind::default()),
+            ..PartitionSearch::default()
+        }
+    }
+
+    fn monitor() -> Arc<RecallMonitor> {
+        RecallMonitor::new(RecallSampling::new(Duration::from_secs(3_600)))
+    }
+
+    fn sample(recall: &Arc<RecallMonitor>, vector: &str) -> Option<RecallSample> {
+        recall.sample(&search(vector), &spec(), 0)
+    }
+
+    fn mean(recall: &RecallMonitor, vector: &str) -> Option<f32> {
+        recall.estimates(&spec(), 0)[vector].mean
     }
 
     #[test]
-    fn only_the_share_of_the_partition_is_compared() {
-        let recall = RecallMonitor::new(RecallSampling::new(Duration::from_nanos(1)));
+    fn comparisons_are_limited_in_number_and_rate() {
+        let recall = monitor();
+        let running = sample(&recall, "a").unwrap();
+        assert!(sample(&recall, "b").is_none(), "a comparison is running");
+        drop(running);
+        assert!(sample(&recall, "a").is_none(), "the interval has not passed");
+        assert!(sample(&recall, "b").is_some(), "each vector has its own interval");
+
+        let shared = RecallSampling::new(Duration::from_nanos(1));
+        let [one, other] = [RecallMonitor::new(shared.clone()), RecallMonitor::new(shared)];
+        let running = sample(&one, "a").unwrap();
+        assert!(sample(&other, "a").is_none() && !running.is_canceled());
+        drop(one);
+        assert!(running.is_canceled());
+        drop(running);
+        assert!(sample(&other, "a").is_some());
+        assert!(sample(&RecallMonitor::new(RecallSampling::new(Duration::ZERO)), "a").is_none());
+    }
+
+    #[test]
+    fn recall_is_the_share_of_correct_hits() {
+        let recall = monitor();
+        let sample = sample(&recall, "a").unwrap();
         let exact = result_of(&[1.0, 2.0, 3.0, 4.0]);
-        recall.sample().unwrap().compare(&result_of(&[1.0, 2.0, 9.0]), &exact, 2);
-        assert_eq!(recall.stats(), (Some(1.0), 1));
+        sample.compare(&result_of(&[]), &result_of(&[]), 1);
+        assert_eq!(mean(&recall, "a"), None);
+        sample.compare(&result_of(&[1.0, 2.0, 9.0]), &exact, 2);
+        assert_eq!(mean(&recall, "a"), Some(1.0), "only the share of the partition is compared");
+        sample.compare(&result_of(&[1.0, 2.0, 9.0]), &exact, 1);
+        assert_eq!((mean(&recall, "a"), mean(&recall, "b")), (Some(0.5), None));
+        sample.compare(&result_of(&[4.0; 4]), &exact, 1);
+        assert_eq!(mean(&recall, "a"), Some(1.0), "ties are correct");
+    }
+
+    #[test]
+    fn only_searches_that_rely_on_the_target_are_sampled() {
+        for (search, is_sampled) in [
+            (search("a"), true),
+            (PartitionSearch { target_recall: Some(0.99), ..search("a") }, true),
+            (PartitionSearch { target_recall: Some(0.9), ..search("a") }, false),
+            (PartitionSearch { oversampling: Some(1.0), ..search("a") }, false),
+            (PartitionSearch { candidates_per_hit: 0, ..search("a") }, false),
+            (search("flat"), false),
+        ] {
+            assert_eq!(monitor().sample(&search, &spec(), 0).is_some(), is_sampled, "{search:?}");
+        }
+    }
+
+    #[test]
+    fn new_settings_discard_the_samples() {
+        let recall = monitor();
+        sample(&recall, "a").unwrap().compare(&result_of(&[]), &result_of(&[1.0]), 1);
+        let target_and_samples = |spec: &CollectionSpec, records| {
+            let estimate = recall.estimates(spec, records)["a"];
+            (estimate.target, estimate.samples)
+        };
+        assert_eq!(target_and_samples(&spec(), 100_000), (0.98, 1));
+        assert_eq!(target_and_samples(&spec(), 100_001), (0.95, 0), "two partitions");
+        let none = CollectionChange::default;
+        let add_vectors = [("a".to_owned(), spec().vectors["a"])].into();
+        for (change, target) in [
+            (CollectionChange { target_recalls: [("a".into(), "0.5".parse().ok())].into(), ..none() }, 0.5),
+            (CollectionChange { ef_search: [("a".into(), 400)].into(), ..none() }, 0.98),
+            (CollectionChange { drop_vectors: vec!["a".into()], add_vectors, ..none() }, 0.98),
+        ] {
+            assert_eq!(target_and_samples(&spec().changed(change).unwrap(), 0), (target, 0));
+        }
     }
 }

@@ -196,7 +196,10 @@ impl Replica {
         if *exact || grouping.is_some() || !view_search.search.is_by_vector() {
             return;
         }
-        let Some(sample) = self.recall.sample() else { return };
+        let records = view_search.read.view.live();
+        let Some(sample) = self.recall.sample(&view_search.search, &view_search.spec, records) else {
+            return;
+        };
         let (result, partition, quarantine) = (result.clone(), self.id, self.quarantine.clone());
         drop(task::spawn(async move {
             let compared = task::spawn_cpu(move || {

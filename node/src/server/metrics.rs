@@ -1,5 +1,6 @@
 //! Prometheus metrics of the node, read at each scrape.
 
+mod recall;
 mod resources;
 mod scaling;
 
@@ -14,6 +15,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, IntCounter, IntCounterVec, IntGaugeVec, Opts};
 
+use self::recall::RecallMetrics;
 use self::resources::ResourceMetrics;
 use self::scaling::ScalingMetrics;
 pub(super) use self::scaling::policy_failures;
@@ -28,7 +30,7 @@ pub struct NodeMetrics {
     log: Option<IntGaugeVec>,
     quarantined: Option<IntGaugeVec>,
     divergences: Option<IntCounterVec>,
-    recall: Option<GaugeVec>,
+    recall: Option<RecallMetrics>,
     resources: Option<ResourceMetrics>,
     scaling: Option<ScalingMetrics>,
     tenants: Option<IntGaugeVec>,
@@ -54,10 +56,9 @@ enum ReplicaMetric {
     PurgedIndex,
     Lag,
     LagEntries,
-    RecallSamples,
 }
 
-const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 18] = [
+const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 17] = [
     (ReplicaMetric::Records, "partition_records", "Live records of the partition"),
     (ReplicaMetric::Segments, "partition_segments", "Sealed segments"),
     (ReplicaMetric::Growing, "partition_growing_records", "Records in growing segments"),
@@ -103,7 +104,6 @@ const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 18] = [
         "replica_lag_entries",
         "Acknowledged log entries that this replica has not applied yet",
     ),
-    (ReplicaMetric::RecallSamples, "recall_samples", "Searches compared with an exact scan since the start"),
 ];
 
 fn gauge(name: &str, help: &str, label: &str) -> Option<IntGaugeVec> {
@@ -141,8 +141,7 @@ impl NodeMetrics {
         let help =
             "1 if the replica on this node is quarantined and rejects requests until it is rebuilt, else 0";
         let quarantined = gauge("replica_quarantined", help, "partition");
-        let help = "Mean share of the nearest records that searches return, over the last searches compared with an exact scan";
-        let recall = GaugeVec::new(Opts::new("flotilla_recall_at_k", help), &["partition"]).ok();
+        let recall = RecallMetrics::new();
         let resources = ResourceMetrics::new(registry.clone(), lanes.clone());
         let help = "Bytes stored on this node by tenant; tenants beyond the 100 largest are summed up";
         let tenants = gauge("tenant_storage_bytes", help, "tenant");
@@ -162,8 +161,14 @@ impl NodeMetrics {
         }
     }
 
+    /// Returns the gauges with series for each serving replica.
+    fn replica_gauges(&self) -> impl Iterator<Item = &GaugeVec> {
+        let recall = self.recall.iter().flat_map(RecallMetrics::gauges);
+        self.partition.iter().map(|(_, gauge)| gauge).chain(recall)
+    }
+
     fn update(&self) {
-        for (_, gauge) in &self.partition {
+        for gauge in self.replica_gauges() {
             gauge.reset();
         }
         for replica in self.registry.serving() {
@@ -198,23 +203,19 @@ impl NodeMetrics {
                     ReplicaMetric::AppliedIndex => applied,
                     ReplicaMetric::PurgedIndex => purged,
                     ReplicaMetric::LagEntries => lag_entries,
-                    ReplicaMetric::RecallSamples => replica.recall_stats().1,
                 };
                 gauge.with_label_values(&[&id]).set(value as f64);
+            }
+            if let Some(recall) = &self.recall {
+                for (vector, estimate) in replica.recall_estimates(&status) {
+                    recall.set(&id, &vector, &estimate);
+                }
             }
         }
         if let Some(timings) = &self.timings {
             let local: BTreeSet<String> =
                 self.registry.serving().iter().map(|replica| replica.id().to_string()).collect();
             timings.retain(|partition| local.contains(partition));
-        }
-        if let Some(gauge) = &self.recall {
-            gauge.reset();
-            for replica in self.registry.serving() {
-                if let (Some(mean), _) = replica.recall_stats() {
-                    gauge.with_label_values(&[&replica.id().to_string()]).set(mean);
-                }
-            }
         }
         if let Some(gauge) = &self.tenants {
             gauge.reset();
@@ -263,10 +264,9 @@ fn largest_tenants(stored: BTreeMap<String, u64>) -> Vec<(String, u64)> {
 
 impl Collector for NodeMetrics {
     fn desc(&self) -> Vec<&Desc> {
-        let partition = self.partition.iter().flat_map(|(_, gauge)| gauge.desc());
+        let partition = self.replica_gauges().flat_map(|gauge| gauge.desc());
         let node =
             self.log.iter().chain(&self.quarantined).chain(&self.tenants).flat_map(|gauge| gauge.desc());
-        let node = node.chain(self.recall.iter().flat_map(|gauge| gauge.desc()));
         let node = node.chain(self.resources.iter().flat_map(|resources| resources.desc()));
         let node = node.chain(self.scaling.iter().flat_map(|scaling| scaling.desc()));
         partition.chain(node).chain(self.divergences.iter().flat_map(|counter| counter.desc())).collect()
@@ -274,10 +274,9 @@ impl Collector for NodeMetrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         self.update();
-        let partition = self.partition.iter().flat_map(|(_, gauge)| gauge.collect());
+        let partition = self.replica_gauges().flat_map(|gauge| gauge.collect());
         let node =
             self.log.iter().chain(&self.quarantined).chain(&self.tenants).flat_map(|gauge| gauge.collect());
-        let node = node.chain(self.recall.iter().flat_map(|gauge| gauge.collect()));
         let node = node.chain(self.resources.iter().flat_map(|resources| resources.collect()));
         let node = node.chain(self.scaling.iter().flat_map(|scaling| scaling.collect()));
         partition.chain(node).chain(self.divergences.iter().flat_map(|counter| counter.collect())).collect()

@@ -488,6 +488,7 @@ impl shard_server::Shard for ShardService {
             indexing: vec![indexing],
             stale_records: status.stale_records,
             stored_bytes: status.stored_bytes,
+            vectors: super::vector_status::collect(&replica, &status),
         };
         Ok(Response::new(shard::StatusResponse { status: Some(status), log_index }))
     }

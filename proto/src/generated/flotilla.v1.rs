@@ -790,6 +790,49 @@ pub struct CollectionStatus {
     /// Size of the live records, in files and in memory. This is the size that max_storage_bytes of a tenant limits.
     #[prost(uint64, tag = "11")]
     pub stored_bytes: u64,
+    /// the vectors with an approximate index, by name
+    #[prost(btree_map = "string, message", tag = "12")]
+    pub vectors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VectorStatus,
+    >,
+}
+/// The accuracy and the indexes of a vector, in the replicas that answered.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VectorStatus {
+    /// over the samples of all partitions
+    #[prost(message, optional, tag = "1")]
+    pub recall: ::core::option::Option<Recall>,
+    /// The partitions with a recall below the target by more than sampling noise explains, by id. Empty: no problem is known.
+    #[prost(btree_map = "uint64, message", tag = "2")]
+    pub below_target: ::prost::alloc::collections::BTreeMap<u64, Recall>,
+    /// by the kind that the database chose for a segment: graph, clusters or lsh
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub indexes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        IndexSize,
+    >,
+}
+/// The share of the nearest records that searches return. Each replica compares some of its searches with a reference, and keeps the
+/// newest 100 samples. Only searches without ef, oversampling and a lower target_recall count. A new target discards the samples.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct Recall {
+    /// VectorParams.target_recall, or the default for the present number of records
+    #[prost(float, tag = "1")]
+    pub target: f32,
+    /// mean of the samples; absent: there are none
+    #[prost(float, optional, tag = "2")]
+    pub measured: ::core::option::Option<f32>,
+    #[prost(uint64, tag = "3")]
+    pub samples: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IndexSize {
+    /// including deleted ones that no merge has removed yet
+    #[prost(uint64, tag = "1")]
+    pub vectors: u64,
+    #[prost(uint64, tag = "2")]
+    pub disk_bytes: u64,
 }
 /// Index progress of the replica that answered.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]

@@ -276,7 +276,7 @@ pub const KEYS: &[Key] = &[
         "index.recall_seconds",
         [30, 0, 1_000_000],
         "s",
-        "Interval at which one search result per replica is compared with an exact scan, at low priority; 0 disables this.",
+        "Interval at which one search result per replica and vector is compared with an exact scan, at low priority; 0 disables this.",
     ),
     flag(
         "quantization.enabled",
