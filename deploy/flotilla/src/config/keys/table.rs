@@ -115,7 +115,7 @@ pub const KEYS: &[Key] = &[
         "storage.verify_seconds",
         [300, 0, 1_000_000],
         "s",
-        "Interval at which each replica reads and verifies one of its sealed segments; 0 disables this.",
+        "Interval at which each replica verifies one of its sealed segments, or at most 128 MiB of a larger one; 0 disables this.",
     ),
     number(
         "storage.reclaim_seconds",
