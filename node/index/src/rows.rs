@@ -9,7 +9,7 @@ use bytes::Bytes;
 /// Maximum number of rows in a block. A graph search stores a row number and a flag in 32 bits.
 pub const MAX_ROWS: usize = (1 << 31) - 1;
 
-/// Table entries per part in [`RowParts`], at least. With parts of similar size, 1 of 16 lookups or fewer needs a second step.
+/// Table entries per part in [`RowPartTable`], at least. With parts of similar size, 1 of 16 lookups or fewer needs a second step.
 const BLOCKS_PER_PART: usize = 8;
 
 /// Reads rows of files that may be larger than memory.
@@ -25,14 +25,14 @@ pub trait RowReader: fmt::Debug + Sync {
     fn release(&self, rows: Range<usize>);
 }
 
-/// Vectors of equal length in one row-major slice, or in several ([`RowParts`]). Narrower values are packed into the words of a
+/// Vectors of equal length in one row-major slice, or in several ([`RowPartTable`]). Narrower values are packed into the words of a
 /// row, and `dims` then counts words.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
     /// Empty if `parts` is set, so that the bounds check of [`Rows::row`] also selects the representation.
     data: &'a [f32],
     dims: usize,
-    parts: Option<&'a RowParts>,
+    parts: Option<&'a RowPartTable>,
     file: Option<&'a dyn RowReader>,
 }
 
@@ -127,7 +127,7 @@ impl<'a> Rows<'a> {
 
 /// Consecutive rows in several buffers, for example in mapped files.
 #[derive(Debug)]
-pub struct RowParts {
+pub struct RowPartTable {
     parts: Vec<RowPart>,
     /// For each block of `1 << block_shift` rows, the part that contains its first row.
     blocks: Vec<u32>,
@@ -149,7 +149,7 @@ impl RowPart {
     }
 }
 
-impl RowParts {
+impl RowPartTable {
     /// Divides the buffers into rows of `dims` values.
     ///
     /// # Errors
@@ -239,15 +239,15 @@ mod tests {
         for ends in [&[1_000][..], &[0, 1, 2, 2, 3, 900, 901, 1_000, 1_000], &[512, 1_000]] {
             let starts = [0].into_iter().chain(ends.iter().copied());
             let buffers = starts.zip(ends).map(|(start, end)| buffer(whole.values(start..*end)));
-            let parts = RowParts::new(buffers, 3).unwrap();
+            let parts = RowPartTable::new(buffers, 3).unwrap();
             let rows = parts.rows();
             assert_eq!((rows.len(), rows.is_empty()), (1_000, false));
             assert!((0..1_100).chain([u32::MAX]).all(|row| rows.row(row) == whole.row(row)), "{ends:?}");
             assert_eq!(rows.values(600..700), whole.values(600..700));
             assert_eq!(rows.values(0..1_000).is_empty(), ends.len() > 1);
         }
-        assert!(RowParts::new([Bytes::new(), Bytes::new()], 3).unwrap().rows().is_empty());
-        assert!(RowParts::new([buffer(&[1.0; 2]), buffer(&[1.0; 4])], 3).is_err());
+        assert!(RowPartTable::new([Bytes::new(), Bytes::new()], 3).unwrap().rows().is_empty());
+        assert!(RowPartTable::new([buffer(&[1.0; 2]), buffer(&[1.0; 4])], 3).is_err());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use flotilla_env::mmap::{Advice, Mmap, UnmappedReader};
 use flotilla_index::Rows;
-use flotilla_index::rows::{RowParts, RowReader};
+use flotilla_index::rows::{RowPartTable, RowReader};
 
 use super::file::FileEntry;
 use crate::Fault;
@@ -25,7 +25,7 @@ const LARGE_BYTES: u64 = 512 << 20;
 /// The mapped parts of one vector.
 #[derive(Debug)]
 pub(super) struct VectorParts {
-    rows: RowParts,
+    rows: RowPartTable,
     parts: Vec<MappedPart>,
     row_bytes: usize,
     bytes: u64,
@@ -75,7 +75,7 @@ impl VectorParts {
             parts.push(MappedPart { entry: entry.clone(), path, map: Arc::new(entry.map(dir)?) });
         }
         let buffers = parts.iter().map(|part| Bytes::from_owner(SharedMap(Arc::clone(&part.map))));
-        let rows = RowParts::new(buffers, shape.words())
+        let rows = RowPartTable::new(buffers, shape.words())
             .map_err(|error| Fault::damaged(dir, 0, error.to_string()))?;
         let bytes = entries.iter().map(|entry| entry.len).sum();
         let is_large = bytes >= LARGE_BYTES && shape.graph().is_some();
