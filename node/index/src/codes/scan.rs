@@ -26,6 +26,8 @@ pub(crate) const PRODUCT_ERROR_FACTOR: f32 = 2.0;
 const BATCH_MIN: usize = 16;
 /// Cache lines of a row to prefetch.
 const LINES_AHEAD: usize = 8;
+/// Maximum number of vectors that a re-ranking copies from files at once.
+const COPIED_ROWS_MAX: usize = 512;
 
 /// Rows that are processed together.
 struct RowBatch {
@@ -274,11 +276,13 @@ impl VectorQuery<'_> {
     pub(crate) fn rescore_into(&self, best: &[u32], top: &mut TopK, stats: &mut Stats) {
         let rows = self.rows;
         stats.distances += best.len() as u64;
-        match rows.file().and_then(|file| file.vectors(best, &|row| rows.row(row))) {
-            Some(vectors) => self.measure_vectors(&vectors, best, top),
-            None => {
-                best.iter().for_each(|row| prefetch(rows.row(*row), LINES_AHEAD));
-                self.measure_rows(best, top);
+        for best in best.chunks(COPIED_ROWS_MAX) {
+            match rows.file().and_then(|file| file.vectors(best, &|row| rows.row(row))) {
+                Some(vectors) => self.measure_vectors(&vectors, best, top),
+                None => {
+                    best.iter().for_each(|row| prefetch(rows.row(*row), LINES_AHEAD));
+                    self.measure_rows(best, top);
+                }
             }
         }
     }
