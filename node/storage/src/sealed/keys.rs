@@ -26,6 +26,8 @@ pub(super) struct Keys {
     rows: usize,
     /// Length of each key, if all have the same length; the key ends then need not be read.
     key_len: Option<usize>,
+    /// The greatest key. Imports often write ascending keys, which then need no lookup in the Bloom filter of each segment.
+    last: Vec<u8>,
 }
 
 /// The first 16 bytes after the start that all keys share, in an order-preserving form. Sorting by them rarely has to compare whole
@@ -105,7 +107,11 @@ impl Keys {
         }
         let rows = rows as usize;
         let key_len = common_key_len(&keys[..rows * 8]);
-        Ok(Keys { path, keys, bloom, rows, key_len })
+        let mut keys = Keys { path, keys, bloom, rows, key_len, last: Vec::new() };
+        if let Some(row) = keys.by_key(rows.saturating_sub(1)) {
+            keys.last = keys.get(row)?.to_vec();
+        }
+        Ok(keys)
     }
 
     fn damaged(&self, offset: usize) -> Fault {
@@ -154,7 +160,7 @@ impl Keys {
 
     /// Returns the row of a key.
     pub fn find(&self, key: &[u8]) -> Result<Option<u32>, Fault> {
-        if !cast(&self.bloom).is_some_and(|filter| bloom::may_contain(filter, key)) {
+        if *key > *self.last || !cast(&self.bloom).is_some_and(|filter| bloom::may_contain(filter, key)) {
             return Ok(None);
         }
         let position = self.first_position(|found| found < key)?;
@@ -214,5 +220,6 @@ mod tests {
         for (key, row) in keys.iter().zip(0..) {
             assert_eq!(opened.find(key).unwrap(), Some(row));
         }
+        assert_eq!(opened.find(b"z").unwrap(), None);
     }
 }
