@@ -2,7 +2,7 @@
 //!
 //! **Idea.** Each command appends one immutable [`Chunk`]. Neighbouring chunks of similar size are merged like the digits of a
 //! binary counter, so that there are O(log rows) chunks and each row is copied O(log rows) times. A view contains its own list of
-//! chunks: nothing in it moves, and readers never wait.
+//! chunks: nothing in it moves, and readers never wait. Chunks with megabytes of vectors stay separate while there are few of them.
 //!
 //! **Deletions.** A deletion atomically stores its log index in the row's mark. A chunk that was merged into another no longer
 //! receives deletions. Views that still use it are older than these deletions, so the row is live for them in any case.
@@ -36,6 +36,9 @@ use super::{
     Fault, FilterMatches, MarkedWordsCallback, Method, NearestQuery, ROW_COST, SegmentView, TextField,
     WordMarks, vectors,
 };
+
+/// Number of chunks from which large chunks are merged too. With the default size of a seal, there are fewer.
+const LARGE_CHUNKS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct GrowingSegment {
@@ -81,7 +84,11 @@ impl GrowingSegment {
         }
         let mut last = Chunk::of(self.rows, version, rows, shapes);
         self.rows = self.rows.saturating_add(last.len());
-        while let Some(previous) = self.chunks.pop_if(|previous| previous.len() <= last.len()) {
+        let has_few_chunks = self.chunks.len() < LARGE_CHUNKS_MAX;
+        while let Some(previous) = self
+            .chunks
+            .pop_if(|previous| previous.len() <= last.len() && !(has_few_chunks && previous.is_large()))
+        {
             last = Chunk::join(&previous, &last);
         }
         self.chunks.push(Arc::new(last));
@@ -437,5 +444,30 @@ impl Iterator for KeyOrderIter<'_> {
         let (key, row, position) = heads.min_by_key(|(key, ..)| *key)?;
         *position += 1;
         Some(Key::from_bytes(key).map(|key| (key, row)).ok_or_else(|| invalid_row(row)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_proto::record::Record;
+
+    use super::*;
+    use crate::test_data;
+
+    #[test]
+    fn large_chunks_are_not_copied_until_there_are_many() {
+        let spec = test_data::spec(1_024);
+        let shapes: Vec<VectorShape> = spec.initial_vectors().iter().map(VectorShape::of).collect();
+        let row = StoredRow::from_domain(&Record::new(0).vector("a", vec![1.0; 1_024]), &spec).unwrap();
+        let mut rows = vec![row; 1_024];
+        let mut segment = GrowingSegment::default();
+        for count in 1..=LARGE_CHUNKS_MAX + 1 {
+            assert_eq!(segment.chunks.len(), count - 1);
+            for (row, key) in rows.iter_mut().zip(u64::from(segment.rows())..) {
+                row.key = Key::Number(key).to_bytes();
+            }
+            segment.append(count as u64, &rows, &shapes);
+        }
+        assert!(segment.chunks.len() <= LARGE_CHUNKS_MAX);
     }
 }

@@ -9,10 +9,13 @@ use flotilla_proto::ids::LogIndex;
 use super::lazy_index::LazyIndexes;
 use crate::byte_strings::{ByteStrings, SharedByteStrings};
 use crate::column::VectorColumn;
-use crate::lazy_codes::LazyCodes;
+use crate::lazy_codes::{CODED_ROWS, LazyCodes};
 use crate::row::{StoredRow, split_expiry};
 use crate::shape::VectorShape;
 use crate::vectors;
+
+/// See [`Chunk::is_large`].
+const LARGE_VECTOR_BYTES: usize = 4 << 20;
 
 /// Rows `base..base + len` of a growing segment.
 #[derive(Debug)]
@@ -112,6 +115,12 @@ impl Chunk {
 
     pub fn rows(&self) -> usize {
         self.keys.len()
+    }
+
+    /// Whether copying the vectors costs more than a merged chunk saves. Smaller chunks are merged so that they can have codes.
+    pub fn is_large(&self) -> bool {
+        let bytes: usize = self.columns.iter().map(|column| size_of_val(column.data.as_slice())).sum();
+        bytes >= LARGE_VECTOR_BYTES && self.rows() >= *CODED_ROWS.start()
     }
 
     /// Position of the chunk's first row in the segment.
