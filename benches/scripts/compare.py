@@ -1,12 +1,15 @@
 """Compares Flotilla's vector search with other engines in one run, and draws charts.
 
-  python compare.py --bin FLOTILLA-BENCH --bench FOLDER --out benches/results/NAME [--peers hnswlib,faiss-hnsw-flat] [--data P]
+  python compare.py --bin FLOTILLA-BENCH --bench FOLDER --out benches/results/NAME [--peers hnswlib,symphonyqg] [--data P]
   python compare.py --draw benches/results/NAME.json
 
 FOLDER contains the adapter `run_vec.py`, which runs one engine in one process on one pinned core. $BENCH_WORK/data contains the
 prepared data, and $BENCH_WORK/results the results of the adapter. The reference, faiss HNSWFlat with ef 64, is measured before and
 after Flotilla. The ratios are queries per CPU second divided by those of the reference at the same recall. The script writes
 NAME.json with all raw figures, NAME-recall.svg, NAME-filtered.svg and NAME-memory.svg. It requires numpy and matplotlib.
+
+The peer `symphonyqg` is SymphonyQG of rabitqlib 0.9 with degree 32. It needs no adapter. It is measured before and after Flotilla,
+with all queries in one call, and the faster run counts.
 """
 import argparse
 import json
@@ -14,9 +17,11 @@ import math
 import os
 import subprocess
 import sys
+import time
 
 REFERENCE = "faiss-hnsw-flat"
-EFS = "16,24,32,48,64,96,128,256,512"
+SYMPHONY = "symphonyqg"
+EFS = "16,24,32,48,64,96,128,192,256,512"
 FILTERED_EFS = "16,24,32,48,64,128"
 KINDS = ["scalar", "binary", "none"]
 
@@ -46,6 +51,40 @@ def run_peer(args, engine):
         return json.load(file)
 
 
+def run_symphony(args):
+    """Measures SymphonyQG in this process, on one core. Builds its index if it does not exist. Returns its curve."""
+    import numpy as np
+    from rabitqlib import SymqgIndex
+
+    data = os.path.join(args.work, "data", args.data)
+    path = f"{data}.{SYMPHONY}.index"
+    vectors = np.load(f"{data}.base.npy")
+    vectors /= np.linalg.norm(vectors, axis=1, keepdims=True)
+    if not os.path.exists(path):
+        index = SymqgIndex(vectors.shape[1], max_degree=32, seed=1)
+        index.add(vectors, num_threads=0)
+        index.save(path)
+    index = SymqgIndex.load(path)
+    queries = np.load(f"{data}.query.npy")
+    queries /= np.linalg.norm(queries, axis=1, keepdims=True)
+    truth = np.load(f"{data}.truth.npy")[:, :10]
+    # As in flotilla-bench, a row that is as near as the last true one counts as a hit.
+    similarity_min = np.einsum("qd,qd->q", queries, vectors[truth[:, -1]])[:, None] - 1e-6
+    all_cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {int(args.core)})
+    curve = []
+    passes = 3
+    for ef in map(int, EFS.split(",")):
+        ids, _ = index.search(queries, 10, ef, num_threads=1)
+        recall = float((np.einsum("qd,qkd->qk", queries, vectors[ids]) >= similarity_min).mean())
+        started = time.thread_time()
+        for _ in range(passes):
+            index.search(queries, 10, ef, num_threads=1)
+        curve.append({"ef": ef, "recall": recall, "qps_cpu": passes * len(queries) / (time.thread_time() - started)})
+    os.sched_setaffinity(0, all_cores)
+    return curve
+
+
 def run_flotilla(args, kind, extra=()):
     """Runs `flotilla-bench engine` with one quantization on one core. Returns its result lines."""
     data = os.path.join(args.work, "data", args.data)
@@ -66,13 +105,18 @@ def run_flotilla(args, kind, extra=()):
 def measure(args):
     result = {"data": args.data, "reference": [], "ours": {}, "filtered": {}, "peers": {}}
     # The other engines run first, because one of them may be missing.
-    for engine in filter(None, args.peers.split(",")):
+    peers = [engine for engine in args.peers.split(",") if engine]
+    for engine in (engine for engine in peers if engine != SYMPHONY):
         peer_result = run_peer(args, engine)
         kept_keys = ("curve", "filtered", "rss_per_vec", "ref_before", "ref_after")
         result["peers"][engine] = {key: peer_result.get(key) for key in kept_keys}
     result["reference"].append(run_peer(args, REFERENCE)["curve"])
+    symphony_before = run_symphony(args) if SYMPHONY in peers else None
     for kind in args.kinds.split(","):
         result["ours"][kind] = run_flotilla(args, kind)
+    if symphony_before:
+        pairs = zip(symphony_before, run_symphony(args))
+        result["peers"][SYMPHONY] = {"curve": [max(pair, key=lambda point: point["qps_cpu"]) for pair in pairs]}
     if args.records:
         with open(args.filters) as file:
             filters = json.load(file)

@@ -47,7 +47,7 @@ pub struct EngineArgs {
     /// Links per row (twice as many on the bottom layer).
     #[arg(long, default_value_t = 16)]
     pub m: u16,
-    /// Beam width of the index build.
+    /// Effort of the index build.
     #[arg(long, default_value_t = 200)]
     pub ef_construction: u16,
     /// Distance metric.

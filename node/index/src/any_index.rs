@@ -2,8 +2,8 @@
 
 use super::quantized_graph::{self, QuantizedGraph};
 use super::{
-    Backing, BaseIndex, Bitset, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError,
-    IndexSearch, Lsh, Neighbor, PackedCodes, Progress, Rows, Stats, VectorIndex, VectorQuery, lsh,
+    Backing, Bitset, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, IndexSearch, Lsh,
+    Neighbor, PackedCodes, Progress, Rows, Stats, VectorIndex, VectorQuery, lsh,
 };
 
 /// Build parameters.
@@ -35,31 +35,6 @@ impl AnyIndex {
         match self {
             AnyIndex::Graph(graph) => Some(graph),
             AnyIndex::Lsh(_) => None,
-        }
-    }
-
-    /// Like [`VectorIndex::build`], but a graph keeps the vertices of `base` and inserts only the other rows. An LSH index is always
-    /// built from all rows.
-    ///
-    /// # Errors
-    /// [`Cancelled`] if `progress` was cancelled before the end.
-    pub fn extend(
-        base: Option<BaseIndex<'_, AnyIndex>>,
-        rows: Rows<'_>,
-        distance: Distance,
-        params: &IndexBuildParams,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<AnyIndex, Cancelled> {
-        match params {
-            IndexBuildParams::Graph(params) => {
-                let base =
-                    base.and_then(|base| Some(BaseIndex { index: base.index.graph()?, kept: base.kept }));
-                QuantizedGraph::extend(base, rows, distance, params, threads, progress).map(AnyIndex::Graph)
-            }
-            IndexBuildParams::Lsh(params) => {
-                Lsh::build(rows, distance, params, threads, progress).map(AnyIndex::Lsh)
-            }
         }
     }
 
@@ -156,7 +131,14 @@ impl VectorIndex for AnyIndex {
         threads: usize,
         progress: &Progress,
     ) -> Result<AnyIndex, Cancelled> {
-        AnyIndex::extend(None, rows, distance, params, threads, progress)
+        match params {
+            IndexBuildParams::Graph(params) => {
+                QuantizedGraph::build(rows, distance, params, threads, progress).map(AnyIndex::Graph)
+            }
+            IndexBuildParams::Lsh(params) => {
+                Lsh::build(rows, distance, params, threads, progress).map(AnyIndex::Lsh)
+            }
+        }
     }
 
     fn search_distinct(

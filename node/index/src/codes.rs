@@ -18,8 +18,8 @@
 //! **A graph search** reads the links of a vertex together with the sketches of the linked rows ([`link_sketches`]), as in SymphonyQG
 //! (Gou, Gao, Xu & Long, SIGMOD 2025). They are stored in one block, and one kernel call determines which links may be near
 //! enough. The search reads scalar codes only for these. **A scan** of scattered rows reads the separate sketch of each row
-//! ([`scan`]). With product codes, both use lookup tables of the query ([`product_query`]). **A build** of a graph uses scalar codes
-//! ([`row_query`]), so the codes of the rows are created before the graph, and the sketches of the links after it.
+//! ([`scan`]). With product codes, both use lookup tables of the query ([`product_query`]). **A build** of a graph uses scalar codes,
+//! so the codes of the rows are created before the graph, and the sketches of the links after it.
 //!
 //! The [`CodeKind`] determines which codes are stored. With 384 dims and 32 links, `Scalar` stores scalar codes and both kinds of
 //! sketches (2,504 bytes per row), `Binary` only the sketch of each row (64 bytes), and `Product` only product codes (56
@@ -45,7 +45,6 @@ pub mod link_sketches;
 pub mod packed;
 mod parallel;
 pub mod product_query;
-pub mod row_query;
 mod scalar_query;
 pub mod scan;
 pub mod sketch;
@@ -61,7 +60,6 @@ use self::codebooks::Codebooks;
 use self::link_sketches::LinkSketches;
 use self::parallel::{RowParts, in_parallel};
 pub use self::product_query::ProductQuery;
-use self::row_query::CodedRowQuery;
 pub use self::scalar_query::ScalarQuery;
 pub use self::sketch_query::SketchQuery;
 use super::distance::code_kernels::SketchTable;
@@ -143,17 +141,17 @@ struct CodesLayout {
 
 /// The scalar or product code of a row.
 #[derive(Clone, Copy, Debug)]
-struct RowCode<'a> {
-    bytes: &'a [i8],
+pub(crate) struct RowCode<'a> {
+    pub bytes: &'a [i8],
     /// Part of the distance that is the same for all queries.
-    add: f32,
+    pub add: f32,
     /// Factor that converts a product of codes to a dot product.
-    unit: f32,
+    pub unit: f32,
 }
 
 /// The scalar or product codes of all rows. A search looks up their memory once, not for each row, because that takes several calls.
 #[derive(Clone, Copy, Debug)]
-struct RowCodes<'a> {
+pub(crate) struct RowCodes<'a> {
     bytes: &'a [u8],
     /// Length of a row's code in bytes.
     stride: usize,
@@ -411,9 +409,9 @@ impl Codes {
         ProductQuery::new(self, &self.centred(query))
     }
 
-    /// Prepares a query that is a row, for scalar codes.
-    pub fn row_query(&self, row: u32) -> CodedRowQuery<'_> {
-        CodedRowQuery::new(self, row)
+    /// Returns the squared length of the centre.
+    pub(crate) fn squared_centre(&self) -> f32 {
+        dot(&self.centre, &self.centre)
     }
 
     fn centred(&self, query: &[f32]) -> CentredVector {
@@ -427,7 +425,7 @@ impl Codes {
     }
 
     /// Returns the codes of the rows, without the padding after the last one.
-    fn row_codes(&self) -> RowCodes<'_> {
+    pub(crate) fn row_codes(&self) -> RowCodes<'_> {
         let (start, stride) = (self.layout.rows, self.layout.row);
         let bytes = self.bytes().get(start..start + self.header.len * stride).unwrap_or_default();
         RowCodes { bytes, stride }
@@ -464,12 +462,17 @@ impl Codes {
 impl<'a> RowCodes<'a> {
     /// Returns the code of a row. A row that does not exist has an infinite distance.
     #[inline]
-    fn row(&self, row: u32) -> RowCode<'a> {
+    pub fn row(&self, row: u32) -> RowCode<'a> {
         RowCode::read(part(self.bytes, row, self.stride))
     }
 
+    /// Number of bytes of a code, without its factors.
+    pub fn width(&self) -> usize {
+        self.stride.saturating_sub(FACTORS)
+    }
+
     #[inline]
-    fn prefetch(&self, row: u32) {
+    pub fn prefetch(&self, row: u32) {
         prefetch(part(self.bytes, row, self.stride), LINES_AHEAD);
     }
 }

@@ -1,12 +1,11 @@
 //! A hierarchical navigable small-world graph (HNSW) over a frozen block of rows (Malkov & Yashunin, 2016).
 //!
 //! Every distinct vector is a **vertex** of layer 0, and about one in `m` vertices of a layer is also in the layer above. A
-//! search starts at the entry vertex of the top layer and descends greedily. Then it explores layer 0 with a beam of the `ef`
+//! search scans a sample of the vertices of the upper layers for near ones. Then it explores layer 0 with a beam of the `ef`
 //! nearest vertices found so far.
 //!
-//! * [`build`] inserts rows in parallel. Links are atomics: threads read them without locks, and write them under a lock per
-//!   vertex. The seed determines the layers of all vertices in advance, so the entry vertex never changes. With one thread, a
-//!   build always creates the same graph.
+//! * [`build`] finds the links with matrix products, not with one search per vertex. The seed determines the layers of the
+//!   vertices, and the graph is the same with any number of threads.
 //! * [`Graph`] is the frozen form: one slice of `u32` words, identical in memory, in a file and in a memory map. Layer 0 stores
 //!   a block of `2 m` links per row. The upper layers number their vertices densely and link them by these numbers, so no table
 //!   from rows to blocks is needed.
@@ -15,8 +14,8 @@
 //! **Equal rows are one vertex**, the first of them. Otherwise many copies of a vector would use all links of their
 //! neighbourhood and fill the beam, so that a search misses other rows. See [`Duplicates`].
 //!
-//! **Every vertex is reachable.** After the insertions, a repair pass reconnects all vertices that pruning has cut off from the
-//! entry. Each search of layer 0 starts at both the entry and the end of the descent. So a search always returns `min(k,
+//! **Every vertex is reachable.** At the end of a build, a repair pass reconnects all vertices that pruning has cut off from the
+//! entry. Each search of layer 0 also starts at the entry. So a search always returns `min(k,
 //! accepted rows)` neighbours, and `ef` only determines how near they are.
 //!
 //! Not supported: inserts and deletes after the build (segments are frozen, and the filter excludes deleted rows), storing the
@@ -25,15 +24,20 @@
 
 mod beam;
 mod build;
+mod cells;
+mod coarse_codes;
+mod code_metric;
 mod coded;
 mod format;
 mod interleaved;
 mod layer;
+mod links;
+mod metric;
 mod near_copies;
-mod old_graph;
 mod repair;
 mod search;
 mod visited;
+mod workers;
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +48,8 @@ use super::{
 };
 
 pub use super::error::IndexError;
-pub use build::{build, extend, extend_by_codes};
+pub(crate) use build::GraphBuilder;
+pub use build::build;
 pub use format::Graph;
 #[cfg(any(test, feature = "fuzz"))]
 pub use format::correct_checksums;
@@ -53,11 +58,9 @@ pub use format::correct_checksums;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HnswBuildParams {
     /// Maximum number of links per vertex: `m` on the upper layers, `2 m` on layer 0. Clamped to 2 to 128.
-    ///
-    /// A new vertex may use all `2 m` links of layer 0 at once. For 100,000 x 384, this took 7 % fewer distances than `m` links
-    /// at recall 0.969, and 21 % fewer at 0.99 (2026-11).
     pub m: u16,
-    /// Width of the beam that searches the neighbours of a new vertex; at least `m`.
+    /// Effort of the build. A vertex is compared with 32 times as many others, and selects its links from half as many nearest
+    /// ones. Values below `4 m` have the effect of `4 m`.
     pub ef_construction: u16,
     /// Seed for the random layers of the vertices.
     pub seed: u64,
@@ -77,8 +80,14 @@ impl HnswBuildParams {
         2 * self.links()
     }
 
-    fn beam_width(&self) -> usize {
-        usize::from(self.ef_construction).max(self.links())
+    /// Returns the number of nearest vertices from which a vertex selects its links.
+    fn candidates(&self) -> usize {
+        (usize::from(self.ef_construction) / 2).max(self.links_max())
+    }
+
+    /// Returns the number of vertices that a vertex is compared with.
+    fn comparisons(&self) -> usize {
+        COMPARISONS_PER_CANDIDATE * self.candidates()
     }
 }
 
@@ -87,6 +96,9 @@ impl Default for HnswBuildParams {
         super::Preset::Balanced.params()
     }
 }
+
+/// Vertices that a build compares with a vertex, for each of its candidates.
+const COMPARISONS_PER_CANDIDATE: usize = 64;
 
 /// Marks the end of a vertex's links.
 const NONE: u32 = u32::MAX;

@@ -26,7 +26,6 @@
 //! (done once, on upsert), and spreading one search over several threads.
 
 pub mod any_index;
-pub mod base_index;
 pub mod bitset;
 pub mod calibration;
 pub mod codes;
@@ -59,7 +58,6 @@ mod test_vectors;
 use std::sync::Arc;
 
 pub use any_index::AnyIndex;
-pub use base_index::BaseIndex;
 pub use bitset::Bitset;
 pub use calibration::Calibration;
 pub use codes::Codes;

@@ -16,9 +16,8 @@ use super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::codes::{CodeBuildParams, CodeKind};
 use super::hnsw;
 use super::{
-    Backing, BaseIndex, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph,
-    IndexError, IndexSearch, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery,
-    duplicates,
+    Backing, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError,
+    IndexSearch, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, duplicates,
 };
 
 const MAGIC: [u8; 8] = *b"FLQUANT\n";
@@ -84,47 +83,6 @@ impl QuantizedGraph {
         let crc = crc32fast::hash(&header[..HEADER - 4]);
         header[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
         header
-    }
-
-    /// Like [`VectorIndex::build`], but keeps the vertices of `base` and inserts only the other rows into the graph.
-    ///
-    /// # Errors
-    /// [`Cancelled`] if `progress` was cancelled before the end.
-    pub fn extend(
-        base: Option<BaseIndex<'_, QuantizedGraph>>,
-        rows: Rows<'_>,
-        distance: Distance,
-        params: &GraphBuildParams,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Self, Cancelled> {
-        let base = base.map(|base| BaseIndex { index: &base.index.graph, kept: base.kept });
-        let kind = params.quantization.kind().filter(|_| distance.supports_codes());
-        let Some(kind) = kind else {
-            return Ok(Self {
-                graph: hnsw::extend(base, rows, distance, &params.graph, threads, progress)?,
-                codes: None,
-                calibration: Calibration::default(),
-            });
-        };
-        let (links, seed) = (params.graph.links_max(), params.graph.seed);
-        let duplicate_words = duplicates::find(rows, progress)?;
-        let duplicates = Duplicates::new(&duplicate_words);
-        let code_params = CodeBuildParams { kind, links, seed };
-        let codes = Codes::build(rows, duplicates, distance, code_params, threads, progress)?;
-        let graph = match kind {
-            CodeKind::Scalar => {
-                hnsw::extend_by_codes(base, &codes, &duplicate_words, &params.graph, threads, progress)?
-            }
-            // Distances from scalar codes are faster than from rows. These codes are dropped after the build.
-            CodeKind::Binary | CodeKind::Product => {
-                let code_params = CodeBuildParams { kind: CodeKind::Scalar, links: 0, seed };
-                let bytes = Codes::build(rows, duplicates, distance, code_params, threads, progress)?;
-                hnsw::extend_by_codes(base, &bytes, &duplicate_words, &params.graph, threads, progress)?
-            }
-        };
-        let codes = Some(codes.add_link_sketches(&graph, threads, progress)?);
-        Ok(Self { graph, codes, calibration: Calibration::default() })
     }
 
     /// Returns the results of [`VectorIndex::search_distinct`] for two searches, or `None` if they cannot be interleaved.
@@ -208,7 +166,17 @@ impl VectorIndex for QuantizedGraph {
         threads: usize,
         progress: &Progress,
     ) -> Result<Self, Cancelled> {
-        QuantizedGraph::extend(None, rows, distance, params, threads, progress)
+        let duplicate_words = &duplicates::find(rows, progress)?;
+        let codes = params.quantization.kind().filter(|_| distance.supports_codes()).map(|kind| {
+            let params = CodeBuildParams { kind, links: params.graph.links_max(), seed: params.graph.seed };
+            Codes::build(rows, Duplicates::new(duplicate_words), distance, params, threads, progress)
+        });
+        let codes = codes.transpose()?;
+        let builder =
+            hnsw::GraphBuilder { rows, distance, duplicate_words, params: &params.graph, threads, progress };
+        let graph = builder.build(codes.as_ref())?;
+        let codes = codes.map(|codes| codes.add_link_sketches(&graph, threads, progress)).transpose()?;
+        Ok(Self { graph, codes, calibration: Calibration::default() })
     }
 
     fn search_distinct(
@@ -285,6 +253,9 @@ impl VectorIndex for QuantizedGraph {
 }
 
 #[cfg(test)]
+mod distribution_tests;
+
+#[cfg(test)]
 mod tests {
     use super::super::{conformance, test_vectors};
     use super::*;
@@ -355,30 +326,6 @@ mod tests {
                 }
             }
             assert!(hits.iter().all(|hits| *hits >= 475), "{quantization:?}: {hits:?} of 500");
-        }
-    }
-
-    #[test]
-    fn extended_index_has_high_recall() {
-        let (sample, queries) =
-            (test_vectors::clustered(5, 3_000, 96, 30), test_vectors::clustered(5, 50, 96, 30));
-        let (rows, kept) = (sample.rows(), (0..2_000).collect::<Vec<u32>>());
-        let old_rows = Rows::new(&sample.data[..2_000 * 96], 96).unwrap();
-        for quantization in [Quantization::None, Quantization::Scalar, Quantization::Binary] {
-            let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
-            let old =
-                QuantizedGraph::build(old_rows, Distance::Cosine, &params, 1, &Progress::new()).unwrap();
-            let (base, progress) = (Some(BaseIndex { index: &old, kept: &kept }), Progress::new());
-            let index = QuantizedGraph::extend(base, rows, Distance::Cosine, &params, 1, &progress).unwrap();
-            assert_eq!((index.len(), progress.done()), (3_000, 1_000));
-            let mut hits = 0;
-            for query in 0..50 {
-                let query = VectorQuery::new(rows, Distance::Cosine, queries.rows().row(query));
-                let found = index.search(&query, 10, 100, &mut Stats::default());
-                let is_found = |row| found.iter().any(|neighbor| neighbor.row == row);
-                hits += query.exact(10).iter().filter(|neighbor| is_found(neighbor.row)).count();
-            }
-            assert!(hits >= 475, "{quantization:?}: {hits} of 500");
         }
     }
 

@@ -59,6 +59,7 @@ impl Shortlist {
     /// Adds a row whose distance is within `error` of `estimate`, unless it is too far. Each row may be offered once.
     #[inline]
     pub fn offer(&mut self, row: u32, estimate: f32, error: f32) {
+        let error = error.abs();
         let lower_bound = (estimate - error).max(f32::NEG_INFINITY);
         if lower_bound <= self.bound() {
             self.insert(Candidate { row, estimate, lower_bound }, estimate + error);

@@ -55,7 +55,6 @@ pub(super) use column::PART_BYTES_MIN;
 pub(super) use damage::SegmentDamage;
 pub(super) use draft::{Draft, DraftOptions, Source};
 pub(super) use file::FileEntry;
-pub(super) use graphs::BaseSegment;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
 pub(super) use header::{HEADER, SegmentHeader};

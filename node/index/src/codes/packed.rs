@@ -57,7 +57,7 @@ impl PackedCodes {
         }
     }
 
-    pub(super) fn blocks(&self) -> impl Iterator<Item = SketchBlock<'_>> {
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = SketchBlock<'_>> {
         let bytes = match &self.storage {
             PackedStorage::Blocks(blocks) => blocks.as_ref(),
             PackedStorage::Bytes { .. } => &[],

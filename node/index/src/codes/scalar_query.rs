@@ -108,7 +108,7 @@ impl<'a> ScalarQuery<'a> {
 
     /// Returns the error of the distance from the first sketch of a block, about one standard deviation.
     #[inline]
-    pub fn sketch_error(&self, block: &SketchBlock<'_>) -> f32 {
+    pub(crate) fn sketch_error(&self, block: &SketchBlock<'_>) -> f32 {
         self.factor * self.sketch_error * block.error[0]
     }
 

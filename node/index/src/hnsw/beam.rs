@@ -7,8 +7,12 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::super::neighbor::from_ordered;
-use super::layer::{Layer, QueryDistance};
+use super::layer::{Bounds, Layer, QueryDistance};
 use super::visited::Visited;
+
+/// A search expands one vertex at a time until this many nearest ones are expanded. While it still moves towards the query, each
+/// step makes the other candidates obsolete. This saves 20 % of the distances at recall 0.95 (100,000 x 384, 2026-12).
+pub(super) const SINGLE_STEPS: usize = 4;
 
 /// Combines a vertex and its distance into one sortable integer. The lowest bit marks expanded vertices.
 #[inline]
@@ -22,26 +26,33 @@ fn parts(entry: u64) -> (u32, u32) {
     (entry as u32 >> 1, (entry >> 32) as u32)
 }
 
+/// The number of results of a search, and of the candidates that it keeps.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BeamSize {
+    pub(super) k: usize,
+    pub(super) width: usize,
+}
+
 /// The nearest vertices found so far, nearest first, at most `width`.
 #[derive(Debug, Default)]
 pub(super) struct Beam {
     entries: Vec<u64>,
-    width: usize,
+    size: BeamSize,
     /// All entries before this one are expanded.
     cursor: usize,
 }
 
 impl Beam {
-    fn start(&mut self, width: usize) {
+    fn start(&mut self, size: BeamSize) {
         self.entries.clear();
-        self.width = width;
+        self.size = size;
         self.cursor = 0;
     }
 
     #[inline]
     pub(super) fn offer(&mut self, vertex: u32, distance: u32) {
         let new = entry(vertex, distance);
-        if self.entries.len() < self.width {
+        if self.entries.len() < self.size.width {
             self.entries.push(new);
         } else {
             match self.entries.last_mut() {
@@ -56,13 +67,14 @@ impl Beam {
         self.cursor = self.cursor.min(i);
     }
 
-    /// New vertices must be nearer than this distance.
     #[inline]
-    pub(super) fn bound(&self) -> f32 {
-        match self.entries.last() {
-            Some(last) if self.entries.len() >= self.width => from_ordered(parts(*last).1),
-            _ => f32::INFINITY,
-        }
+    pub(super) fn bounds(&self) -> Bounds {
+        let [result, beam] = [self.size.k, self.size.width].map(|count| {
+            self.entries
+                .get(count.wrapping_sub(1))
+                .map_or(f32::INFINITY, |entry| from_ordered(parts(*entry).1))
+        });
+        Bounds { result, beam }
     }
 
     /// Returns the nearest unexpanded vertex and marks it as expanded.
@@ -93,6 +105,8 @@ impl Beam {
 pub(super) struct Scratch {
     pub(super) visited: Visited,
     pub(super) beam: Beam,
+    /// The vertices where the search starts, with their distances.
+    pub(super) starts: Vec<(u32, u32)>,
     /// The vertices that are being expanded.
     pub(super) expanding: Vec<u32>,
     /// The vertices that this expansion visits for the first time.
@@ -106,20 +120,15 @@ pub(super) struct Scratch {
 impl Scratch {
     /// Starts a search of `layer`, with the parameters of [`Scratch::search_layer`].
     #[inline]
-    pub(super) fn start<L: Layer, M: QueryDistance>(
-        &mut self,
-        layer: &L,
-        probe: &mut M,
-        starts: &[u32],
-        width: usize,
-        excluded: &[u32],
-    ) {
+    pub(super) fn start(&mut self, layer: &impl Layer, size: BeamSize, excluded: &[u32]) {
         self.visited.start(layer.len());
         excluded.iter().for_each(|vertex| _ = self.visited.first(*vertex));
-        self.beam.start(width);
-        for start in starts {
-            if self.visited.first(*start) {
-                self.beam.offer(*start, probe.one(layer.row(*start)));
+        self.beam.start(size);
+        // Sorted entries need no insertions in the middle of the beam.
+        self.starts.sort_unstable_by_key(|(vertex, distance)| entry(*vertex, *distance));
+        for (vertex, distance) in &self.starts {
+            if self.visited.first(*vertex) {
+                self.beam.offer(*vertex, *distance);
             }
         }
     }
@@ -127,6 +136,7 @@ impl Scratch {
     /// Stores up to `count` of the nearest unexpanded vertices in `expanding`.
     #[inline]
     pub(super) fn select_vertices(&mut self, count: usize) {
+        let count = if self.beam.cursor < SINGLE_STEPS { 1 } else { count };
         self.expanding.clear();
         while self.expanding.len() < count
             && let Some(vertex) = self.beam.next()
@@ -141,11 +151,10 @@ impl Scratch {
         &mut self,
         layer: &L,
         probe: &mut M,
-        starts: &[u32],
-        width: usize,
+        size: BeamSize,
         excluded: &[u32],
     ) -> u64 {
-        self.start(layer, probe, starts, width, excluded);
+        self.start(layer, size, excluded);
         let mut expanded = 0;
         loop {
             self.select_vertices(M::EXPAND_BATCH);
@@ -156,10 +165,9 @@ impl Scratch {
             if M::EXPAND_BATCH > 1 {
                 self.expanding.iter().for_each(|vertex| probe.prefetch(layer, *vertex));
             }
-            self.beam.ahead().take(M::EXPAND_BATCH).for_each(|vertex| probe.prefetch(layer, vertex));
-            let (bound, beam) = (self.beam.bound(), &mut self.beam);
-            let (visited, fresh) = (&mut self.visited, &mut self.fresh);
-            probe.expand(layer, &self.expanding, bound, visited, fresh, |link, distance| {
+            self.beam.ahead().take(self.expanding.len()).for_each(|vertex| probe.prefetch(layer, vertex));
+            let Scratch { beam, visited, fresh, expanding, .. } = self;
+            probe.expand(layer, expanding, beam.bounds(), visited, fresh, |link, distance| {
                 beam.offer(link, distance);
             });
         }
@@ -173,7 +181,7 @@ mod tests {
     #[test]
     fn keeps_the_nearest_and_expands_each_once() {
         let mut beam = Beam::default();
-        beam.start(3);
+        beam.start(BeamSize { k: 1, width: 3 });
         for (vertex, distance) in [(7, 50), (1, 40), (2, 90), (3, 60), (4, 95)] {
             beam.offer(vertex, distance);
         }
@@ -188,7 +196,7 @@ mod tests {
     #[test]
     fn beam_of_width_zero_is_empty() {
         let mut beam = Beam::default();
-        beam.start(0);
+        beam.start(BeamSize::default());
         beam.offer(1, 1);
         assert_eq!(beam.next(), None);
     }

@@ -1,13 +1,18 @@
-//! Graph searches and builds that use quantized codes instead of rows.
+//! Graph searches that use quantized codes instead of rows.
 
-use super::super::Codes;
 use super::super::codes::link_sketches::LinkSketches;
-use super::super::codes::row_query::CodedRowQuery;
 use super::super::codes::scan::{ERROR_FACTOR, PRODUCT_ERROR_FACTOR, SCALAR_ERROR_FACTOR};
 use super::super::codes::{ProductQuery, ScalarQuery, SketchQuery};
-use super::super::neighbor::to_ordered;
-use super::layer::{Layer, QueryDistance, RowMetric};
+use super::super::neighbor::{from_ordered, to_ordered};
+use super::super::{Codes, Neighbor, TopK};
+use super::format::Graph;
+use super::layer::{Bounds, Layer, QueryDistance};
 use super::visited::Visited;
+
+/// Minimum number of blocks of 32 sketches that a search scans for its starts. Wide beams scan one block for two candidates.
+const START_BLOCKS_MIN: usize = 24;
+/// The scan for starts reads the scalar codes of rows whose sketches are among this many nearest so far.
+const NEAREST_STARTS: usize = 2;
 
 /// A query whose distances are estimates from codes.
 pub(super) trait CodedDistance: QueryDistance {
@@ -38,28 +43,37 @@ impl CodedDistance for ProductProbe<'_> {
 /// A query for scalar codes. On layer 0, it first checks the sketches that are stored with the links, and then reads the scalar
 /// codes only of rows that may be near enough.
 pub(super) struct ScalarProbe<'a> {
+    codes: &'a Codes,
     links: LinkSketches<'a>,
+    /// Factor of the error bound of sketches, for rows that change the result. It grows with the width of the beam.
+    result_factor: f32,
     query: &'a ScalarQuery<'a>,
     pub(super) distances: u64,
 }
 
 impl<'a> ScalarProbe<'a> {
-    pub(super) fn new(codes: &'a Codes, query: &'a ScalarQuery<'a>) -> Self {
-        Self { links: codes.link_sketches(), query, distances: 0 }
+    pub(super) fn new(codes: &'a Codes, query: &'a ScalarQuery<'a>, width: usize) -> Self {
+        // 1.5 for a width of 32, and 2.7 for 256.
+        let result_factor = 0.4 * (width as f32).log2() - 0.5;
+        Self { codes, links: codes.link_sketches(), result_factor, query, distances: 0 }
     }
 
-    /// Stores the unvisited links of `vertices` that may be nearer than `bound` in `fresh`, and prefetches their codes.
+    /// Stores the unvisited links of `vertices` that may be within the bounds in `fresh`, and prefetches their codes.
     #[inline]
     pub(super) fn select_links(
         &self,
         vertices: &[u32],
-        bound: f32,
+        bounds: Bounds,
         visited: &mut Visited,
         fresh: &mut Vec<u32>,
     ) {
         fresh.clear();
         for block in vertices.iter().flat_map(|vertex| self.links.blocks_of(*vertex)) {
-            let mut mask = self.query.links_within(&block, bound, 0.5);
+            // The search may miss a candidate, but rarely a result. If the sketches are accurate enough for this neighbourhood,
+            // the gap between both bounds already covers their error.
+            let gap = (bounds.beam - bounds.result) / self.query.sketch_error(&block);
+            let error_factor = (self.result_factor - gap).max(0.0);
+            let mut mask = self.query.links_within(&block, bounds.beam, error_factor);
             while mask != 0 {
                 let link = block.links[mask.trailing_zeros() as usize];
                 mask &= mask - 1;
@@ -100,21 +114,45 @@ impl QueryDistance for ScalarProbe<'_> {
         self.query.prefetch(row);
     }
 
+    /// Scans sketches instead of descending. They are the same for all searches, so they stay in the processor's cache.
+    fn find_starts(
+        &mut self,
+        graph: &Graph,
+        width: usize,
+        fresh: &mut Vec<u32>,
+        starts: &mut Vec<(u32, u32)>,
+    ) {
+        let mut nearest = TopK::new(NEAREST_STARTS);
+        for block in graph.start_sketches(self.codes).blocks().take(START_BLOCKS_MIN.max(width / 2)) {
+            let mut mask = self.query.links_within(&block, nearest.bound(), 0.0);
+            fresh.clear();
+            while mask != 0 {
+                fresh.push(block.links[mask.trailing_zeros() as usize]);
+                mask &= mask - 1;
+            }
+            fresh.iter().for_each(|row| self.query.prefetch(*row));
+            self.measure(fresh, |row, distance| {
+                nearest.push(Neighbor { row, distance: from_ordered(distance) });
+                starts.push((row, distance));
+            });
+        }
+    }
+
     /// Queries per CPU second for 100,000 x 384 at recall 0.95 and 0.99 (2026-11, AVX-512): 30,800 and 14,200 with 1, 35,200
-    /// and 16,800 with 2, 36,000 and 17,900 with 3, 35,500 and 18,200 with 4.
-    const EXPAND_BATCH: usize = 3;
+    /// and 16,800 with 2, 36,000 and 17,900 with 3. If other programs use the memory bus, smaller batches are faster.
+    const EXPAND_BATCH: usize = 2;
 
     #[inline]
     fn expand<L: Layer>(
         &mut self,
         _: &L,
         vertices: &[u32],
-        bound: f32,
+        bounds: Bounds,
         visited: &mut Visited,
         fresh: &mut Vec<u32>,
         found: impl FnMut(u32, u32),
     ) {
-        self.select_links(vertices, bound, visited, fresh);
+        self.select_links(vertices, bounds, visited, fresh);
         self.measure(fresh, found);
     }
 
@@ -191,41 +229,5 @@ impl QueryDistance for ProductProbe<'_> {
     #[inline]
     fn prefetch_row(&self, row: u32) {
         self.tables.prefetch(row);
-    }
-}
-
-/// Distances between rows, computed from their scalar codes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CodeMetric<'a>(pub &'a Codes);
-
-impl RowMetric for CodeMetric<'_> {
-    type From<'p>
-        = CodedRowQuery<'p>
-    where
-        Self: 'p;
-
-    fn from(&self, row: u32) -> CodedRowQuery<'_> {
-        self.0.row_query(row)
-    }
-
-    fn len(&self) -> usize {
-        self.0.len()
-    }
-}
-
-impl QueryDistance for CodedRowQuery<'_> {
-    #[inline]
-    fn one(&mut self, row: u32) -> u32 {
-        to_ordered(CodedRowQuery::one(self, row))
-    }
-
-    #[inline]
-    fn four(&mut self, rows: [u32; 4]) -> [u32; 4] {
-        CodedRowQuery::four(self, rows).map(to_ordered)
-    }
-
-    #[inline]
-    fn prefetch_row(&self, row: u32) {
-        CodedRowQuery::prefetch(self, row);
     }
 }

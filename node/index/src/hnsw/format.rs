@@ -16,8 +16,11 @@
 //! every id. Searches check ids again where that costs nothing, because a mapped file can change. So a damaged file never
 //! causes reads out of bounds.
 
+use std::collections::HashSet;
+use std::sync::OnceLock;
+
 use super::super::distance::prefetch::prefetch;
-use super::super::{Backing, Duplicates, IndexError};
+use super::super::{Backing, Codes, Duplicates, IndexError, PackedCodes};
 use super::layer::Layer;
 use super::search::ScratchPool;
 use super::{LAYERS_MAX, NONE};
@@ -30,12 +33,16 @@ const CHECKSUMS: usize = COUNTS + LAYERS_MAX;
 const HAS_DUPLICATES: usize = CHECKSUMS + LAYERS_MAX;
 const DUPLICATES_CHECKSUM: usize = HAS_DUPLICATES + 1;
 const HEADER_CHECKSUM: usize = HEADER - 1;
+/// Maximum number of vertices whose sketches a search scans for its starts.
+const START_SKETCHES_MAX: usize = 4096;
 
 /// A frozen graph over a block of rows; see [`super`].
 pub struct Graph {
     words: GraphWords,
     header: GraphHeader,
     pool: ScratchPool,
+    /// The sketches that searches with scalar codes scan for their starts. The first such search copies them.
+    start_sketches: OnceLock<Box<PackedCodes>>,
 }
 
 /// The data of one finished layer. `rows` and `below` are empty for layer 0.
@@ -67,7 +74,12 @@ impl Graph {
         }
         words.words_mut()[DUPLICATES_CHECKSUM] = checksum(duplicates);
         words.words_mut()[HEADER_CHECKSUM] = checksum(&words.words()[..HEADER_CHECKSUM]);
-        Self { words: GraphWords::Owned(words), header, pool: ScratchPool::default() }
+        Self {
+            words: GraphWords::Owned(words),
+            header,
+            pool: ScratchPool::default(),
+            start_sketches: OnceLock::new(),
+        }
     }
 
     /// Returns the graph as bytes for [`Graph::open`].
@@ -95,7 +107,7 @@ impl Graph {
             GraphWords::Owned(AlignedWords::decode(bytes))
         };
         header.check(words.words())?;
-        Ok(Self { words, header, pool: ScratchPool::default() })
+        Ok(Self { words, header, pool: ScratchPool::default(), start_sketches: OnceLock::new() })
     }
 
     /// Number of rows in the graph.
@@ -125,6 +137,21 @@ impl Graph {
 
     pub(super) fn view(&self) -> GraphView<'_> {
         GraphView { words: self.words.words(), header: &self.header }
+    }
+
+    /// Returns the sketches of vertices of the upper layers, those of higher layers first. `codes` must be the same in all calls.
+    pub(super) fn start_sketches(&self, codes: &Codes) -> &PackedCodes {
+        self.start_sketches.get_or_init(|| {
+            let view = self.view();
+            let mut seen = HashSet::new();
+            // The rows of a layer are often sorted by topic, so any prefix must be spread over all of them.
+            let rows = (1..view.layers()).rev().flat_map(|number| {
+                let mut rows = view.layer(number).rows.to_vec();
+                rows.sort_unstable_by_key(|row| row.wrapping_mul(0x9e37_79b9));
+                rows
+            });
+            Box::new(PackedCodes::new(codes, rows.filter(|row| seen.insert(*row)).take(START_SKETCHES_MAX)))
+        })
     }
 
     pub(super) fn pool(&self) -> &ScratchPool {
@@ -346,11 +373,6 @@ impl<'a> GraphView<'a> {
     /// Number of layers, including layer 0.
     pub(super) fn layers(&self) -> usize {
         self.header.layers
-    }
-
-    /// Returns the entry, as a vertex of the top layer.
-    pub(super) fn entry(&self) -> u32 {
-        self.header.entry
     }
 
     pub(super) fn entry_row(&self) -> u32 {

@@ -9,8 +9,7 @@ use super::super::{Codes, IndexSearch, Neighbor, RowFilter, Stats};
 use super::beam::Scratch;
 use super::coded::ScalarProbe;
 use super::format::{FrozenLayer, Graph};
-use super::layer::{Layer as _, QueryDistance};
-use super::search::{descend_to_bottom, width};
+use super::layer::QueryDistance;
 
 /// A search of layer 0 in progress.
 struct RunningSearch<'a> {
@@ -33,7 +32,7 @@ impl RunningSearch<'_> {
     #[inline]
     fn load_codes(&mut self) {
         let Scratch { expanding, visited, fresh, beam, .. } = &mut self.scratch;
-        self.probe.select_links(expanding, beam.bound(), visited, fresh);
+        self.probe.select_links(expanding, beam.bounds(), visited, fresh);
     }
 
     /// Adds the selected links to the candidates.
@@ -65,10 +64,10 @@ impl Graph {
         let queries: [ScalarQuery<'_>; 2] =
             searches.each_ref().map(|search| codes.scalar_query(search.query.vector));
         let mut running = [0, 1].map(|n| {
-            let (mut probe, mut scratch) = (ScalarProbe::new(codes, &queries[n]), self.pool().take());
-            let starts = [descend_to_bottom(&view, &mut probe, &mut scratch.fresh), view.entry_row()];
-            let width = width(searches[n].k, searches[n].effort.width).min(layer.len());
-            scratch.start(&layer, &mut probe, &starts, width, &[]);
+            let size = self.beam_size(searches[n].k, searches[n].effort.width);
+            let mut probe = ScalarProbe::new(codes, &queries[n], size.width);
+            let mut scratch = self.scratch_with_starts(&mut probe, size);
+            scratch.start(&layer, size, &[]);
             scratch.fresh.clear();
             RunningSearch { probe, scratch, expanded: 0 }
         });

@@ -4,9 +4,10 @@ use super::super::distance::Kernel;
 use super::super::distance::prefetch::prefetch;
 use super::super::neighbor::to_ordered;
 use super::super::{Distance, Rows};
+use super::format::Graph;
 use super::visited::Visited;
 
-/// A layer that can be searched: atomics during a build, words in a frozen graph.
+/// A layer that can be searched: layer 0 at the end of a build, or a layer of a frozen graph.
 pub(super) trait Layer {
     /// Number of vertices.
     fn len(&self) -> usize;
@@ -22,9 +23,20 @@ pub(super) trait Layer {
 /// Cache lines of a row to prefetch; the hardware prefetcher loads the rest. Of 2, 6, 8, 12 and 24 lines (a whole row of 384
 /// dims), 24 was 10 % slower and the others were equal (2026-11, AVX2).
 const LINES_AHEAD: usize = 8;
+/// Maximum number of vertices of an upper layer that a search scans, for each candidate of its beam.
+const SCANNED_PER_CANDIDATE: usize = 4;
+
+/// The distances of the `k`-th and the last candidate of a search. Each is infinite until there are that many candidates.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    /// Nearer vertices change the result.
+    pub(super) result: f32,
+    /// Nearer vertices become candidates.
+    pub(super) beam: f32,
+}
 
 /// The distances from the query of a search to rows, as integers with the same order.
-pub(super) trait QueryDistance {
+pub(super) trait QueryDistance: Sized {
     /// Returns the distance to a row.
     fn one(&mut self, row: u32) -> u32;
 
@@ -49,18 +61,43 @@ pub(super) trait QueryDistance {
         }
     }
 
+    /// Adds vertices of layer 0 where a search with a beam of `width` starts to `starts`, with their distances. A wider beam
+    /// scans a lower layer before it descends, which finds clusters that no link leads towards.
+    fn find_starts(
+        &mut self,
+        graph: &Graph,
+        width: usize,
+        fresh: &mut Vec<u32>,
+        starts: &mut Vec<(u32, u32)>,
+    ) {
+        let view = graph.view();
+        let is_small = |number: &usize| view.layer(*number).len() <= SCANNED_PER_CANDIDATE * width;
+        let Some(top) = (1..view.layers()).find(is_small).or((1..view.layers()).last()) else { return };
+        fresh.clear();
+        fresh.extend((0..view.layer(top).len() as u32).take(SCANNED_PER_CANDIDATE * width));
+        let mut nearest = (u32::MAX, 0);
+        self.for_each(&view.layer(top), fresh, |vertex, distance| nearest = nearest.min((distance, vertex)));
+        let mut start = (nearest.1, nearest.0);
+        for number in (1..=top).rev() {
+            let layer = view.layer(number);
+            let (vertex, distance) = descend(&layer, self, start, fresh);
+            start = (layer.below(vertex), distance);
+        }
+        starts.push(start);
+    }
+
     /// Maximum number of vertices that a search expands together, so that it waits only once for their memory. The
     /// disadvantage: it may expand vertices that the links of the others would have made unnecessary.
     const EXPAND_BATCH: usize = 1;
 
     /// Calls `found` with the unvisited vertices that `vertices` of layer 0 link to. It may skip those that are unlikely to be
-    /// nearer than `bound`. `fresh` is used as a buffer.
+    /// within the bounds. `fresh` is used as a buffer.
     #[inline]
     fn expand<L: Layer>(
         &mut self,
         layer: &L,
         vertices: &[u32],
-        _bound: f32,
+        _bounds: Bounds,
         visited: &mut Visited,
         fresh: &mut Vec<u32>,
         found: impl FnMut(u32, u32),
@@ -81,38 +118,6 @@ pub(super) trait QueryDistance {
     #[inline]
     fn prefetch<L: Layer>(&self, layer: &L, vertex: u32) {
         layer.prefetch_links(vertex);
-    }
-}
-
-/// The distances between rows, for a build.
-pub(super) trait RowMetric: Sync {
-    /// The type of a query that is a row.
-    type From<'a>: QueryDistance
-    where
-        Self: 'a;
-
-    /// Creates a query from a row.
-    fn from(&self, row: u32) -> Self::From<'_>;
-
-    fn len(&self) -> usize;
-}
-
-/// Distances between the full vectors.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct VectorMetric<'a>(pub Rows<'a>, pub Distance);
-
-impl RowMetric for VectorMetric<'_> {
-    type From<'p>
-        = Probe<'p>
-    where
-        Self: 'p;
-
-    fn from(&self, row: u32) -> Probe<'_> {
-        Probe::new(self.0, self.1, self.0.row(row))
-    }
-
-    fn len(&self) -> usize {
-        self.0.len()
     }
 }
 
@@ -150,7 +155,7 @@ impl QueryDistance for Probe<'_> {
 }
 
 /// Moves from `start` to nearer neighbours until there are no more. Returns the last vertex and its distance.
-pub(super) fn descend<L: Layer, M: QueryDistance>(
+fn descend<L: Layer, M: QueryDistance>(
     layer: &L,
     probe: &mut M,
     start: (u32, u32),

@@ -1,29 +1,20 @@
-//! Detects almost equal vectors in searches and insertions.
+//! Detects almost equal vectors in searches.
 //!
 //! An embedding model returns slightly different vectors for the same text, for example in batches of different sizes. Unlike
 //! [equal rows](crate::duplicates), each of them is a vertex. All have almost the same distance to the query, so they fill the beam and
-//! displace the candidates that lead to nearer rows. A search then scans the rows instead. A build inserts near copies
-//! after all other rows.
+//! displace the candidates that lead to nearer rows. A search then scans the rows instead.
 
 use super::super::neighbor::from_ordered;
 use super::super::{Distance, VectorQuery};
 
 /// Minimum number of candidates for the check.
-const CANDIDATES_MIN: usize = 8;
+pub(super) const CANDIDATES_MIN: usize = 8;
 /// With fewer dimensions, ordinary neighbours are also very close to each other.
 const DIMS_MIN: usize = 8;
 /// Maximum relative difference between the distances of near copies to the query. It includes the error of quantized codes.
 const DISTANCE_TOLERANCE: f32 = 0.02;
 /// Maximum ratio of the squared distance between near copies to their squared distance to the query.
 const SQUARED_RATIO_MAX: f32 = 0.01;
-/// Maximum ratio of the distance between near copies to the distance of the last candidate of an insertion.
-const INSERTION_RATIO_MAX: f32 = 0.003;
-
-/// Whether a new row is a near copy of the first of its candidates. `candidates` contains vertices and their distances, nearest first.
-pub(super) fn is_near_copy(candidates: &[(u32, u32)]) -> bool {
-    let [(_, near), .., (_, far)] = candidates else { return false };
-    from_ordered(*near).abs() < INSERTION_RATIO_MAX * from_ordered(*far)
-}
 
 /// Whether near copies fill the second half of the candidates. `found` contains rows and their distances, nearest first.
 pub(super) fn fill_beam(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {

@@ -10,12 +10,12 @@ use super::super::codes::CodeKind;
 use super::super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::super::neighbor::from_ordered;
 use super::super::row_filter::is_live;
-use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorQuery};
-use super::beam::Scratch;
+use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, TopK, VectorQuery};
+use super::beam::{BeamSize, SINGLE_STEPS, Scratch};
 use super::coded::{CodedDistance, ProductProbe, ScalarProbe, SketchProbe};
-use super::format::{FrozenLayer, Graph, GraphView};
-use super::layer::{Layer, Probe, QueryDistance, descend};
-use super::near_copies;
+use super::format::{FrozenLayer, Graph};
+use super::layer::{Bounds, Layer, Probe, QueryDistance};
+use super::{coarse_codes, near_copies};
 
 /// Buffers of finished searches, for reuse. It contains at most [`ScratchPool::KEPT_MAX`], and no more than the highest number of parallel
 /// searches. Each has one bit per row, plus the heaps.
@@ -53,7 +53,7 @@ impl Graph {
     ) -> Vec<Neighbor> {
         let VectorQuery { rows, distance, vector, filter } = *query;
         let mut probe = Probe::new(rows, distance, vector);
-        let found = self.search_candidates(&mut probe, rows.len(), width(k, ef), filter, stats);
+        let found = self.search_candidates(&mut probe, rows.len(), self.beam_size(k, ef), filter, stats);
         stats.distances += probe.distances;
         if near_copies::fill_beam(query, &found) {
             return query.rescore(k, self.accepted_vertices(rows.len(), filter), stats);
@@ -62,7 +62,8 @@ impl Graph {
         found.into_iter().take(k).map(neighbor).collect()
     }
 
-    /// Like [`Graph::search_vectors`], but uses quantized codes, and then re-ranks the best candidates with the full vectors.
+    /// Like [`Graph::search_vectors`], but uses quantized codes, and then re-ranks the best candidates with the full vectors. If
+    /// the codes are too coarse near this query, it repeats the search with the full vectors.
     pub fn search_codes(
         &self,
         query: &VectorQuery<'_>,
@@ -72,27 +73,28 @@ impl Graph {
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
         let VectorQuery { rows, vector, filter, .. } = *query;
-        let (len, width) = (rows.len().min(codes.len()), width(k, effort.width));
+        let len = rows.len().min(codes.len());
+        let size = self.beam_size(k, effort.width);
         let search = IndexSearch { query: *query, k, effort };
         match codes.kind() {
             CodeKind::Scalar => {
                 let scalar_query = codes.scalar_query(vector);
-                let mut probe = ScalarProbe::new(codes, &scalar_query);
-                let found = self.search_candidates(&mut probe, len, width, filter, stats);
+                let mut probe = ScalarProbe::new(codes, &scalar_query, size.width);
+                let found = self.search_candidates(&mut probe, len, size, filter, stats);
                 stats.distances += probe.distances;
                 self.rerank(&search, codes, &probe, &found, stats)
             }
             CodeKind::Binary => {
                 let sketch_query = codes.sketch_query(vector);
                 let mut probe = SketchProbe::new(codes, &sketch_query);
-                let found = self.search_candidates(&mut probe, len, width, filter, stats);
+                let found = self.search_candidates(&mut probe, len, size, filter, stats);
                 stats.distances += probe.distances;
                 self.rerank(&search, codes, &probe, &found, stats)
             }
             CodeKind::Product => {
                 let tables = codes.product_query(vector);
                 let mut probe = ProductProbe::new(&tables);
-                let found = self.search_candidates(&mut probe, len, width, filter, stats);
+                let found = self.search_candidates(&mut probe, len, size, filter, stats);
                 stats.distances += probe.distances;
                 self.rerank(&search, codes, &probe, &found, stats)
             }
@@ -115,11 +117,24 @@ impl Graph {
             return scan
                 .scan_rows(self.accepted_vertices(query.rows.len().min(codes.len()), query.filter), stats);
         }
+        let is_complete = found.len() < self.beam_size(k, effort.width).width;
+        let may_fall_back = !is_complete && rerank_count.is_none();
+        let has_scalar_codes = codes.kind() == CodeKind::Scalar;
+        if may_fall_back && has_scalar_codes && coarse_codes::errors_hide_order(probe, found, k) {
+            return self.search_vectors(query, k, effort.width, stats);
+        }
+        let is_checked = may_fall_back && !has_scalar_codes && coarse_codes::can_check_ranks(found, k);
+        let scan = CodeScan { k: if is_checked { k.max(coarse_codes::CHECKED_ROWS_MIN) } else { k }, ..scan };
         let mut shortlist = scan.shortlist();
         for (row, distance) in found {
             shortlist.offer(*row, from_ordered(*distance), probe.error(*row));
         }
-        scan.rerank(shortlist, stats)
+        let mut nearest = scan.rerank(shortlist, stats);
+        if is_checked && coarse_codes::ranks_are_random(found, &nearest) {
+            return self.search_vectors(query, k, effort.width, stats);
+        }
+        nearest.truncate(k);
+        nearest
     }
 
     /// Returns the first row of each group of equal rows that has an accepted one, among the first `rows` rows.
@@ -134,61 +149,54 @@ impl Graph {
         &self,
         probe: &mut M,
         rows: usize,
-        width: usize,
+        size: BeamSize,
         filter: RowFilter<'_>,
         stats: &mut Stats,
     ) -> Vec<(u32, u32)> {
         let view = self.view();
-        if width == 0 || view.is_empty() || rows == 0 {
+        if size.width == 0 || view.is_empty() || rows == 0 {
             return Vec::new();
         }
-        let width = width.min(view.layer(0).len());
-        let mut scratch = self.pool().take();
-        let starts = [descend_to_bottom(&view, probe, &mut scratch.fresh), view.entry_row()];
+        let mut scratch = self.scratch_with_starts(probe, size);
         let (bottom, duplicates) = (view.layer(0).cut(rows), view.duplicates());
         let (found, expanded) = match filter {
             RowFilter::All => {
-                let expanded = scratch.search_layer(&bottom, probe, &starts, width, &[]);
+                let expanded = scratch.search_layer(&bottom, probe, size, &[]);
                 (scratch.beam.found().collect(), expanded)
             }
             RowFilter::AllExcept(rows) => {
-                let expanded = scratch.search_layer(&bottom, probe, &starts, width, rows);
+                let expanded = scratch.search_layer(&bottom, probe, size, rows);
                 (scratch.beam.found().collect(), expanded)
             }
             RowFilter::Bits(bits) => {
                 let is_accepted = |row| duplicates.any(row, |row| bits.contains(row));
-                search_filtered(&bottom, probe, &starts, width, is_accepted, &mut scratch)
+                search_filtered(&bottom, probe, size, is_accepted, &mut scratch)
             }
             RowFilter::Live { deleted_at, at } => {
                 let is_accepted = |row| duplicates.any(row, |row| is_live(deleted_at, at, row));
-                search_filtered(&bottom, probe, &starts, width, is_accepted, &mut scratch)
+                search_filtered(&bottom, probe, size, is_accepted, &mut scratch)
             }
         };
         self.pool().put_back(scratch);
         stats.visited += expanded;
         found
     }
-}
 
-/// Returns the number of candidates that a search for `k` rows keeps.
-pub(super) fn width(k: usize, ef: usize) -> usize {
-    if k == 0 { 0 } else { ef.max(k) }
-}
-
-/// Descends through the upper layers and returns the row where the search of layer 0 starts.
-pub(super) fn descend_to_bottom<M: QueryDistance>(
-    view: &GraphView<'_>,
-    probe: &mut M,
-    fresh: &mut Vec<u32>,
-) -> u32 {
-    let mut vertex = view.entry();
-    for number in (1..view.layers()).rev() {
-        let layer = view.layer(number);
-        let start = (vertex, probe.one(layer.row(vertex)));
-        let (nearest, _) = descend(&layer, probe, start, fresh);
-        vertex = layer.below(nearest);
+    /// Returns the size of the beam of a search for `k` rows.
+    pub(super) fn beam_size(&self, k: usize, ef: usize) -> BeamSize {
+        let width = if k == 0 { 0 } else { ef.max(k).max(near_copies::CANDIDATES_MIN).min(self.len()) };
+        BeamSize { k: k.min(width), width }
     }
-    vertex
+
+    /// Returns buffers that contain the starts of a search. The graph must not be empty.
+    pub(super) fn scratch_with_starts<M: QueryDistance>(&self, probe: &mut M, size: BeamSize) -> Scratch {
+        let mut scratch = self.pool().take();
+        let entry = self.view().entry_row();
+        scratch.starts.clear();
+        scratch.starts.push((entry, probe.one(entry)));
+        probe.find_starts(self, size.width, &mut scratch.fresh, &mut scratch.starts);
+        scratch
+    }
 }
 
 /// Searches layer 0 through all vertices and collects the `width` nearest accepted ones. Returns them and the number of
@@ -196,13 +204,17 @@ pub(super) fn descend_to_bottom<M: QueryDistance>(
 fn search_filtered<M: QueryDistance>(
     layer: &FrozenLayer<'_>,
     probe: &mut M,
-    starts: &[u32],
-    width: usize,
+    BeamSize { k, width }: BeamSize,
     accepts: impl Fn(u32) -> bool,
     scratch: &mut Scratch,
 ) -> (Vec<(u32, u32)>, u64) {
     let (mut candidates, mut accepted) = (take(&mut scratch.candidates), take(&mut scratch.accepted));
-    let add = |row: u32, distance: u32, candidates: &mut BinaryHeap<_>, accepted: &mut BinaryHeap<u64>| {
+    let mut results = TopK::new(k);
+    let add = |row: u32,
+               distance: u32,
+               candidates: &mut BinaryHeap<_>,
+               accepted: &mut BinaryHeap<u64>,
+               results: &mut TopK| {
         let key = u64::from(distance) << 32 | u64::from(row);
         let is_full = accepted.len() >= width;
         if is_full && accepted.peek().is_some_and(|worst| key >= *worst) {
@@ -214,19 +226,21 @@ fn search_filtered<M: QueryDistance>(
                 accepted.pop();
             }
             accepted.push(key);
+            results.push(Neighbor { row, distance: from_ordered(distance) });
         }
     };
     scratch.visited.start(layer.len());
-    for start in starts {
+    for (start, distance) in &scratch.starts {
         if scratch.visited.first(*start) {
-            add(*start, probe.one(*start), &mut candidates, &mut accepted);
+            add(*start, *distance, &mut candidates, &mut accepted, &mut results);
         }
     }
     let mut expanded = 0;
     loop {
         let worst = accepted.peek().copied().filter(|_| accepted.len() >= width).unwrap_or(u64::MAX);
         scratch.expanding.clear();
-        while scratch.expanding.len() < M::EXPAND_BATCH
+        let batch = if expanded < 2 * SINGLE_STEPS as u64 { 1 } else { M::EXPAND_BATCH };
+        while scratch.expanding.len() < batch
             && candidates.peek().is_some_and(|Reverse(key)| *key <= worst)
             && let Some(Reverse(key)) = candidates.pop()
         {
@@ -242,11 +256,18 @@ fn search_filtered<M: QueryDistance>(
         if let Some(Reverse(next)) = candidates.peek() {
             probe.prefetch(layer, *next as u32);
         }
-        let bound = if worst == u64::MAX { f32::INFINITY } else { from_ordered((worst >> 32) as u32) };
+        let beam = if worst == u64::MAX { f32::INFINITY } else { from_ordered((worst >> 32) as u32) };
         let Scratch { expanding, visited, fresh, .. } = scratch;
-        probe.expand(layer, expanding, bound, visited, fresh, |row, distance| {
-            add(row, distance, &mut candidates, &mut accepted);
-        });
+        probe.expand(
+            layer,
+            expanding,
+            Bounds { result: results.bound(), beam },
+            visited,
+            fresh,
+            |row, distance| {
+                add(row, distance, &mut candidates, &mut accepted, &mut results);
+            },
+        );
     }
     let mut sorted = accepted.into_sorted_vec();
     let found = sorted.iter().map(|key| (*key as u32, (key >> 32) as u32)).collect();

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::super::conformance;
 use super::super::test_vectors::{Sample, SeededRandom, clustered, with_copies};
 use super::*;
-use crate::{BaseIndex, Preset};
+use crate::Preset;
 
 fn backing(bytes: Vec<u8>) -> Backing {
     Arc::new(bytes)
@@ -195,49 +195,12 @@ fn parallel_searches_return_same_results() {
     });
 }
 
-/// Extends graphs of the first rows, with and without new layers and removed rows. The result must be as good as a new graph.
 #[test]
-fn extended_graph_finds_nearest_rows() {
+fn graph_does_not_depend_on_thread_count() {
     let (sample, _) = with_copies(&clustered(9, 2_900, 16, 30), 100, 7, 5);
-    let params = HnswBuildParams::default();
-    for (old_rows, removed_every, threads) in
-        [(100, 1_000, 1), (300, 7, 1), (1_500, 1_000, 2), (2_999, 6, 1), (3_000, 5, 2), (3_000, 5_000, 1)]
-    {
-        let old = Rows::new(&sample.data[..old_rows * 16], 16).unwrap();
-        let old = build(old, Distance::Cosine, &params, 1, &Progress::new()).unwrap();
-        let kept: Vec<u32> =
-            (0..old_rows as u32).filter(|row| !(row + 1).is_multiple_of(removed_every)).collect();
-        let all = kept.iter().copied().chain(old_rows as u32..3_000);
-        let data: Vec<f32> = all.flat_map(|row| sample.rows().row(row)).copied().collect();
-        let (rows, progress) = (Rows::new(&data, 16).unwrap(), Progress::new());
-        let base = Some(BaseIndex { index: &old, kept: &kept });
-        let graph = extend(base, rows, Distance::Cosine, &params, threads, &progress).unwrap();
-        let context = format!("{old_rows} old rows, {} kept", kept.len());
-        assert_eq!(progress.done() as usize, 3_000 - old_rows, "only new rows are inserted: {context}");
-        let graph = Graph::open(backing(graph.to_bytes())).unwrap();
-        let mut hits = 0;
-        for row in 0..100 {
-            let query = VectorQuery::new(rows, Distance::Cosine, rows.row(row * 23));
-            let all = graph.search(&query, 3_000, 0, &mut Stats::default());
-            assert_eq!(all.len(), rows.len(), "all rows are reachable: {context}");
-            let found = graph.search(&query, 10, 100, &mut Stats::default());
-            let is_found = |row| found.iter().any(|neighbor| neighbor.row == row);
-            hits += query.exact(10).iter().filter(|neighbor| is_found(neighbor.row)).count();
-        }
-        assert!(hits >= 970, "{hits} of 1,000 hits: {context}");
-    }
-}
-
-#[test]
-fn graph_with_other_links_is_not_extended() {
-    let sample = clustered(9, 500, 8, 10);
-    let params = HnswBuildParams { m: 8, ..HnswBuildParams::default() };
-    let old = Rows::new(&sample.data[..400 * 8], 8).unwrap();
-    let other = HnswBuildParams { m: 9, ..params };
-    let old = build(old, Distance::Cosine, &other, 1, &Progress::new()).unwrap();
-    let kept: Vec<u32> = (0..400).collect();
-    let (base, progress) = (Some(BaseIndex { index: &old, kept: &kept }), Progress::new());
-    let extended = extend(base, sample.rows(), Distance::Cosine, &params, 1, &progress).unwrap();
-    let new = build(sample.rows(), Distance::Cosine, &params, 1, &Progress::new()).unwrap();
-    assert_eq!((progress.done(), extended.to_bytes()), (500, new.to_bytes()));
+    let params = HnswBuildParams { m: 4, ef_construction: 20, seed: 1 };
+    let [one, three] = [1, 3].map(|threads| {
+        build(sample.rows(), Distance::Cosine, &params, threads, &Progress::new()).unwrap().to_bytes()
+    });
+    assert!(one == three);
 }

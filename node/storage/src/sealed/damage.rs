@@ -116,12 +116,6 @@ impl SealedSegment {
         Ok(damage)
     }
 
-    /// Verifies every byte of the graphs.
-    pub fn verify_graphs(&self) -> Result<(), Fault> {
-        let dir = &self.files.dir;
-        self.graphs.iter().flatten().try_for_each(|(entry, _)| entry.file.verify(dir))
-    }
-
     /// Whether the background must write the segment again from its rows, without the use of its indexes.
     pub fn needs_rewrite(&self) -> bool {
         self.files.needs_rewrite.load(Ordering::Relaxed)

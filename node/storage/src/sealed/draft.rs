@@ -22,7 +22,7 @@ use super::column_writer::ColumnWriter;
 use super::expiry_times::EXPIRIES;
 use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, SegmentHeader};
-use super::{BaseSegment, SealedSegment, keys};
+use super::{SealedSegment, keys};
 use crate::growing::ChunkList;
 use crate::shape::{Shapes, VectorShape};
 use crate::{Compression, Fault, payload_index};
@@ -147,14 +147,6 @@ impl Draft {
         match self.sources.as_slice() {
             [Source::Sealed(sealed)] if sealed.rows() == self.rows => Some(sealed),
             _ => None,
-        }
-    }
-
-    /// Returns the first source segment with its kept rows, if it is sealed. These rows are the first ones of the new segment.
-    pub fn first_segment(&self) -> Option<BaseSegment<'_>> {
-        match (self.sources.first()?, self.kept.first()?) {
-            (Source::Sealed(segment), kept) => Some(BaseSegment { segment, kept }),
-            (Source::Frozen(_), _) => None,
         }
     }
 

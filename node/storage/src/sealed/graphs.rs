@@ -1,7 +1,7 @@
-//! Builds the graphs of sealed segments. A merge extends the graphs of its first source segment.
+//! Builds the graphs of sealed segments.
 
 use flotilla_env::fs;
-use flotilla_index::{AnyIndex, BaseIndex, Progress, VectorIndex as _};
+use flotilla_index::{AnyIndex, Progress, VectorIndex as _};
 
 use super::file::{FileEntry, FileWriter};
 use super::header::{HEADER, graph_name};
@@ -9,66 +9,24 @@ use super::{GraphEntry, SealedSegment};
 use crate::shape::VectorShape;
 use crate::{Fault, vectors};
 
-/// A segment with the rows that are also the first rows of a new segment.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BaseSegment<'a> {
-    /// The old segment.
-    pub segment: &'a SealedSegment,
-    /// Its kept rows, ascending.
-    pub kept: &'a [u32],
-}
-
-impl BaseSegment<'_> {
-    /// Whether the new segment can extend the graphs: see [`SealedSegment::has_extensible_graphs`]. Verifies their files, because
-    /// copied links get a new, valid checksum.
-    pub fn has_extensible_graphs(&self) -> bool {
-        let kept = u32::try_from(self.kept.len()).unwrap_or(u32::MAX);
-        self.segment.has_extensible_graphs(kept) && self.segment.verify_graphs().is_ok()
-    }
-
-    /// Returns the kept vertices of a graph, ascending.
-    pub fn kept_vertices(&self, ordinal: usize) -> Option<Vec<u32>> {
-        let column = self.segment.column(ordinal)?;
-        let is_complete = self.kept.len() == self.segment.rows() as usize;
-        let is_kept = |vertex: &u32| is_complete || self.kept.binary_search(&column.row_of(*vertex)).is_ok();
-        Some((0..column.rows.len() as u32).filter(is_kept).collect())
-    }
-}
-
 impl SealedSegment {
     /// Builds the missing graphs and makes their files durable. The caller must add them to the manifest before they are used.
-    /// Extends the graphs of `base`, if it is set, instead of inserting its rows again.
     pub fn build_graphs(
         &self,
-        base: Option<BaseSegment<'_>>,
         rows_min: u32,
         threads: usize,
         progress: &Progress,
     ) -> Result<Vec<GraphEntry>, Fault> {
-        let build = |ordinal: usize| {
-            let old = base.and_then(|base| {
-                let (_, graph) = base.segment.graphs.get(ordinal)?.as_ref()?;
-                Some((graph, base.kept_vertices(ordinal)?))
-            });
-            let base = old.as_ref().map(|(graph, kept)| BaseIndex { index: *graph, kept });
-            self.build_graph(ordinal, base, threads, progress)
-        };
-        self.missing_graphs(rows_min).map(build).collect()
+        self.missing_graphs(rows_min).map(|ordinal| self.build_graph(ordinal, threads, progress)).collect()
     }
 
-    fn build_graph(
-        &self,
-        ordinal: usize,
-        base: Option<BaseIndex<'_, AnyIndex>>,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<GraphEntry, Fault> {
+    fn build_graph(&self, ordinal: usize, threads: usize, progress: &Progress) -> Result<GraphEntry, Fault> {
         let dir = &self.files.dir;
         let shape = &self.files.header.shapes[ordinal];
         let (Some(column), Some(params)) = (self.column(ordinal), shape.graph()) else {
             return Err(Fault::damaged(dir.join(HEADER), 0, format!("vector {ordinal} cannot have a graph")));
         };
-        let mut graph = AnyIndex::extend(base, column.rows, column.distance, &params, threads, progress)
+        let mut graph = AnyIndex::build(column.rows, column.distance, &params, threads, progress)
             .map_err(|_| Fault::Cancelled)?;
         // Calibration measures searches for single vectors, which does not predict the recall for records with several vectors.
         if column.ends.is_none() {

@@ -17,7 +17,7 @@ use crate::Fault;
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
 use crate::plan::{self, PlanLimits, SegmentState, Step};
-use crate::sealed::{BaseSegment, Draft, DraftOptions, SealedSegment, Source};
+use crate::sealed::{Draft, DraftOptions, SealedSegment, Source};
 use crate::shape::Shapes;
 use crate::view::{ViewSegment, ViewState};
 
@@ -112,12 +112,8 @@ impl Store {
             return self.merge(claim, MergeKind::Regular, progress);
         };
         let _build_guard = self.graph_builds.begin(segment);
-        let graphs = segment.build_graphs(
-            None,
-            self.options.graph_rows_min(),
-            self.options.index_threads,
-            progress,
-        )?;
+        let graphs =
+            segment.build_graphs(self.options.graph_rows_min(), self.options.index_threads, progress)?;
         let indexed = Arc::new(segment.with_graphs(&graphs));
         let change = SegmentChange { removed: vec![segment.number()], added: Some((indexed, None)) };
         self.commit_change(change)?;
@@ -251,8 +247,7 @@ impl Store {
         }
         let (rows_min, threads) = (self.options.graph_rows_min(), self.options.index_threads);
         let _build_guard = self.graph_builds.begin(&merged);
-        let base = draft.first_segment().filter(BaseSegment::has_extensible_graphs);
-        let graphs = merged.build_graphs(base, rows_min, threads, progress)?;
+        let graphs = merged.build_graphs(rows_min, threads, progress)?;
         Ok(merged.with_graphs(&graphs))
     }
 

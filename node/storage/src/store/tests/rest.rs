@@ -1,4 +1,4 @@
-//! Tests that few graphs remain: new rows extend a graph of similar size, and all segments are merged when writes pause.
+//! Tests that few graphs remain: new rows are merged with a graph of similar size, and all segments are merged when writes pause.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -22,13 +22,13 @@ fn build(store: &Store) -> u64 {
 }
 
 #[test]
-fn new_rows_extend_graph_of_similar_size() {
+fn new_rows_are_merged_with_graph_of_similar_size() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     write(&store, 1, 0..300);
     assert_eq!(build(&store), 300);
     write(&store, 2, 300..350);
-    assert_eq!((build(&store), store.status().segments), (50, 1));
+    assert_eq!((build(&store), store.status().segments), (350, 1));
     write(&store, 3, 350..380);
     assert_eq!((build(&store), store.status().segments), (30, 2), "the old graph is too large to copy it");
     store.delete(4, &[7.into()]).unwrap();
@@ -36,8 +36,8 @@ fn new_rows_extend_graph_of_similar_size() {
     write(&store, 5, 380..500);
     assert_eq!(
         (build(&store), store.status().segments),
-        (150, 1),
-        "extends the graph despite the deleted row"
+        (499, 1),
+        "merges the graph despite the deleted row"
     );
     assert_eq!(store.status().records, 499);
     store.verify().unwrap();
@@ -64,7 +64,7 @@ fn one_graph_remains_at_rest() {
     assert_eq!(merge(PAUSE / 2, u64::MAX), (RestOutcome::Waiting(PAUSE), 0));
     assert_eq!(merge(PAUSE, 0), (RestOutcome::LacksResources, 0));
     let merged = merge(PAUSE, u64::MAX);
-    assert_eq!(merged, (RestOutcome::Merged, 40), "only the rows of the smaller segments are inserted");
+    assert_eq!(merged, (RestOutcome::Merged, 340));
     let (status, view) = (store.status(), store.view());
     assert_eq!((status.segments, status.records, status.unindexed_vectors), (1, 340, 0));
     assert!(view.segments().all(|segment| segment.is_indexed("a")));
