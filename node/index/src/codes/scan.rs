@@ -6,9 +6,6 @@
 //!
 //! Only the first of several equal rows is a candidate, because copies could displace better candidates.
 
-use std::cell::RefCell;
-use std::sync::Arc;
-
 use super::super::distance::code_kernels::BATCH_MAX;
 use super::super::distance::prefetch::prefetch;
 use super::super::duplicates::DuplicateSkipper;
@@ -278,38 +275,28 @@ impl VectorQuery<'_> {
         stats.distances += best.len() as u64;
         for best in best.chunks(COPIED_ROWS_MAX) {
             match rows.file().and_then(|file| file.vectors(best, &|row| rows.row(row))) {
-                Some(vectors) => self.measure_vectors(&vectors, best, top),
+                Some(vectors) => {
+                    self.measure_vectors(best, |i| vectors.get(i).map_or(&[], |vector| vector), top)
+                }
                 None => {
                     best.iter().for_each(|row| prefetch(rows.row(*row), LINES_AHEAD));
-                    self.measure_rows(best, top);
+                    self.measure_vectors(best, |i| rows.row(best[i]), top);
                 }
             }
         }
     }
 
-    /// Like [`VectorQuery::measure_rows`], for vectors that were already read, in the order of `row_ids`.
-    fn measure_vectors(&self, vectors: &[Arc<[f32]>], row_ids: &[u32], top: &mut TopK) {
-        let (kernel, vector) = (self.distance.kernel(), self.vector);
-        let next = RefCell::new(vectors.iter());
-        let next_vector = || next.borrow_mut().next().map_or(&[][..], |vector| &vector[..]);
-        measure(
-            row_ids,
-            |row, distance| _ = top.push(Neighbor { row, distance }),
-            |_| kernel.one(vector, next_vector()),
-            |four| kernel.four(vector, &four.map(|_| next_vector())),
-        );
-    }
-
-    fn measure_rows(&self, row_ids: &[u32], top: &mut TopK) {
-        let VectorQuery { rows, vector, .. } = *self;
+    /// Adds these rows to `top`. `vector` returns the vector for a position in `row_ids`.
+    fn measure_vectors<'v>(&self, row_ids: &[u32], vector: impl Fn(usize) -> &'v [f32], top: &mut TopK) {
         let kernel = self.distance.kernel();
-        let four = |four| kernel.four(vector, &rows.four(four));
-        measure(
-            row_ids,
-            |row, distance| _ = top.push(Neighbor { row, distance }),
-            |row| kernel.one(vector, rows.row(row)),
-            four,
-        );
+        for (number, rows) in row_ids.chunks(4).enumerate() {
+            // The last group repeats a row. The kernel for one row rounds differently, so a score would depend on the number of
+            // candidates.
+            let vectors = std::array::from_fn(|i| vector(4 * number + i.min(rows.len() - 1)));
+            for (row, distance) in rows.iter().zip(kernel.four(self.vector, &vectors)) {
+                top.push(Neighbor { row: *row, distance });
+            }
+        }
     }
 }
 
