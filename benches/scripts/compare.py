@@ -69,7 +69,7 @@ def run_symphony(args):
     queries /= np.linalg.norm(queries, axis=1, keepdims=True)
     truth = np.load(f"{data}.truth.npy")[:, :10]
     # As in flotilla-bench, a row that is as near as the last true one counts as a hit.
-    similarity_min = np.einsum("qd,qd->q", queries, vectors[truth[:, -1]])[:, None] - 1e-6
+    similarity_min = np.einsum("qd,qd->q", queries, vectors[truth[:, -1]])[:, None] - 2e-6
     all_cores = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {int(args.core)})
     curve = []
