@@ -182,8 +182,8 @@ impl NodeSettings {
         options.store.index_threads = 1;
         options.store.fan_in = self.fan_in;
         options.store.segments_max = 4;
-        // Merges link the vectors of full segments, and copy those of smaller ones.
-        options.store.part_bytes_min = 4 * self.seal_rows as u64;
+        // Vector files have few rows, so that some have no replaced row when a merge links them.
+        options.store.part_bytes_min = self.seal_rows as u64 / 2;
         options.worker.verify_every = Duration::from_secs(3);
         options.worker.space_pause = Duration::from_millis(500);
         options.worker.reclaim_after = Duration::from_millis(500);
