@@ -1,28 +1,26 @@
 //! `flotilla plan`: estimates the hardware for a given number of vectors, records and queries.
 //!
 //! The command works offline. It calculates a worksheet ([`estimate`]) from rules of thumb and from measured values
-//! ([`measurements`]) with their sources, and prints it as a table or JSON.
+//! ([`measurements`]), which [`index_costs`] scales to the workload, and prints it as a table or JSON ([`worksheet`]).
 
 mod estimate;
+mod index_costs;
 mod measurements;
+mod worksheet;
 
 use clap::{Args, ValueEnum};
-use serde_json::json;
 
-use self::estimate::Estimate;
+use self::worksheet::{as_json, table};
 use crate::output::OutputFormat;
-use crate::table::{Align, Table};
-
-const GIB: f64 = (1_u64 << 30) as f64;
 
 /// Vector quantization
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum PlanQuantization {
-    /// No quantization: searches use full vectors
+    /// No quantization: a graph with full vectors
     None,
-    /// One byte per component, plus one-bit codes
+    /// A graph with codes for up to 200,000 vectors, and clusters for more
     Scalar,
-    /// One-bit codes; full vectors stay on disk
+    /// Clusters of one-bit codes; full vectors stay on disk
     Binary,
 }
 
@@ -42,6 +40,7 @@ enum Preset {
 #[command(after_help = "Examples:
   flotilla plan --preset medium
   flotilla plan --vectors 5000000 --dims 1024 --qps 800 --p99-ms 20
+  flotilla plan --vectors 1000000000 --dims 768 --p99-ms 50 --node-disk-gb 2000
   flotilla plan --records 50000000 --record-bytes 400 --output json")]
 pub struct PlanArgs {
     /// Start from this size; other options override its values
@@ -68,9 +67,9 @@ pub struct PlanArgs {
     /// Links per graph vertex (M)
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(2..=512))]
     m: u64,
-    /// Vector quantization [default: none for small, otherwise binary]
-    #[arg(long, value_enum)]
-    quantization: Option<PlanQuantization>,
+    /// Vector quantization
+    #[arg(long, value_enum, default_value = "scalar")]
+    quantization: PlanQuantization,
     /// Replicas per partition
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=5))]
     replicas: u64,
@@ -118,13 +117,22 @@ fn positive(text: &str) -> Result<f64, String> {
 
 impl Preset {
     fn workload(self) -> Workload {
-        let (vectors, dims, qps, codes) = match self {
-            Preset::Small => (100_000, 384, 50.0, PlanQuantization::None),
-            Preset::Medium => (1_000_000, 768, 500.0, PlanQuantization::Binary),
-            Preset::Large => (10_000_000, 768, 2_000.0, PlanQuantization::Binary),
+        let (vectors, dims, qps) = match self {
+            Preset::Small => (100_000, 384, 50.0),
+            Preset::Medium => (1_000_000, 768, 500.0),
+            Preset::Large => (10_000_000, 768, 2_000.0),
         };
-        let (p99_ms, record_bytes) = (10.0, measurements::RECORD.value as u64);
-        Workload { vectors, dims, qps, p99_ms, records: vectors, record_bytes, m: 16, codes, replicas: 3 }
+        Workload {
+            vectors,
+            dims,
+            qps,
+            p99_ms: 10.0,
+            records: vectors,
+            record_bytes: measurements::RECORD.value as u64,
+            m: 16,
+            codes: PlanQuantization::Scalar,
+            replicas: 3,
+        }
     }
 }
 
@@ -132,8 +140,7 @@ impl PlanArgs {
     /// Prints the worksheet.
     pub fn run(self) -> anyhow::Result<()> {
         let workload = self.workload()?;
-        let node =
-            NodeSize { memory_gb: self.node_memory_gb, cpus: self.node_cpus, disk_gb: self.node_disk_gb };
+        let node = self.node();
         let estimate = estimate::calculate(&workload, &node);
         match self.output {
             OutputFormat::Table => print!("{}", table(&workload, &node, &estimate)),
@@ -142,10 +149,13 @@ impl PlanArgs {
         Ok(())
     }
 
+    fn node(&self) -> NodeSize {
+        NodeSize { memory_gb: self.node_memory_gb, cpus: self.node_cpus, disk_gb: self.node_disk_gb }
+    }
+
     fn workload(&self) -> anyhow::Result<Workload> {
         let preset = self.preset.workload();
-        let codes = self.quantization.unwrap_or(preset.codes);
-        if self.preset != Preset::Small && codes == PlanQuantization::None {
+        if self.preset != Preset::Small && self.quantization == PlanQuantization::None {
             anyhow::bail!("--quantization none: the presets medium and large need scalar or binary");
         }
         let vectors = self.vectors.unwrap_or(if self.records.is_some() { 0 } else { preset.vectors });
@@ -157,159 +167,11 @@ impl PlanArgs {
             records: self.records.unwrap_or(vectors),
             record_bytes: self.record_bytes.unwrap_or(preset.record_bytes),
             m: self.m,
-            codes,
+            codes: self.quantization,
             replicas: self.replicas,
         })
     }
 }
 
-fn gib(bytes: f64) -> String {
-    format!("{:.2} GiB", bytes / GIB)
-}
-
-fn quantization_name(codes: PlanQuantization) -> &'static str {
-    match codes {
-        PlanQuantization::None => "none",
-        PlanQuantization::Scalar => "scalar",
-        PlanQuantization::Binary => "binary",
-    }
-}
-
-fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> String {
-    let mut table =
-        Table::new(&[("item", Align::Left, 40), ("estimate", Align::Right, 16), ("source", Align::Left, 90)]);
-    let mut row = |item: &str, value: String, source: String| table.row([item.to_owned(), value, source]);
-    let vector_details = format!(
-        "{} dimensions, M {}, quantization {}",
-        workload.dims,
-        workload.m,
-        quantization_name(workload.codes)
-    );
-    row("vectors", workload.vectors.to_string(), vector_details);
-    row("records", workload.records.to_string(), format!("{} bytes each on disk", workload.record_bytes));
-    row(
-        "memory per replica, formula",
-        gib(estimate.memory_formula),
-        "vectors × (M×2×4+16) + raw vectors".to_owned(),
-    );
-    row("memory per replica, rule of thumb", gib(estimate.memory_rule), "2.5 times the formula".to_owned());
-    let source = &estimate.memory_source;
-    row(
-        "memory per replica, measured",
-        gib(estimate.memory_measured),
-        format!("{} bytes per vector of 384 dimensions: {}", source.value, source.file),
-    );
-    row("CPUs, rule of thumb", format!("{:.1}", estimate.cpus_rule), "100 queries/s per CPU".to_owned());
-    let measured = format!(
-        "{} queries/s per CPU, p99 {} ms: {}",
-        measurements::QPS.value,
-        workload.p99_ms,
-        measurements::QPS.file
-    );
-    row("CPUs, measured", format!("{:.1}", estimate.cpus_measured), measured);
-    row(
-        "disk per replica",
-        gib(estimate.disk),
-        format!(
-            "{} bytes per vector of 384 dimensions: {}",
-            measurements::DISK.value,
-            measurements::DISK.file
-        ),
-    );
-    row("disk in total", gib(estimate.disk_all), format!("{} replicas", workload.replicas));
-    let size =
-        format!("{} GiB memory, {} CPUs and {} GiB disk each", node.memory_gb, node.cpus, node.disk_gb);
-    row("shard nodes", estimate.nodes.to_string(), size);
-    estimate.notes.iter().fold(table.render(), |text, note| format!("{text}  {note}\n"))
-}
-
-fn as_json(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> serde_json::Value {
-    let measurement = |measurement: &measurements::Measurement| json!({"value": measurement.value, "source": measurement.file});
-    json!({
-        "wanted": {
-            "vectors": workload.vectors, "dims": workload.dims, "qps": workload.qps, "p99_ms": workload.p99_ms,
-            "records": workload.records, "record_bytes": workload.record_bytes, "m": workload.m,
-            "quantization": quantization_name(workload.codes), "replicas": workload.replicas,
-        },
-        "memory_bytes": {
-            "formula": estimate.memory_formula, "rule": estimate.memory_rule, "measured": estimate.memory_measured,
-            "measured_per_vector": measurement(&estimate.memory_source), "measured_dims": measurements::DIMS,
-        },
-        "cpus": {
-            "rule": estimate.cpus_rule,
-            "measured": estimate.cpus_measured.is_finite().then_some(estimate.cpus_measured),
-            "measured_qps": measurement(&measurements::QPS),
-        },
-        "disk_bytes": {
-            "copy": estimate.disk, "all": estimate.disk_all, "measured_per_vector": measurement(&measurements::DISK),
-            "measured_per_record": measurement(&measurements::RECORD),
-        },
-        "nodes": {
-            "count": estimate.nodes, "by": estimate.nodes_limited_by, "memory_gb": node.memory_gb, "cpus": node.cpus,
-            "disk_gb": node.disk_gb,
-        },
-        "notes": estimate.notes,
-    })
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::parsed;
-
-    fn workload(arguments: &str) -> anyhow::Result<Workload> {
-        let words: Vec<String> = arguments.split_whitespace().map(str::to_owned).collect();
-        parsed::<PlanArgs>(&words)?.workload()
-    }
-
-    const NODE: NodeSize = NodeSize { memory_gb: 16.0, cpus: 8.0, disk_gb: 100.0 };
-
-    #[test]
-    fn plan_shows_formula_rule_and_measurement() {
-        let small = workload("--vectors 1000000 --dims 384").unwrap();
-        let estimate = estimate::calculate(&small, &NODE);
-        assert_eq!(estimate.memory_formula, 1e6 * (16.0 * 8.0 + 16.0) + 1e6 * 384.0 * 4.0);
-        assert_eq!(estimate.memory_rule, estimate.memory_formula * 2.5);
-        assert!((estimate.memory_measured - 1e6 * 1_668.783_44).abs() < 1.0);
-        assert_eq!(estimate.cpus_rule, 0.5);
-        let text = table(&small, &NODE, &estimate);
-        for part in ["formula", "2.5 times", "benches/results/2026-11-21-engine-P.txt", "shard nodes"] {
-            assert!(text.contains(part), "{part}: {text}");
-        }
-        let json = as_json(&small, &NODE, &estimate);
-        assert_eq!(json["memory_bytes"]["measured_per_vector"]["value"], 1_668.783_44);
-    }
-
-    #[test]
-    fn larger_presets_require_quantization() {
-        let medium = estimate::calculate(&workload("--preset medium --replicas 1").unwrap(), &NODE);
-        assert!(medium.memory_measured < 16.0 * GIB * 0.8, "{medium:?}");
-        assert!(
-            workload("--preset large --quantization none")
-                .unwrap_err()
-                .to_string()
-                .contains("medium and large need")
-        );
-        assert!(workload("--preset large --quantization scalar").is_ok());
-        let large = estimate::calculate(&workload("--preset large").unwrap(), &NODE);
-        assert!(large.nodes > medium.nodes, "{} {}", large.nodes, medium.nodes);
-    }
-
-    #[test]
-    fn node_count_covers_replicas_and_load() {
-        let few = estimate::calculate(&workload("--vectors 10 --qps 1").unwrap(), &NODE);
-        assert_eq!((few.nodes, few.nodes_limited_by), (3, "replicas"));
-        let busy = estimate::calculate(&workload("--vectors 10 --qps 56000").unwrap(), &NODE);
-        assert_eq!((busy.nodes, busy.nodes_limited_by), (101, "cpu"));
-        assert!(estimate::calculate(&workload("--p99-ms 0.5").unwrap(), &NODE).cpus_measured.is_infinite());
-    }
-
-    #[test]
-    fn records_without_vectors_use_only_disk() {
-        let only = workload("--records 1000000 --record-bytes 400").unwrap();
-        assert_eq!((only.vectors, only.records), (0, 1_000_000));
-        let estimate = estimate::calculate(&only, &NODE);
-        assert_eq!((estimate.memory_measured, estimate.disk, estimate.disk_all), (0.0, 4e8, 1.2e9));
-        assert!(workload("--qps 0").is_err() && workload("--dims 70000").is_err());
-    }
-}
+mod tests;

@@ -3,10 +3,13 @@
 //! The memory estimate has three values: the formula `vectors × (M×2×4+16)` for the graph plus the raw vectors, the rule of
 //! thumb of 2.5 times the formula, and a measured value. The number of nodes uses the measured value. The CPU estimate has
 //! two values: the rule of thumb of 100 queries per second per CPU, and a measured value at a load that meets the target
-//! latency. The number of nodes uses the rule of thumb.
+//! latency. The number of nodes uses the larger one.
 
-use super::measurements::{self, Measurement};
-use super::{NodeSize, PlanQuantization, Workload};
+use flotilla_proto::limits::PARTITIONS_MAX;
+
+use super::index_costs::{GRAPH_VECTORS_MAX, IndexCosts};
+use super::measurements::{self, CLUSTER_RUNS};
+use super::{NodeSize, Workload};
 
 /// Memory factor of the rule of thumb.
 const MEMORY_FACTOR: f64 = 2.5;
@@ -26,10 +29,12 @@ pub struct Estimate {
     pub memory_formula: f64,
     /// Memory by the rule of thumb.
     pub memory_rule: f64,
-    /// Measured memory, scaled by the number of dimensions.
+    /// Memory by the costs of the index.
     pub memory_measured: f64,
-    /// Source of the measured memory.
-    pub memory_source: Measurement,
+    /// Number of partitions.
+    pub partitions: u64,
+    /// Costs of each partition.
+    pub costs: IndexCosts,
     /// CPUs by the rule of thumb.
     pub cpus_rule: f64,
     /// Measured CPUs at a load that meets the target latency; infinite if no load does.
@@ -46,23 +51,30 @@ pub struct Estimate {
     pub notes: Vec<String>,
 }
 
+impl Estimate {
+    /// Returns the CPU time of a search in all partitions together, in milliseconds.
+    pub fn search_cpu_ms(&self) -> f64 {
+        self.costs.search_cpu_us.value * self.partitions as f64 / 1_000.0
+    }
+}
+
 pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
     let vectors = workload.vectors as f64;
     let raw = vectors * workload.dims as f64 * 4.0;
     let memory_formula = raw + vectors * (workload.m as f64 * 2.0 * 4.0 + 16.0);
-    let dims_ratio = workload.dims as f64 / measurements::DIMS as f64;
-    let memory_source = measurements::memory(workload.codes);
-    let memory_measured = vectors * memory_source.value * dims_ratio;
-    let disk = vectors * measurements::DISK.value * dims_ratio
-        + workload.records as f64 * workload.record_bytes as f64;
+    let partitions = partitions(workload);
+    let costs = IndexCosts::new(workload, partitions);
+    let memory_measured = vectors * costs.memory_bytes.value;
+    let disk = vectors * costs.disk_bytes.value + workload.records as f64 * workload.record_bytes as f64;
     let replicas = workload.replicas as f64;
     let mut estimate = Estimate {
         memory_formula,
         memory_rule: memory_formula * MEMORY_FACTOR,
         memory_measured,
-        memory_source,
+        partitions,
+        costs,
         cpus_rule: workload.qps / QPS_PER_CPU,
-        cpus_measured: cpus(workload, dims_ratio),
+        cpus_measured: cpus(workload, partitions),
         disk,
         disk_all: disk * replicas,
         nodes: 0,
@@ -72,10 +84,17 @@ pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
     // Each node also needs memory for the process. One node may fail, and the others must hold all data.
     let memory_each =
         (node.memory_gb * GIB * STORAGE_UTILIZATION_MAX - measurements::BASE_BYTES as f64).max(1.0);
+    // If no load meets the target latency, the nodes must at least keep up with the searches.
+    let cpus_for_searches = if estimate.cpus_measured.is_finite() {
+        estimate.cpus_measured
+    } else {
+        workload.qps * estimate.search_cpu_ms() / 1_000.0 / CPU_UTILIZATION_MAX
+    };
+    let cpus_needed = cpus_for_searches.max(estimate.cpus_rule / CPU_UTILIZATION_MAX);
     let nodes_by_resource = [
         ("memory", (memory_measured * replicas / memory_each).ceil()),
         ("disk", (estimate.disk_all / (node.disk_gb * GIB * STORAGE_UTILIZATION_MAX)).ceil()),
-        ("cpu", (estimate.cpus_rule / (node.cpus * CPU_UTILIZATION_MAX)).ceil()),
+        ("cpu", (cpus_needed / node.cpus).ceil()),
     ];
     let limit = nodes_by_resource
         .iter()
@@ -85,10 +104,22 @@ pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
     estimate
 }
 
-fn cpus(workload: &Workload, dims_ratio: f64) -> f64 {
-    let search_s = dims_ratio / measurements::QPS.value;
+/// Returns the number of partitions that needs the fewest CPUs at the target latency. Smaller partitions respond sooner, but each
+/// search asks all of them. If possible, no partition is larger than the largest measured one.
+fn partitions(workload: &Workload) -> u64 {
+    if !workload.has_clusters() {
+        return 1;
+    }
+    let [.., largest] = CLUSTER_RUNS;
+    let most = (workload.vectors / GRAPH_VECTORS_MAX).clamp(1, u64::from(PARTITIONS_MAX));
+    let fewest = workload.vectors.div_ceil(largest.vectors).clamp(1, most);
+    (fewest..=most).min_by(|a, b| cpus(workload, *a).total_cmp(&cpus(workload, *b))).unwrap_or(fewest)
+}
+
+fn cpus(workload: &Workload, partitions: u64) -> f64 {
+    let search_s = IndexCosts::new(workload, partitions).search_cpu_us.value / 1e6;
     let utilization = (1.0 - P99_OVER_MEAN * search_s / (workload.p99_ms / 1_000.0)).min(CPU_UTILIZATION_MAX);
-    if utilization > 0.0 { workload.qps * search_s / utilization } else { f64::INFINITY }
+    if utilization > 0.0 { workload.qps * search_s * partitions as f64 / utilization } else { f64::INFINITY }
 }
 
 fn notes(workload: &Workload, estimate: &Estimate) -> Vec<String> {
@@ -96,14 +127,16 @@ fn notes(workload: &Workload, estimate: &Estimate) -> Vec<String> {
         "replicas" => "nodes: one per replica".to_owned(),
         resource => format!("nodes: determined by {resource}, plus one spare node"),
     }];
-    if workload.dims != measurements::DIMS || workload.m != 16 {
-        let note = "measured values are for 384 dimensions and M 16, scaled by the number of dimensions";
-        notes.push(note.to_owned());
-    }
-    if workload.codes == PlanQuantization::Binary {
+    if workload.has_clusters() {
         notes.push(
-            "binary: full vectors stay on disk as mapped files; measured with limited memory".to_owned(),
+            "clusters: full vectors stay on disk; the latency assumes that they are cached or on a fast SSD"
+                .to_owned(),
         );
+    }
+    let [.., largest] = CLUSTER_RUNS;
+    if workload.vectors > largest.vectors {
+        notes
+            .push(format!("this plan is an extrapolation: no run had more than {} vectors", largest.vectors));
     }
     if estimate.cpus_measured.is_infinite() {
         notes.push(format!("a p99 of {} ms is not achievable with these vectors", workload.p99_ms));

@@ -1,13 +1,60 @@
 //! Measured values that a plan shows next to the rules of thumb, with their sources.
 //!
-//! Each value appears in a file under `benches/results`, and a test checks this. The values are for 384 dimensions and M
-//! 16; plans for other dimensions scale them and mention it. The memory for `binary` is the limit under which a process
-//! still worked, including mapped files, since it reads full vectors from disk.
+//! Each value appears in a file under `benches/results`, and a test checks this. After a change, `UPDATE_GENERATED=1 cargo test -p
+//! flotilla-cli --lib sizing` updates the page "Sizing".
 
-use super::PlanQuantization;
+/// The costs of one partition with clusters, with default settings.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ClusterRun {
+    pub vectors: u64,
+    pub dims: u64,
+    /// Bytes on disk per vector, including its key.
+    pub disk_bytes: f64,
+    /// Bytes in memory per vector, without [`BASE_BYTES`].
+    pub memory_bytes: f64,
+    /// CPU time of the server per search for 10 hits, in microseconds.
+    pub search_cpu_us: f64,
+    /// KiB read per search if the full vectors are not cached.
+    pub search_read_kib: f64,
+    /// CPU time per vector until it is indexed, in microseconds.
+    pub load_cpu_us: f64,
+    /// Path of the results file in the repository. `None`: the values are calculated from the layout of the index.
+    pub file: Option<&'static str>,
+}
 
-/// Dimensions of the measured vectors.
-pub const DIMS: u64 = 384;
+/// The runs from which plans for clusters are scaled, ascending by size.
+pub const CLUSTER_RUNS: [ClusterRun; 2] = [
+    ClusterRun {
+        vectors: 1_000_000,
+        dims: 768,
+        disk_bytes: 3_368.0,
+        memory_bytes: 196.0,
+        search_cpu_us: 1_000.0,
+        search_read_kib: 120.0,
+        load_cpu_us: 200.0,
+        file: None,
+    },
+    ClusterRun {
+        vectors: 10_000_000,
+        dims: 384,
+        disk_bytes: 1_724.0,
+        memory_bytes: 148.0,
+        search_cpu_us: 1_600.0,
+        search_read_kib: 60.0,
+        load_cpu_us: 130.0,
+        file: None,
+    },
+];
+
+/// Memory of a process without vectors, in bytes.
+pub const BASE_BYTES: u64 = 150 << 20;
+
+/// Number of vectors in the measured graphs.
+pub const GRAPH_VECTORS: u64 = 100_000;
+/// Dimensions of the vectors in the measured graphs.
+pub const GRAPH_DIMS: u64 = 384;
+/// Links per vertex of the measured graphs.
+pub const GRAPH_M: u64 = 16;
 
 /// A measured value and its source.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,32 +66,22 @@ pub struct Measurement {
     pub text: &'static str,
 }
 
-/// Memory per vector in bytes, including graph and codes.
-pub const fn memory(codes: PlanQuantization) -> Measurement {
-    match codes {
-        PlanQuantization::None => Measurement {
-            value: 1_668.783_44,
-            file: "benches/results/2026-11-21-engine-P.txt",
-            text: "\"bytes_per_vector\":1668.78344",
-        },
-        PlanQuantization::Scalar => Measurement {
-            value: 4_173.0,
-            file: "benches/results/2026-11-22-vectors.txt",
-            text: "Size: 4,173 bytes per vector in memory with `scalar`",
-        },
-        PlanQuantization::Binary => Measurement {
-            value: 400.0,
-            file: "benches/results/2026-11-22-memory.txt",
-            text: "limit 144,855,040 bytes (400 bytes per vector and 100 MiB)",
-        },
-    }
-}
+/// Memory per vector in bytes, with a graph without codes.
+pub const PLAIN_GRAPH_MEMORY: Measurement = Measurement {
+    value: 1_668.783_44,
+    file: "benches/results/2026-11-21-engine-P.txt",
+    text: "\"bytes_per_vector\":1668.78344",
+};
 
-/// Measured base memory of a process without vectors, in bytes.
-pub const BASE_BYTES: u64 = 100 << 20;
+/// Memory per vector in bytes, with a graph and the codes of `scalar`.
+pub const GRAPH_MEMORY: Measurement = Measurement {
+    value: 4_173.0,
+    file: "benches/results/2026-11-22-vectors.txt",
+    text: "Size: 4,173 bytes per vector in memory with `scalar`",
+};
 
-/// Disk space per vector in bytes, with `scalar`.
-pub const DISK: Measurement = Measurement {
+/// Disk space per vector in bytes, with a graph and the codes of `scalar`.
+pub const GRAPH_DISK: Measurement = Measurement {
     value: 4_384.0,
     file: "benches/results/2026-11-22-vectors.txt",
     text: "4,384 on disk with\nrecords",
@@ -54,8 +91,8 @@ pub const DISK: Measurement = Measurement {
 pub const RECORD: Measurement =
     Measurement { value: 193.0, file: "benches/results/2026-11-22-records.txt", text: "bytes per row 193" };
 
-/// Queries per second per CPU at a recall of 0.99, for the index alone with 100,000 vectors.
-pub const QPS: Measurement = Measurement {
+/// Queries per second per CPU at a recall of 0.99, for a graph alone.
+pub const GRAPH_QPS: Measurement = Measurement {
     value: 4_137.0,
     file: "benches/results/2026-11-22-quantization.txt",
     text: "recall@10 0.99: flotilla 4137 QPS/CPU-s",
@@ -67,15 +104,7 @@ mod tests {
 
     #[test]
     fn measurements_match_result_files() {
-        let measurements = [
-            memory(PlanQuantization::None),
-            memory(PlanQuantization::Scalar),
-            memory(PlanQuantization::Binary),
-            DISK,
-            RECORD,
-            QPS,
-        ];
-        for measurement in measurements {
+        for measurement in [PLAIN_GRAPH_MEMORY, GRAPH_MEMORY, GRAPH_DISK, RECORD, GRAPH_QPS] {
             let path = format!("{}/../../{}", env!("CARGO_MANIFEST_DIR"), measurement.file);
             let file = std::fs::read_to_string(&path).unwrap();
             assert!(
@@ -93,6 +122,23 @@ mod tests {
                 measurement.text,
                 measurement.value
             );
+        }
+    }
+
+    #[test]
+    fn cluster_runs_match_result_files() {
+        for run in CLUSTER_RUNS {
+            let Some(name) = run.file else { continue };
+            let file =
+                std::fs::read_to_string(format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            let words = file.split(|c: char| !c.is_ascii_digit() && c != '.' && c != ',');
+            let numbers: Vec<f64> =
+                words.filter_map(|word| word.replace(',', "").trim_matches('.').parse().ok()).collect();
+            for value in
+                [run.disk_bytes, run.memory_bytes, run.search_cpu_us, run.search_read_kib, run.load_cpu_us]
+            {
+                assert!(numbers.contains(&value), "{name} does not contain {value}");
+            }
         }
     }
 }
