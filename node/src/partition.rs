@@ -412,6 +412,11 @@ impl Replica {
         self.worker.indexing_progress(status.waiting_vectors)
     }
 
+    /// Returns the sizes of the indexes of a vector, one for each segment that has one.
+    pub fn index_sizes(&self, vector: &str) -> Vec<flotilla_storage::IndexSize> {
+        self.store.index_sizes(vector)
+    }
+
     /// Returns the target and the measured recall of each vector with an approximate index.
     pub fn recall_estimates(&self, status: &StoreStatus) -> BTreeMap<String, RecallEstimate> {
         self.recall.estimates(&self.store.spec(), status.records)

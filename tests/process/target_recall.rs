@@ -79,7 +79,7 @@ fn targets_are_set_changed_and_kept() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn searches_without_options_are_measured_by_vector() {
     let dir = crate::folder();
-    let server = start(dir.path(), "storage:\n  seal_rows: 1000\n");
+    let server = start(dir.path(), "");
     collections(&server, "create docs --vector a:8 --vector b:8 --partitions 2 --target-recall 0.9");
     let client = Client::connect(&server.url()).await.unwrap();
     let record = |n: u64| Record::new(n).vector("a", unit_vector(n, 8)).vector("b", unit_vector(n + 1, 8));
@@ -105,5 +105,27 @@ async fn searches_without_options_are_measured_by_vector() {
     collections(&server, "update docs --target-recall b:0.99");
     let recall = describe(&server)["status"]["vectors"]["b"]["recall"].take();
     assert_eq!(recall, json!({"target": 0.99, "measured": null, "samples": 0}));
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn describe_shows_the_kind_and_size_of_indexes() {
+    let dir = crate::folder();
+    let server = start(dir.path(), "storage:\n  seal_rows: 1000\n");
+    collections(&server, "create docs --vector empty:8 --vector filled:8 --partitions 1");
+    let client = Client::connect(&server.url()).await.unwrap();
+    let record = |n: u64| Record::new(n).vector("filled", unit_vector(n, 8));
+    client.upsert("docs", (0..1_000).map(record).collect()).await.unwrap();
+    let indexed = eventually("the vectors have an index", TIMEOUT, async || {
+        let (_, status) = client.get_collection("docs").await.unwrap();
+        (!status.vectors["filled"].indexes.is_empty()).then_some(status)
+    });
+    let status = indexed.await.unwrap();
+    let graph = status.vectors["filled"].indexes["graph"];
+    assert_eq!(graph.vectors, 1_000);
+    assert!((1_000..status.disk_bytes).contains(&graph.disk_bytes), "{status:?}");
+    assert!(status.vectors["empty"].indexes.is_empty());
+    let text = collections(&server, "describe docs");
+    assert!(text.contains("graph of 1000 vectors, ") && text.contains("none yet"), "{text}");
     server.terminate().unwrap();
 }

@@ -16,9 +16,20 @@ pub(super) fn collect(replica: &Replica, status: &StoreStatus) -> BTreeMap<Strin
         let status = v1::VectorStatus {
             recall: Some(recall),
             below_target: below_target.into_iter().collect(),
-            indexes: BTreeMap::new(),
+            indexes: index_sizes(replica, &name),
         };
         (name, status)
     });
     vectors.collect()
+}
+
+/// Returns the sums over the segments, by the kind of index.
+fn index_sizes(replica: &Replica, vector: &str) -> BTreeMap<String, v1::IndexSize> {
+    let mut sums: BTreeMap<String, v1::IndexSize> = BTreeMap::new();
+    for size in replica.index_sizes(vector) {
+        let sum = sums.entry(size.kind.to_owned()).or_default();
+        sum.vectors += size.vectors;
+        sum.disk_bytes += size.disk_bytes;
+    }
+    sums
 }

@@ -68,6 +68,7 @@ use payload_reader::FieldCallback;
 pub use quarantine::Quarantine;
 use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
+pub use sealed::IndexSize;
 pub use sparse_stats::SparseStats;
 pub use store::{Options, RestoredState, Store, StoreStatus, WriteCount};
 pub use text::{MarkedWordsCallback, TermOccurrences, TermQuery, TermStats, TextField, TopWords, WordMarks};

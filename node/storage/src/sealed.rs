@@ -36,6 +36,7 @@ mod expiry_times;
 mod file;
 mod graphs;
 mod header;
+mod index_size;
 mod keys;
 mod parts;
 mod view;
@@ -58,6 +59,7 @@ pub(super) use file::FileEntry;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
 pub(super) use header::{HEADER, SegmentHeader};
+pub use index_size::IndexSize;
 
 use column::MappedColumn;
 use damage::CheckProgress;

@@ -312,6 +312,13 @@ impl Store {
         !self.state.lock().sealed.is_empty()
     }
 
+    /// Returns the sizes of the indexes of a vector, one for each segment that has one.
+    pub fn index_sizes(&self, vector: &str) -> Vec<crate::IndexSize> {
+        let state = self.state.lock();
+        let ordinal = state.spec.vector_ordinal(vector);
+        state.sealed.iter().filter_map(|sealed| sealed.index_size(ordinal?)).collect()
+    }
+
     /// Returns the size and indexing progress.
     pub fn status(&self) -> StoreStatus {
         let state = self.state.lock();
