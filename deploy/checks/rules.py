@@ -24,7 +24,7 @@ def rendered():
     full = RELEASE
     text = (CHART / "files/rules.yaml").read_text()
     text = text.replace("$own", f'namespace="{NAMESPACE}",release="{RELEASE}"').replace("$ns", f'namespace="{NAMESPACE}"')
-    return yaml.safe_load(text.replace("$full", full).replace("$backlog_max", "40000"))
+    return yaml.safe_load(text.replace("$full", full).replace("$backlog_max", "1000000"))
 
 
 def alerts():

@@ -235,7 +235,7 @@ tests:
       - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-1",figure="lanes_poisoned"}', values: "0x5 2x35"}
       - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-2",figure="syncs"}', values: "0+60x40"}
       - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-2",figure="sync_micros"}', values: "0+6000000x40"}
-      - {series: 'flotilla_partition_waiting_vectors{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="4"}', values: "40000x40"}
+      - {series: 'flotilla_partition_waiting_vectors{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="4"}', values: "1000000x40"}
     promql_expr_test:
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaLogLaneFull",alertstate="firing"})', eval_time: 10m, exp_samples: [{labels: '{pod="flotilla-shard-0"}', value: 1}]}
       - {expr: 'count by (pod) (ALERTS{alertname="FlotillaLogLaneFailed",alertstate="firing"})', eval_time: 7m, exp_samples: [{labels: '{pod="flotilla-shard-1"}', value: 1}]}

@@ -101,7 +101,7 @@ data:
 {{- $own := printf "namespace=\"%s\",release=\"%s\"" .Release.Namespace .Release.Name }}
 {{- $text := .Files.Get "files/rules.yaml" | replace "$own" $own }}
 {{- $text = $text | replace "$ns" (printf "namespace=\"%s\"" .Release.Namespace) | replace "$full" $full }}
-{{- $backlog := dig "index" "backlog_max" 40000 .Values.config | int64 }}
+{{- $backlog := dig "index" "backlog_max" 1000000 .Values.config | int64 }}
 {{- $text = $text | replace "$backlog_max" (toString $backlog) }}
 {{- $with := .Values.monitoring.rules }}
 {{- $known := list }}

@@ -9,6 +9,8 @@
 //! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if there are enough to seal.
 //! After a longer pause, it merges all segments into one graph: see [`Store::merge_at_rest`].
 //!
+//! **Bulk loads.** While writes arrive and searches do not, the store builds indexes rarely: see [`WorkConditions`].
+//!
 //! **Reclaiming** removes deleted data from the segments and the log ([`reclaim`]). Another task deletes expired records ([`expiry`]).
 //!
 //! **Backpressure.** Writes wait while sealing or indexing is too far behind ([`Worker::wait_while_behind`]). This limits the
@@ -35,7 +37,7 @@ use flotilla_index::Progress;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::CollectionId;
 use flotilla_raft::Group;
-use flotilla_storage::store::{RestOutcome, Store, WriteStall};
+use flotilla_storage::store::{RestOutcome, Store, WorkConditions, WriteStall};
 use flotilla_storage::{Fault, Quarantine};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -49,12 +51,16 @@ use crate::resources::{PressureStep, ResourceLimits};
 
 /// Time without a write after which growing rows are frozen.
 const FREEZE_AFTER_IDLE: Duration = Duration::from_secs(1);
+/// Writes count as a bulk load if no search has arrived for this time.
+const BULK_LOAD_AFTER: Duration = Duration::from_secs(5);
+/// Interval at which the worker checks whether a bulk load has ended.
+const BULK_LOAD_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the worker tries to remove merged segments that reads still use.
 const RETIRED_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the worker retries a merge at rest for which memory or disk space was short.
 const REST_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// A merge at rest may use at most this fraction of the memory limit: 1/4.
-const REST_MEMORY_DIVISOR: u64 = 4;
+/// A merge at rest may use at most this fraction of the memory limit: 1/2.
+const REST_MEMORY_DIVISOR: u64 = 2;
 /// Retry delay of a write that was rejected because background work is too far behind.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -149,6 +155,7 @@ struct WorkerState {
     verified: Mutex<VerifyProgress>,
     file_checks: FileChecks,
     write_pause: WritePause,
+    last_search: Mutex<Option<clock::Instant>>,
     /// Result of the last attempt to merge segments at rest.
     rest: Mutex<RestOutcome>,
     reclaim: ReclaimState,
@@ -193,6 +200,7 @@ impl Worker {
             verified: Mutex::new(VerifyProgress { segment: 0, at: clock::now() }),
             file_checks: FileChecks::default(),
             write_pause: WritePause::new(),
+            last_search: Mutex::new(None),
             rest: Mutex::new(RestOutcome::NotNeeded),
             reclaim: ReclaimState::new(),
             is_stopping: AtomicBool::new(false),
@@ -241,6 +249,11 @@ impl Worker {
     /// Returns the indexing rate in vectors per second, and the estimated time to index `waiting` vectors; see [`BuildRate`].
     pub fn indexing_progress(&self, waiting: u64) -> (Option<f64>, Option<Duration>) {
         self.state.build_rate.estimate(waiting, self.state.indexing.done(), clock::now())
+    }
+
+    /// Records that a search arrived at this time. While searches arrive, new rows are indexed at once.
+    pub fn record_search(&self, at: clock::Instant) {
+        *self.state.last_search.lock() = Some(at);
     }
 
     /// Freezes and seals the growing rows, however few they are.
@@ -313,7 +326,7 @@ impl WorkerState {
                 Ok(()) if self.is_stopping.load(Ordering::SeqCst) => return,
                 Ok(()) => match track {
                     Track::Sealing => self.wait_for_frozen_rows().await,
-                    Track::Indexing => self.index_wake.notified().await,
+                    Track::Indexing => self.wait_for_unindexed_rows().await,
                     Track::Merging => self.wait_for_merge_or_verify().await,
                     Track::Reclaiming => self.wait_for_reclaim().await,
                 },
@@ -357,6 +370,32 @@ impl WorkerState {
                 }
             }
             written = self.group.applied();
+        }
+    }
+
+    /// Waits until segments may need an index. Nothing announces the end of a bulk load, so a timer runs during one.
+    async fn wait_for_unindexed_rows(&self) {
+        while self.store.is_bulk_load() {
+            match tokio::time::timeout(BULK_LOAD_INTERVAL, self.index_wake.notified()).await {
+                Ok(()) => return,
+                Err(_) => self.update_conditions(),
+            }
+        }
+        self.index_wake.notified().await;
+    }
+
+    /// Passes the present conditions to the store, and resumes the work that a bulk load has postponed.
+    fn update_conditions(&self) {
+        let is_searched = self.last_search.lock().is_some_and(|at| at.elapsed() < BULK_LOAD_AFTER);
+        let is_paused = self.write_pause.elapsed(self.group.applied()) >= FREEZE_AFTER_IDLE;
+        let is_loading = !is_paused || self.store.has_rows_to_seal();
+        let (_, limit) = self.permits.resources.memory();
+        let memory_bytes = Some(limit).filter(|limit| *limit > 0);
+        let is_bulk_load = is_loading && !is_searched;
+        let previous = self.store.replace_conditions(WorkConditions { is_bulk_load, memory_bytes });
+        if previous.is_bulk_load && !is_bulk_load {
+            self.index_wake.notify_one();
+            self.merge_wake.notify_one();
         }
     }
 
@@ -494,6 +533,7 @@ impl WorkerState {
         if self.is_stopping.load(Ordering::SeqCst) || self.must_yield_space(track) {
             return Err(Fault::Cancelled);
         }
+        self.update_conditions();
         let state = self.clone();
         let started = clock::now();
         let result = task::spawn_cpu(move || {

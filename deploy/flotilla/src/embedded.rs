@@ -95,6 +95,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.store.seal_bytes = to_usize(config.storage.seal_bytes);
     node.store.compression = config.storage.compression;
     node.store.backlog_max = to_usize(config.backlog_max);
+    node.store.graph_vectors_max = config.graph_vectors_max;
     node.raft.heartbeat_ms = config.raft.heartbeat_ms;
     node.lag.sync_interval_ms = config.replication.sync_interval_ms;
     node.lag.max_lag_ms = config.replication.max_lag_ms;

@@ -1,9 +1,12 @@
 //! A vector index of any kind. The first bytes of a file determine its kind.
 
+use std::borrow::Cow;
+
+use super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::quantized_graph::{self, QuantizedGraph};
 use super::{
-    Backing, Bitset, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, IndexSearch, Lsh,
-    Neighbor, PackedCodes, Progress, Rows, Stats, VectorIndex, VectorQuery, lsh,
+    Backing, Bitset, Calibration, Cancelled, Clusters, Codes, Distance, Duplicates, Effort, IndexError,
+    IndexSearch, Lsh, Neighbor, PackedCodes, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, lsh,
 };
 
 /// Build parameters.
@@ -11,6 +14,8 @@ use super::{
 pub enum IndexBuildParams {
     /// Parameters of a graph, the default index.
     Graph(quantized_graph::GraphBuildParams),
+    /// Lists of one-bit codes around centroids, which have no parameters.
+    Clusters,
     /// Parameters of an index with locality-sensitive hashing.
     Lsh(lsh::LshBuildParams),
 }
@@ -26,14 +31,17 @@ impl Default for IndexBuildParams {
 pub enum AnyIndex {
     /// A graph, with or without quantized codes.
     Graph(QuantizedGraph),
+    /// Lists of one-bit codes around centroids.
+    Clusters(Clusters),
     /// An index with locality-sensitive hashing.
     Lsh(Lsh),
 }
 
 impl AnyIndex {
-    fn graph(&self) -> Option<&QuantizedGraph> {
+    fn codes(&self) -> Option<&Codes> {
         match self {
-            AnyIndex::Graph(graph) => Some(graph),
+            AnyIndex::Graph(graph) => graph.codes(),
+            AnyIndex::Clusters(clusters) => clusters.row_codes(),
             AnyIndex::Lsh(_) => None,
         }
     }
@@ -46,12 +54,16 @@ impl AnyIndex {
         &mut self,
         rows: Rows<'_>,
         distance: Distance,
+        threads: usize,
         progress: &Progress,
     ) -> Result<(), Cancelled> {
-        let calibration = Calibration::measure(self, rows, distance, progress)?;
+        let calibration = Calibration::measure(self, rows, distance, threads, progress)?;
         match self {
             AnyIndex::Graph(graph) => graph.calibration = calibration,
-            AnyIndex::Lsh(lsh) => lsh.calibration = calibration,
+            AnyIndex::Clusters(clusters) => clusters.set_calibration(calibration),
+            AnyIndex::Lsh(lsh) => {
+                lsh.calibration = Calibration::from_short_bytes(&calibration.to_short_bytes())
+            }
         }
         Ok(())
     }
@@ -60,21 +72,47 @@ impl AnyIndex {
     pub fn calibration(&self) -> Calibration {
         match self {
             AnyIndex::Graph(graph) => graph.calibration,
+            AnyIndex::Clusters(clusters) => clusters.calibration(),
             AnyIndex::Lsh(lsh) => lsh.calibration,
         }
     }
 
-    /// Whether the index contains quantized codes.
+    /// Like [`VectorIndex::search`], but may omit rows beyond `distance_max`. Clusters then read fewer vectors.
+    pub fn search_within(
+        &self,
+        query: &VectorQuery<'_>,
+        k: usize,
+        effort: Effort,
+        distance_max: Option<f32>,
+        stats: &mut Stats,
+    ) -> Vec<Neighbor> {
+        let AnyIndex::Clusters(clusters) = self else { return self.search(query, k, effort, stats) };
+        let found = clusters.search_lists(query, k, effort, distance_max, stats);
+        self.duplicates()
+            .expand(found, k, |row| (row as usize) < query.rows.len() && query.filter.contains(row))
+    }
+
+    /// Returns the parts of [`VectorIndex::to_bytes`]. Those of clusters are not copied.
+    pub fn sections(&self) -> Vec<Cow<'_, [u8]>> {
+        match self {
+            AnyIndex::Clusters(clusters) => clusters.sections(),
+            AnyIndex::Graph(_) | AnyIndex::Lsh(_) => vec![Cow::Owned(self.to_bytes())],
+        }
+    }
+
+    /// Whether the index contains quantized codes in row order.
     pub fn has_codes(&self) -> bool {
-        self.graph().is_some_and(QuantizedGraph::has_codes)
+        self.codes().is_some()
     }
 
-    /// See [`QuantizedGraph::pack`].
+    /// Copies the codes of these rows into one block, for repeated scans of the same rows. Returns `None` without codes.
     pub fn pack(&self, rows: &Bitset) -> Option<PackedCodes> {
-        self.graph()?.pack(rows)
+        self.request_codes(rows);
+        Some(PackedCodes::new(self.codes()?, rows.iter()))
     }
 
-    /// See [`QuantizedGraph::scan_codes`].
+    /// Returns the `k` nearest accepted rows from a scan of their codes, or `None` without codes. `rerank_count` is the number of
+    /// candidates to re-rank with the full vectors; see [`Effort`].
     pub fn scan_codes(
         &self,
         query: &VectorQuery<'_>,
@@ -82,10 +120,21 @@ impl AnyIndex {
         rerank_count: Option<usize>,
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
-        self.graph()?.scan_codes(query, k, rerank_count, stats)
+        let scan = self.scan(query, k, rerank_count)?;
+        let all = 0..scan.codes.len().min(query.rows.len()) as u32;
+        Some(match query.filter {
+            RowFilter::All => scan.scan_rows(all, stats),
+            RowFilter::Bits(bits) => {
+                self.request_codes(bits);
+                scan.scan_rows(bits.iter().take_while(|row| all.contains(row)), stats)
+            }
+            filter @ (RowFilter::Live { .. } | RowFilter::AllExcept(_)) => {
+                scan.scan_rows(all.filter(|row| filter.contains(*row)), stats)
+            }
+        })
     }
 
-    /// See [`QuantizedGraph::scan_packed`].
+    /// Returns the `k` nearest rows that are both packed and accepted, or `None` without codes.
     pub fn scan_packed(
         &self,
         query: &VectorQuery<'_>,
@@ -94,7 +143,32 @@ impl AnyIndex {
         rerank_count: Option<usize>,
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
-        self.graph()?.scan_packed(query, packed, k, rerank_count, stats)
+        Some(self.scan(query, k, rerank_count)?.scan_packed(packed, stats))
+    }
+
+    fn scan<'a>(
+        &'a self,
+        query: &'a VectorQuery<'a>,
+        k: usize,
+        rerank_count: Option<usize>,
+    ) -> Option<CodeScan<'a>> {
+        // The codes of clusters may be padded.
+        let codes = self.codes().filter(|codes| codes.dims() >= query.rows.dims())?;
+        Some(CodeScan {
+            codes,
+            duplicates: self.duplicates(),
+            query,
+            k,
+            rerank_count,
+            error_factor: ERROR_FACTOR,
+        })
+    }
+
+    /// Requests the codes of these rows from the disk, if they may not be in memory.
+    fn request_codes(&self, rows: &Bitset) {
+        if let AnyIndex::Clusters(clusters) = self {
+            clusters.request_row_codes(rows);
+        }
     }
 
     /// Returns the result and the statistics of [`VectorIndex::search`] for each search. Overlaps the memory accesses of
@@ -135,6 +209,9 @@ impl VectorIndex for AnyIndex {
             IndexBuildParams::Graph(params) => {
                 QuantizedGraph::build(rows, distance, params, threads, progress).map(AnyIndex::Graph)
             }
+            IndexBuildParams::Clusters => {
+                Clusters::build(rows, distance, &(), threads, progress).map(AnyIndex::Clusters)
+            }
             IndexBuildParams::Lsh(params) => {
                 Lsh::build(rows, distance, params, threads, progress).map(AnyIndex::Lsh)
             }
@@ -150,6 +227,7 @@ impl VectorIndex for AnyIndex {
     ) -> Vec<Neighbor> {
         match self {
             AnyIndex::Graph(graph) => graph.search_distinct(query, k, effort, stats),
+            AnyIndex::Clusters(clusters) => clusters.search_distinct(query, k, effort, stats),
             AnyIndex::Lsh(lsh) => lsh.search_distinct(query, k, effort, stats),
         }
     }
@@ -157,6 +235,7 @@ impl VectorIndex for AnyIndex {
     fn duplicates(&self) -> Duplicates<'_> {
         match self {
             AnyIndex::Graph(graph) => graph.duplicates(),
+            AnyIndex::Clusters(clusters) => clusters.duplicates(),
             AnyIndex::Lsh(lsh) => lsh.duplicates(),
         }
     }
@@ -164,6 +243,7 @@ impl VectorIndex for AnyIndex {
     fn len(&self) -> usize {
         match self {
             AnyIndex::Graph(graph) => graph.len(),
+            AnyIndex::Clusters(clusters) => clusters.len(),
             AnyIndex::Lsh(lsh) => lsh.len(),
         }
     }
@@ -171,6 +251,7 @@ impl VectorIndex for AnyIndex {
     fn to_bytes(&self) -> Vec<u8> {
         match self {
             AnyIndex::Graph(graph) => graph.to_bytes(),
+            AnyIndex::Clusters(clusters) => clusters.to_bytes(),
             AnyIndex::Lsh(lsh) => lsh.to_bytes(),
         }
     }
@@ -178,6 +259,8 @@ impl VectorIndex for AnyIndex {
     fn open(backing: Backing) -> Result<AnyIndex, IndexError> {
         if Lsh::has_magic((*backing).as_ref()) {
             Lsh::open(backing).map(AnyIndex::Lsh)
+        } else if Clusters::has_magic((*backing).as_ref()) {
+            Clusters::open(backing).map(AnyIndex::Clusters)
         } else {
             QuantizedGraph::open(backing).map(AnyIndex::Graph)
         }
@@ -245,7 +328,7 @@ mod tests {
         for params in [IndexBuildParams::default(), IndexBuildParams::Lsh(lsh::LshBuildParams::default())] {
             let (rows, distance) = (sample.rows(), Distance::Euclidean);
             let mut built = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
-            built.calibrate(rows, distance, &Progress::new()).unwrap();
+            built.calibrate(rows, distance, 1, &Progress::new()).unwrap();
             let opened = AnyIndex::open(Arc::new(built.to_bytes())).unwrap();
             let is_lsh = matches!(params, IndexBuildParams::Lsh(_));
             assert_eq!(matches!(opened, AnyIndex::Lsh(_)), is_lsh);

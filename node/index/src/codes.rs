@@ -38,17 +38,18 @@
 //! Numbers are little-endian; big-endian machines search without codes. Opening checks only the header, which makes it fast.
 //! The rest is checked with the whole file. Damage there only causes wrong results, never a panic.
 
-mod aligned_bytes;
+pub(crate) mod aligned_bytes;
 mod centred_vector;
 pub mod codebooks;
 pub mod link_sketches;
 pub mod packed;
 mod parallel;
 pub mod product_query;
-mod scalar_query;
+pub(crate) mod scalar_query;
 pub mod scan;
 pub mod sketch;
 mod sketch_query;
+pub(crate) mod sketch_writer;
 #[cfg(test)]
 mod tests;
 

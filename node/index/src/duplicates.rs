@@ -37,27 +37,66 @@ pub struct Duplicates<'a> {
 /// # Errors
 /// [`Cancelled`] if `progress` was cancelled before the end.
 pub(super) fn find(rows: Rows<'_>, progress: &Progress) -> Result<Vec<u32>, Cancelled> {
-    let bytes = |row: u32| bytemuck::cast_slice::<f32, u8>(rows.row(row));
-    let mut firsts_by_hash = HashMap::with_capacity(rows.len());
-    let mut duplicates = Vec::new();
+    let mut finder = DuplicateFinder::new(rows);
     for row in 0..rows.len() as u32 {
         progress.advance(0)?;
-        let first = *firsts_by_hash.entry(xxh3_64(bytes(row))).or_insert(row);
-        // Rows with equal hashes but different vectors are not grouped, which is correct but less efficient.
-        if first != row && bytes(first) == bytes(row) {
-            duplicates.push((first, row));
+        finder.is_first(row, hash(rows.row(row)));
+    }
+    Ok(finder.finish())
+}
+
+/// Returns the hash of the bits of a row.
+pub(super) fn hash(row: &[f32]) -> u64 {
+    xxh3_64(bytemuck::cast_slice(row))
+}
+
+/// Finds equal rows during a pass over all rows in order. Needs about 14 bytes per row.
+pub(super) struct DuplicateFinder<'a> {
+    rows: Rows<'a>,
+    /// A row whose key is taken by a different row uses the next free key.
+    firsts_by_key: HashMap<u32, u32>,
+    /// Pairs of a first row and an equal later row.
+    pairs: Vec<(u32, u32)>,
+}
+
+impl<'a> DuplicateFinder<'a> {
+    /// Number of keys that a row tries. If all are taken, its copies are not grouped, which is correct but less efficient.
+    const KEYS_TRIED: u32 = 4;
+
+    pub fn new(rows: Rows<'a>) -> DuplicateFinder<'a> {
+        DuplicateFinder { rows, firsts_by_key: HashMap::with_capacity(rows.len()), pairs: Vec::new() }
+    }
+
+    /// Adds the next row with its [`hash`]. Returns false if it equals an earlier row.
+    pub fn is_first(&mut self, row: u32, hash: u64) -> bool {
+        let bytes = |row: u32| bytemuck::cast_slice::<f32, u8>(self.rows.row(row));
+        for attempt in 0..Self::KEYS_TRIED {
+            let first = *self.firsts_by_key.entry((hash as u32).wrapping_add(attempt)).or_insert(row);
+            if first == row {
+                return true;
+            }
+            if bytes(first) == bytes(row) {
+                self.pairs.push((first, row));
+                return false;
+            }
         }
+        true
     }
-    if duplicates.is_empty() {
-        return Ok(Vec::new());
+
+    /// Returns the words for [`Duplicates::new`]; no words if all rows are different.
+    pub fn finish(self) -> Vec<u32> {
+        if self.pairs.is_empty() {
+            return Vec::new();
+        }
+        let len = self.rows.len();
+        let mut words: Vec<u32> = (0..len as u32).chain(repeat_n(NONE, len)).collect();
+        let (firsts, nexts) = words.split_at_mut(len);
+        for (first, row) in self.pairs.into_iter().rev() {
+            firsts[row as usize] = first;
+            nexts[row as usize] = std::mem::replace(&mut nexts[first as usize], row);
+        }
+        words
     }
-    let mut words: Vec<u32> = (0..rows.len() as u32).chain(repeat_n(NONE, rows.len())).collect();
-    let (firsts, nexts) = words.split_at_mut(rows.len());
-    for (first, row) in duplicates.into_iter().rev() {
-        firsts[row as usize] = first;
-        nexts[row as usize] = std::mem::replace(&mut nexts[first as usize], row);
-    }
-    Ok(words)
 }
 
 impl<'a> Duplicates<'a> {

@@ -8,6 +8,8 @@
 //! * [`row_lists`] and [`inverted`] are exact too, for records with several vectors each or with a sparse vector.
 //! * [`hnsw`] is approximate: a graph search that visits about 1,000 of 100,000 rows. A graph is built once over a frozen block
 //!   of rows, never changes, and is opened in place over the bytes of a file.
+//! * [`clusters`] is approximate, for data that is larger than memory: lists of one-bit codes around centroids.
+//! * [`calibration`] measures the effort that an index needs for a given recall.
 //! * [`duplicates`] groups equal rows, so that many copies of a vector do not hide other rows from an approximate search.
 //! * [`lsh`] is approximate: hash buckets, which are small and fast to build but less exact at the same speed.
 //! * [`VectorIndex`] is the common interface, and `index::conformance` is the conformance suite of its implementations.
@@ -28,6 +30,7 @@
 pub mod any_index;
 pub mod bitset;
 pub mod calibration;
+pub mod clusters;
 pub mod codes;
 pub mod distance;
 pub mod duplicates;
@@ -39,6 +42,7 @@ pub mod hnsw;
 pub mod inverted;
 pub mod lsh;
 pub mod neighbor;
+mod parallel;
 pub mod preset;
 pub mod progress;
 pub mod quantized_graph;
@@ -60,6 +64,7 @@ use std::sync::Arc;
 pub use any_index::AnyIndex;
 pub use bitset::Bitset;
 pub use calibration::Calibration;
+pub use clusters::Clusters;
 pub use codes::Codes;
 pub use codes::packed::PackedCodes;
 pub use distance::{Distance, Kernel, PackedMetric};

@@ -41,7 +41,7 @@ const HEADER: usize = 64;
 /// Offset of the calibration in the header.
 const CALIBRATION: usize = 40;
 /// Offset of the flag for duplicates.
-const HAS_DUPLICATES: usize = CALIBRATION + calibration::BYTES;
+const HAS_DUPLICATES: usize = CALIBRATION + calibration::SHORT_BYTES;
 /// Rows to collect from the buckets per unit of effort.
 const COLLECTED_PER_EFFORT: usize = 16;
 /// Collected rows to re-rank per unit of effort.
@@ -293,7 +293,7 @@ impl VectorIndex for Lsh {
         words.iter().for_each(|word| bytes.extend(word.to_le_bytes()));
         bytes.extend(params.seed.to_le_bytes());
         bytes.resize(CALIBRATION, 0);
-        bytes.extend(self.calibration.to_bytes());
+        bytes.extend(self.calibration.to_short_bytes());
         bytes.extend(u16::from(!self.duplicates.is_empty()).to_le_bytes());
         bytes.extend(crc32fast::hash(&body).to_le_bytes());
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
@@ -352,7 +352,7 @@ impl VectorIndex for Lsh {
         }
         let fine = hashes.as_chunks::<8>().0.iter().map(|hash| u64::from_le_bytes(*hash)).collect();
         let calibration =
-            header[CALIBRATION..].first_chunk().map(Calibration::from_bytes).unwrap_or_default();
+            header[CALIBRATION..].first_chunk().map(Calibration::from_short_bytes).unwrap_or_default();
         let functions = HashFunctions::new(params, centre);
         Ok(Lsh { functions, buckets: numbers, starts, rows, fine, duplicates, calibration })
     }

@@ -90,6 +90,10 @@ impl QuantizedGraph {
         self.graph.search_pair(searches, self.codes.as_ref()?)
     }
 
+    pub(super) fn codes(&self) -> Option<&Codes> {
+        self.codes.as_ref()
+    }
+
     /// Whether the index contains quantized codes.
     pub fn has_codes(&self) -> bool {
         self.codes.is_some()
@@ -145,9 +149,9 @@ impl QuantizedGraph {
 }
 
 /// A range of the bytes of an index.
-struct ByteRange {
-    backing: Backing,
-    range: Range<usize>,
+pub(super) struct ByteRange {
+    pub backing: Backing,
+    pub range: Range<usize>,
 }
 
 impl AsRef<[u8]> for ByteRange {

@@ -1,28 +1,15 @@
 //! Searches one segment according to the plan, and repeats the search exactly if the result is too short.
 //!
-//! **Number of candidates.** The nearest records are spread over all segments of all partitions. Each graph contains only a share of
-//! them, so it needs fewer candidates than a graph of all records: `ef * share ^ 0.4`, where `share` is the graph's share of all
-//! rows. Measured on 40,000 sentence embeddings with 384 dimensions (2026-12), as recall@10 and distances per query:
-//!
-//! ```text
-//! ef    one graph        4 graphs, ef        4 graphs, share     16 graphs, share
-//! 64    0.970   1,033    0.987   3,893       0.967   2,584       0.976   6,205
-//! 128   0.987   1,787    0.996   6,599       0.989   4,348       0.994   9,753
-//! ```
-//!
-//! An exponent of 0.5 lowered the recall to 0.962 with 4 graphs, and to 0.958 with 16.
+//! [`effort`](super::effort) determines the number of candidates.
 //!
 //! If a segment contains most of the hits, for example because similar records were written together, it is searched again with
 //! all candidates ([`search_dense_segments`]).
-//!
-//! Quantized codes rank less accurately, so a search that uses the default `ef` keeps a minimum number of candidates per hit
-//! ([`candidates_per_hit`]).
 
 use flotilla_index::{Neighbor, Stats};
-use flotilla_proto::limits::{EF_MAX, LIMIT_DEFAULT};
-use flotilla_proto::schema::{IndexKind, Quantization};
+use flotilla_proto::limits::EF_MAX;
 use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView};
 
+use super::effort::effort;
 use super::merge::Merge;
 use super::plan::{PROBE_ROWS, PlanInput, SegmentPlan, choose, is_worth_a_probe};
 use super::{PlanReport, RoundFilter, SearchRound};
@@ -31,25 +18,20 @@ use super::{PlanReport, RoundFilter, SearchRound};
 const TIES_CHECKED: usize = 16;
 /// Number of additional rows if there are such ties.
 const TIES_MAX: usize = 4_096;
-/// Exponent of a graph's share of all rows, for the number of candidates.
-const SHARE_EXPONENT: f64 = 0.4;
 /// A graph is searched again if it kept this many times fewer candidates per hit than requested.
 const DENSITY_MIN: f64 = 1.5;
-/// Minimum number of candidates per hit that a graph search with scalar codes keeps by default.
-const SCALAR_CANDIDATES: u32 = 2;
-/// The same for binary and product codes, which are less accurate. Measured on 30,000 x 64 (2026-12): binary codes had a recall
-/// of 0.940 with 10 candidates per hit, 0.744 with 2, and 0.562 with 1.
-const COMPACT_CANDIDATES: u32 = 10;
 /// Cost of reading one value of an index to evaluate a filter, in the unit of the plan.
 const FILTER_VALUE: u64 = 4;
 
 /// Returns the nearest rows of one segment: at least the limit, if enough rows are accepted. `position` is that of the segment in
-/// the view. `query` must already be scaled to length 1 if the distance requires it.
+/// the view. `query` must already be scaled to length 1 if the distance requires it. Rows beyond `distance_max` may be
+/// missing.
 pub(super) fn segment(
     position: usize,
     segment: &dyn SegmentView,
     round: &SearchRound<'_>,
     query: &[f32],
+    distance_max: Option<f32>,
     plan: &mut PlanReport,
 ) -> Result<Vec<Neighbor>, Fault> {
     let rows = round.filter.map(|filter| filter.matching(position, segment)).transpose()?;
@@ -76,13 +58,18 @@ pub(super) fn segment(
     let found = match step {
         _ if accepted == 0 => vec![],
         SegmentPlan::Exact | SegmentPlan::Postings | SegmentPlan::Texts => search.scan()?,
-        SegmentPlan::Codes | SegmentPlan::Graph { .. } | SegmentPlan::FilteredGraph { .. } => {
+        SegmentPlan::Codes
+        | SegmentPlan::Graph { .. }
+        | SegmentPlan::FilteredGraph { .. }
+        | SegmentPlan::Clusters { .. } => {
             let method = match step {
                 SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } => Method::Graph { ef },
+                SegmentPlan::Clusters { ef } => Method::Clusters { ef, distance_max },
                 _ => Method::Codes,
             };
             let found = search.nearest(method, limit)?;
-            if found.len() < limit.min(accepted) {
+            // Clusters read lists until they have enough rows, so a scan would find no others.
+            if found.len() < limit.min(accepted) && !matches!(step, SegmentPlan::Clusters { .. }) {
                 step = SegmentPlan::Exact;
                 search.scan()?
             } else {
@@ -127,6 +114,7 @@ fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
     let has_codes = segment.has_codes(vector);
     let rerank_count = rerank_count(round).filter(|_| has_codes);
     let (ef, exact) = effort(segment, round);
+    let ef = ef.max(rerank_count.unwrap_or(0));
     PlanInput {
         rows: u64::from(segment.rows()),
         accepted: u64::from(segment.live()),
@@ -135,7 +123,10 @@ fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
         has_codes,
         is_packed: false,
         limit: round.limit,
-        ef: ef.max(rerank_count.unwrap_or(0)),
+        ef,
+        cluster_rows: segment
+            .clusters(vector)
+            .map(|clusters| clusters.rows_for_effort(ef.max(round.limit)) as u64),
         exact,
         probe_accepted: None,
     }
@@ -147,6 +138,10 @@ pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>)
     let input = plan_input(segment, round);
     if !input.exact && segment.creates_codes(round.search.column_name()) {
         // The creation takes much longer than a search, and the cost model does not contain it.
+        return u64::MAX;
+    }
+    if input.cluster_rows.is_some() {
+        // The vectors stay on disk, and the cost model does not contain the time to read them.
         return u64::MAX;
     }
     let Some(RoundFilter { filter, .. }) = round.filter else { return input.cost() };
@@ -175,7 +170,9 @@ pub(super) fn search_dense_segments(
     for (number, view) in segments.iter().enumerate() {
         let is_graph = matches!(
             plan.steps.get(number),
-            Some(SegmentPlan::Graph { .. } | SegmentPlan::FilteredGraph { .. })
+            Some(
+                SegmentPlan::Graph { .. } | SegmentPlan::FilteredGraph { .. } | SegmentPlan::Clusters { .. }
+            )
         );
         if !is_graph || !is_dense(*view, round, merge.hits_in(number).min(round.limit)) {
             continue;
@@ -185,7 +182,7 @@ pub(super) fn search_dense_segments(
         }
         let mut repeated = PlanReport::default();
         let all_candidates = SearchRound { rows: 0, ..*round };
-        let neighbors = segment(number, *view, &all_candidates, query, &mut repeated)?;
+        let neighbors = segment(number, *view, &all_candidates, query, merge.bound(), &mut repeated)?;
         merge.add_again(number, neighbors);
         plan.distances += repeated.distances;
         plan.visited += repeated.visited;
@@ -203,53 +200,6 @@ fn is_dense(segment: &dyn SegmentView, round: &SearchRound<'_>, hits: usize) -> 
     let [kept_per_hit, requested_per_hit] =
         [kept as f64 / hits as f64, requested as f64 / round.limit as f64];
     kept_per_hit * DENSITY_MIN < requested_per_hit
-}
-
-/// Returns the number of candidates to keep, and whether an exact scan is necessary. Uses the requested values, or those for
-/// the requested recall.
-fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usize, bool) {
-    let search = round.search;
-    match search
-        .target_recall
-        .map(|target| segment.candidates_for_recall(search.column_name(), target, round.limit))
-    {
-        None => (candidates(ef_for_limit(segment, round), segment, round), round.exact),
-        Some(Some(ef)) => (ef, round.exact),
-        // No measured `ef` reaches the requested recall.
-        Some(None) => (search.ef, true),
-    }
-}
-
-/// Returns the minimum number of candidates per hit for a search that does not set `ef`. With the default limit, it never requires
-/// more than `ef_search` candidates.
-pub fn candidates_per_hit(index: &IndexKind) -> usize {
-    let count = match index.quantization() {
-        None => 0,
-        Some(Quantization::Scalar) => SCALAR_CANDIDATES,
-        Some(Quantization::Binary | Quantization::Product) => COMPACT_CANDIDATES,
-    };
-    let ef_search = index.hnsw().map_or(0, |hnsw| hnsw.ef_search);
-    count.min(ef_search / LIMIT_DEFAULT) as usize
-}
-
-/// Returns the number of candidates that a graph of all rows needs for the limit of the round.
-fn ef_for_limit(segment: &dyn SegmentView, round: &SearchRound<'_>) -> usize {
-    let search = round.search;
-    if search.oversampling.is_some() || !segment.has_codes(search.column_name()) {
-        return search.ef;
-    }
-    let ef_min = round.limit.saturating_mul(search.candidates_per_hit).min(EF_MAX as usize);
-    search.ef.max(ef_min)
-}
-
-/// Returns the number of candidates that a graph needs if a graph of all rows needs `ef`. See the module.
-fn candidates(ef: usize, segment: &dyn SegmentView, round: &SearchRound<'_>) -> usize {
-    let live = u64::from(segment.live()).max(1);
-    if live >= round.rows && round.partitions == 1 {
-        return ef;
-    }
-    let share = live as f64 / (live.max(round.rows) as f64 * f64::from(round.partitions));
-    (ef as f64 * share.powf(SHARE_EXPONENT)).ceil() as usize
 }
 
 /// Returns the requested number of candidates to re-rank with the full vectors, if any.

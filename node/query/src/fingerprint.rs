@@ -15,7 +15,7 @@ impl PartialEq for PartitionSearch {
             filter,
             limit,
             ef,
-            candidates_per_hit,
+            recall_goal,
             target_recall,
             oversampling,
             exact,
@@ -30,7 +30,7 @@ impl PartialEq for PartitionSearch {
         bytes(query) == bytes(&other.query)
             && *vector == other.vector
             && (*limit, *ef, *exact) == (other.limit, other.ef, other.exact)
-            && *candidates_per_hit == other.candidates_per_hit
+            && *recall_goal == other.recall_goal
             && *target_recall == other.target_recall
             && *oversampling == other.oversampling
             && *max_distance == other.max_distance
@@ -48,7 +48,7 @@ impl PartitionSearch {
         let mut hasher = FxHasher::default();
         hasher.write(bytes(&self.query));
         (&self.vector, self.limit, self.ef, self.exact, &self.excluded).hash(&mut hasher);
-        (self.candidates_per_hit, self.sample_seed).hash(&mut hasher);
+        (self.recall_goal, self.sample_seed).hash(&mut hasher);
         let numbers = [self.target_recall, self.oversampling, self.max_distance];
         numbers.map(|number| number.map(f32::to_bits)).hash(&mut hasher);
         self.filter.as_ref().map(|filter| filter.fingerprint()).hash(&mut hasher);
@@ -96,7 +96,7 @@ mod tests {
             PartitionSearch { filter: None, ..search.clone() },
             PartitionSearch { limit: 11, ..search.clone() },
             PartitionSearch { ef: 11, ..search.clone() },
-            PartitionSearch { candidates_per_hit: 2, ..search.clone() },
+            PartitionSearch { recall_goal: crate::RecallGoal::Collection, ..search.clone() },
             PartitionSearch { target_recall: Some(0.9), ..search.clone() },
             PartitionSearch { oversampling: Some(0.9), ..search.clone() },
             PartitionSearch { exact: true, ..search.clone() },

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_index::{Bitset, Neighbor, Stats};
+use flotilla_index::{Bitset, Calibration, Clusters, Neighbor, Stats};
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::fulltext::{MatchMode, TermExpansion};
 use flotilla_proto::ids::LogIndex;
@@ -197,8 +197,12 @@ impl SegmentView for MaskedSegment<'_> {
         self.segment.is_indexed(vector)
     }
 
-    fn candidates_for_recall(&self, vector: &str, target: f32, limit: usize) -> Option<usize> {
-        self.segment.candidates_for_recall(vector, target, limit)
+    fn calibration(&self, vector: &str) -> Option<Calibration> {
+        self.segment.calibration(vector)
+    }
+
+    fn clusters(&self, vector: &str) -> Option<&Clusters> {
+        self.segment.clusters(vector)
     }
 
     fn has_codes(&self, vector: &str) -> bool {

@@ -4,7 +4,7 @@
 //! protocol. A **search** has three phases, each in its own file:
 //!
 //! ```text
-//! plan (per segment: exact, codes, graph, filtered graph)  ->  execute  ->  merge (distance, then key)
+//! plan (per segment: exact, codes, graph, filtered graph, clusters)  ->  execute  ->  merge (distance, then key)
 //! ```
 //!
 //! A **text search** ([`text`]) always uses the same plan; its distance is the negated score. A **grouped search** ([`group`])
@@ -23,6 +23,7 @@
 
 pub mod aggregate;
 mod batch;
+mod effort;
 mod execute;
 mod fingerprint;
 mod group;
@@ -49,7 +50,7 @@ use flotilla_proto::schema::{self, CollectionSpec, VectorForm};
 use flotilla_storage::{Fault, SegmentView, vectors};
 
 pub use self::batch::search_batch;
-pub use self::execute::candidates_per_hit;
+pub use self::effort::RecallGoal;
 pub use self::group::{Group, Grouping};
 pub use self::key_mask::{KeyMask, MaskedSegment};
 pub use self::merge::PartialHit;
@@ -75,9 +76,8 @@ pub struct PartitionSearch {
     pub limit: usize,
     /// Number of candidates that a graph search keeps; at least `limit`.
     pub ef: usize,
-    /// Minimum number of candidates per hit that a graph search by quantized codes keeps, even if `ef` is smaller; 0 if the
-    /// request sets `ef`. `target_recall` and `oversampling` override it.
-    pub candidates_per_hit: usize,
+    /// The recall for which an index search keeps more candidates than `ef`. `target_recall` and `oversampling` override it.
+    pub recall_goal: RecallGoal,
     /// The fraction of the nearest records to find, 0 to 1. Overrides `ef`.
     pub target_recall: Option<f32>,
     /// Number of candidates found by quantized codes to re-rank with the full vectors, as a multiple of `limit`. `None` uses
@@ -122,11 +122,45 @@ struct SearchRound<'a> {
     rows: u64,
     /// Number of partitions that share the nearest records; see [`partitions_sharing_hits`].
     partitions: u32,
+    /// The collection's target recall for the vector, if the search must reach it.
+    recall_min: Option<f32>,
+    /// Whether a record has several vectors.
+    is_multi: bool,
 }
 
 impl<'a> SearchRound<'a> {
     fn new(search: &'a PartitionSearch, filter: Option<&'a RoundFilter<'a>>) -> SearchRound<'a> {
-        SearchRound { search, filter, limit: search.limit, exact: search.exact, rows: 0, partitions: 1 }
+        let PartitionSearch { limit, exact, .. } = *search;
+        SearchRound {
+            search,
+            filter,
+            limit,
+            exact,
+            rows: 0,
+            partitions: 1,
+            recall_min: None,
+            is_multi: false,
+        }
+    }
+
+    /// Sets the values that depend on the view and on the collection.
+    fn bind(self, segments: &[&dyn SegmentView], spec: &CollectionSpec) -> SearchRound<'a> {
+        let search = self.search;
+        let form = spec.vectors.get(&search.vector).map(|vector| vector.form);
+        let rows = segments.iter().map(|segment| u64::from(segment.live())).sum::<u64>();
+        let records = rows.saturating_mul(u64::from(spec.partitions));
+        let has_target = search.recall_goal == RecallGoal::Collection && search.oversampling.is_none();
+        SearchRound {
+            // Excluded records must not reduce the number of hits.
+            limit: self.limit.saturating_add(search.excluded.len()),
+            // The index for sparse vectors is always exact.
+            exact: self.exact || form == Some(VectorForm::Sparse),
+            rows,
+            partitions: partitions_sharing_hits(spec),
+            recall_min: has_target.then(|| spec.target_recall(&search.vector, records)),
+            is_multi: matches!(form, Some(VectorForm::Multi(_))),
+            ..self
+        }
     }
 }
 
@@ -178,10 +212,17 @@ impl PlanReport {
         names.join(",")
     }
 
-    /// Returns the maximum number of candidates that a graph search kept, or 0 without a graph search.
+    /// Whether the search used clusters, whose records may not be in memory.
+    pub fn has_clusters(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, SegmentPlan::Clusters { .. }))
+    }
+
+    /// Returns the maximum `ef` of the index searches, or 0 without one.
     pub fn ef(&self) -> usize {
         let kept = self.steps.iter().map(|step| match step {
-            SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } => *ef,
+            SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } | SegmentPlan::Clusters { ef } => {
+                *ef
+            }
             SegmentPlan::Exact | SegmentPlan::Codes | SegmentPlan::Postings | SegmentPlan::Texts => 0,
         });
         kept.max().unwrap_or(0)
@@ -236,17 +277,10 @@ pub fn estimated_time(
     if search.text.is_some() || search.grouping.is_some() {
         return None;
     }
-    let limit = search.limit.saturating_add(search.excluded.len());
-    let (rows, partitions) = (live_rows(segments), partitions_sharing_hits(spec));
     let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
-    let round = SearchRound { limit, rows, partitions, ..SearchRound::new(search, filter.as_ref()) };
+    let round = SearchRound::new(search, filter.as_ref()).bind(segments, spec);
     let costs = segments.iter().map(|segment| execute::estimated_cost(*segment, &round));
     Some(plan::duration(costs.fold(0, u64::saturating_add), vectors::words(vector)))
-}
-
-/// Returns the number of live rows in all segments.
-fn live_rows(segments: &[&dyn SegmentView]) -> u64 {
-    segments.iter().map(|segment| u64::from(segment.live())).sum()
 }
 
 /// Returns the number of partitions that share the nearest records of any query equally. It is 1 if similar records may have
@@ -296,12 +330,8 @@ impl<'a> RunningRound<'a> {
         } else {
             search.query.clone()
         };
-        // Excluded records must not reduce the number of hits. The index for sparse vectors is always exact.
-        let limit = round.limit.saturating_add(search.excluded.len());
-        let is_sparse = vector.is_some_and(|vector| vector.form == VectorForm::Sparse);
-        let (rows, partitions) = (live_rows(segments), partitions_sharing_hits(spec));
-        let round = SearchRound { limit, exact: round.exact || is_sparse, rows, partitions, ..round };
-        let merge = merge::Merge::new(limit, search.max_distance);
+        let round = round.bind(segments, spec);
+        let merge = merge::Merge::new(round.limit, search.max_distance);
         Some(RunningRound { round, query, merge, plan: PlanReport::first_round(segments) })
     }
 
@@ -311,7 +341,7 @@ impl<'a> RunningRound<'a> {
         let neighbors = match (&round.search.text, round.search.sample_seed) {
             (Some(text), _) => text::segment(number, segment, round, text, merge.bound(), plan)?,
             (None, Some(seed)) => sample::segment(number, segment, round, seed, plan)?,
-            (None, None) => execute::segment(number, segment, round, query, plan)?,
+            (None, None) => execute::segment(number, segment, round, query, merge.bound(), plan)?,
         };
         merge.add(number, neighbors);
         Ok(())

@@ -9,6 +9,7 @@
 //! * *Graph* collects `ef` accepted rows. It visits about `ef * rows / accepted` vertices, at most `rows`. With codes, a vertex
 //!   is one contiguous read. Without codes, it takes about [`DISTANCES_PER_CANDIDATE`] vectors, each at twice the cost of a
 //!   scanned one because of memory latency.
+//! * *Clusters* reads the sketches of whole lists until it has seen a number of accepted rows that follows from `ef`.
 //!
 //! **Correlation.** Rows that pass the filter may be more or less frequent near the query than in the whole segment. If both
 //! methods are expensive, the search first looks up the nearest rows without the filter ([`is_worth_a_probe`]). A weighted mean
@@ -26,6 +27,8 @@ use std::time::Duration;
 const SCATTERED_SKETCH: u64 = 16;
 /// Cost of a sketch in contiguous memory.
 const PACKED_SKETCH: u64 = 5;
+/// Cost of a sketch in a list of clusters, with the test of the filter.
+const LISTED_SKETCH: u64 = 4;
 /// Fixed cost of a scan of codes: preparing the query and re-ranking the candidates.
 const CODES_BASE: u64 = 6_000;
 /// Cost of a graph vertex with codes.
@@ -65,6 +68,11 @@ pub enum SegmentPlan {
         /// Number of candidates to keep.
         ef: usize,
     },
+    /// A search of the nearest clusters, with or without a filter.
+    Clusters {
+        /// The effort, which determines the number of rows to scan.
+        ef: usize,
+    },
     /// A text search with an inverted index.
     Postings,
     /// A text search that reads the stored texts.
@@ -79,6 +87,7 @@ impl SegmentPlan {
             SegmentPlan::Codes => "codes",
             SegmentPlan::Graph { .. } => "graph",
             SegmentPlan::FilteredGraph { .. } => "filtered_graph",
+            SegmentPlan::Clusters { .. } => "clusters",
             SegmentPlan::Postings => "postings",
             SegmentPlan::Texts => "texts",
         }
@@ -102,6 +111,8 @@ pub(super) struct PlanInput {
     pub(super) limit: usize,
     /// Requested number of candidates.
     pub(super) ef: usize,
+    /// Set if the index consists of clusters: the number of accepted rows that a search scans.
+    pub(super) cluster_rows: Option<u64>,
     /// Whether the request demands an exact scan.
     pub(super) exact: bool,
     /// Number of accepted rows among the [`PROBE_ROWS`] nearest ones, if a probe was made.
@@ -126,8 +137,12 @@ impl PlanInput {
         }
     }
 
-    fn graph_cost(&self) -> u64 {
+    fn index_cost(&self) -> u64 {
         let (rows, accepted) = self.acceptance_rate();
+        if let Some(cluster_rows) = self.cluster_rows {
+            let scanned = (cluster_rows.saturating_mul(rows) / accepted).min(self.rows);
+            return scanned * LISTED_SKETCH + CODES_BASE;
+        }
         let vertices = (self.width() as u64).saturating_mul(rows) / accepted;
         if self.has_codes {
             vertices.min(self.rows).saturating_mul(CODED_VERTEX)
@@ -154,13 +169,13 @@ impl PlanInput {
     pub(super) fn cost(&self) -> u64 {
         match self.scan_cost().0 {
             _ if self.exact => self.accepted.saturating_mul(SCANNED_VECTOR),
-            scan if self.is_indexed => scan.min(self.graph_cost()),
+            scan if self.is_indexed => scan.min(self.index_cost()),
             scan => scan,
         }
     }
 
     fn can_use_graph(&self) -> bool {
-        self.is_indexed && !self.exact
+        self.is_indexed && self.cluster_rows.is_none() && !self.exact
     }
 }
 
@@ -175,7 +190,8 @@ pub(super) fn choose(input: &PlanInput) -> SegmentPlan {
     let (cost, step) = input.scan_cost();
     match input.is_filtered {
         _ if input.exact => SegmentPlan::Exact,
-        _ if !input.is_indexed || cost <= input.graph_cost() => step,
+        _ if !input.is_indexed || cost <= input.index_cost() => step,
+        _ if input.cluster_rows.is_some() => SegmentPlan::Clusters { ef: input.width() },
         false => SegmentPlan::Graph { ef: input.width() },
         true => SegmentPlan::FilteredGraph { ef: input.width() },
     }
@@ -185,8 +201,8 @@ pub(super) fn choose(input: &PlanInput) -> SegmentPlan {
 pub(super) fn is_worth_a_probe(input: &PlanInput) -> bool {
     let probe =
         PlanInput { accepted: input.rows, limit: PROBE_ROWS, ef: PROBE_ROWS, probe_accepted: None, ..*input }
-            .graph_cost();
-    let cheapest = input.graph_cost().min(input.scan_cost().0);
+            .index_cost();
+    let cheapest = input.index_cost().min(input.scan_cost().0);
     input.is_filtered
         && input.probe_accepted.is_none()
         && input.can_use_graph()
@@ -208,6 +224,7 @@ mod tests {
             is_packed,
             limit: 10,
             ef: 100,
+            cluster_rows: None,
             exact: false,
             probe_accepted,
         }
@@ -267,6 +284,17 @@ mod tests {
         assert_eq!(choose(&plain(0, 0, false)), SegmentPlan::Exact);
         assert_eq!(choose(&coded(0, 0, false)), SegmentPlan::Exact);
         assert_eq!(choose(&plain(1_000_000, 20_000, false)), SegmentPlan::Exact, "most rows are deleted");
+    }
+
+    #[test]
+    fn selective_filter_reads_only_its_rows_instead_of_clusters() {
+        let clusters =
+            |accepted| PlanInput { cluster_rows: Some(12_800), ..coded(1_000_000, accepted, false) };
+        assert_eq!(choose(&clusters(1_000_000)), SegmentPlan::Clusters { ef: 100 });
+        assert_eq!(choose(&clusters(100_000)), SegmentPlan::Clusters { ef: 100 });
+        assert_eq!(choose(&clusters(50_000)), SegmentPlan::Codes);
+        assert_eq!(choose(&clusters(50)), SegmentPlan::Exact);
+        assert!(!is_worth_a_probe(&clusters(100_000)));
     }
 
     #[test]

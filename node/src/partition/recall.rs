@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
 use flotilla_proto::schema::{CollectionSpec, IndexKind};
-use flotilla_query::{PartitionSearch, SearchResult};
+use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -68,10 +68,7 @@ impl RecallSettings {
 
     /// Whether the search must reach the target, because it sets no effort and no lower target.
     fn apply_to(&self, search: &PartitionSearch) -> bool {
-        let ef_search = self.index.hnsw().copied().unwrap_or_default().ef_search;
-        let has_default_ef = search.ef == ef_search as usize
-            && search.candidates_per_hit == flotilla_query::candidates_per_hit(&self.index);
-        has_default_ef
+        search.recall_goal == RecallGoal::Collection
             && search.oversampling.is_none()
             && search.target_recall.is_none_or(|target| target >= self.target)
     }
@@ -184,7 +181,7 @@ mod tests {
         PartitionSearch {
             vector: vector.to_owned(),
             ef: Hnsw::default().ef_search as usize,
-            candidates_per_hit: flotilla_query::candidates_per_hit(&IndexKind::default()),
+            recall_goal: RecallGoal::Collection,
             ..PartitionSearch::default()
         }
     }
@@ -243,7 +240,7 @@ mod tests {
             (PartitionSearch { target_recall: Some(0.99), ..search("a") }, true),
             (PartitionSearch { target_recall: Some(0.9), ..search("a") }, false),
             (PartitionSearch { oversampling: Some(1.0), ..search("a") }, false),
-            (PartitionSearch { candidates_per_hit: 0, ..search("a") }, false),
+            (PartitionSearch { recall_goal: RecallGoal::Ef, ..search("a") }, false),
             (search("flat"), false),
         ] {
             assert_eq!(monitor().sample(&search, &spec(), 0).is_some(), is_sampled, "{search:?}");

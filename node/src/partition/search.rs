@@ -21,7 +21,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::LogIndex;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::schema::CollectionSpec;
-use flotilla_query::{PartitionSearch, SearchResult, TextStats, TextStatsRequest};
+use flotilla_query::{PartitionSearch, RecallGoal, SearchResult, TextStats, TextStatsRequest};
 use flotilla_storage::{Fault, SegmentView, SparseStats, View, cancellation};
 
 use super::query_cache::{CacheKey, CacheLookup, CachedState, InFlight};
@@ -105,6 +105,7 @@ impl Replica {
     ) -> PartitionSearchResult {
         let (view, duration) = (view_search.read.view.clone(), started.elapsed());
         self.resources.load().record_search(duration);
+        self.worker.record_search(started);
         self.sample_recall(view_search, &answer);
         PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) }
     }
@@ -122,7 +123,8 @@ impl Replica {
         }
         let PartitionSearchResult { answer, view, .. } = found.clone();
         let count = answer.hits.len().saturating_sub(offset);
-        let runs_here = count <= INLINE_ROWS_MAX && !self.is_cold.load(Ordering::Relaxed);
+        let may_be_on_disk = self.is_cold.load(Ordering::Relaxed) || answer.plan.has_clusters();
+        let runs_here = count <= INLINE_ROWS_MAX && !may_be_on_disk;
         let spec = self.store.spec();
         let memory = Reservation::empty();
         let read = move || {
@@ -203,7 +205,8 @@ impl Replica {
         let (result, partition, quarantine) = (result.clone(), self.id, self.quarantine.clone());
         drop(task::spawn(async move {
             let compared = task::spawn_cpu(move || {
-                let exact = PartitionSearch { exact: true, ..(*view_search.search).clone() };
+                let exact =
+                    PartitionSearch { recall_goal: RecallGoal::Reference, ..(*view_search.search).clone() };
                 let exact = view_search.run(&exact, &|| sample.is_canceled())?;
                 let partitions = flotilla_query::partitions_sharing_hits(&view_search.spec);
                 sample.compare(&result, &exact, partitions);

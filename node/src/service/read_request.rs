@@ -14,7 +14,7 @@ use flotilla_proto::projection::Projection;
 use flotilla_proto::record::Key;
 use flotilla_proto::schema::{CollectionSpec, Hnsw, check_max};
 use flotilla_proto::{shard, v1};
-use flotilla_query::{Grouping, PartitionSearch, candidates_per_hit};
+use flotilla_query::{Grouping, PartitionSearch, RecallGoal};
 use flotilla_storage::vectors;
 use prost::Message as _;
 
@@ -125,7 +125,7 @@ fn search_from_wire(
         column: Some(spec.column_name(name)).filter(|column| *column != name).map(str::to_owned),
         query: vectors::into_query(vector, query),
         ef: ef as usize,
-        candidates_per_hit: if search.ef == 0 { candidates_per_hit(&vector.index) } else { 0 },
+        recall_goal: if search.ef == 0 { RecallGoal::Collection } else { RecallGoal::Ef },
         max_distance: search.score_threshold.map(|score| vector.max_distance(score)),
         ..partition_search
     })

@@ -375,7 +375,7 @@ impl SegmentView for GrowingView {
                 let visibility = self.visibility(chunk, request.rows.map(|rows| &**rows));
                 match request.method {
                     Method::Codes => column.scan_codes(request, &visibility, &mut top, stats),
-                    Method::Exact | Method::Graph { .. } => {
+                    Method::Exact | Method::Graph { .. } | Method::Clusters { .. } => {
                         column.scan(request.query, &visibility, &mut top, stats);
                     }
                 }

@@ -50,7 +50,7 @@ pub mod vector_cache;
 pub mod vectors;
 mod view;
 
-use flotilla_index::{Neighbor, Stats};
+use flotilla_index::{Calibration, Clusters, Neighbor, Stats};
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::fulltext::{MatchMode, TermExpansion};
 use flotilla_proto::ids::LogIndex;
@@ -88,17 +88,24 @@ pub enum PrefetchPart {
 }
 
 /// How to search one segment for nearest neighbours.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Method {
     /// Scan every accepted row.
     Exact,
     /// Compare the quantized codes of every accepted row, then re-rank the best with their full vectors. Exact if the segment has
     /// no codes.
     Codes,
-    /// Search the graph. Exact if the segment has no graph.
+    /// Search the graph. Exact if the segment has no index.
     Graph {
         /// Size of the candidate list.
         ef: usize,
+    },
+    /// Search the clusters. Exact if the segment has no index.
+    Clusters {
+        /// The effort, which determines the number of rows to scan.
+        ef: usize,
+        /// Rows beyond this distance are not needed, so the search may return fewer rows than the limit.
+        distance_max: Option<f32>,
     },
 }
 
@@ -238,9 +245,12 @@ pub trait SegmentView: Send + Sync {
     }
     /// Whether searches by this vector can use an index instead of a scan.
     fn is_indexed(&self, vector: &str) -> bool;
-    /// Returns the candidate list size with which a graph search finds this share of the `limit` nearest rows; `None` if no
-    /// measured size does.
-    fn candidates_for_recall(&self, _vector: &str, _target: f32, _limit: usize) -> Option<usize> {
+    /// Returns the measured recall of the vector's index; `None` without an index or a measurement.
+    fn calibration(&self, _vector: &str) -> Option<Calibration> {
+        None
+    }
+    /// Returns the vector's index if it consists of clusters.
+    fn clusters(&self, _vector: &str) -> Option<&Clusters> {
         None
     }
     /// Whether a search by quantized codes ([`Method::Codes`]) is faster than a scan of all accepted rows. A segment without a graph

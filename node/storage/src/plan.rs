@@ -4,34 +4,31 @@
 //! segments into few large ones while writes arrive, which takes long and is not urgent. [`merge_at_rest`] merges all segments
 //! into one after the writes have paused, because each further graph costs every search about as much as the first.
 //!
-//! **The main cost is graph insertions per row**, by far the most expensive work of this layer. So segments without a graph are
-//! merged into one with a graph, instead of each getting a small graph that a later merge would discard. A merge extends the
-//! largest graph that keeps most of its rows, and inserts only the other rows.
+//! **The main cost is the index.** A merge links the vector files of its sources, but builds its index anew. So segments without an
+//! index are merged into one with an index, instead of each getting a small one that a later merge would discard.
 //!
-//! **Few graphs during writes.** New rows are merged with all segments up to [`EXTENDED_ROWS_FACTOR`] (8) times as large, smallest
-//! first, as in an LSM tree. In a simulation of steady writes to 100,000 to 1,000,000 rows, a partition had 1.5 to 2 graphs on
-//! average, and each row was inserted 1.5 to 1.9 times and copied 5 to 10 times. Segments with many deleted rows are merged only
-//! when there are [`PlanLimits::fan_in`] (4) of similar size. If writes arrive faster than graphs are built, each build includes
-//! the rows that arrived during the previous build. One build includes at most as many new rows as are indexed already (or
-//! [`PlanLimits::index_rows`], if that is more), so that the number of unindexed rows decreases steadily.
+//! **Few indexes during writes.** New rows are merged with all segments up to [`INCLUDED_ROWS_FACTOR`] times as large, smallest
+//! first, as long as the build is short ([`PlanLimits::index_rows`]). Larger segments are merged when there are
+//! [`PlanLimits::fan_in`] (4) of similar size, as in an LSM tree. If writes arrive faster than indexes are built, each build includes
+//! the rows that arrived during the previous build.
+//!
+//! **A bulk load builds few indexes.** While writes arrive and searches do not ([`PlanLimits::bulk_rows`]), rows wait for their
+//! index until there are many, and indexes are not merged. So a small load builds one index, after its last write. A large load
+//! indexes each row twice, whatever its size: in its batch, and in the merge at rest.
 //!
 //! **A merge at rest waits about as long as it will take** ([`RestMerge::pause`]). So it does not run between the batches of an
 //! import, and takes at most half of the time if writes resume again and again. To add few rows to a large segment, it waits
-//! longer, because it writes the whole segment again.
+//! longer, because it builds the whole index again.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// An indexed segment with up to this multiple of the new rows is rewritten to extend its graph. To copy a row takes about 1/16 of
-/// the time to insert it, so this adds at most half of the time. In a simulation of imports of 100,000 records, the work including
-/// the merge at rest was that of 1.1 to 1.4 insertions per record with 8, and 1.1 to 1.5 with 4.
-const EXTENDED_ROWS_FACTOR: u32 = 8;
-/// Number of copied rows that take as long as the insertion of one row into a graph.
-const COPIES_PER_INSERTION: u64 = 16;
-/// Rows that one merge inserts into a graph per second, with two threads.
-const INSERTIONS_PER_SECOND: u64 = 5_000;
+/// A build includes indexed segments with up to this multiple of its other rows.
+const INCLUDED_ROWS_FACTOR: u32 = 2;
+/// During a bulk load, indexes are built and merged as usual once there are this many segments that wait for it.
+const BULK_SEGMENTS_MAX: usize = 64;
 /// A merge at rest waits longer if the largest segment has more than this multiple of the other rows, in proportion to the excess.
-const LONG_PAUSE_ROWS_FACTOR: u64 = 64;
+const LONG_PAUSE_ROWS_FACTOR: u64 = 16;
 /// Maximum factor by which it waits longer.
 const PAUSE_FACTOR_MAX: u32 = 64;
 /// Minimum pause before a merge at rest. Growing rows are sealed after a pause of one second.
@@ -49,8 +46,6 @@ pub(super) struct SegmentState {
     pub bytes: u64,
     /// Whether the segment needs a graph and has none.
     pub is_unindexed: bool,
-    /// Whether a merge can extend its graph instead of inserting its rows again.
-    pub is_extensible: bool,
     /// Whether the indexed fields differ from the currently declared ones, or it contains values of dropped vectors or a
     /// damaged index.
     pub is_stale: bool,
@@ -66,8 +61,12 @@ pub(super) struct PlanLimits {
     pub rows_max: u32,
     /// Maximum size of a merged segment on disk, in bytes.
     pub bytes_max: u64,
-    /// Number of unindexed rows that one build may always include.
+    /// A build of missing indexes includes indexed segments only up to this number of rows in total.
     pub index_rows: u32,
+    /// Set during a bulk load: the number of unindexed rows from which an index is built.
+    pub bulk_rows: Option<u32>,
+    /// Rows that a merge adds to an index per second.
+    pub rows_per_second: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +103,11 @@ fn sorted_by_size(segments: &[SegmentState]) -> Vec<SegmentState> {
 pub(super) fn merge(segments: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
     let mut all = sorted_by_size(segments);
     all.retain(|segment| !segment.is_unindexed);
+    if let Some(bulk_rows) = limits.bulk_rows.filter(|_| all.len() < BULK_SEGMENTS_MAX) {
+        // The merge at rest will rebuild the large indexes anyway.
+        let small: Vec<SegmentState> = all.iter().filter(|s| s.kept < bulk_rows / 16).copied().collect();
+        return tier_step(&small, limits).or_else(|| deleted_rows_step(&all)).or_else(|| stale_step(&all));
+    }
     let step = tier_step(&all, limits).or_else(|| excess_segments_step(&all, limits));
     step.or_else(|| deleted_rows_step(&all)).or_else(|| stale_step(&all))
 }
@@ -117,52 +121,42 @@ pub(super) fn merge_at_rest(segments: &[SegmentState], limits: &PlanLimits) -> O
         return None;
     }
     let rows: u64 = selected.iter().map(|s| u64::from(s.kept)).sum();
-    let copied = selected.iter().filter(|s| s.is_extensible).map(|s| u64::from(s.kept)).max().unwrap_or(0);
-    let insertions = rows - copied + copied / COPIES_PER_INSERTION;
-    let duration = Duration::from_millis(insertions * 1_000 / INSERTIONS_PER_SECOND).max(REST_PAUSE_MIN);
+    let duration = Duration::from_millis(rows * 1_000 / limits.rows_per_second).max(REST_PAUSE_MIN);
     let largest = selected.last().map_or(0, |s| u64::from(s.kept));
     let excess = largest / (LONG_PAUSE_ROWS_FACTOR * (rows - largest).max(1));
     let pause_factor = u32::try_from(excess).unwrap_or(u32::MAX).clamp(1, PAUSE_FACTOR_MAX);
     Some(RestMerge { step: merged(&selected), pause: duration * pause_factor })
 }
 
-/// Returns the next graph build. It includes segments without graphs, and also indexed ones of similar size if those are due for
-/// a merge and have few rows. Otherwise it includes the indexed segments that are not much larger.
+/// Returns the next build. It includes the segments without an index, and small indexed ones.
 pub(super) fn index(segments: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
-    let all = &sorted_by_size(segments);
-    let indexed = all.iter().filter(|s| !s.is_unindexed).fold(0, |rows: u32, s| rows.saturating_add(s.kept));
-    let build_limits =
-        PlanLimits { rows_max: indexed.max(limits.index_rows).min(limits.rows_max), ..*limits };
-    let unindexed = take_fitting(all.iter().filter(|s| s.is_unindexed), &build_limits);
-    let rows: u32 = unindexed.iter().map(|s| s.kept).sum();
-    let similar: Vec<&SegmentState> =
-        all.iter().filter(|s| !s.is_unindexed && tier(s.kept) <= tier(rows)).collect();
-    let same_tier = similar.iter().filter(|s| tier(s.kept) == tier(rows)).count();
-    if !unindexed.is_empty() && same_tier + 1 >= limits.fan_in {
-        let merge_limits =
-            PlanLimits { rows_max: limits.index_rows.saturating_mul(2).min(limits.rows_max), ..*limits };
-        let selected = take_fitting(unindexed.iter().chain(&similar).copied(), &merge_limits);
-        if selected.len() > unindexed.len() {
-            return Some(merged(&selected));
-        }
-    }
-    if unindexed.is_empty() {
+    let all = sorted_by_size(segments);
+    let waiting = all.iter().filter(|s| s.is_unindexed).count();
+    if waiting == 0 {
         return None;
     }
-    let (mut selected, mut rows) = (unindexed, rows);
+    let mut selected = take_fitting(all.iter().filter(|s| s.is_unindexed), limits);
+    let mut rows: u32 = selected.iter().map(|s| s.kept).sum();
+    if let Some(bulk_rows) = limits.bulk_rows {
+        let is_due = rows >= bulk_rows || waiting > selected.len() || waiting >= BULK_SEGMENTS_MAX;
+        return is_due.then(|| build_step(&selected));
+    }
+    let short_build = PlanLimits { rows_max: limits.index_rows.min(limits.rows_max), ..*limits };
     for segment in all.iter().filter(|s| !s.is_unindexed) {
-        let is_worthwhile = match segment.is_extensible {
-            true => segment.kept / EXTENDED_ROWS_FACTOR <= rows,
-            false => segment.kept <= rows / EXTENDED_ROWS_FACTOR,
-        };
-        if is_worthwhile && fits(selected.iter().copied().chain([segment]), limits) {
+        let is_small = segment.kept / INCLUDED_ROWS_FACTOR <= rows;
+        if is_small && fits(selected.iter().copied().chain([segment]), &short_build) {
             selected.push(segment);
-            rows = rows.saturating_add(segment.kept);
+            rows += segment.kept;
         }
     }
-    match selected.as_slice() {
-        [one] => Some(Step::Index(one.number)),
-        several => Some(merged(several)),
+    Some(build_step(&selected))
+}
+
+/// Builds one index for these segments, in place if there is only one.
+fn build_step(segments: &[&SegmentState]) -> Step {
+    match segments {
+        [one] => Step::Index(one.number),
+        several => merged(several),
     }
 }
 
@@ -241,17 +235,18 @@ mod tests {
         rows_max: 1_000_000,
         bytes_max: 1 << 30,
         index_rows: 50_000,
+        bulk_rows: None,
+        rows_per_second: 5_000,
     };
 
-    /// A segment with 1,000 bytes per row and a graph that cannot be extended.
+    /// A segment with 1,000 bytes per row.
     fn s(number: u64, kept: u32, is_unindexed: bool) -> SegmentState {
         let bytes = u64::from(kept) * 1_000;
-        SegmentState { number, rows: kept, kept, bytes, is_unindexed, is_extensible: false, is_stale: false }
+        SegmentState { number, rows: kept, kept, bytes, is_unindexed, is_stale: false }
     }
 
-    /// A segment with a graph that can be extended.
-    fn extensible(number: u64, kept: u32) -> SegmentState {
-        SegmentState { is_extensible: true, ..s(number, kept, false) }
+    fn indexed(number: u64, kept: u32) -> SegmentState {
+        s(number, kept, false)
     }
 
     #[test]
@@ -265,12 +260,23 @@ mod tests {
     fn unindexed_segments_become_one_graph() {
         let unindexed: Vec<SegmentState> = (1..6).map(|n| s(n, 10_000, true)).collect();
         assert_eq!(next(&unindexed, &LIMITS), Some(Step::Merge(vec![1, 2, 3, 4, 5])));
-        let mut more: Vec<SegmentState> = (1..10).map(|n| s(n, 10_000, true)).collect();
-        assert_eq!(next(&more, &LIMITS), Some(Step::Merge(vec![1, 2, 3, 4, 5])));
-        more.push(s(10, 70_000, false));
-        assert_eq!(next(&more, &LIMITS), Some(Step::Merge(vec![1, 2, 3, 4, 5, 6, 7])));
         let tight = PlanLimits { rows_max: 25_000, ..LIMITS };
         assert_eq!(next(&unindexed, &tight), Some(Step::Merge(vec![1, 2])));
+    }
+
+    #[test]
+    fn bulk_load_indexes_large_batches_once() {
+        let bulk = PlanLimits { bulk_rows: Some(50_000), ..LIMITS };
+        let mut all: Vec<SegmentState> = (1..21).map(|n| s(n, 50_000, false)).collect();
+        all.extend((21..25).map(|n| s(n, 10_000, true)));
+        assert_eq!(next(&all, &bulk), None);
+        all.push(s(25, 10_000, true));
+        assert_eq!(next(&all, &bulk), Some(Step::Merge(vec![21, 22, 23, 24, 25])));
+        let many: Vec<SegmentState> = (1..=64).map(|n| s(n, 100, true)).collect();
+        assert_eq!(next(&many[1..], &bulk), None);
+        assert_eq!(next(&many, &bulk), Some(Step::Merge((1..=64).collect())));
+        let tiny: Vec<SegmentState> = (1..5).map(|n| s(n, 100, false)).collect();
+        assert_eq!(next(&tiny, &bulk), Some(Step::Merge(vec![1, 2, 3, 4])), "too small for an index");
     }
 
     #[test]
@@ -302,13 +308,17 @@ mod tests {
     }
 
     #[test]
-    fn graphs_of_similar_size_are_extended() {
+    fn build_includes_small_indexed_segments() {
         let new = s(9, 10_000, true);
-        assert_eq!(index(&[extensible(1, 80_007), new], &LIMITS), Some(Step::Merge(vec![1, 9])));
-        assert_eq!(index(&[extensible(1, 80_008), new], &LIMITS), Some(Step::Index(9)));
-        let three = [extensible(1, 80_000), extensible(2, 15_000), extensible(3, 900_000), new];
-        assert_eq!(index(&three, &LIMITS), Some(Step::Merge(vec![1, 2, 9])), "the third is too large");
-        let tight = PlanLimits { rows_max: 89_999, ..LIMITS };
+        assert_eq!(index(&[indexed(1, 20_001), new], &LIMITS), Some(Step::Merge(vec![1, 9])));
+        assert_eq!(index(&[indexed(1, 20_002), new], &LIMITS), Some(Step::Index(9)));
+        let three = [indexed(1, 25_000), indexed(2, 15_000), indexed(3, 26_000), new];
+        assert_eq!(
+            index(&three, &LIMITS),
+            Some(Step::Merge(vec![1, 2, 9])),
+            "the third makes the build too long"
+        );
+        let tight = PlanLimits { rows_max: 49_999, ..LIMITS };
         assert_eq!(index(&three, &tight), Some(Step::Merge(vec![2, 9])));
         assert_eq!(index(&three[..3], &LIMITS), None);
     }
@@ -317,30 +327,25 @@ mod tests {
     fn all_segments_are_merged_at_rest() {
         let pause =
             |segments: &[SegmentState]| merge_at_rest(segments, &LIMITS).map(|merge| merge.pause.as_millis());
-        let import = [extensible(1, 80_000), extensible(2, 15_000), s(3, 500, false)];
+        let import = [indexed(1, 80_000), indexed(2, 15_000), s(3, 500, false)];
         let merge = merge_at_rest(&import, &LIMITS).unwrap();
         assert_eq!(merge.step, Step::Merge(vec![1, 2, 3]));
-        assert_eq!(pause(&import), Some(4_100), "20,500 insertions: 5,000 for 80,000 copied rows");
-        assert_eq!(
-            pause(&[s(1, 80_000, false), s(2, 20_000, false)]),
-            Some(20_000),
-            "no graph can be extended"
-        );
-        assert_eq!(pause(&[extensible(1, 3_000), extensible(2, 10)]), Some(8_000), "4 times 2 seconds");
-        assert_eq!(pause(&[extensible(1, 800_000), extensible(2, 1)]), Some(640_000), "64 times 10 seconds");
-        assert_eq!(pause(&[extensible(1, 80_000)]), None);
+        assert_eq!(pause(&import), Some(19_100), "95,500 rows at 5,000 per second");
+        assert_eq!(pause(&[indexed(1, 3_200), indexed(2, 50)]), Some(8_000), "4 times 2 seconds");
+        assert_eq!(pause(&[indexed(1, 49_999), indexed(2, 1)]), Some(640_000), "64 times 10 seconds");
+        assert_eq!(pause(&[indexed(1, 80_000)]), None);
         assert_eq!(pause(&[]), None);
-        assert_eq!(pause(&[extensible(1, 80_000), s(2, 5_000, true)]), None, "graphs first");
+        assert_eq!(pause(&[indexed(1, 80_000), s(2, 5_000, true)]), None, "graphs first");
     }
 
     #[test]
     fn merges_at_rest_respect_limits() {
-        let large = [extensible(1, 600_000), extensible(2, 500_000), extensible(3, 90_000)];
+        let large = [indexed(1, 600_000), indexed(2, 500_000), indexed(3, 90_000)];
         let steps = |limits| merge_at_rest(&large, &limits).map(|merge| merge.step);
         assert_eq!(steps(PlanLimits { bytes_max: u64::MAX, ..LIMITS }), Some(Step::Merge(vec![2, 3])));
         assert_eq!(steps(PlanLimits { bytes_max: 590_000_000, ..LIMITS }), Some(Step::Merge(vec![2, 3])));
         assert_eq!(steps(PlanLimits { bytes_max: 589_999_999, ..LIMITS }), None);
-        assert_eq!(merge_at_rest(&[large[0], extensible(4, 590_000)], &LIMITS), None);
+        assert_eq!(merge_at_rest(&[large[0], indexed(4, 590_000)], &LIMITS), None);
     }
 
     #[test]

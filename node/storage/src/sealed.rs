@@ -36,6 +36,7 @@ mod expiry_times;
 mod file;
 mod graphs;
 mod header;
+mod index_pages;
 mod index_size;
 mod keys;
 mod parts;
@@ -56,6 +57,7 @@ pub(super) use column::PART_BYTES_MIN;
 pub(super) use damage::SegmentDamage;
 pub(super) use draft::{Draft, DraftOptions, Source};
 pub(super) use file::FileEntry;
+pub(super) use graphs::IndexBuild;
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) use header::FORMAT as HEADER_KIND;
 pub(super) use header::{HEADER, SegmentHeader};
@@ -68,6 +70,7 @@ use flotilla_env::fs;
 use flotilla_env::mmap::{Advice, Mmap};
 use flotilla_index::distance::prefetch::prefetch;
 use flotilla_index::{AnyIndex, InvertedIndex, VectorIndex};
+use index_pages::IndexPages;
 use keys::Keys;
 use view::SealedView;
 
@@ -76,10 +79,12 @@ use super::column::VectorColumn;
 use super::filter_cache::FilterCache;
 use super::lazy_codes::LazyCodes;
 use super::payload_index::{PayloadIndex, VerifyMode};
-use super::shape::Shapes;
+use super::shape::{IndexScale, Shapes};
 use super::{Fault, PrefetchPart};
 
 const PAYLOAD_DIR: &str = "payload";
+/// Size of the tables at the start of a cluster index of one million rows.
+const INDEX_START_BYTES: usize = 1 << 20;
 
 fn payload_dir(dir: &Path) -> PathBuf {
     dir.join(PAYLOAD_DIR)
@@ -203,7 +208,8 @@ impl SealedSegment {
 
     /// Whether searches of this vector read small codes, and only a few scattered full vectors.
     fn stays_on_disk(&self, ordinal: usize) -> bool {
-        self.files.header.shapes[ordinal].stays_on_disk()
+        let has_clusters = matches!(self.graphs.get(ordinal), Some(Some((_, AnyIndex::Clusters(_)))));
+        has_clusters || self.files.header.shapes[ordinal].stays_on_disk()
     }
 
     /// Adapts the access to the vector files to the current indexes.
@@ -239,10 +245,15 @@ impl SealedSegment {
     fn open_graph(&self, entry: &GraphEntry) -> Result<AnyIndex, Fault> {
         let (dir, ordinal) = (&self.files.dir, usize::from(entry.ordinal));
         let path = entry.file.path(dir);
-        let map = entry.file.map(dir)?;
+        let map = Arc::new(entry.file.map(dir)?);
+        // Opening reads the start of the file.
+        map.prefetch(0, INDEX_START_BYTES);
         map.advise(Advice::Random).map_err(|error| Fault::io(&path, &error))?;
-        let graph =
-            AnyIndex::open(Arc::new(map)).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
+        let mut graph =
+            AnyIndex::open(map.clone()).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
+        if let AnyIndex::Clusters(clusters) = &mut graph {
+            clusters.set_file(Arc::new(IndexPages::new(map)));
+        }
         let vertices = self.column(ordinal).map_or(0, |column| column.rows.len());
         if entry.file.name != header::graph_name(ordinal) || graph.len() != vertices {
             let reason = format!("the graph contains {} vectors, the segment {vertices}", graph.len());
@@ -273,16 +284,15 @@ impl SealedSegment {
 
     /// Whether any of its vectors can have a graph.
     pub fn can_have_graphs(&self) -> bool {
-        self.files.header.shapes.iter().any(|shape| shape.graph().is_some())
+        self.files.header.shapes.iter().any(|shape| shape.has_index())
     }
 
     /// Returns (number of vectors without a graph, number of all vectors that need one).
     pub fn unindexed(&self, rows_min: u32) -> (u64, u64) {
         let header = &self.files.header;
         let count = |ordinal: usize| u64::from(header.columns[ordinal].count);
-        let wanted = (0..header.shapes.len()).filter(|ordinal| {
-            header.shapes[*ordinal].graph().is_some() && count(*ordinal) >= u64::from(rows_min)
-        });
+        let wanted = (0..header.shapes.len())
+            .filter(|ordinal| header.shapes[*ordinal].has_index() && count(*ordinal) >= u64::from(rows_min));
         (self.missing_graphs(rows_min).map(count).sum(), wanted.map(count).sum())
     }
 
@@ -466,10 +476,12 @@ impl SealedSegment {
     }
 
     /// Approximate memory for building the graphs, in bytes.
-    pub fn build_bytes(&self) -> u64 {
+    pub fn build_bytes(&self, scale: IndexScale) -> u64 {
         let SegmentHeader { shapes, columns, .. } = &self.files.header;
-        let each =
-            shapes.iter().zip(columns).map(|(shape, column)| shape.build_bytes() * u64::from(column.count));
+        let each = shapes
+            .iter()
+            .zip(columns)
+            .map(|(shape, column)| shape.build_bytes(scale) * u64::from(column.count));
         each.sum()
     }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use flotilla_index::{Distance, Quantization, any_index, hnsw, lsh, quantized_graph};
+use flotilla_index::{Clusters, Distance, Quantization, any_index, hnsw, lsh, quantized_graph};
 use flotilla_proto::schema::{self, Hnsw, IndexKind, VectorSlot, VectorSpec};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,15 @@ pub(super) struct VectorShape {
     pub spec: VectorSpec,
     /// Whether the vector was dropped. New segments then omit its values.
     pub is_dropped: bool,
+}
+
+/// The size of a collection, which determines the kind of new indexes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IndexScale {
+    /// Graphs and all vectors fit into memory.
+    Small,
+    /// Only short codes stay in memory.
+    Large,
 }
 
 /// All vectors of a collection, by ordinal.
@@ -85,16 +94,19 @@ impl VectorShape {
     pub fn has_lazy_codes(&self) -> bool {
         let is_list = vectors::is_list(&self.spec);
         let is_supported = cfg!(target_endian = "little") && self.spec.has_codes() && !is_list;
-        is_supported && self.spec.dims >= QUANTIZED_DIMS_MIN && self.graph().is_some()
+        is_supported && self.spec.dims >= QUANTIZED_DIMS_MIN && self.has_index()
     }
 
-    /// Memory per row during the index build, in bytes: the graph, working memory, the codes, and a serialized copy of
+    /// Memory per row during the index build, in bytes. For a graph: the graph, working memory, the codes, and a serialized copy of
     /// everything.
-    pub fn build_bytes(&self) -> u64 {
+    pub fn build_bytes(&self, scale: IndexScale) -> u64 {
         let dims = u64::from(self.spec.dims);
-        match self.graph() {
+        match self.index_params(scale) {
             None => 0,
             Some(any_index::IndexBuildParams::Lsh(_)) => 32,
+            Some(any_index::IndexBuildParams::Clusters) => {
+                Clusters::bytes_per_row(self.distance(), self.words())
+            }
             Some(any_index::IndexBuildParams::Graph(params)) => {
                 let codes = match params.quantization {
                     Quantization::None => 0,
@@ -106,8 +118,48 @@ impl VectorShape {
         }
     }
 
-    /// Returns the parameters of the graph or hash index; `None` if the vector is scanned.
-    pub fn graph(&self) -> Option<any_index::IndexBuildParams> {
+    /// Bytes per row that searches of a graph need in memory, if clusters can replace the graph; otherwise 0.
+    pub fn graph_bytes(&self) -> u64 {
+        let Some(any_index::IndexBuildParams::Graph(params)) = self.index_params(IndexScale::Small) else {
+            return 0;
+        };
+        if !self.has_clusters(IndexScale::Large) {
+            return 0;
+        }
+        let links = 2 * u64::from(params.graph.m);
+        let dims = u64::from(self.spec.dims);
+        let codes = if params.quantization == Quantization::Scalar {
+            dims + (links + 1) * (dims / 8 + 16)
+        } else {
+            0
+        };
+        4 * self.words() as u64 + 4 * links + codes
+    }
+
+    /// Whether segments of sufficient size get an index for the vector.
+    pub fn has_index(&self) -> bool {
+        !self.is_dropped && self.spec.index != IndexKind::Flat
+    }
+
+    /// Whether new indexes of the vector are clusters. A user who disables quantization, or selects product quantization, keeps
+    /// graphs at every size.
+    pub fn has_clusters(&self, scale: IndexScale) -> bool {
+        let is_automatic = match self.spec.index {
+            _ if self.is_dropped => false,
+            IndexKind::Quantized(_, schema::Quantization::Binary) => return true,
+            IndexKind::Quantized(_, quantization) => quantization == schema::Quantization::Scalar,
+            // These vectors have no choice of quantization.
+            IndexKind::Hnsw(_) => !self.spec.has_codes(),
+            IndexKind::Flat | IndexKind::Lsh(_) => false,
+        };
+        is_automatic && scale == IndexScale::Large
+    }
+
+    /// Returns the parameters of a new index; `None` if the vector is scanned.
+    pub fn index_params(&self, scale: IndexScale) -> Option<any_index::IndexBuildParams> {
+        if self.has_clusters(scale) {
+            return Some(any_index::IndexBuildParams::Clusters);
+        }
         if self.is_dropped {
             return None;
         }

@@ -19,6 +19,7 @@
 
 mod apply;
 mod background;
+mod indexing;
 #[cfg(feature = "sim")]
 mod planted;
 mod reclaim;
@@ -42,12 +43,12 @@ use flotilla_proto::schema::CollectionSpec;
 use parking_lot::Mutex;
 
 pub use self::apply::WriteCount;
+pub use self::indexing::WorkConditions;
 pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::RestOutcome;
 use super::growing::GrowingSegment;
 use super::manifest::MANIFEST;
-use super::plan::PlanLimits;
 use super::sealed::{PART_BYTES_MIN, SealedSegment};
 use super::shape::Shapes;
 use super::view::{View, ViewSegment, ViewState, next_serial};
@@ -65,18 +66,21 @@ pub struct Options {
     pub seal_bytes: usize,
     /// Minimum number of vectors in a segment for a graph; smaller segments are scanned.
     pub graph_rows_min: usize,
-    /// Number of threads for one graph build.
+    /// Maximum number of vectors in the collection for which new indexes are graphs. Larger collections get clusters.
+    pub graph_vectors_max: u64,
+    /// Number of threads for one index build.
     pub index_threads: usize,
     /// Number of segments of similar size that are merged into one.
     pub fan_in: usize,
     /// Target for the maximum number of sealed segments.
     pub segments_max: usize,
-    /// Maximum number of rows in a merged segment. Limits the memory for building its graph.
+    /// Maximum number of rows in a merged segment. A segment with clusters may have 16 times as many.
     pub segment_rows_max: usize,
     /// Maximum size of a merged segment, in bytes. A merge needs as much free disk space, and writes that much again. The default is
     /// the size from which a single node adds partitions to a collection, so such a partition has one graph.
     pub segment_bytes_max: u64,
-    /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these vectors.
+    /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these vectors. A bulk
+    /// load builds an index when a quarter of them wait.
     pub backlog_max: usize,
     /// Minimum size of a vector file that a merge links instead of copying it, in bytes. New files have up to 12 times this size.
     pub part_bytes_min: u64,
@@ -90,12 +94,13 @@ impl Default for Options {
             seal_rows: 10_000,
             seal_bytes: 32 << 20,
             graph_rows_min: 1_000,
+            graph_vectors_max: 200_000,
             index_threads: 2,
             fan_in: 4,
             segments_max: 12,
             segment_rows_max: 1_000_000,
             segment_bytes_max: 10 << 30,
-            backlog_max: 40_000,
+            backlog_max: 1_000_000,
             part_bytes_min: PART_BYTES_MIN,
             compression: Compression::default(),
         }
@@ -103,16 +108,6 @@ impl Default for Options {
 }
 
 impl Options {
-    fn limits(&self) -> PlanLimits {
-        PlanLimits {
-            fan_in: self.fan_in.max(2),
-            segments_max: self.segments_max.max(1),
-            rows_max: u32::try_from(self.segment_rows_max).unwrap_or(u32::MAX).clamp(1, 1 << 30),
-            bytes_max: self.segment_bytes_max,
-            index_rows: u32::try_from(self.seal_rows.saturating_mul(self.fan_in)).unwrap_or(u32::MAX),
-        }
-    }
-
     fn graph_rows_min(&self) -> u32 {
         u32::try_from(self.graph_rows_min).unwrap_or(u32::MAX).max(2)
     }
@@ -216,6 +211,7 @@ struct State {
     is_seal_blocked: bool,
     /// The ownership differences that the next published state contains.
     presence: Arc<OwnershipDiff>,
+    conditions: WorkConditions,
 }
 
 /// A merged segment that is no longer in the manifest, but still has its folder.
@@ -432,7 +428,7 @@ impl State {
     }
 
     fn has_graphs(&self) -> bool {
-        self.shapes.iter().any(|shape| shape.graph().is_some())
+        self.shapes.iter().any(|shape| shape.has_index())
     }
 
     /// Number of vectors for which the background will build graphs: frozen, or sealed without a graph. Segments with fewer than

@@ -241,6 +241,8 @@ pub struct Config {
     pub target_recall: Option<TargetRecall>,
     /// Maximum number of unindexed vectors of a partition; above it, writes wait.
     pub backlog_max: u64,
+    /// `index.graph_vectors_max`.
+    pub graph_vectors_max: u64,
     /// Seconds between two recall measurements of a replica; 0 disables them.
     pub recall_seconds: u64,
     /// Quantization for vectors with a given index type but without a quantization setting.
@@ -339,6 +341,7 @@ impl From<&Settings> for Config {
             },
             target_recall: settings.text("index.target_recall").parse().ok(),
             backlog_max: settings.number("index.backlog_max"),
+            graph_vectors_max: settings.number("index.graph_vectors_max"),
             recall_seconds: settings.number("index.recall_seconds"),
             memory: Memory {
                 max_heap_mb: settings.number("memory.max_heap_mb"),

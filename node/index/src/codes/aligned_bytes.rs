@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 /// A byte buffer of fixed length that starts on a cache line.
-pub(super) struct AlignedBytes {
+pub(crate) struct AlignedBytes {
     words: Vec<u64>,
     /// Offset of the first byte in `words`.
     start: usize,
@@ -14,20 +14,25 @@ impl AlignedBytes {
     const LINE: usize = 64;
 
     /// Creates a buffer of `len` zeros.
-    pub(super) fn new(len: usize) -> AlignedBytes {
+    pub(crate) fn new(len: usize) -> AlignedBytes {
         let words = vec![0u64; len.div_ceil(8) + AlignedBytes::LINE / 8];
         let start = words.as_ptr().align_offset(AlignedBytes::LINE).min(AlignedBytes::LINE / 8) * 8;
         AlignedBytes { words, start, len }
     }
 
+    /// Reduces the length to at most `len`.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.len = self.len.min(len);
+    }
+
     /// Returns all bytes for writing.
-    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         let all: &mut [u8] = bytemuck::cast_slice_mut(&mut self.words);
         all.get_mut(self.start..self.start + self.len).unwrap_or_default()
     }
 
     /// Returns a range for writing; an empty slice if it is out of bounds.
-    pub(super) fn part_mut(&mut self, range: Range<usize>) -> &mut [u8] {
+    pub(crate) fn part_mut(&mut self, range: Range<usize>) -> &mut [u8] {
         self.bytes_mut().get_mut(range).unwrap_or_default()
     }
 }

@@ -134,7 +134,7 @@ impl<'a> ScalarQuery<'a> {
 /// Creates the lookup tables: for each group of four values, the sum for each of the 16 combinations of signs, in steps above
 /// the lowest sum of the group. Also returns the size of a step and the total of the lowest sums.
 #[inline(always)]
-fn lookup_tables(query: &[f32]) -> (Vec<NibblePair>, f32, f32) {
+pub(crate) fn lookup_tables(query: &[f32]) -> (Vec<NibblePair>, f32, f32) {
     let (groups, rest) = query.as_chunks::<GROUP>();
     let mut last = [0.0; GROUP];
     last[..rest.len()].copy_from_slice(rest);

@@ -27,6 +27,7 @@ pub const PLANES: usize = 4;
 type Bytes = fn(&[i8], &[i8]) -> i32;
 type BytesFour = fn(&[i8], &[&[i8]; 4]) -> [i32; 4];
 type Sketches = fn(&[NibblePair], &SketchBlock<'_>, &BoundCondition) -> u32;
+type SketchSums = fn(&[NibblePair], &[NibblePair]) -> [u16; SLOTS];
 type Planes = fn(&[[u64; PLANES]], &SketchTable<'_>, &EstimateTerms, &[u32], &mut SketchEstimates);
 
 /// The sketches of all rows, one after the other. Each contains its bits in words of eight bytes, then `add`, `scale` and
@@ -112,6 +113,8 @@ pub(in super::super) struct CodeKernels {
     /// Returns a bit mask of the rows of a block that satisfy the condition. Input is a lookup table for each group of bits;
     /// the maximum sum over all groups is 65,535.
     pub sketches: Sketches,
+    /// Returns the sum of the lookup tables for each row of a block.
+    pub sketch_sums: SketchSums,
     /// Estimates the distances of at most [`BATCH_MAX`] rows from their sketches. Input is the query as bit planes, with values from
     /// 0 to 15.
     pub planes: Planes,
@@ -122,16 +125,18 @@ static SCALAR: CodeKernels = CodeKernels {
     bytes: bytes_scalar,
     bytes_four: bytes_four_scalar,
     sketches: rows_within_bound_scalar,
+    sketch_sums: sketches_scalar,
     planes: planes_scalar,
 };
 
 #[cfg(target_arch = "x86_64")]
 static AVX2: CodeKernels = CodeKernels {
     name: "avx2",
-    // SAFETY (all four): `families` returns this family only if AVX2 was detected.
+    // SAFETY (all): `families` returns this family only if AVX2 was detected.
     bytes: |a, b| unsafe { avx2::bytes(a, b) },
     bytes_four: |query, rows| unsafe { avx2::bytes_four(query, rows) },
     sketches: |counts, block, condition| unsafe { avx2::rows_within_bound(counts, block, condition) },
+    sketch_sums: |counts, sketches| unsafe { avx2::sketches(counts, sketches) },
     planes: |planes, sketches, terms, rows, estimates| unsafe {
         avx2::planes(planes, sketches, terms, rows, estimates)
     },
@@ -140,10 +145,11 @@ static AVX2: CodeKernels = CodeKernels {
 #[cfg(target_arch = "x86_64")]
 static AVX512: CodeKernels = CodeKernels {
     name: "avx512",
-    // SAFETY (all four): `families` returns this family only if all required features were detected.
+    // SAFETY (all): `families` returns this family only if all required features were detected.
     bytes: |a, b| unsafe { avx512::bytes(a, b) },
     bytes_four: |query, rows| unsafe { avx512::bytes_four(query, rows) },
     sketches: |counts, block, condition| unsafe { avx512::rows_within_bound(counts, block, condition) },
+    sketch_sums: |counts, sketches| unsafe { avx512::sketches(counts, sketches) },
     planes: |planes, sketches, terms, rows, estimates| unsafe {
         avx512::planes(planes, sketches, terms, rows, estimates)
     },

@@ -1,8 +1,6 @@
 //! The threads of a build.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use crate::{Cancelled, Progress};
+use crate::{Cancelled, Progress, parallel};
 
 /// Maximum number of items that a thread processes together.
 const CHUNK_LEN_MAX: usize = 2048;
@@ -23,26 +21,8 @@ impl Workers<'_> {
     ) -> Result<Vec<R>, Cancelled> {
         let threads = self.threads.max(1);
         let chunk_len = items.len().div_ceil(threads).clamp(1, CHUNK_LEN_MAX);
-        let chunks = items.chunks(chunk_len);
-        let next = AtomicUsize::new(0);
-        let run = || -> Result<Vec<(usize, Vec<R>)>, Cancelled> {
-            let mut results = Vec::new();
-            loop {
-                self.progress.advance(0)?;
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                let Some(chunk) = chunks.clone().nth(number) else { return Ok(results) };
-                results.push((number, work(chunk)?));
-            }
-        };
-        let mut results = std::thread::scope(|scope| {
-            let handles: Vec<_> = (1..threads.min(chunks.len())).map(|_| scope.spawn(run)).collect();
-            let mut results = run()?;
-            for handle in handles {
-                results.extend(handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
-            }
-            Ok(results)
-        })?;
-        results.sort_unstable_by_key(|(number, _)| *number);
-        Ok(results.into_iter().flat_map(|(_, results)| results).collect())
+        let chunks: Vec<&[T]> = items.chunks(chunk_len).collect();
+        let results = parallel::map(&chunks, threads, self.progress, |chunk| work(chunk))?;
+        Ok(results.into_iter().flatten().collect())
     }
 }

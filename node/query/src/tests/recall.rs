@@ -15,7 +15,7 @@ use flotilla_storage::store::{Options, Store};
 use flotilla_storage::test_data::TestRandom;
 use flotilla_storage::{StoredRow, View};
 
-use crate::{PartialHit, PartitionSearch, SearchResult, candidates_per_hit, search};
+use crate::{PartialHit, PartitionSearch, RecallGoal, SearchResult, search};
 
 const DIMS: usize = 64;
 const CLUSTERS: u64 = 60;
@@ -162,7 +162,7 @@ fn filtered_search_has_high_recall() {
 /// The records form 6 large clusters of random vectors, which are hard for quantized codes: with 1 or 2 candidates per hit, the
 /// recall of binary and product codes is 0.2 to 0.3 lower than with 10.
 #[test]
-fn recall_does_not_decrease_with_the_limit() {
+fn default_search_reaches_the_target_recall_at_every_limit() {
     let queries: Vec<Vec<f32>> = (0..QUERIES).map(|n| vector(600_000 + n * 10)).collect();
     let quantizations = [Quantization::Scalar, Quantization::Binary, Quantization::Product];
     for quantization in [None].into_iter().chain(quantizations.map(Some)) {
@@ -171,10 +171,10 @@ fn recall_does_not_decrease_with_the_limit() {
         fixture.write((0..6_000).map(|n| n * 10));
         fixture.settle();
         let recalls = [10, 50, 100].map(|limit| {
-            let candidates_per_hit = candidates_per_hit(&index);
+            let recall_goal = RecallGoal::Collection;
             let mut found = 0;
             for query in &queries {
-                let request = PartitionSearch { limit, candidates_per_hit, ..new_search(query, None) };
+                let request = PartitionSearch { limit, recall_goal, ..new_search(query, None) };
                 let hits = fixture.search(&request).hits;
                 let exact = fixture.search(&PartitionSearch { exact: true, ..request }).hits;
                 assert_eq!((hits.len(), exact.len()), (limit, limit));
@@ -182,21 +182,8 @@ fn recall_does_not_decrease_with_the_limit() {
             }
             found as f64 / (queries.len() * limit) as f64
         });
-        let recall_min = recalls[0] - 0.06;
-        assert!(recalls[0] >= 0.5, "{quantization:?}: {recalls:?}");
-        assert!(recalls.iter().all(|recall| *recall >= recall_min), "{quantization:?}: {recalls:?}");
+        assert!(recalls.iter().all(|recall| *recall >= 0.97), "{quantization:?}: {recalls:?}");
     }
-}
-
-#[test]
-fn default_candidates_per_hit_depend_on_quantization_and_ef() {
-    let candidates = |quantization, ef_search| {
-        let hnsw = Hnsw { ef_search, ..Hnsw::default() };
-        candidates_per_hit(&IndexKind::Quantized(hnsw, quantization))
-    };
-    assert_eq!([50, 100, 400].map(|ef| candidates(Quantization::Binary, ef)), [5, 10, 10]);
-    assert_eq!([5, 50, 400].map(|ef| candidates(Quantization::Scalar, ef)), [0, 2, 2]);
-    assert_eq!(candidates_per_hit(&graph(None)), 0);
 }
 
 /// After half of the records were deleted and as many inserted, the recall must be that of a newly built graph.

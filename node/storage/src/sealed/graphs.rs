@@ -6,37 +6,41 @@ use flotilla_index::{AnyIndex, Progress, VectorIndex as _};
 use super::file::{FileEntry, FileWriter};
 use super::header::{HEADER, graph_name};
 use super::{GraphEntry, SealedSegment};
-use crate::shape::VectorShape;
-use crate::{Fault, vectors};
+use crate::Fault;
+use crate::shape::IndexScale;
+
+/// Parameters of the index builds of one segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IndexBuild<'a> {
+    /// Vectors with fewer rows get no index.
+    pub rows_min: u32,
+    pub scale: IndexScale,
+    pub threads: usize,
+    pub progress: &'a Progress,
+}
 
 impl SealedSegment {
     /// Builds the missing graphs and makes their files durable. The caller must add them to the manifest before they are used.
-    pub fn build_graphs(
-        &self,
-        rows_min: u32,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Vec<GraphEntry>, Fault> {
-        self.missing_graphs(rows_min).map(|ordinal| self.build_graph(ordinal, threads, progress)).collect()
+    pub fn build_graphs(&self, options: IndexBuild<'_>) -> Result<Vec<GraphEntry>, Fault> {
+        self.missing_graphs(options.rows_min).map(|ordinal| self.build_graph(ordinal, options)).collect()
     }
 
-    fn build_graph(&self, ordinal: usize, threads: usize, progress: &Progress) -> Result<GraphEntry, Fault> {
+    fn build_graph(&self, ordinal: usize, options: IndexBuild<'_>) -> Result<GraphEntry, Fault> {
+        let IndexBuild { scale, threads, progress, .. } = options;
         let dir = &self.files.dir;
         let shape = &self.files.header.shapes[ordinal];
-        let (Some(column), Some(params)) = (self.column(ordinal), shape.graph()) else {
+        if shape.has_clusters(scale) {
+            self.files.columns[ordinal].values.keep_on_disk();
+        }
+        let (Some(column), Some(params)) = (self.column(ordinal), shape.index_params(scale)) else {
             return Err(Fault::damaged(dir.join(HEADER), 0, format!("vector {ordinal} cannot have a graph")));
         };
         let mut graph = AnyIndex::build(column.rows, column.distance, &params, threads, progress)
             .map_err(|_| Fault::Cancelled)?;
-        // Calibration measures searches for single vectors, which does not predict the recall for records with several vectors.
-        if column.ends.is_none() {
-            graph.calibrate(column.rows, column.distance, progress).map_err(|_| Fault::Cancelled)?;
-        }
-        let bytes = graph.to_bytes();
-        drop(graph);
+        graph.calibrate(column.rows, column.distance, threads, progress).map_err(|_| Fault::Cancelled)?;
         let (name, staged) = (graph_name(ordinal), format!("{}.new", graph_name(ordinal)));
         let result = FileWriter::create(dir, &staged).and_then(|mut file| {
-            file.write(&bytes)?;
+            graph.sections().iter().try_for_each(|section| file.write(section))?;
             file.finish()
         });
         if matches!(result, Err(Fault::Io { is_full: true, .. })) {
@@ -54,7 +58,7 @@ impl SealedSegment {
     pub(super) fn missing_graphs(&self, rows_min: u32) -> impl Iterator<Item = usize> + '_ {
         let header = &self.files.header;
         (0..header.shapes.len()).filter(move |ordinal| {
-            header.shapes[*ordinal].graph().is_some()
+            header.shapes[*ordinal].has_index()
                 && header.columns[*ordinal].count >= rows_min
                 && self.graphs[*ordinal].is_none()
         })
@@ -72,18 +76,5 @@ impl SealedSegment {
         }
         fs::sync_dir(to).map_err(|error| Fault::io(to, &error))?;
         Ok(graphs)
-    }
-
-    fn has_graphs(&self) -> bool {
-        self.graphs.iter().any(Option::is_some)
-    }
-
-    /// Whether a merge that keeps `kept` of the rows can extend the graphs. If more than a quarter of the rows are removed, a new graph
-    /// is better. A graph over several vectors per row can only be extended if all rows are kept.
-    pub fn has_extensible_graphs(&self, kept: u32) -> bool {
-        let is_multi = |shape: &VectorShape| vectors::is_list(&shape.spec) && shape.graph().is_some();
-        let keeps_enough = u64::from(kept) * 4 >= u64::from(self.rows()) * 3;
-        self.has_graphs()
-            && (kept == self.rows() || keeps_enough && !self.files.header.shapes.iter().any(is_multi))
     }
 }

@@ -21,6 +21,7 @@ impl SealedSegment {
         let (entry, index) = self.graphs.get(ordinal)?.as_ref()?;
         let kind = match index {
             AnyIndex::Graph(_) => "graph",
+            AnyIndex::Clusters(_) => "clusters",
             AnyIndex::Lsh(_) => "lsh",
         };
         let vectors = u64::from(self.files.header.columns.get(ordinal)?.count);

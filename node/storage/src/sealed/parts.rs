@@ -78,7 +78,7 @@ impl VectorParts {
         let rows = RowPartTable::new(buffers, shape.words())
             .map_err(|error| Fault::damaged(dir, 0, error.to_string()))?;
         let bytes = entries.iter().map(|entry| entry.len).sum();
-        let is_large = bytes >= LARGE_BYTES && shape.graph().is_some();
+        let is_large = bytes >= LARGE_BYTES && shape.has_index();
         Ok(VectorParts { rows, parts, row_bytes, bytes, is_large, on_disk: OnceLock::new() })
     }
 

@@ -4,8 +4,8 @@ use std::collections::hash_map::Entry;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{
-    AnyIndex, Bitset, Effort, IndexSearch, InvertedIndex, Neighbor, RowFilter, RowLists, Rows, Stats, TopK,
-    VectorIndex as _, VectorQuery,
+    AnyIndex, Bitset, Calibration, Clusters, Effort, IndexSearch, InvertedIndex, Neighbor, RowFilter,
+    RowLists, Rows, Stats, TopK, VectorIndex as _, VectorQuery,
 };
 use flotilla_proto::filter::CompiledFilter;
 use flotilla_proto::fulltext::{MatchMode, TermExpansion};
@@ -94,6 +94,11 @@ impl SealedView {
         Err(Fault::damaged(path, 0, format!("the checksum of vector {slot} does not match")))
     }
 
+    fn index(&self, vector: &str) -> Option<&AnyIndex> {
+        let (_, index) = self.sealed.graphs[ordinal(&self.sealed.files.header.shapes, vector)?].as_ref()?;
+        Some(index)
+    }
+
     fn tokens(&self, field: &TextField) -> Option<&TextIndex> {
         self.sealed.files.payloads.tokens(&field.name, field.analyzer)
     }
@@ -139,7 +144,7 @@ impl SealedView {
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
         if let Some(ends) = column.ends {
-            let Method::Graph { ef } = request.method else { return None };
+            let (Method::Graph { ef } | Method::Clusters { ef, .. }) = request.method else { return None };
             let lists = RowLists::from_checked(column.rows, ends);
             return Some(self.search_members(graph, column, lists, request, ef, stats));
         }
@@ -157,9 +162,9 @@ impl SealedView {
         let query = VectorQuery::new(column.rows, column.distance, request.query).with_filter(row_filter);
         let found = match request.method {
             Method::Exact => return None,
-            Method::Graph { ef: width } => {
-                let effort = Effort { width, rerank_count };
-                graph.search(&query, limit, effort, stats)
+            Method::Graph { ef: width } => graph.search(&query, limit, Effort { width, rerank_count }, stats),
+            Method::Clusters { ef: width, distance_max } => {
+                graph.search_within(&query, limit, Effort { width, rerank_count }, distance_max, stats)
             }
             Method::Codes => {
                 // Row numbers equal slot numbers if there is no map.
@@ -494,9 +499,15 @@ impl SegmentView for SealedView {
             .is_some_and(|index| self.sealed.graphs[index].is_some() || self.sealed.inverted(index).is_some())
     }
 
-    fn candidates_for_recall(&self, vector: &str, target: f32, limit: usize) -> Option<usize> {
-        let graph = self.sealed.graphs[ordinal(&self.sealed.files.header.shapes, vector)?].as_ref();
-        graph.and_then(|(_, graph)| graph.calibration().effort(target, limit))
+    fn calibration(&self, vector: &str) -> Option<Calibration> {
+        Some(self.index(vector)?.calibration()).filter(|calibration| *calibration != Calibration::default())
+    }
+
+    fn clusters(&self, vector: &str) -> Option<&Clusters> {
+        match self.index(vector)? {
+            AnyIndex::Clusters(clusters) => Some(clusters),
+            AnyIndex::Graph(_) | AnyIndex::Lsh(_) => None,
+        }
     }
 
     fn has_codes(&self, vector: &str) -> bool {

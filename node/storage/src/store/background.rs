@@ -17,7 +17,7 @@ use crate::Fault;
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
 use crate::plan::{self, PlanLimits, SegmentState, Step};
-use crate::sealed::{Draft, DraftOptions, SealedSegment, Source};
+use crate::sealed::{Draft, DraftOptions, IndexBuild, SealedSegment, Source};
 use crate::shape::Shapes;
 use crate::view::{ViewSegment, ViewState};
 
@@ -107,13 +107,13 @@ impl Store {
     /// # Errors
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled.
     pub fn build_graph(&self, progress: &Progress) -> Result<bool, Fault> {
-        let Some((claim, step)) = self.claim(&self.options.limits(), plan::index) else { return Ok(false) };
+        let Some((claim, step)) = self.claim(&self.limits(), plan::index) else { return Ok(false) };
         let (Step::Index(_), [segment]) = (step, claim.segments.as_slice()) else {
             return self.merge(claim, MergeKind::Regular, progress);
         };
-        let _build_guard = self.graph_builds.begin(segment);
-        let graphs =
-            segment.build_graphs(self.options.graph_rows_min(), self.options.index_threads, progress)?;
+        let build = self.index_build(progress);
+        let _build_guard = self.graph_builds.begin(segment.build_bytes(build.scale));
+        let graphs = segment.build_graphs(build)?;
         let indexed = Arc::new(segment.with_graphs(&graphs));
         let change = SegmentChange { removed: vec![segment.number()], added: Some((indexed, None)) };
         self.commit_change(change)?;
@@ -126,7 +126,7 @@ impl Store {
     /// # Errors
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled. The incomplete folder is then removed.
     pub fn compact(&self, progress: &Progress) -> Result<bool, Fault> {
-        match self.claim(&self.options.limits(), plan::merge) {
+        match self.claim(&self.limits(), plan::merge) {
             Some((claim, _)) => self.merge(claim, MergeKind::Regular, progress),
             None => Ok(false),
         }
@@ -146,7 +146,7 @@ impl Store {
             let mut state = self.state.lock();
             (state.durable, state.take_number(), state.sealed.len() > self.options.segments_max)
         };
-        let sources = extensible_first(&claim.segments, floor).into_iter().map(Source::Sealed).collect();
+        let sources = claim.segments.iter().cloned().map(Source::Sealed).collect();
         let draft = Draft::new(sources, floor);
         let added = match draft.rows() {
             0 => None,
@@ -239,15 +239,20 @@ impl Store {
         is_free.then(|| SegmentClaim { store: self, segments: vec![segment] })
     }
 
+    fn index_build<'a>(&self, progress: &'a Progress) -> IndexBuild<'a> {
+        let rows_min = self.options.graph_rows_min();
+        IndexBuild { rows_min, scale: self.index_scale(), threads: self.options.index_threads, progress }
+    }
+
     fn write_indexed(&self, number: u64, draft: &Draft, progress: &Progress) -> Result<SealedSegment, Fault> {
         let shapes = Arc::clone(&self.state.lock().durable_shapes);
         let mut merged = self.write(number, draft, &shapes, progress)?;
         if let Some(source) = draft.complete_source() {
             merged = merged.with_graphs(&merged.link_graphs(source)?);
         }
-        let (rows_min, threads) = (self.options.graph_rows_min(), self.options.index_threads);
-        let _build_guard = self.graph_builds.begin(&merged);
-        let graphs = merged.build_graphs(rows_min, threads, progress)?;
+        let build = self.index_build(progress);
+        let _build_guard = self.graph_builds.begin(merged.build_bytes(build.scale));
+        let graphs = merged.build_graphs(build)?;
         Ok(merged.with_graphs(&graphs))
     }
 
@@ -383,18 +388,6 @@ pub(super) fn copy_deletions(segment: &SealedSegment, draft: Option<&Draft>) {
     }
 }
 
-/// Returns the segments in the order in which a merge at `floor` reads them: the largest one with extensible graphs is first.
-fn extensible_first(segments: &[Arc<SealedSegment>], floor: LogIndex) -> Vec<Arc<SealedSegment>> {
-    let mut ordered = segments.to_vec();
-    let is_extensible =
-        |index: &usize| segments[*index].has_extensible_graphs(segments[*index].kept_at(floor));
-    let largest = (0..segments.len()).filter(is_extensible).max_by_key(|index| segments[*index].rows());
-    if let Some(largest) = largest {
-        ordered[..=largest].rotate_right(1);
-    }
-    ordered
-}
-
 /// Returns the approximate size of the segment's live rows on disk, in bytes.
 pub(super) fn live_bytes(segment: &SealedSegment) -> u64 {
     live_share(segment, segment.disk_bytes())
@@ -429,7 +422,6 @@ impl State {
                 rows: segment.rows().saturating_mul(weight),
                 kept: kept.saturating_mul(weight),
                 bytes: live_bytes(segment),
-                is_extensible: segment.has_extensible_graphs(kept),
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
                 is_stale: *segment.fields() != self.spec.fields
                     || segment.has_outdated_words()

@@ -9,7 +9,6 @@ use super::background::MergeKind;
 use super::{Options, State, Store};
 use crate::Fault;
 use crate::plan::{self, PlanLimits, SegmentState};
-use crate::shape::VectorShape;
 
 /// A merge at rest leaves 1/16 of the disk free. With less than 1/20, the node may reject writes.
 const FREE_DISK_DIVISOR: u64 = 16;
@@ -49,7 +48,7 @@ impl Store {
             match plan::merge_at_rest(segments, limits) {
                 Some(merge) if merge.pause <= pause => return Some(merge.step),
                 Some(merge) => outcome = RestOutcome::Waiting(merge.pause),
-                None if plan::merge_at_rest(segments, &self.options.limits()).is_some() => {
+                None if plan::merge_at_rest(segments, &self.limits()).is_some() => {
                     outcome = RestOutcome::LacksResources;
                 }
                 None => {}
@@ -64,19 +63,13 @@ impl Store {
 
     /// Returns the limits of a merge at rest, which is optional: it must fit into the free disk space and into `memory_max` bytes.
     fn rest_limits(&self, memory_max: u64) -> Result<PlanLimits, Fault> {
-        let bytes_per_row: u64 = self.state.lock().shapes.iter().map(VectorShape::build_bytes).sum();
-        let rows_max = u32::try_from(memory_max / bytes_per_row.max(1)).unwrap_or(u32::MAX);
-        let limits = self.options.limits();
+        let limits = self.limits_within(memory_max);
         let disk_bytes = fs::total_bytes(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
         let free_bytes = self.free_bytes()?.saturating_sub(disk_bytes / FREE_DISK_DIVISOR);
         // The plan compares the sizes of whole segments, but linked vectors need no space.
         let sealed = self.state.lock().sealed.clone();
         let free_bytes = if self.merge_bytes(&sealed) <= free_bytes { u64::MAX } else { free_bytes };
-        Ok(PlanLimits {
-            rows_max: limits.rows_max.min(rows_max),
-            bytes_max: limits.bytes_max.min(free_bytes),
-            ..limits
-        })
+        Ok(PlanLimits { bytes_max: limits.bytes_max.min(free_bytes), ..limits })
     }
 }
 

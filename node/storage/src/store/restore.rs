@@ -57,6 +57,7 @@ impl Store {
             busy: BTreeSet::new(),
             retired: Vec::new(),
             is_seal_blocked: false,
+            conditions: super::WorkConditions::default(),
             presence: Arc::default(),
         };
         let machine = Arc::new(manifest.machine.clone());

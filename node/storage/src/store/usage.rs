@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use flotilla_env::usage::{MemoryPurpose, MemoryUsage};
 
 use super::Store;
-use crate::sealed::SealedSegment;
 
 /// Memory per row of a sealed segment, in bytes: the log index of its deletion.
 const MARK_BYTES: u64 = 8;
@@ -18,9 +17,8 @@ pub(super) struct GraphBuildMemory(AtomicU64);
 pub(super) struct GraphBuildGuard<'a>(&'a GraphBuildMemory, u64);
 
 impl GraphBuildMemory {
-    /// Counts the memory of a graph build over this segment's rows.
-    pub fn begin(&self, segment: &SealedSegment) -> GraphBuildGuard<'_> {
-        let bytes = segment.build_bytes();
+    /// Counts the memory of a build, in bytes.
+    pub fn begin(&self, bytes: u64) -> GraphBuildGuard<'_> {
         self.0.fetch_add(bytes, Ordering::Relaxed);
         GraphBuildGuard(self, bytes)
     }

@@ -268,15 +268,21 @@ pub const KEYS: &[Key] = &[
     },
     number(
         "index.backlog_max",
-        [40_000, 1_000, 1 << 30],
+        [1_000_000, 1_000, 1 << 30],
         "vectors",
-        "Unindexed vectors per partition above which writes wait for the index. Searches scan unindexed vectors.",
+        "Unindexed vectors per partition above which writes wait for the index. A bulk load builds an index for a quarter of this number.",
+    ),
+    number(
+        "index.graph_vectors_max",
+        [200_000, 0, 1 << 40],
+        "vectors",
+        "Size of a collection up to which new indexes are graphs, if they fit into a quarter of the memory. Larger collections get clusters.",
     ),
     number(
         "index.recall_seconds",
         [30, 0, 1_000_000],
         "s",
-        "Interval at which one search result per replica and vector is compared with an exact scan, at low priority; 0 disables this.",
+        "Interval at which one search result per replica and vector is compared with a scan of all vectors or codes, at low priority; 0 disables this.",
     ),
     flag(
         "quantization.enabled",

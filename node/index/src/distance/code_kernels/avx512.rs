@@ -243,8 +243,7 @@ fn sums_of_both(all: __m512i, odd: __m512i) -> __m256i {
     _mm256_set_m128i(_mm_unpackhi_epi16(even, odd), _mm_unpacklo_epi16(even, odd))
 }
 
-/// The sums as one array, for tests.
-#[cfg(test)]
+/// Returns the sums as one array.
 #[target_feature(enable = "avx512f,avx512bw,avx512vl")]
 pub(super) fn sketches(counts: &[NibblePair], sketches: &[NibblePair]) -> [u16; SLOTS] {
     let mut all = [0; SLOTS];

@@ -66,14 +66,8 @@ fn code_kernels_return_identical_results() {
         for (slot, sum) in sums.iter().enumerate() {
             assert_eq!(usize::from(*sum), naive(slot) % 65_536, "{pairs} {slot}");
         }
-        #[cfg(target_arch = "x86_64")]
         for family in families() {
-            let found = match family.name {
-                // SAFETY (both): `families` returned this family, so the processor supports it.
-                "avx512" => unsafe { avx512::sketches(&counts, &sketches) },
-                "avx2" => unsafe { avx2::sketches(&counts, &sketches) },
-                _ => continue,
-            };
+            let found = (family.sketch_sums)(&counts, &sketches);
             assert_eq!(found, sums, "{} {pairs}", family.name);
         }
         let (add, scale, error) = ([0.25; SLOTS], [-1.5; SLOTS], [2.0; SLOTS]);

@@ -1,0 +1,304 @@
+//! An index for data that is larger than memory: lists of one-bit codes around centroids.
+//!
+//! Each row belongs to the list of a near centroid, as in an inverted file (Jégou, Douze & Schmid, TPAMI 2011; SPANN, Chen et al.,
+//! NeurIPS 2021). The list stores a sketch of the row's difference from the centroid, with a bound for the error of its distance
+//! estimate (RaBitQ: Gao & Long, SIGMOD 2024). A search orders the lists ([`routing`]), scans the nearest ones ([`search`]), and
+//! reads only the full vectors that the bounds cannot exclude.
+//!
+//! A search without a selective filter touches about `dims / 6 + 20` bytes per row, and the vectors stay on disk. The index also
+//! contains a sketch of each row in row order ([`Codes`]). A scan of the rows that pass a selective filter reads only these.
+//!
+//! The build ([`build`]) computes distances with matrix products, and reads all rows in order. Its result does not depend on the
+//! number of threads. Equal rows are stored once: see [`Duplicates`].
+
+mod build;
+mod format;
+mod kmeans;
+mod routing;
+mod search;
+mod space;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::borrow::Cow;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use self::format::{BodyLayout, ClustersHeader, HEADER, LINKS, List, MAGIC};
+use self::space::Space;
+use crate::codes::aligned_bytes::AlignedBytes;
+use crate::codes::link_sketches::LinkSketches;
+use crate::distance::code_kernels::SketchBlock;
+use crate::distance::prefetch::prefetch;
+use crate::quantized_graph::ByteRange;
+use crate::{
+    Backing, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, IndexError, Neighbor,
+    Progress, Rows, Stats, VectorIndex, VectorQuery,
+};
+
+/// Minimum number of dimensions for the sketches in row order. Shorter vectors are read as quickly as their sketches.
+const CODED_DIMS_MIN: usize = 64;
+
+/// Maximum number of cache lines of a block to prefetch.
+const BLOCK_LINES_MAX: usize = 128;
+
+/// The file of an index, which may not be in memory.
+pub trait IndexFile: fmt::Debug + Send + Sync {
+    /// Is called at the start of each search.
+    fn begin_search(&self);
+
+    /// Starts to load this range of bytes unless it is probably in memory, and returns without waiting. A search requests all
+    /// ranges of one step before it reads the first.
+    fn request(&self, bytes: Range<usize>);
+}
+
+/// Lists of one-bit codes around centroids.
+pub struct Clusters {
+    header: ClustersHeader,
+    layout: BodyLayout,
+    space: Space,
+    /// The sections from the centre to the blocks, aligned to 4 bytes.
+    body: Backing,
+    duplicates: Backing,
+    row_codes: Option<Codes>,
+    file: Option<Arc<dyn IndexFile>>,
+}
+
+/// The body of an index, borrowed for one search.
+#[derive(Clone, Copy)]
+struct IndexBody<'a> {
+    bytes: &'a [u8],
+    layout: &'a BodyLayout,
+    lists: &'a [[u32; List::WORDS]],
+    links: &'a [[u32; LINKS]],
+    centroids: &'a [f32],
+    width: usize,
+    file: Option<&'a dyn IndexFile>,
+}
+
+impl Clusters {
+    fn from_parts(
+        header: ClustersHeader,
+        body: Backing,
+        duplicates: Backing,
+        row_codes: Option<Codes>,
+    ) -> Clusters {
+        let layout = header.layout();
+        let centre = words((*body).as_ref(), layout.centre.clone()).to_vec();
+        let space = Space::new(header.distance, centre, header.query_length, header.seed);
+        Clusters { header, layout, space, body, duplicates, row_codes, file: None }
+    }
+
+    /// Whether the bytes start like a cluster index.
+    pub fn has_magic(bytes: &[u8]) -> bool {
+        bytes.starts_with(&MAGIC)
+    }
+
+    /// Sets the file over whose bytes the index was opened.
+    pub fn set_file(&mut self, file: Arc<dyn IndexFile>) {
+        self.file = Some(file);
+    }
+
+    /// Returns the approximate size of the index for rows of `words` words, in bytes per row.
+    pub fn bytes_per_row(distance: Distance, words: usize) -> u64 {
+        let width = space::width(distance, words) as u64;
+        // Two sketches, empty slots in the last block of each list, and the centroid of a list.
+        2 * (width / 8 + 16) + width / 16
+    }
+
+    /// Returns the parts of [`VectorIndex::to_bytes`], without a copy of the large ones.
+    pub fn sections(&self) -> Vec<Cow<'_, [u8]>> {
+        let codes = self.row_codes.as_ref().map_or(&[][..], Codes::bytes);
+        let large = [(*self.body).as_ref(), (*self.duplicates).as_ref(), codes].map(Cow::Borrowed);
+        [Cow::Owned(self.header.encode().to_vec())].into_iter().chain(large).collect()
+    }
+
+    /// Whether error bounds determine the rows to re-rank. They do not for the Manhattan distance.
+    pub fn has_error_bounds(&self) -> bool {
+        self.space.estimates_distance()
+    }
+
+    pub(super) fn row_codes(&self) -> Option<&Codes> {
+        self.row_codes.as_ref()
+    }
+
+    /// Requests the sketches of these rows from the file, in runs without large gaps.
+    pub(super) fn request_row_codes(&self, rows: &Bitset) {
+        let Some((file, codes)) = self.file.as_ref().zip(self.row_codes.as_ref()) else { return };
+        file.begin_search();
+        let start = self.header.duplicates().end;
+        let mut run = 0..0;
+        // One range for each word of the set is precise enough: it covers about one page.
+        for (word, _) in rows.words().iter().enumerate().filter(|(_, bits)| **bits != 0) {
+            let bytes = codes.sketch_range(word * 64..(word + 1) * 64);
+            if run.end != start + bytes.start {
+                file.request(std::mem::replace(&mut run, start + bytes.start..0));
+            }
+            run.end = start + bytes.end;
+        }
+        file.request(run);
+    }
+
+    pub(super) fn calibration(&self) -> Calibration {
+        self.header.calibration
+    }
+
+    pub(super) fn set_calibration(&mut self, calibration: Calibration) {
+        self.header.calibration = calibration;
+    }
+
+    fn duplicate_groups(&self) -> Duplicates<'_> {
+        Duplicates::new(words((*self.duplicates).as_ref(), 0..self.header.duplicate_words() * 4))
+    }
+
+    fn body(&self) -> IndexBody<'_> {
+        let bytes = (*self.body).as_ref();
+        IndexBody {
+            bytes,
+            layout: &self.layout,
+            lists: words(bytes, self.layout.lists.clone()).as_chunks().0,
+            links: words(bytes, self.layout.links.clone()).as_chunks().0,
+            centroids: words(bytes, self.layout.centroids.clone()),
+            width: self.space.width(),
+            file: self.file.as_deref(),
+        }
+    }
+}
+
+/// Returns a range of aligned bytes as words.
+fn words<T: bytemuck::AnyBitPattern>(bytes: &[u8], range: Range<usize>) -> &[T] {
+    bytes.get(range).and_then(|bytes| bytemuck::try_cast_slice(bytes).ok()).unwrap_or_default()
+}
+
+impl<'a> IndexBody<'a> {
+    /// Returns an empty list if the number is invalid.
+    fn list(&self, number: u32) -> List {
+        self.lists.get(number as usize).copied().map(List::decode).unwrap_or_default()
+    }
+
+    fn links(&self, number: u32) -> &'a [u32] {
+        self.links.get(number as usize).map_or(&[], |links| links)
+    }
+
+    fn centroid(&self, number: u32) -> &'a [f32] {
+        let start = number as usize * self.width;
+        self.centroids.get(start..start + self.width).unwrap_or_default()
+    }
+
+    /// Returns the blocks with the sketches of the centroids.
+    fn routing(&self) -> impl Iterator<Item = SketchBlock<'a>> + use<'a> {
+        self.request(self.layout.lists.start..self.layout.routing.end);
+        self.blocks_in(self.layout.routing.clone())
+    }
+
+    fn blocks(&self, list: &List) -> impl Iterator<Item = SketchBlock<'a>> + use<'a> {
+        self.blocks_in(self.block_range(list))
+    }
+
+    fn blocks_in(&self, range: Range<usize>) -> impl Iterator<Item = SketchBlock<'a>> + use<'a> {
+        let bytes = self.bytes.get(range).unwrap_or_default();
+        LinkSketches::new(bytes, self.width, bytes.len() / self.layout.block_len).blocks_of(0)
+    }
+
+    fn block_range(&self, list: &List) -> Range<usize> {
+        let BodyLayout { blocks, block_len, .. } = self.layout;
+        blocks.start + list.blocks.start as usize * block_len
+            ..blocks.start + list.blocks.end as usize * block_len
+    }
+
+    /// Prefetches a block of a list into the processor's cache.
+    fn prefetch_block(&self, number: u32) {
+        let start = self.layout.blocks.start + number as usize * self.layout.block_len;
+        prefetch(self.bytes.get(start..start + self.layout.block_len).unwrap_or_default(), BLOCK_LINES_MAX);
+    }
+
+    fn request_blocks(&self, list: &List) {
+        self.request(self.block_range(list));
+    }
+
+    /// Requests the centroids and the blocks of consecutive lists.
+    fn request_lists(&self, numbers: Range<u32>) {
+        let centroid_start = |number: u32| self.layout.centroids.start + number as usize * self.width * 4;
+        self.request(self.layout.lists.clone());
+        self.request(centroid_start(numbers.start)..centroid_start(numbers.end));
+        let blocks = self.list(numbers.start).blocks.start..self.list(numbers.end - 1).blocks.end;
+        self.request_blocks(&List { blocks, ..List::default() });
+    }
+
+    fn request_centroid(&self, number: u32) {
+        let start = self.layout.centroids.start + number as usize * self.width * 4;
+        self.request(start..start + self.width * 4);
+    }
+
+    fn request(&self, range: Range<usize>) {
+        if let Some(file) = self.file.filter(|_| !range.is_empty() && range.end <= self.bytes.len()) {
+            file.request(HEADER + range.start..HEADER + range.end);
+        }
+    }
+}
+
+impl fmt::Debug for Clusters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Clusters").field("header", &self.header).finish_non_exhaustive()
+    }
+}
+
+impl VectorIndex for Clusters {
+    type Params = ();
+
+    fn build(
+        rows: Rows<'_>,
+        distance: Distance,
+        _: &(),
+        threads: usize,
+        progress: &Progress,
+    ) -> Result<Clusters, Cancelled> {
+        build::build(rows, distance, threads, progress)
+    }
+
+    fn search_distinct(
+        &self,
+        query: &VectorQuery<'_>,
+        k: usize,
+        effort: impl Into<Effort>,
+        stats: &mut Stats,
+    ) -> Vec<Neighbor> {
+        self.search_lists(query, k, effort.into(), None, stats)
+    }
+
+    fn duplicates(&self) -> Duplicates<'_> {
+        self.duplicate_groups()
+    }
+
+    fn len(&self) -> usize {
+        self.header.rows as usize
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.sections().concat()
+    }
+
+    fn open(mut backing: Backing) -> Result<Clusters, IndexError> {
+        let bytes = (*backing).as_ref();
+        let header = ClustersHeader::decode(bytes)?;
+        let len = bytes.len();
+        if bytemuck::try_cast_slice::<u8, u32>(&bytes[..HEADER]).is_err() {
+            let mut copy = AlignedBytes::new(len);
+            copy.bytes_mut().copy_from_slice(bytes);
+            backing = Arc::new(copy);
+        }
+        let part = |range: Range<usize>| Arc::new(ByteRange { backing: backing.clone(), range });
+        let duplicates = header.duplicates();
+        let row_codes =
+            (header.codes_len > 0).then(|| Codes::open(part(duplicates.end..len), header.rows as usize));
+        let index = Clusters::from_parts(
+            header,
+            part(HEADER..duplicates.start),
+            part(duplicates),
+            row_codes.transpose()?,
+        );
+        if index.duplicate_groups().is_sound() { Ok(index) } else { Err(IndexError::InvalidHeader) }
+    }
+}

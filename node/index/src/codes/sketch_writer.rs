@@ -1,0 +1,66 @@
+//! Creates [`Codes`] with sketches from rows that the caller has centred and rotated already.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::aligned_bytes::AlignedBytes;
+use super::{CodeKind, CodeStorage, Codes, CodesHeader, HEADER, dot, sketch};
+use crate::Distance;
+use crate::rotation::Rotation;
+
+/// Codes of the kind [`CodeKind::Binary`] that are being written.
+pub(crate) struct SketchWriter {
+    header: CodesHeader,
+    centre: Vec<f32>,
+    buffer: AlignedBytes,
+}
+
+impl Codes {
+    /// Returns the range of [`Codes::bytes`] with the sketches of these rows.
+    pub(crate) fn sketch_range(&self, rows: Range<usize>) -> Range<usize> {
+        let offset = |row: usize| self.layout.sketches + row.min(self.header.len) * self.layout.sketch;
+        offset(rows.start)..offset(rows.end)
+    }
+}
+
+impl SketchWriter {
+    /// Creates the writer for `len` rows. The centre may be longer than the rows, which are then padded with zeros.
+    pub fn new(distance: Distance, centre: &[f32], seed: u64, len: usize) -> SketchWriter {
+        let header =
+            CodesHeader { dims: centre.len(), len, seed, distance, blocks: 0, kind: CodeKind::Binary };
+        let mut buffer = AlignedBytes::new(header.layout().end);
+        buffer.part_mut(0..HEADER).copy_from_slice(&header.encode());
+        buffer.part_mut(HEADER..HEADER + size_of_val(centre)).copy_from_slice(bytemuck::cast_slice(centre));
+        SketchWriter { header, centre: centre.to_vec(), buffer }
+    }
+
+    /// Writes the sketch of a row to `to`. `point` is the centred and rotated row.
+    pub fn encode(&self, row: &[f32], point: &[f32], to: &mut [u8]) {
+        let squared_length = dot(point, point);
+        let add = if self.header.distance == Distance::Euclidean {
+            squared_length
+        } else {
+            -dot(row, &self.centre)
+        };
+        sketch::write(point, squared_length.sqrt(), add, to);
+    }
+
+    /// Stores the sketches of consecutive rows.
+    pub fn write(&mut self, first_row: usize, sketches: &[u8]) {
+        let layout = self.header.layout();
+        let start = layout.sketches + first_row * layout.sketch;
+        self.buffer.part_mut(start..start + sketches.len()).copy_from_slice(sketches);
+    }
+
+    pub fn finish(self) -> Codes {
+        let SketchWriter { header, centre, buffer } = self;
+        let rotation = Rotation::new(header.dims, header.seed);
+        Codes {
+            storage: CodeStorage::Built(Arc::new(buffer)),
+            header,
+            layout: header.layout(),
+            centre,
+            rotation,
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Determines the number of candidates (`ef`) for the index of a segment.
+//!
+//! **Recall.** Each index has measured the `ef` that it needs for a given recall. A search without options uses at least the `ef`
+//! for the collection's target. If no measured `ef` reaches the target, the search reads all rows, by their codes if there are any.
+//!
+//! **Number of candidates.** The nearest records are spread over all segments of all partitions. Each graph contains only a share of
+//! them, so it needs fewer candidates than a graph of all records: `ef * share ^ 0.4`, where `share` is the graph's share of all
+//! rows. Measured on 40,000 sentence embeddings with 384 dimensions (2026-12), as recall@10 and distances per query:
+//!
+//! ```text
+//! ef    one graph        4 graphs, ef        4 graphs, share     16 graphs, share
+//! 64    0.970   1,033    0.987   3,893       0.967   2,584       0.976   6,205
+//! 128   0.987   1,787    0.996   6,599       0.989   4,348       0.994   9,753
+//! ```
+//!
+//! An exponent of 0.5 lowered the recall to 0.962 with 4 graphs, and to 0.958 with 16.
+
+use flotilla_storage::SegmentView;
+
+use super::SearchRound;
+
+/// Exponent of a graph's share of all rows, for the number of candidates.
+const SHARE_EXPONENT: f64 = 0.4;
+/// Minimum `ef` of a search that reads all rows. Clusters use their widest error bounds from this value on.
+const ALL_ROWS_EF_MIN: usize = 4_096;
+
+/// The recall that a search must reach besides its `ef`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum RecallGoal {
+    /// None: the request sets `ef`.
+    #[default]
+    Ef,
+    /// The target recall of the collection.
+    Collection,
+    /// As much as possible without reading all vectors from the disk: the reference for a measurement of the recall. Clusters scan
+    /// all their codes, and all other segments are scanned exactly.
+    Reference,
+}
+
+/// Returns the number of candidates to keep, and whether an exact scan is necessary.
+pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usize, bool) {
+    let search = round.search;
+    let vector = search.column_name();
+    let all_rows = (segment.rows() as usize).max(ALL_ROWS_EF_MIN);
+    // A scan of all lists is far cheaper than an exact scan, and misses less than 1 of 1,000 rows.
+    let has_exhaustive_search =
+        || !round.is_multi && segment.clusters(vector).is_some_and(|index| index.has_error_bounds());
+    if search.recall_goal == RecallGoal::Reference {
+        return (all_rows, round.exact || !has_exhaustive_search());
+    }
+    if let Some(target) = search.target_recall {
+        // The calibration measures single vectors, which does not predict the recall of records with several.
+        let calibration = segment.calibration(vector).filter(|_| !round.is_multi);
+        return match calibration.and_then(|calibration| calibration.effort(target, round.limit)) {
+            Some(ef) => (ef, round.exact),
+            None => (all_rows, round.exact || target >= 1.0 || !has_exhaustive_search()),
+        };
+    }
+    let ef = share_of(search.ef, segment, round);
+    let Some((target, calibration)) = round.recall_min.zip(segment.calibration(vector)) else {
+        return (ef, round.exact);
+    };
+    let calibrated = calibration.effort(target, round.limit).unwrap_or(all_rows);
+    (ef.max(calibrated), round.exact || target >= 1.0)
+}
+
+/// Returns the number of candidates that an index needs if an index of all rows needs `ef`. See the module.
+fn share_of(ef: usize, segment: &dyn SegmentView, round: &SearchRound<'_>) -> usize {
+    let live = u64::from(segment.live()).max(1);
+    if live >= round.rows && round.partitions == 1 {
+        return ef;
+    }
+    let share = live as f64 / (live.max(round.rows) as f64 * f64::from(round.partitions));
+    (ef as f64 * share.powf(SHARE_EXPONENT)).ceil() as usize
+}

@@ -1,0 +1,109 @@
+//! Chooses the kind of new indexes, and the limits within which they are built and merged.
+
+use super::{Options, State, Store};
+use crate::plan::PlanLimits;
+use crate::shape::{IndexScale, VectorShape};
+
+/// Graphs may fill at most this fraction of the memory limit: 1/4.
+const GRAPH_MEMORY_DIVISOR: u64 = 4;
+/// One build may use at most this fraction of the memory limit: 1/2.
+const BUILD_MEMORY_DIVISOR: u64 = 2;
+/// A segment in which all indexes are clusters may have this multiple of [`Options::segment_rows_max`].
+const CLUSTER_ROWS_FACTOR: u32 = 16;
+/// During a bulk load, an index is built when this fraction of [`Options::backlog_max`] waits for it: 1/4.
+const BULK_BACKLOG_DIVISOR: usize = 4;
+/// A build that new rows wait for includes indexed segments up to this multiple of [`Options::seal_rows`].
+const SHORT_BUILD_SEALS: usize = 16;
+/// Rows that one merge adds to an index per second, with two threads.
+const GRAPH_ROWS_PER_SECOND: u64 = 25_000;
+const CLUSTER_ROWS_PER_SECOND: u64 = 100_000;
+
+/// The circumstances of background work, which only the node knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WorkConditions {
+    /// Whether writes arrive and searches do not. Indexes are then built rarely, because a later merge would discard them.
+    pub is_bulk_load: bool,
+    /// The memory limit of the process in bytes, if it is known.
+    pub memory_bytes: Option<u64>,
+}
+
+impl Store {
+    /// Sets the conditions for the next decisions of the background, and returns the previous ones.
+    pub fn replace_conditions(&self, conditions: WorkConditions) -> WorkConditions {
+        std::mem::replace(&mut self.state.lock().conditions, conditions)
+    }
+
+    /// Whether the last conditions are those of a bulk load, and the collection has vector indexes.
+    pub fn is_bulk_load(&self) -> bool {
+        self.state.lock().is_bulk_load()
+    }
+
+    /// Whether rows wait to be sealed, or will be sealed if writes pause.
+    pub fn has_rows_to_seal(&self) -> bool {
+        let state = self.state.lock();
+        !state.frozen.is_empty() || state.is_worth_sealing(&self.options)
+    }
+
+    pub(super) fn index_scale(&self) -> IndexScale {
+        self.state.lock().index_scale(&self.options)
+    }
+
+    /// Returns the limits of builds and merges.
+    pub(super) fn limits(&self) -> PlanLimits {
+        self.limits_within(u64::MAX)
+    }
+
+    /// Like [`Store::limits`], for a build that may use at most `memory_max` bytes.
+    pub(super) fn limits_within(&self, memory_max: u64) -> PlanLimits {
+        let options = &self.options;
+        let state = self.state.lock();
+        let scale = state.index_scale(options);
+        let mut indexed = state.shapes.iter().filter(|shape| shape.has_index());
+        let has_only_clusters = state.has_graphs() && indexed.all(|shape| shape.has_clusters(scale));
+        let memory_max = state
+            .conditions
+            .memory_bytes
+            .map_or(memory_max, |limit| memory_max.min(limit / BUILD_MEMORY_DIVISOR));
+        let bytes_per_row: u64 = state.shapes.iter().map(|shape| shape.build_bytes(scale)).sum();
+        let members_per_row = state.sealed.iter().map(|segment| segment.members_per_row()).max().unwrap_or(1);
+        let rows_in_memory =
+            memory_max.checked_div(bytes_per_row * members_per_row as u64).unwrap_or(u64::MAX);
+        let rows_factor = if has_only_clusters { CLUSTER_ROWS_FACTOR } else { 1 };
+        let rows_max =
+            narrow(options.segment_rows_max).saturating_mul(rows_factor).min(narrow(rows_in_memory));
+        PlanLimits {
+            fan_in: options.fan_in.max(2),
+            segments_max: options.segments_max.max(1),
+            rows_max: rows_max.clamp(1, 1 << 30),
+            bytes_max: options.segment_bytes_max,
+            index_rows: narrow(options.seal_rows.saturating_mul(SHORT_BUILD_SEALS)),
+            bulk_rows: state.is_bulk_load().then(|| narrow(options.backlog_max / BULK_BACKLOG_DIVISOR)),
+            rows_per_second: if has_only_clusters { CLUSTER_ROWS_PER_SECOND } else { GRAPH_ROWS_PER_SECOND },
+        }
+    }
+}
+
+impl State {
+    fn is_bulk_load(&self) -> bool {
+        self.conditions.is_bulk_load && self.has_graphs()
+    }
+
+    /// Returns whether the collection is too large for graphs. All its partitions are assumed to be as large as this one.
+    pub(super) fn index_scale(&self, options: &Options) -> IndexScale {
+        let in_memory = self.frozen.iter().map(|frozen| &frozen.rows).chain([&self.growing]);
+        let unsealed: u64 = in_memory.map(|rows| u64::from(rows.live())).sum();
+        let sealed =
+            self.sealed.iter().map(|segment| u64::from(segment.live()) * segment.members_per_row() as u64);
+        let vectors = unsealed + sealed.sum::<u64>();
+        let graph_bytes = vectors * self.shapes.iter().map(VectorShape::graph_bytes).sum::<u64>();
+        let exceeds_memory =
+            self.conditions.memory_bytes.is_some_and(|limit| graph_bytes > limit / GRAPH_MEMORY_DIVISOR);
+        let exceeds_count =
+            vectors.saturating_mul(u64::from(self.spec.partitions.max(1))) > options.graph_vectors_max;
+        if exceeds_count || exceeds_memory { IndexScale::Large } else { IndexScale::Small }
+    }
+}
+
+fn narrow(count: impl TryInto<u32>) -> u32 {
+    count.try_into().unwrap_or(u32::MAX)
+}
