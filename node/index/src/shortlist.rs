@@ -15,7 +15,7 @@ const ROUND_ROWS_MIN: usize = 16;
 const ROUND_ROWS_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug)]
-struct Candidate {
+struct ShortlistEntry {
     row: u32,
     estimate: f32,
     /// Negative infinity if the estimate or its error is NaN.
@@ -27,7 +27,7 @@ struct Candidate {
 pub struct Shortlist {
     upper_bounds: TopK,
     distance_max: f32,
-    candidates: Vec<Candidate>,
+    candidates: Vec<ShortlistEntry>,
     /// Number of candidates at which those beyond the bound are removed.
     compaction_len: usize,
 }
@@ -62,11 +62,11 @@ impl Shortlist {
         let error = error.abs();
         let lower_bound = (estimate - error).max(f32::NEG_INFINITY);
         if lower_bound <= self.bound() {
-            self.insert(Candidate { row, estimate, lower_bound }, estimate + error);
+            self.insert(ShortlistEntry { row, estimate, lower_bound }, estimate + error);
         }
     }
 
-    fn insert(&mut self, candidate: Candidate, upper_bound: f32) {
+    fn insert(&mut self, candidate: ShortlistEntry, upper_bound: f32) {
         // An estimate that overflowed must not exclude other rows.
         if upper_bound.is_finite() {
             self.upper_bounds.push(Neighbor { row: candidate.row, distance: upper_bound });

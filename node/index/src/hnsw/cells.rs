@@ -2,7 +2,7 @@
 //!
 //! A random sample of the rows are **leaders**, and every row belongs to the **cell** of a near leader. A row is compared with
 //! the cells of its nearest leaders. All rows that need the same cell are compared with it together, which is one matrix product.
-//! If there are many leaders, they are divided into cells in the same way, so the cost per row hardly grows with their number.
+//! If there are many leaders, they are divided into cells in the same way, so the cost per row grows only logarithmically.
 //!
 //! PiPNN (arXiv 2602.21247) also builds graphs from products within random partitions. Its partitions overlap, so it compares
 //! near pairs many times. Here, a row is in one cell and meets every other row at most once.
@@ -19,7 +19,7 @@ use crate::{Cancelled, Progress};
 const CELL_ROWS: usize = 96;
 /// Maximum number of rows per cell. Some leaders are the nearest of very many rows, for example short vectors among long ones.
 const CELL_ROWS_MAX: usize = 4 * CELL_ROWS;
-/// Number of nearest leaders whose cells a row may join.
+/// A row joins the cell of one of this many nearest leaders.
 const CHOICES: usize = 4;
 
 /// A member of the cells and its distance from a row, sorted by distance.
@@ -44,7 +44,7 @@ impl Candidate {
     }
 }
 
-/// A row whose nearest members are searched.
+/// A search for the nearest members of a row.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CellQuery {
     pub(super) row: u32,
@@ -95,10 +95,7 @@ impl<'a, M: RowMetric> Cells<'a, M> {
                 let queries: Vec<CellQuery> =
                     rows.iter().map(|row| CellQuery { row: *row, home: NONE }).collect();
                 let nearest = leaders.nearest(&queries, CHOICES, workers.progress)?;
-                Ok(nearest
-                    .iter()
-                    .map(|nearest| std::array::from_fn(|i| nearest[i % nearest.len()]))
-                    .collect())
+                Ok(nearest.iter().map(|nearest| first_choices(nearest)).collect())
             })?;
             assign(&choices, sample.len())
         };
@@ -171,8 +168,13 @@ impl<'a, M: RowMetric> Cells<'a, M> {
     }
 }
 
+/// Returns the nearest leaders of a row. If too few were found, for example for a row with NaN, the first leader replaces them.
+fn first_choices(nearest: &[Candidate]) -> [Candidate; CHOICES] {
+    std::array::from_fn(|i| nearest.get(i).copied().unwrap_or(Candidate::new(0, u32::MAX)))
+}
+
 /// Returns the members of each cell. `choices` contains the nearest leaders of each member. Members that are nearer to a leader
-/// choose first. Those whose choices are all full share additional cells with members of similar choices.
+/// choose first. If all its choices are full, a member shares an additional cell with members of similar choices.
 fn assign(choices: &[[Candidate; CHOICES]], leaders: usize) -> Vec<Vec<u32>> {
     let mut order: Vec<Candidate> =
         (0..).zip(choices).map(|(member, choices)| Candidate::new(member, choices[0].distance())).collect();

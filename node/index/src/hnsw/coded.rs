@@ -11,10 +11,10 @@ use super::visited::Visited;
 
 /// Minimum number of blocks of 32 sketches that a search scans for its starts. Wide beams scan one block for two candidates.
 const START_BLOCKS_MIN: usize = 24;
-/// The scan for starts reads the scalar codes of rows whose sketches are among this many nearest so far.
+/// The scan for starts reads the scalar code of a row if its sketch is among this many nearest so far.
 const NEAREST_STARTS: usize = 2;
 
-/// A query whose distances are estimates from codes.
+/// A query that estimates distances from codes.
 pub(super) trait CodedDistance: QueryDistance {
     /// Returns a bound of the error of the distance to a row.
     fn error(&self, row: u32) -> f32;
