@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 const SAMPLES_MAX: usize = 100;
 /// With fewer samples, the standard error is unreliable.
 const SAMPLES_MIN: usize = 10;
-/// Distance of the upper bound from the mean. A recall at the target gives a bound below it in about 1 of 1,000 windows.
-const STANDARD_ERRORS: f64 = 3.0;
+/// Distance of the upper bound from the mean. Each new sample repeats the test, so 3 would cause false alarms over time.
+const STANDARD_ERRORS: f64 = 4.0;
 /// Largest possible variance of a value from 0 to 1.
 const SHARE_VARIANCE_MAX: f64 = 0.25;
 /// The upper bound is at least the mean of this many newest samples, so that it follows a recovery before the window is replaced.
