@@ -60,7 +60,7 @@ pub struct HnswBuildParams {
     /// Maximum number of links per vertex: `m` on the upper layers, `2 m` on layer 0. Clamped to 2 to 128.
     pub m: u16,
     /// Effort of the build. A vertex is compared with 32 times as many others, and selects its links from half as many nearest
-    /// ones. Values below `4 m` have the effect of `4 m`.
+    /// ones. Clamped to the range from `4 m` to 2,048.
     pub ef_construction: u16,
     /// Seed for the random layers of the vertices.
     pub seed: u64,
@@ -82,7 +82,7 @@ impl HnswBuildParams {
 
     /// Returns the number of nearest vertices from which a vertex selects its links.
     fn candidates(&self) -> usize {
-        (usize::from(self.ef_construction) / 2).max(self.links_max())
+        (usize::from(self.ef_construction) / 2).clamp(self.links_max(), CANDIDATES_MAX)
     }
 
     /// Returns the number of vertices that a vertex is compared with.
@@ -97,6 +97,8 @@ impl Default for HnswBuildParams {
     }
 }
 
+/// Maximum number of candidates of a vertex. It limits the memory of a build to 32 MiB per thread for them.
+const CANDIDATES_MAX: usize = 1024;
 /// Vertices that a build compares with a vertex, for each of its candidates.
 const COMPARISONS_PER_CANDIDATE: usize = 64;
 
