@@ -1,5 +1,8 @@
 //! Decides from stored bytes when a collection needs more partitions. The leader of the meta group calls this.
 //!
+//! Full vectors with clusters do not count for more partitions. One partition uses all cores for them and never copies them, and a
+//! search of ten partitions costs several times as much as that of one partition with all rows.
+//!
 //! On a node that runs alone, a collection starts with few partitions and gets more once it is large. Above a second
 //! threshold the node recommends a cluster; there, the operator decides. Pure functions.
 
@@ -35,10 +38,12 @@ pub struct GrowthAdvice {
 }
 
 /// Returns the actions for a node that runs alone; in a cluster, none. Skips collections that are already growing, and those
-/// with strategy `range` (the user chose their partitions).
+/// with strategy `range` (the user chose their partitions). `clustered_bytes` is the part of `bytes` that consists of full
+/// vectors with clusters.
 pub fn recommend(
     map: &PlacementMap,
     bytes: &BTreeMap<PartitionId, u64>,
+    clustered_bytes: &BTreeMap<PartitionId, u64>,
     thresholds: &GrowthThresholds,
 ) -> GrowthAdvice {
     if map.nodes.len() != 1 {
@@ -49,9 +54,11 @@ pub fn recommend(
     for collection in &map.collections {
         let stored: u64 = collection.partitions.iter().filter_map(|p| bytes.get(&p.id)).sum();
         total = total.saturating_add(stored);
+        let clustered: u64 = collection.partitions.iter().filter_map(|p| clustered_bytes.get(&p.id)).sum();
+        let is_large = stored.saturating_sub(clustered) >= thresholds.grow_bytes;
         let is_small = (collection.partitions.len() as u64) < u64::from(thresholds.partitions);
         let can_grow = collection.slot_move.is_none() && collection.spec.strategy.is_hashed();
-        if thresholds.grow_bytes > 0 && stored >= thresholds.grow_bytes && is_small && can_grow {
+        if thresholds.grow_bytes > 0 && is_large && is_small && can_grow {
             advice.grow.push((collection.spec.name.clone(), thresholds.partitions));
         }
     }
@@ -84,25 +91,43 @@ mod tests {
     }
 
     #[test]
+    fn vectors_with_clusters_count_only_for_the_cluster() {
+        let thresholds = GrowthThresholds { grow_bytes: 100, advise_bytes: 1_000, partitions: 10 };
+        let bytes = |count| BTreeMap::from([(PartitionId(1), count)]);
+        let advice = recommend(&map(1, 1), &bytes(1_000), &bytes(901), &thresholds);
+        assert_eq!(advice, GrowthAdvice { grow: Vec::new(), cluster: Some(1_000) });
+        assert_eq!(recommend(&map(1, 1), &bytes(1_000), &bytes(900), &thresholds).grow.len(), 1);
+    }
+
+    #[test]
     fn large_collection_gets_partitions_once() {
         let thresholds = GrowthThresholds { grow_bytes: 100, advise_bytes: 1_000, partitions: 10 };
         let bytes = |each| (1..=10).map(|id| (PartitionId(id), each)).collect::<BTreeMap<_, u64>>();
-        assert_eq!(recommend(&map(1, 4), &bytes(24), &thresholds), GrowthAdvice::default());
-        assert_eq!(recommend(&map(1, 4), &bytes(25), &thresholds).grow, [("c".to_owned(), 10)]);
-        let large = recommend(&map(1, 10), &bytes(100), &thresholds);
+        assert_eq!(recommend(&map(1, 4), &bytes(24), &BTreeMap::new(), &thresholds), GrowthAdvice::default());
+        assert_eq!(
+            recommend(&map(1, 4), &bytes(25), &BTreeMap::new(), &thresholds).grow,
+            [("c".to_owned(), 10)]
+        );
+        let large = recommend(&map(1, 10), &bytes(100), &BTreeMap::new(), &thresholds);
         assert_eq!((large.grow.len(), large.cluster), (0, Some(1_000)));
         assert_eq!(
-            recommend(&map(3, 4), &bytes(1_000), &thresholds),
+            recommend(&map(3, 4), &bytes(1_000), &BTreeMap::new(), &thresholds),
             GrowthAdvice::default(),
             "in a cluster, operators decide"
         );
         let mut by_shard_key = map(1, 4);
         by_shard_key.collections[0].spec.strategy = Strategy::ShardKey { delimiter: b'/' };
-        assert_eq!(recommend(&by_shard_key, &bytes(25), &thresholds).grow, [("c".to_owned(), 10)]);
+        assert_eq!(
+            recommend(&by_shard_key, &bytes(25), &BTreeMap::new(), &thresholds).grow,
+            [("c".to_owned(), 10)]
+        );
         let mut by_ranges = map(1, 4);
         by_ranges.collections[0].spec.strategy = Strategy::Range { splits: Vec::new() };
-        assert_eq!(recommend(&by_ranges, &bytes(25), &thresholds).grow, []);
+        assert_eq!(recommend(&by_ranges, &bytes(25), &BTreeMap::new(), &thresholds).grow, []);
         let disabled = GrowthThresholds { grow_bytes: 0, advise_bytes: 0, ..thresholds };
-        assert_eq!(recommend(&map(1, 1), &bytes(u64::MAX), &disabled), GrowthAdvice::default());
+        assert_eq!(
+            recommend(&map(1, 1), &bytes(u64::MAX), &BTreeMap::new(), &disabled),
+            GrowthAdvice::default()
+        );
     }
 }

@@ -247,7 +247,10 @@ impl MetaController {
         state: &mut LeaderState,
         bytes: &BTreeMap<PartitionId, u64>,
     ) -> Result<(), ApiError> {
-        let advice = growth::recommend(&self.meta.map(), bytes, &self.options.growth);
+        let replicas = self.registry.serving().into_iter();
+        let clustered_bytes =
+            replicas.map(|replica| (replica.id(), replica.status().clustered_bytes)).collect();
+        let advice = growth::recommend(&self.meta.map(), bytes, &clustered_bytes, &self.options.growth);
         if let Some(stored) = advice.cluster.filter(|_| !state.is_cluster_recommended) {
             state.is_cluster_recommended = true;
             tracing::warn!(stored, "consider a cluster for this much data: see `flotilla node --help`");

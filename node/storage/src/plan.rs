@@ -42,7 +42,7 @@ pub(super) struct SegmentState {
     pub rows: u32,
     /// Number of rows that a merge would keep.
     pub kept: u32,
-    /// Size of these rows on disk, in bytes.
+    /// Size of these rows on disk, in bytes, without vectors that get clusters.
     pub bytes: u64,
     /// Whether the segment needs a graph and has none.
     pub is_unindexed: bool,

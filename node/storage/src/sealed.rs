@@ -475,6 +475,12 @@ impl SealedSegment {
         graphs + values + self.files.keys.bytes() + u64::from(self.rows()) * 16
     }
 
+    /// Size of the files of the vectors that get clusters at this scale, in bytes.
+    pub fn clustered_bytes(&self, scale: IndexScale) -> u64 {
+        let columns = self.files.columns.iter().zip(&self.files.header.shapes);
+        columns.filter(|(_, shape)| shape.has_clusters(scale)).map(|(column, _)| column.values.bytes()).sum()
+    }
+
     /// Approximate memory for building the graphs, in bytes.
     pub fn build_bytes(&self, scale: IndexScale) -> u64 {
         let SegmentHeader { shapes, columns, .. } = &self.files.header;

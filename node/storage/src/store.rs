@@ -76,7 +76,7 @@ pub struct Options {
     pub segments_max: usize,
     /// Maximum number of rows in a merged segment. A segment with clusters may have 16 times as many.
     pub segment_rows_max: usize,
-    /// Maximum size of a merged segment, in bytes. A merge needs as much free disk space, and writes that much again. The default is
+    /// Maximum size of a merged segment, in bytes, without vectors that have clusters. A merge needs as much free disk space, and writes that much again. The default is
     /// the size from which a single node adds partitions to a collection, so such a partition has one graph.
     pub segment_bytes_max: u64,
     /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these vectors. A bulk
@@ -147,6 +147,8 @@ pub struct StoreStatus {
     pub waiting_vectors: u64,
     /// Size of the sealed segments' files, in bytes.
     pub disk_bytes: u64,
+    /// The part of it that consists of full vectors with clusters. Searches read few of them, and merges do not copy them.
+    pub clustered_bytes: u64,
     /// Approximate size of the live records, in files and in memory, in bytes.
     pub stored_bytes: u64,
     /// Memory used, in bytes, including mapped files.
@@ -338,6 +340,7 @@ impl Store {
             status.memory_bytes += rows.bytes() as u64;
         }
         status.waiting_vectors = state.graph_backlog(rows_min);
+        let scale = state.index_scale(&self.options);
         for sealed in &state.sealed {
             let (segment_unindexed, segment_indexable) = sealed.unindexed(rows_min);
             (indexable, unindexed) = (indexable + segment_indexable, unindexed + segment_unindexed);
@@ -348,7 +351,8 @@ impl Store {
             }
             status.disk_bytes += sealed.disk_bytes();
             status.stored_bytes += background::live_bytes(sealed);
-            status.memory_bytes += sealed.memory_bytes();
+            status.clustered_bytes += sealed.clustered_bytes(scale);
+            status.memory_bytes += sealed.memory_bytes().saturating_sub(sealed.clustered_bytes(scale));
         }
         status.index_progress = indexed_share(unindexed, indexable);
         status

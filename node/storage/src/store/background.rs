@@ -285,7 +285,7 @@ impl Store {
         choose: impl FnOnce(&[SegmentState], &PlanLimits) -> Option<Step>,
     ) -> Option<(SegmentClaim<'_>, Step)> {
         let mut state = self.state.lock();
-        let step = choose(&state.segment_states(self.options.graph_rows_min()), limits)?;
+        let step = choose(&state.segment_states(&self.options), limits)?;
         let numbers = match &step {
             Step::Merge(numbers) => numbers.clone(),
             Step::Index(number) => vec![*number],
@@ -413,7 +413,9 @@ fn view_segment(segment: &Arc<SealedSegment>, at: LogIndex) -> ViewSegment {
 }
 
 impl State {
-    pub(super) fn segment_states(&self, rows_min: u32) -> Vec<SegmentState> {
+    pub(super) fn segment_states(&self, options: &Options) -> Vec<SegmentState> {
+        let rows_min = options.graph_rows_min();
+        let scale = self.index_scale(options);
         let idle = self.sealed.iter().filter(|segment| !self.busy.contains(&segment.number()));
         let segment_state = |segment: &Arc<SealedSegment>| {
             let (weight, kept) = (weight(segment), segment.kept_at(self.durable));
@@ -421,7 +423,7 @@ impl State {
                 number: segment.number(),
                 rows: segment.rows().saturating_mul(weight),
                 kept: kept.saturating_mul(weight),
-                bytes: live_bytes(segment),
+                bytes: live_share(segment, segment.disk_bytes() - segment.clustered_bytes(scale)),
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
                 is_stale: *segment.fields() != self.spec.fields
                     || segment.has_outdated_words()

@@ -340,7 +340,7 @@ pub const KEYS: &[Key] = &[
         "cluster.grow_bytes",
         [10 << 30, 0, 1 << 60],
         "bytes",
-        "Size at which a collection on a single node is split into 10 partitions, while it stays online; 0 disables this.",
+        "Size at which a collection on a single node is split into 10 partitions, while it stays online; full vectors with clusters do not count. 0 disables this.",
     ),
     number(
         "cluster.advise_bytes",
