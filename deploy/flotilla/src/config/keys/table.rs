@@ -244,7 +244,7 @@ pub const KEYS: &[Key] = &[
         "index.type",
         "hnsw",
         &["hnsw", "flat", "lsh"],
-        "Default vector index of new collections: a graph (hnsw), an exact scan (flat) or hash tables (lsh).",
+        "Default vector index of new collections: a graph or clusters by size (hnsw), an exact scan (flat) or hash tables (lsh).",
     ),
     number("index.hnsw.m", [16, 2, 256], "links", "Links per vertex above level 0 in new collections."),
     number(
@@ -293,7 +293,7 @@ pub const KEYS: &[Key] = &[
         "quantization.type",
         "scalar",
         &["scalar", "binary", "product"],
-        "scalar: 8 bits per value and 1-bit sketches; binary: only the sketches; product: 1 byte per 8 values.",
+        "scalar: 8 bits per value and 1-bit sketches; binary: clusters of sketches; product: 1 byte per 8 values.",
     ),
     flag(
         "cluster.enabled",
