@@ -22,6 +22,7 @@ mod cancellation;
 mod client_commands;
 mod cluster;
 mod cluster_from_config;
+mod clusters;
 mod commands;
 mod connection_limits;
 mod edited_files;

@@ -179,6 +179,8 @@ impl NodeSettings {
         options.log.segments_max = 3;
         options.store.seal_rows = self.seal_rows;
         options.store.graph_rows_min = self.seal_rows / 2;
+        // Collections start with graphs, and get clusters when they grow.
+        options.store.graph_vectors_max = 2 * self.seal_rows as u64;
         options.store.index_threads = 1;
         options.store.fan_in = self.fan_in;
         options.store.segments_max = 4;

@@ -1,6 +1,7 @@
 //! Tests that compare a store with a simple map of records.
 
 mod cancelled_reads;
+mod clusters;
 mod compat;
 mod copies;
 mod crash;

@@ -1,5 +1,5 @@
 //! Crash tests at every step: the simulated disk stops after the first, second, third … modifying call, loses power, and the
-//! store is opened again. After any step of sealing, building graphs, merging, linking or committing manifests, the folder must
+//! store is opened again. After any step of sealing, building graphs and clusters, merging, linking or committing manifests, the folder must
 //! contain the complete state of a committed manifest.
 
 use std::path::PathBuf;
@@ -7,10 +7,24 @@ use std::sync::Arc;
 
 use flotilla_env::sim::{Disk, PowerCut};
 
+use flotilla_proto::schema::{IndexKind, Quantization};
+
 use super::*;
 
 const COMMANDS: u64 = 18;
 const SEAL_EVERY: u64 = 3;
+
+/// The vector `a` gets graphs at first, and clusters once the collection has grown.
+fn spec() -> Arc<CollectionSpec> {
+    let mut spec = test_data::spec(DIMS as u32);
+    let vector = spec.vectors.get_mut("a").unwrap();
+    vector.index = IndexKind::Quantized(*vector.index.hnsw().unwrap(), Quantization::Scalar);
+    Arc::new(CollectionSpec { partitions: 1, ..spec })
+}
+
+fn options() -> Options {
+    Options { graph_vectors_max: 40, ..super::options() }
+}
 
 fn states() -> Vec<(Command, Oracle)> {
     let mut rng = TestRandom::new(21);
@@ -75,6 +89,7 @@ fn crash(name: &str, after: u64, power_cut: PowerCut, states: &[(Command, Oracle
     // Interrupted background steps can be repeated.
     while store.build_graph(&Progress::new()).unwrap() || store.compact(&Progress::new()).unwrap() {}
     compare(&store.view(), state, &mut TestRandom::new(after));
+    assert!(!is_complete || store.view().segments().any(|segment| segment.clusters("a").is_some()));
     drop(store);
     disk.remove();
     is_complete

@@ -27,19 +27,19 @@ fn new_rows_are_merged_with_graph_of_similar_size() {
     let (store, _) = open(dir.path());
     write(&store, 1, 0..300);
     assert_eq!(build(&store), 300);
-    write(&store, 2, 300..350);
-    assert_eq!((build(&store), store.status().segments), (350, 1));
-    write(&store, 3, 350..380);
-    assert_eq!((build(&store), store.status().segments), (30, 2), "the old graph is too large to copy it");
-    store.delete(4, &[7.into()]).unwrap();
-    store.publish(4);
-    write(&store, 5, 380..500);
+    write(&store, 2, 300..450);
+    assert_eq!((build(&store), store.status().segments), (450, 1));
+    write(&store, 3, 450..480);
     assert_eq!(
         (build(&store), store.status().segments),
-        (499, 1),
-        "merges the graph despite the deleted row"
+        (30, 2),
+        "the old graph is too large to build it again"
     );
-    assert_eq!(store.status().records, 499);
+    store.delete(4, &[7.into()]).unwrap();
+    store.publish(4);
+    write(&store, 5, 480..640);
+    assert_eq!((build(&store), store.status().segments), (190, 2), "only the smaller graph");
+    assert_eq!(store.status().records, 639);
     store.verify().unwrap();
 }
 

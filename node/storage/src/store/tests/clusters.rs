@@ -1,0 +1,126 @@
+//! Tests for the choice between graphs and clusters, and for the indexes of a bulk load.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use flotilla_proto::schema::{self, Datatype, Hnsw, IndexKind, Quantization, VectorForm, VectorSpec};
+
+use super::*;
+
+/// Returns a spec with the vector `a`.
+fn spec_with(vector: VectorSpec) -> Arc<CollectionSpec> {
+    Arc::new(CollectionSpec {
+        vectors: [("a".to_owned(), vector)].into(),
+        partitions: 1,
+        ..test_data::spec(4)
+    })
+}
+
+fn default_vector() -> VectorSpec {
+    VectorSpec::new(DIMS as u32, schema::Distance::Euclidean, IndexKind::default())
+}
+
+fn open_with(dir: &Path, spec: Arc<CollectionSpec>) -> Store {
+    Store::open(dir, spec, Options { graph_vectors_max: 500, backlog_max: 1_600, ..options() }).unwrap().0
+}
+
+fn vector(key: u64) -> Vec<f32> {
+    TestRandom::new(key + 1).floats(DIMS)
+}
+
+/// Writes and seals records with these keys.
+fn write(store: &Store, keys: Range<u64>) {
+    let index = store.durable_index() + 1;
+    let row =
+        |key: u64| StoredRow::from_domain(&Record::new(key).vector("a", vector(key)), &store.spec()).unwrap();
+    store.upsert(index, keys.map(row).collect()).unwrap();
+    store.publish(index);
+    assert!(store.freeze(index, Vec::new()));
+    store.seal().unwrap();
+}
+
+/// Builds all indexes that are due, and returns the number of indexed rows.
+fn settle(store: &Store) -> u64 {
+    let progress = Progress::new();
+    while store.build_graph(&progress).unwrap() || store.compact(&progress).unwrap() {}
+    progress.done()
+}
+
+/// Returns for each segment whether it has clusters.
+fn kinds(store: &Store) -> Vec<bool> {
+    store.view().segments().map(|segment| segment.clusters("a").is_some()).collect()
+}
+
+#[test]
+fn growing_collection_changes_from_graphs_to_clusters() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    write(&store, 0..500);
+    settle(&store);
+    assert_eq!((kinds(&store), store.status().clustered_bytes), (vec![false], 0));
+    write(&store, 500..600);
+    settle(&store);
+    assert_eq!(kinds(&store), [false, true]);
+    store.merge_at_rest(Duration::MAX, u64::MAX, &Progress::new()).unwrap();
+    drop(store);
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    assert_eq!((kinds(&store), store.status().clustered_bytes), (vec![true], 600 * DIMS as u64 * 4));
+    let view = store.view();
+    let segment = view.segment(0).unwrap();
+    for key in (0..600).step_by(7) {
+        let method = Method::Clusters { ef: 2, distance_max: None };
+        let request = NearestQuery {
+            vector: "a",
+            query: &vector(key),
+            limit: 1,
+            method,
+            rerank_count: None,
+            rows: None,
+        };
+        let found = segment.nearest(&request, &mut Stats::default()).unwrap();
+        assert_eq!(segment.key(found[0].row).unwrap(), key.into());
+    }
+}
+
+#[test]
+fn kind_of_index_follows_the_spec_and_the_memory() {
+    let has_clusters = |vector: VectorSpec, partitions: u32, rows: u64, memory_bytes: Option<u64>| {
+        let dir = tempfile::tempdir().unwrap();
+        let store =
+            open_with(dir.path(), Arc::new(CollectionSpec { partitions, ..(*spec_with(vector)).clone() }));
+        store.replace_conditions(WorkConditions { is_bulk_load: false, memory_bytes });
+        write(&store, 0..rows);
+        settle(&store);
+        kinds(&store) == [true]
+    };
+    let with_index = |index| VectorSpec { index, ..default_vector() };
+    assert!(!has_clusters(default_vector(), 1, 100, Some(1 << 20)));
+    assert!(
+        has_clusters(default_vector(), 1, 100, Some(50_000)),
+        "the graph exceeds a quarter of the memory"
+    );
+    assert!(has_clusters(default_vector(), 6, 100, None), "all partitions count");
+    assert!(has_clusters(
+        with_index(IndexKind::Quantized(Hnsw::default(), Quantization::Binary)),
+        1,
+        100,
+        None
+    ));
+    let plain = with_index(IndexKind::Hnsw(Hnsw::default()));
+    assert!(!has_clusters(plain, 1, 600, None), "the user has disabled the quantization");
+    assert!(has_clusters(VectorSpec { form: VectorForm::Dense(Datatype::F16), ..plain }, 1, 600, None));
+}
+
+#[test]
+fn bulk_load_indexes_each_row_once_before_the_rest() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    store.replace_conditions(WorkConditions { is_bulk_load: true, memory_bytes: None });
+    let mut indexed = Vec::new();
+    for start in (0..1_700).step_by(100) {
+        write(&store, start..start + 100);
+        indexed.extend(Some(settle(&store)).filter(|rows| *rows > 0));
+        assert_eq!(store.write_stall(), None);
+    }
+    assert_eq!((indexed, store.status().waiting_vectors), (vec![400; 4], 100));
+}
