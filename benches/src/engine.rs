@@ -14,7 +14,7 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use flotilla_node::index::hnsw::HnswBuildParams;
 use flotilla_node::index::{
-    Effort, FlatIndex, Lsh, Neighbor, Progress, Quantization, QuantizedGraph, Stats, VectorIndex,
+    Clusters, Effort, FlatIndex, Lsh, Neighbor, Progress, Quantization, QuantizedGraph, Stats, VectorIndex,
     VectorQuery, lsh, quantized_graph,
 };
 use flotilla_node::storage::vectors;
@@ -182,6 +182,8 @@ pub fn run(args: EngineArgs) -> Result<()> {
         measure::<FlatIndex>(&args, &input, &())
     } else if args.index == IndexName::Lsh {
         measure::<Lsh>(&args, &input, &lsh::LshBuildParams::default())
+    } else if matches!(args.quantization, QuantizationName::Binary) {
+        measure::<Clusters>(&args, &input, &())
     } else {
         measure::<QuantizedGraph>(&args, &input, &params(&args))
     }
@@ -197,9 +199,9 @@ fn params(args: &EngineArgs) -> quantized_graph::GraphBuildParams {
     let graph =
         HnswBuildParams { m: args.m, ef_construction: args.ef_construction, seed: HnswBuildParams::SEED };
     let quantization = match args.quantization {
-        QuantizationName::None => Quantization::None,
+        // `binary` has no graph.
+        QuantizationName::None | QuantizationName::Binary => Quantization::None,
         QuantizationName::Scalar => Quantization::Scalar,
-        QuantizationName::Binary => Quantization::Binary,
         QuantizationName::Product => Quantization::Product,
     };
     quantized_graph::GraphBuildParams { graph, quantization }

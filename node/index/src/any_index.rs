@@ -288,7 +288,7 @@ mod tests {
             IndexSearch { query, k: n % 13, effort: (5 + n * n).into() }
         };
         let searches: Vec<IndexSearch<'_>> = (0..21).map(search).collect();
-        for quantization in [Quantization::None, Quantization::Scalar, Quantization::Binary] {
+        for quantization in [Quantization::None, Quantization::Scalar, Quantization::Product] {
             let params = quantized_graph::GraphBuildParams { quantization, ..Default::default() };
             let graph = QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap();
             let is_interleaved = graph.search_pair(&[searches[2], searches[3]]).is_some();

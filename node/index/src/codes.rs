@@ -400,11 +400,6 @@ impl Codes {
         ScalarQuery::new(self, &self.centred(query))
     }
 
-    /// Prepares a query for the sketches of rows.
-    pub fn sketch_query(&self, query: &[f32]) -> SketchQuery<'_> {
-        SketchQuery::new(self, &self.centred(query))
-    }
-
     /// Prepares a query for product codes.
     pub fn product_query(&self, query: &[f32]) -> ProductQuery<'_> {
         ProductQuery::new(self, &self.centred(query))

@@ -10,6 +10,9 @@ pub enum IndexError {
     /// This build does not support the format version.
     #[error("index format version {0} is not supported by this build")]
     UnsupportedVersion(u32),
+    /// This build no longer searches this kind of index.
+    #[error("graphs with binary codes were replaced by clusters")]
+    Outdated,
     /// The header does not match its checksum, or contains invalid values.
     #[error("the index header is damaged")]
     InvalidHeader,

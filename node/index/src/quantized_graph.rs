@@ -11,13 +11,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::calibration;
-use super::codes::packed::PackedCodes;
-use super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::codes::{CodeBuildParams, CodeKind};
 use super::hnsw;
 use super::{
-    Backing, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError,
-    IndexSearch, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, duplicates,
+    Backing, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError, IndexSearch,
+    Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery, duplicates,
 };
 
 const MAGIC: [u8; 8] = *b"FLQUANT\n";
@@ -35,8 +33,6 @@ pub enum Quantization {
     /// One byte per value, plus one-bit sketches of each row and of the links of each vertex; see [`super::codes`].
     #[default]
     Scalar,
-    /// A one-bit sketch of each row.
-    Binary,
     /// One byte per subvector of eight values (product quantization).
     Product,
 }
@@ -47,7 +43,6 @@ impl Quantization {
             _ if cfg!(target_endian = "big") => None,
             Self::None => None,
             Self::Scalar => Some(CodeKind::Scalar),
-            Self::Binary => Some(CodeKind::Binary),
             Self::Product => Some(CodeKind::Product),
         }
     }
@@ -92,59 +87,6 @@ impl QuantizedGraph {
 
     pub(super) fn codes(&self) -> Option<&Codes> {
         self.codes.as_ref()
-    }
-
-    /// Whether the index contains quantized codes.
-    pub fn has_codes(&self) -> bool {
-        self.codes.is_some()
-    }
-
-    /// Returns the `k` nearest accepted rows from a scan of their codes, or `None` without codes. `rerank_count` is the number of
-    /// candidates to re-rank with the full vectors; see [`Effort`].
-    pub fn scan_codes(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        rerank_count: Option<usize>,
-        stats: &mut Stats,
-    ) -> Option<Vec<Neighbor>> {
-        let scan = self.scan(query, k, rerank_count)?;
-        let mut all = 0..scan.codes.len().min(query.rows.len()) as u32;
-        Some(match query.filter {
-            RowFilter::All => scan.scan_rows(all, stats),
-            RowFilter::Bits(bits) => scan.scan_rows(bits.iter().take_while(|row| all.contains(row)), stats),
-            filter @ (RowFilter::Live { .. } | RowFilter::AllExcept(_)) => {
-                scan.scan_rows(all.by_ref().filter(|row| filter.contains(*row)), stats)
-            }
-        })
-    }
-
-    /// Copies the codes of these rows into one block, for repeated scans of the same rows. Returns `None` without codes.
-    pub fn pack(&self, rows: &Bitset) -> Option<PackedCodes> {
-        Some(PackedCodes::new(self.codes.as_ref()?, rows.iter()))
-    }
-
-    /// Returns the `k` nearest rows that are both packed and accepted, or `None` without codes.
-    pub fn scan_packed(
-        &self,
-        query: &VectorQuery<'_>,
-        packed: &PackedCodes,
-        k: usize,
-        rerank_count: Option<usize>,
-        stats: &mut Stats,
-    ) -> Option<Vec<Neighbor>> {
-        Some(self.scan(query, k, rerank_count)?.scan_packed(packed, stats))
-    }
-
-    fn scan<'a>(
-        &'a self,
-        query: &'a VectorQuery<'a>,
-        k: usize,
-        rerank_count: Option<usize>,
-    ) -> Option<CodeScan<'a>> {
-        let codes = self.codes.as_ref().filter(|codes| codes.dims() == query.rows.dims())?;
-        let (duplicates, error_factor) = (self.graph.duplicates(), ERROR_FACTOR);
-        Some(CodeScan { codes, duplicates, query, k, rerank_count, error_factor })
     }
 }
 
@@ -251,6 +193,9 @@ impl VectorIndex for QuantizedGraph {
             }
             _ => None,
         };
+        if codes.as_ref().is_some_and(|codes| codes.kind() == CodeKind::Binary) {
+            return Err(IndexError::Outdated);
+        }
         let calibration = header[CALIBRATION..].first_chunk().map(Calibration::from_bytes);
         Ok(Self { graph, codes, calibration: calibration.unwrap_or_default() })
     }
@@ -261,8 +206,9 @@ mod distribution_tests;
 
 #[cfg(test)]
 mod tests {
-    use super::super::{conformance, test_vectors};
     use super::*;
+    use crate::any_index::IndexBuildParams;
+    use crate::{AnyIndex, Bitset, RowFilter, conformance, test_vectors};
 
     #[test]
     fn passes_conformance_suite() {
@@ -277,26 +223,46 @@ mod tests {
         );
     }
 
-    fn build_index(quantization: Quantization) -> (test_vectors::Sample, QuantizedGraph) {
+    /// All kinds of indexes with codes.
+    fn coded_params() -> [IndexBuildParams; 3] {
+        [graph_params(Quantization::Scalar), graph_params(Quantization::Product), IndexBuildParams::Clusters]
+    }
+
+    fn graph_params(quantization: Quantization) -> IndexBuildParams {
+        IndexBuildParams::Graph(GraphBuildParams { quantization, ..GraphBuildParams::default() })
+    }
+
+    fn build_index(params: IndexBuildParams) -> (test_vectors::Sample, AnyIndex) {
         let sample = test_vectors::clustered(5, 3_000, 96, 30);
-        let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
-        let index =
-            QuantizedGraph::build(sample.rows(), Distance::Cosine, &params, 1, &Progress::new()).unwrap();
+        let index = AnyIndex::build(sample.rows(), Distance::Cosine, &params, 1, &Progress::new()).unwrap();
         (sample, index)
     }
 
     #[test]
+    fn graph_with_binary_codes_is_outdated() {
+        let sample = test_vectors::clustered(5, 50, 8, 3);
+        let progress = &Progress::new();
+        let graph =
+            QuantizedGraph::build(sample.rows(), Distance::Dot, &GraphBuildParams::default(), 1, progress);
+        let params = CodeBuildParams { kind: CodeKind::Binary, links: 0, seed: 1 };
+        let codes =
+            Codes::build(sample.rows(), Duplicates::default(), Distance::Dot, params, 1, progress).ok();
+        let bytes = QuantizedGraph { codes, ..graph.unwrap() }.to_bytes();
+        assert_eq!(QuantizedGraph::open(Arc::new(bytes)).unwrap_err(), IndexError::Outdated);
+    }
+
+    #[test]
     fn graph_without_codes_round_trips() {
-        let (_, index) = build_index(Quantization::None);
-        let opened = QuantizedGraph::open(Arc::new(index.to_bytes())).unwrap();
+        let (_, index) = build_index(graph_params(Quantization::None));
+        let opened = AnyIndex::open(Arc::new(index.to_bytes())).unwrap();
         assert!(!opened.has_codes() && opened.len() == 3_000);
     }
 
     #[test]
     fn codes_have_high_recall() {
-        for quantization in [Quantization::Scalar, Quantization::Binary, Quantization::Product] {
-            let (sample, index) = build_index(quantization);
-            let opened = QuantizedGraph::open(Arc::new(index.to_bytes())).unwrap();
+        for params in coded_params() {
+            let (sample, index) = build_index(params);
+            let opened = AnyIndex::open(Arc::new(index.to_bytes())).unwrap();
             let queries = test_vectors::clustered(5, 50, 96, 30);
             let third = Bitset::with_rows(3_000, (0..3_000).filter(|row| row % 3 == 0));
             let packed = opened.pack(&third).unwrap();
@@ -329,13 +295,13 @@ mod tests {
                         .count();
                 }
             }
-            assert!(hits.iter().all(|hits| *hits >= 475), "{quantization:?}: {hits:?} of 500");
+            assert!(hits.iter().all(|hits| *hits >= 475), "{params:?}: {hits:?} of 500");
         }
     }
 
     /// Returns the correct hits (of 500) and the number of computed distances, for a graph search and for a scan.
-    fn rerank_results(quantization: Quantization, rerank_count: Option<usize>) -> [(usize, u64); 2] {
-        let (sample, index) = build_index(quantization);
+    fn rerank_results(params: IndexBuildParams, rerank_count: Option<usize>) -> [(usize, u64); 2] {
+        let (sample, index) = build_index(params);
         let (rows, queries) = (sample.rows(), test_vectors::clustered(5, 50, 96, 30));
         let (mut results, mut stats) = ([(0, 0); 2], [Stats::default(); 2]);
         for query in 0..50 {
@@ -356,41 +322,35 @@ mod tests {
 
     #[test]
     fn rerank_count_is_respected() {
-        for quantization in [Quantization::Scalar, Quantization::Binary, Quantization::Product] {
+        for params in coded_params() {
             let [few, some, many] =
-                [1, 20, 80].map(|rerank_count| rerank_results(quantization, Some(rerank_count)));
+                [1, 20, 80].map(|rerank_count| rerank_results(params, Some(rerank_count)));
             let [search, scan] = [0, 1].map(|method| [few[method], some[method], many[method]]);
-            // A scan of sketches reads the vector of every row that may be near enough, whatever the limit is.
-            let methods =
-                if quantization == Quantization::Binary { vec![search] } else { vec![search, scan] };
-            for method in methods {
-                assert!(method.is_sorted(), "{quantization:?}: {method:?}");
+            for method in [search, scan] {
+                assert!(method.is_sorted(), "{params:?}: {method:?}");
             }
             // At least `k` candidates are re-ranked: 10, 20 and 80 per query.
             let more = |a: (usize, u64), b: (usize, u64)| b.1 - a.1;
-            assert_eq!(
-                [more(search[0], search[1]), more(search[1], search[2])],
-                [500, 3_000],
-                "{quantization:?}"
-            );
+            assert_eq!([more(search[0], search[1]), more(search[1], search[2])], [500, 3_000], "{params:?}");
         }
-        let codes_alone = rerank_results(Quantization::Binary, Some(10))[0].0;
-        let ordered = rerank_results(Quantization::Binary, Some(80))[0].0;
+        let codes_alone = rerank_results(IndexBuildParams::Clusters, Some(10))[0].0;
+        let ordered = rerank_results(IndexBuildParams::Clusters, Some(80))[0].0;
         assert!(codes_alone + 50 < ordered, "{codes_alone} and {ordered} of 500 hits are correct");
     }
 
     #[test]
     fn codes_reduce_distances_at_same_recall() {
-        let (sample, index) = build_index(Quantization::Scalar);
-        let opened = QuantizedGraph::open(Arc::new(index.to_bytes())).unwrap();
+        let (sample, index) = build_index(graph_params(Quantization::Scalar));
+        let opened = AnyIndex::open(Arc::new(index.to_bytes())).unwrap();
         assert!(opened.has_codes());
+        let AnyIndex::Graph(graph) = index else { unreachable!() };
         let queries = test_vectors::clustered(5, 100, 96, 30);
         let (mut by_codes, mut by_rows) = (Stats::default(), Stats::default());
         let (mut same, mut all) = (0, 0);
         for query in 0..100 {
             let query = VectorQuery::new(sample.rows(), Distance::Cosine, queries.rows().row(query));
             let found = opened.search(&query, 10, 64, &mut by_codes);
-            let expected = index.graph.search(&query, 10, 64, &mut by_rows);
+            let expected = graph.graph.search(&query, 10, 64, &mut by_rows);
             same += expected
                 .iter()
                 .filter(|neighbor| found.iter().any(|found| found.row == neighbor.row))

@@ -238,7 +238,9 @@ impl SealedSegment {
                     *slot = Some((entry.clone(), graph));
                 }
             }
-            Err(fault) => tracing::warn!(%fault, "ignoring a damaged graph; the background rebuilds it"),
+            Err(fault) => {
+                tracing::warn!(%fault, "ignoring a damaged or outdated index; the background rebuilds it")
+            }
         }
     }
 

@@ -108,12 +108,15 @@ impl VectorShape {
                 Clusters::bytes_per_row(self.distance(), self.words())
             }
             Some(any_index::IndexBuildParams::Graph(params)) => {
+                let links = 2 * u64::from(params.graph.m);
                 let codes = match params.quantization {
                     Quantization::None => 0,
-                    Quantization::Scalar => dims + dims / 8,
-                    Quantization::Binary | Quantization::Product => dims / 8,
+                    Quantization::Scalar => dims + (links + 1) * (dims / 8 + 16),
+                    Quantization::Product => dims / 8,
                 };
-                24 * u64::from(params.graph.m) + 2 * codes
+                // The build compares rows by their bytes.
+                let working_codes = if self.spec.has_codes() { 2 * dims } else { 0 };
+                32 * links + (2 * codes).max(codes + working_codes)
             }
         }
     }
@@ -180,9 +183,9 @@ impl VectorShape {
         let quantization = match self.spec.index.quantization() {
             _ if self.spec.dims < QUANTIZED_DIMS_MIN || !self.spec.has_codes() => Quantization::None,
             Some(schema::Quantization::Scalar) => Quantization::Scalar,
-            Some(schema::Quantization::Binary) => Quantization::Binary,
             Some(schema::Quantization::Product) => Quantization::Product,
-            None => Quantization::None,
+            // `binary` has clusters.
+            Some(schema::Quantization::Binary) | None => Quantization::None,
         };
         Some(any_index::IndexBuildParams::Graph(quantized_graph::GraphBuildParams { graph, quantization }))
     }

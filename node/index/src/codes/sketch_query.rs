@@ -1,4 +1,4 @@
-//! A query for the sketches of single rows. Scans of scattered rows use it, and graph searches without scalar codes.
+//! A query for the sketches of single rows. Scans of scattered rows use it.
 //!
 //! The values of the query are rounded to 16 levels and stored as four bit planes. The dot product with the signs of a row then
 //! takes four AND operations and bit counts per word, as in RaBitQ. The rounding increases the error of the estimate by a few

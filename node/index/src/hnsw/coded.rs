@@ -1,8 +1,8 @@
 //! Graph searches that use quantized codes instead of rows.
 
 use super::super::codes::link_sketches::LinkSketches;
-use super::super::codes::scan::{ERROR_FACTOR, PRODUCT_ERROR_FACTOR, SCALAR_ERROR_FACTOR};
-use super::super::codes::{ProductQuery, ScalarQuery, SketchQuery};
+use super::super::codes::scan::{PRODUCT_ERROR_FACTOR, SCALAR_ERROR_FACTOR};
+use super::super::codes::{ProductQuery, ScalarQuery};
 use super::super::neighbor::{from_ordered, to_ordered};
 use super::super::{Codes, Neighbor, TopK};
 use super::format::Graph;
@@ -23,14 +23,6 @@ pub(super) trait CodedDistance: QueryDistance {
 impl CodedDistance for ScalarProbe<'_> {
     fn error(&self, row: u32) -> f32 {
         SCALAR_ERROR_FACTOR * self.query.error(row)
-    }
-}
-
-impl CodedDistance for SketchProbe<'_> {
-    fn error(&self, row: u32) -> f32 {
-        let mut bound = 0.0;
-        self.query.for_each(&[row], |_, _, error| bound = ERROR_FACTOR * error);
-        bound
     }
 }
 
@@ -159,45 +151,6 @@ impl QueryDistance for ScalarProbe<'_> {
     #[inline]
     fn prefetch<L: Layer>(&self, _: &L, vertex: u32) {
         self.links.prefetch(vertex);
-    }
-}
-
-/// A query for sketches, used if there are no scalar codes.
-pub(super) struct SketchProbe<'a> {
-    codes: &'a Codes,
-    query: &'a SketchQuery<'a>,
-    pub(super) distances: u64,
-}
-
-impl<'a> SketchProbe<'a> {
-    pub(super) fn new(codes: &'a Codes, query: &'a SketchQuery<'a>) -> Self {
-        Self { codes, query, distances: 0 }
-    }
-}
-
-impl QueryDistance for SketchProbe<'_> {
-    #[inline]
-    fn one(&mut self, row: u32) -> u32 {
-        let mut result = u32::MAX;
-        self.distances += 1;
-        self.query.for_each(&[row], |_, distance, _| result = to_ordered(distance));
-        result
-    }
-
-    #[inline]
-    fn four(&mut self, rows: [u32; 4]) -> [u32; 4] {
-        let (mut distances, mut i) = ([u32::MAX; 4], 0);
-        self.distances += 4;
-        self.query.for_each(&rows, |_, distance, _| {
-            distances[i & 3] = to_ordered(distance);
-            i += 1;
-        });
-        distances
-    }
-
-    #[inline]
-    fn prefetch_row(&self, row: u32) {
-        self.codes.prefetch_sketch(row);
     }
 }
 

@@ -48,7 +48,7 @@ mod tests {
         let mut random = SeededRandom::new(4);
         sample.data.iter_mut().for_each(|value| *value += 1e-4 * random.signed());
         let (rows, distance) = (sample.rows(), Distance::Euclidean);
-        for quantization in [Quantization::None, Quantization::Scalar, Quantization::Binary] {
+        for quantization in [Quantization::None, Quantization::Scalar, Quantization::Product] {
             let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
             let index = QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap();
             let finds_copy = |row: &u32| {

@@ -12,7 +12,7 @@ use super::super::neighbor::from_ordered;
 use super::super::row_filter::is_live;
 use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, TopK, VectorQuery};
 use super::beam::{BeamSize, SINGLE_STEPS, Scratch};
-use super::coded::{CodedDistance, ProductProbe, ScalarProbe, SketchProbe};
+use super::coded::{CodedDistance, ProductProbe, ScalarProbe};
 use super::format::{FrozenLayer, Graph};
 use super::layer::{Bounds, Layer, Probe, QueryDistance};
 use super::{coarse_codes, near_copies};
@@ -84,13 +84,8 @@ impl Graph {
                 stats.distances += probe.distances;
                 self.rerank(&search, codes, &probe, &found, stats)
             }
-            CodeKind::Binary => {
-                let sketch_query = codes.sketch_query(vector);
-                let mut probe = SketchProbe::new(codes, &sketch_query);
-                let found = self.search_candidates(&mut probe, len, size, filter, stats);
-                stats.distances += probe.distances;
-                self.rerank(&search, codes, &probe, &found, stats)
-            }
+            // Sketches alone are too coarse to navigate a graph.
+            CodeKind::Binary => self.search_vectors(query, k, effort.width, stats),
             CodeKind::Product => {
                 let tables = codes.product_query(vector);
                 let mut probe = ProductProbe::new(&tables);

@@ -1,7 +1,9 @@
 //! Recall of graph searches and scans on data that suits quantized codes badly.
 
 use super::*;
+use crate::codes::scan::{CodeScan, ERROR_FACTOR};
 use crate::test_vectors::SeededRandom;
+use crate::{AnyIndex, Bitset};
 
 const ROWS: usize = 1_500;
 const QUERIES: usize = 30;
@@ -51,7 +53,7 @@ fn assert_recall(quantization: Quantization, distance: Distance, change: Change)
     // With this effort, the build divides the rows into cells.
     let graph = hnsw::HnswBuildParams { m: 8, ef_construction: 32, seed: 1 };
     let params = GraphBuildParams { graph, quantization };
-    let index = QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap();
+    let index = AnyIndex::Graph(QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap());
     let packed = index.pack(&Bitset::full(ROWS)).unwrap();
     let mut hits = [0; 3];
     let stats = &mut Stats::default();

@@ -43,12 +43,14 @@ impl Store {
             return Ok(RestOutcome::NotNeeded);
         }
         let Ok(limits) = self.rest_limits(memory_max) else { return Ok(RestOutcome::LacksResources) };
+        // `choose` runs under the lock of the state.
+        let usual_limits = self.limits();
         let mut outcome = RestOutcome::NotNeeded;
         let choose = |segments: &[SegmentState], limits: &PlanLimits| {
             match plan::merge_at_rest(segments, limits) {
                 Some(merge) if merge.pause <= pause => return Some(merge.step),
                 Some(merge) => outcome = RestOutcome::Waiting(merge.pause),
-                None if plan::merge_at_rest(segments, &self.limits()).is_some() => {
+                None if plan::merge_at_rest(segments, &usual_limits).is_some() => {
                     outcome = RestOutcome::LacksResources;
                 }
                 None => {}
