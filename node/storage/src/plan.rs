@@ -355,7 +355,7 @@ mod tests {
         all[3].is_stale = true;
         assert_eq!(next(&all[1..], &LIMITS), Some(Step::Merge(vec![3])));
         all[2] = s(5, 10_000, true);
-        assert_eq!(next(&all[1..], &LIMITS), Some(Step::Index(5)), "graphs first");
+        assert_eq!(next(&all[1..], &LIMITS), Some(Step::Merge(vec![2, 5])), "graphs first");
     }
 
     /// Planning ends, with few insertions per row, for segments of any size.

@@ -166,7 +166,8 @@ fn store_opens_on_full_disk_and_seals_later() {
 #[test]
 fn verify_next_rebuilds_damaged_graph() {
     let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(6));
-    let (store, _) = open(dir.path());
+    // With this limit, a build merges no other segment.
+    let (store, _) = Store::open(dir.path(), spec(), Options { seal_rows: 1, ..options() }).unwrap();
     for index in 1..=2 {
         apply(&store, index, &upsert(&mut rng, 45));
         assert!(store.freeze(index, Vec::new()));

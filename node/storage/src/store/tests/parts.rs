@@ -159,7 +159,7 @@ fn interrupted_merge(name: &str, interrupt: impl Fn(&Disk), restart: impl Fn(&Di
     store.delete(4, &[Key::Number(50)]).unwrap();
     seal(&store, 4);
     interrupt(&disk);
-    let claim = store.claim(&store.options.limits(), crate::plan::merge).unwrap().0;
+    let claim = store.claim(&store.limits(), crate::plan::merge).unwrap().0;
     // This kind of merge does not check the free space first.
     let result = store.merge(claim, background::MergeKind::Reclaim, &Progress::new());
     let is_complete =
