@@ -37,7 +37,7 @@ use flotilla_index::Progress;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::CollectionId;
 use flotilla_raft::Group;
-use flotilla_storage::store::{RestOutcome, Store, WorkConditions, WriteStall};
+use flotilla_storage::store::{RestOutcome, Store, WorkConditions, Workload, WriteStall};
 use flotilla_storage::{Fault, Quarantine};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -253,7 +253,11 @@ impl Worker {
 
     /// Records that a search arrived at this time. While searches arrive, new rows are indexed at once.
     pub fn record_search(&self, at: clock::Instant) {
-        *self.state.last_search.lock() = Some(at);
+        let previous = self.state.last_search.lock().replace(at);
+        if previous.is_none_or(|previous| at.duration_since(previous) >= BULK_LOAD_AFTER) {
+            // Merges were postponed while nobody searched.
+            self.state.merge_wake.notify_one();
+        }
     }
 
     /// Freezes and seals the growing rows, however few they are.
@@ -384,16 +388,20 @@ impl WorkerState {
         self.index_wake.notified().await;
     }
 
-    /// Passes the present conditions to the store, and resumes the work that a bulk load has postponed.
+    /// Passes the present conditions to the store, and resumes the work that the previous ones have postponed.
     fn update_conditions(&self) {
         let is_searched = self.last_search.lock().is_some_and(|at| at.elapsed() < BULK_LOAD_AFTER);
         let is_paused = self.write_pause.elapsed(self.group.applied()) >= FREEZE_AFTER_IDLE;
         let is_loading = !is_paused || self.store.has_rows_to_seal();
         let (_, limit) = self.permits.resources.memory();
         let memory_bytes = Some(limit).filter(|limit| *limit > 0);
-        let is_bulk_load = is_loading && !is_searched;
-        let previous = self.store.replace_conditions(WorkConditions { is_bulk_load, memory_bytes });
-        if previous.is_bulk_load && !is_bulk_load {
+        let workload = match (is_searched, is_loading) {
+            (true, _) => Workload::Searches,
+            (false, true) => Workload::BulkLoad,
+            (false, false) => Workload::Idle,
+        };
+        let previous = self.store.replace_conditions(WorkConditions { workload, memory_bytes }).workload;
+        if previous != workload && (previous == Workload::BulkLoad || workload == Workload::Searches) {
             self.index_wake.notify_one();
             self.merge_wake.notify_one();
         }

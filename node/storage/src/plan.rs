@@ -13,7 +13,7 @@
 //! the rows that arrived during the previous build.
 //!
 //! **A bulk load builds few indexes.** While writes arrive and searches do not ([`PlanLimits::bulk_rows`]), rows wait for their
-//! index until there are many, and indexes are not merged. So a small load builds one index, after its last write. A large load
+//! index until there are many. Without searches, large indexes are not merged by tiers. So a small load builds one index, after its last write. A large load
 //! indexes each row twice, whatever its size: in its batch, and in the merge at rest.
 //!
 //! **A merge at rest waits about as long as it will take** ([`RestMerge::pause`]). So it does not run between the batches of an
@@ -65,6 +65,8 @@ pub(super) struct PlanLimits {
     pub index_rows: u32,
     /// Set during a bulk load: the number of unindexed rows from which an index is built.
     pub bulk_rows: Option<u32>,
+    /// Set while no searches arrive: the size from which segments wait for the merge at rest instead of a merge of their tier.
+    pub unsearched_rows_max: Option<u32>,
     /// Rows that a merge adds to an index per second.
     pub rows_per_second: u64,
 }
@@ -103,9 +105,9 @@ fn sorted_by_size(segments: &[SegmentState]) -> Vec<SegmentState> {
 pub(super) fn merge(segments: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
     let mut all = sorted_by_size(segments);
     all.retain(|segment| !segment.is_unindexed);
-    if let Some(bulk_rows) = limits.bulk_rows.filter(|_| all.len() < BULK_SEGMENTS_MAX) {
+    if let Some(rows_max) = limits.unsearched_rows_max.filter(|_| all.len() < BULK_SEGMENTS_MAX) {
         // The merge at rest will rebuild the large indexes anyway.
-        let small: Vec<SegmentState> = all.iter().filter(|s| s.kept < bulk_rows / 16).copied().collect();
+        let small: Vec<SegmentState> = all.iter().filter(|s| s.kept < rows_max).copied().collect();
         return tier_step(&small, limits).or_else(|| deleted_rows_step(&all)).or_else(|| stale_step(&all));
     }
     let step = tier_step(&all, limits).or_else(|| excess_segments_step(&all, limits));
@@ -236,6 +238,7 @@ mod tests {
         bytes_max: 1 << 30,
         index_rows: 50_000,
         bulk_rows: None,
+        unsearched_rows_max: None,
         rows_per_second: 5_000,
     };
 
@@ -266,10 +269,12 @@ mod tests {
 
     #[test]
     fn bulk_load_indexes_large_batches_once() {
-        let bulk = PlanLimits { bulk_rows: Some(50_000), ..LIMITS };
+        let bulk = PlanLimits { bulk_rows: Some(50_000), unsearched_rows_max: Some(3_000), ..LIMITS };
         let mut all: Vec<SegmentState> = (1..21).map(|n| s(n, 50_000, false)).collect();
         all.extend((21..25).map(|n| s(n, 10_000, true)));
         assert_eq!(next(&all, &bulk), None);
+        let paused = PlanLimits { bulk_rows: None, ..bulk };
+        assert_eq!(merge(&all, &paused), None, "a pause between two files starts no merge of a tier");
         all.push(s(25, 10_000, true));
         assert_eq!(next(&all, &bulk), Some(Step::Merge(vec![21, 22, 23, 24, 25])));
         let many: Vec<SegmentState> = (1..=64).map(|n| s(n, 100, true)).collect();

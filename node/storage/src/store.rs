@@ -43,7 +43,7 @@ use flotilla_proto::schema::CollectionSpec;
 use parking_lot::Mutex;
 
 pub use self::apply::WriteCount;
-pub use self::indexing::WorkConditions;
+pub use self::indexing::{WorkConditions, Workload};
 pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::RestOutcome;

@@ -12,17 +12,31 @@ const BUILD_MEMORY_DIVISOR: u64 = 2;
 const CLUSTER_ROWS_FACTOR: u32 = 16;
 /// During a bulk load, an index is built when this fraction of [`Options::backlog_max`] waits for it: 1/4.
 const BULK_BACKLOG_DIVISOR: usize = 4;
+/// Without searches, segments are merged by tiers only below this fraction of [`Options::backlog_max`]: 1/64.
+const UNSEARCHED_BACKLOG_DIVISOR: usize = 64;
 /// A build that new rows wait for includes indexed segments up to this multiple of [`Options::seal_rows`].
 const SHORT_BUILD_SEALS: usize = 16;
 /// Rows that one merge adds to an index per second, with two threads.
 const GRAPH_ROWS_PER_SECOND: u64 = 25_000;
 const CLUSTER_ROWS_PER_SECOND: u64 = 100_000;
 
+/// The recent use of a partition. Without searches, indexes are built and merged rarely, because a later merge would discard them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Workload {
+    /// Searches arrive, with or without writes.
+    #[default]
+    Searches,
+    /// Writes arrive and searches do not.
+    BulkLoad,
+    /// Neither arrive, for example between the files of a bulk load.
+    Idle,
+}
+
 /// The circumstances of background work, which only the node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WorkConditions {
-    /// Whether writes arrive and searches do not. Indexes are then built rarely, because a later merge would discard them.
-    pub is_bulk_load: bool,
+    /// The recent use of the partition.
+    pub workload: Workload,
     /// The memory limit of the process in bytes, if it is known.
     pub memory_bytes: Option<u64>,
 }
@@ -71,6 +85,7 @@ impl Store {
         let rows_factor = if has_only_clusters { CLUSTER_ROWS_FACTOR } else { 1 };
         let rows_max =
             narrow(options.segment_rows_max).saturating_mul(rows_factor).min(narrow(rows_in_memory));
+        let is_unsearched = state.conditions.workload != Workload::Searches && state.has_graphs();
         PlanLimits {
             fan_in: options.fan_in.max(2),
             segments_max: options.segments_max.max(1),
@@ -78,6 +93,8 @@ impl Store {
             bytes_max: options.segment_bytes_max,
             index_rows: narrow(options.seal_rows.saturating_mul(SHORT_BUILD_SEALS)),
             bulk_rows: state.is_bulk_load().then(|| narrow(options.backlog_max / BULK_BACKLOG_DIVISOR)),
+            unsearched_rows_max: is_unsearched
+                .then(|| narrow(options.backlog_max / UNSEARCHED_BACKLOG_DIVISOR)),
             rows_per_second: if has_only_clusters { CLUSTER_ROWS_PER_SECOND } else { GRAPH_ROWS_PER_SECOND },
         }
     }
@@ -85,7 +102,7 @@ impl Store {
 
 impl State {
     fn is_bulk_load(&self) -> bool {
-        self.conditions.is_bulk_load && self.has_graphs()
+        self.conditions.workload == Workload::BulkLoad && self.has_graphs()
     }
 
     /// Returns whether the collection is too large for graphs. All its partitions are assumed to be as large as this one.

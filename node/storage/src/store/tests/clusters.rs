@@ -88,7 +88,7 @@ fn kind_of_index_follows_the_spec_and_the_memory() {
         let dir = tempfile::tempdir().unwrap();
         let store =
             open_with(dir.path(), Arc::new(CollectionSpec { partitions, ..(*spec_with(vector)).clone() }));
-        store.replace_conditions(WorkConditions { is_bulk_load: false, memory_bytes });
+        store.replace_conditions(WorkConditions { workload: Workload::Searches, memory_bytes });
         write(&store, 0..rows);
         settle(&store);
         kinds(&store) == [true]
@@ -115,7 +115,7 @@ fn kind_of_index_follows_the_spec_and_the_memory() {
 fn bulk_load_indexes_each_row_once_before_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with(dir.path(), spec_with(default_vector()));
-    store.replace_conditions(WorkConditions { is_bulk_load: true, memory_bytes: None });
+    store.replace_conditions(WorkConditions { workload: Workload::BulkLoad, memory_bytes: None });
     let mut indexed = Vec::new();
     for start in (0..1_700).step_by(100) {
         write(&store, start..start + 100);
