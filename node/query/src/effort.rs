@@ -52,6 +52,10 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
         // The calibration measures single vectors, which does not predict the recall of records with several.
         let calibration = segment.calibration(vector).filter(|_| !round.is_multi);
         return match calibration.and_then(|calibration| calibration.effort(target, round.limit)) {
+            // A higher target than the collection's must not keep fewer candidates than a search without options.
+            Some(ef) if round.recall_min.is_some_and(|usual| target >= usual) => {
+                (ef.max(share_of(search.ef, segment, round)), round.exact)
+            }
             Some(ef) => (ef, round.exact),
             None => (all_rows, round.exact || target >= 1.0 || !has_exhaustive_search()),
         };

@@ -3,9 +3,13 @@
 //! An embedding model returns slightly different vectors for the same text, for example in batches of different sizes. Unlike
 //! [equal rows](crate::duplicates), each of them is a vertex. All have almost the same distance to the query, so they fill the beam and
 //! displace the candidates that lead to nearer rows. A search then scans the rows instead.
+//!
+//! **Tight clusters** have the same effect on a query outside of them, for example if the rows near the query are deleted or fail the
+//! filter. The beam fills with one cluster, and few links lead to the others. The calibration cannot measure this, because its
+//! queries are rows. So a search also scans if its candidates are much nearer to each other than to the query, and the scan is short.
 
 use super::super::neighbor::from_ordered;
-use super::super::{Distance, VectorQuery};
+use super::super::{Distance, PackedMetric, VectorQuery};
 
 /// Minimum number of candidates for the check.
 pub(super) const CANDIDATES_MIN: usize = 8;
@@ -16,8 +20,51 @@ const DISTANCE_TOLERANCE: f32 = 0.02;
 /// Maximum ratio of the squared distance between near copies to their squared distance to the query.
 const SQUARED_RATIO_MAX: f32 = 0.01;
 
-/// Whether near copies fill the second half of the candidates. `found` contains rows and their distances, nearest first.
-pub(super) fn fill_beam(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
+/// Minimum number of candidates for the check of clusters. A search with fewer prefers speed to recall.
+const CLUSTER_CANDIDATES_MIN: usize = 64;
+/// Number of pairs of consecutive candidates that are compared. One of them may be far apart.
+const CLUSTER_PAIRS: usize = 6;
+/// Maximum ratio of the distance within a pair to the distance from the query. Ordinary neighbours have a ratio of 1 to 2.
+const CLUSTER_RATIO_MAX: f32 = 0.65;
+/// Limits of a short scan: rows with codes, and words without codes.
+const SCANNED_CODES_MAX: usize = 250_000;
+const SCANNED_WORDS_MAX: usize = 8 << 20;
+
+/// Whether near copies or a tight cluster fill the second half of the candidates. `found` contains rows and their distances, nearest
+/// first. `has_codes` is true if a scan would read codes instead of vectors.
+pub(super) fn fill_beam(query: &VectorQuery<'_>, found: &[(u32, u32)], has_codes: bool) -> bool {
+    let rows = query.rows;
+    let is_scan_short = if has_codes {
+        rows.len() <= SCANNED_CODES_MAX
+    } else {
+        rows.len() * rows.dims() <= SCANNED_WORDS_MAX
+    };
+    has_near_copies(query, found) || is_scan_short && has_tight_cluster(query, found)
+}
+
+fn has_tight_cluster(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
+    if found.len() < CLUSTER_CANDIDATES_MIN || query.rows.dims() < DIMS_MIN {
+        return false;
+    }
+    // The dot product has no zero point, so angles replace it.
+    let distance = match query.distance {
+        Distance::Dot => Distance::UnnormalizedCosine,
+        Distance::Half(PackedMetric::Dot) => Distance::Half(PackedMetric::Angle),
+        Distance::Byte(PackedMetric::Dot) => Distance::Byte(PackedMetric::Angle),
+        distance => distance,
+    };
+    let second_half = &found[found.len() / 2..];
+    let pairs = second_half.windows(2).step_by(second_half.len() / CLUSTER_PAIRS).take(CLUSTER_PAIRS);
+    let mut distant_pairs = pairs.filter(|pair| {
+        let [first, second] = [pair[0].0, pair[1].0].map(|row| query.rows.row(row));
+        let is_close =
+            distance.between(first, second) < CLUSTER_RATIO_MAX * distance.between(query.vector, first);
+        !is_close
+    });
+    distant_pairs.nth(1).is_none()
+}
+
+fn has_near_copies(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
     if found.len() < CANDIDATES_MIN || query.rows.dims() < DIMS_MIN {
         return false;
     }
@@ -40,7 +87,37 @@ pub(super) fn fill_beam(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
 mod tests {
     use crate::quantized_graph::GraphBuildParams;
     use crate::test_vectors::{SeededRandom, clustered, with_copies};
-    use crate::{Distance, Progress, Quantization, QuantizedGraph, Stats, VectorIndex as _, VectorQuery};
+    use crate::{
+        Bitset, Distance, Progress, Quantization, QuantizedGraph, RowFilter, Rows, Stats, VectorIndex as _,
+        VectorQuery,
+    };
+
+    #[test]
+    fn rejected_cluster_does_not_hide_its_neighbours() {
+        let mut random = SeededRandom::new(8);
+        let centres: Vec<f32> = (0..40 * 64).map(|_| random.signed()).collect();
+        let data: Vec<f32> =
+            centres.iter().cycle().take(6_000 * 64).map(|value| value + 0.5 * random.signed()).collect();
+        let rows = Rows::new(&data, 64).unwrap();
+        let accepted = Bitset::with_rows(6_000, (0..6_000).filter(|row| row % 40 >= 4));
+        for quantization in [Quantization::None, Quantization::Scalar] {
+            let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
+            let index =
+                QuantizedGraph::build(rows, Distance::Euclidean, &params, 1, &Progress::new()).unwrap();
+            let mut hits = 0;
+            for row in (0..400).filter(|row| !accepted.contains(*row)) {
+                let query = VectorQuery::new(rows, Distance::Euclidean, rows.row(row))
+                    .with_filter(RowFilter::Bits(&accepted));
+                let tenth = query.exact(10)[9].distance * 1.000_01;
+                hits += index
+                    .search(&query, 10, 100, &mut Stats::default())
+                    .iter()
+                    .filter(|hit| hit.distance <= tenth)
+                    .count();
+            }
+            assert!(hits >= 392, "{quantization:?}: {hits} of 400");
+        }
+    }
 
     #[test]
     fn near_copies_do_not_hide_other_rows() {

@@ -55,7 +55,7 @@ impl Graph {
         let mut probe = Probe::new(rows, distance, vector);
         let found = self.search_candidates(&mut probe, rows.len(), self.beam_size(k, ef), filter, stats);
         stats.distances += probe.distances;
-        if near_copies::fill_beam(query, &found) {
+        if near_copies::fill_beam(query, &found, false) {
             return query.rescore(k, self.accepted_vertices(rows.len(), filter), stats);
         }
         let neighbor = |(row, distance)| Neighbor { row, distance: from_ordered(distance) };
@@ -108,7 +108,7 @@ impl Graph {
         let IndexSearch { ref query, k, effort } = *search;
         let (duplicates, rerank_count) = (Duplicates::default(), effort.rerank_count);
         let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
-        if near_copies::fill_beam(query, found) {
+        if near_copies::fill_beam(query, found, true) {
             return scan
                 .scan_rows(self.accepted_vertices(query.rows.len().min(codes.len()), query.filter), stats);
         }
