@@ -53,14 +53,14 @@ pub(super) fn hash(row: &[f32]) -> u64 {
 /// Finds equal rows during a pass over all rows in order. Needs about 14 bytes per row.
 pub(super) struct DuplicateFinder<'a> {
     rows: Rows<'a>,
-    /// A row whose key is taken by a different row uses the next free key.
+    /// After a collision with a different row, a row uses the next free key.
     firsts_by_key: HashMap<u32, u32>,
     /// Pairs of a first row and an equal later row.
     pairs: Vec<(u32, u32)>,
 }
 
 impl<'a> DuplicateFinder<'a> {
-    /// Number of keys that a row tries. If all are taken, its copies are not grouped, which is correct but less efficient.
+    /// Number of keys that a row tries. If none is free, its copies are not grouped, which is correct but less efficient.
     const KEYS_TRIED: u32 = 4;
 
     pub fn new(rows: Rows<'a>) -> DuplicateFinder<'a> {

@@ -1063,7 +1063,7 @@ impl Language {
 pub enum IndexKind {
     /// the server's default: hnsw, unless configured otherwise
     Unspecified = 0,
-    /// approximate search over a graph
+    /// approximate search over a graph, or over clusters in a large collection
     Hnsw = 1,
     /// exact scan
     Flat = 2,
@@ -1105,7 +1105,7 @@ pub enum Quantization {
     None = 1,
     /// 8 bits per component, plus 1 bit per component for a first selection
     Scalar = 2,
-    /// 1 bit per component: uses the least memory; the full vectors may stay on disk
+    /// clusters at every size, with 1 bit per component; the full vectors stay on disk
     Binary = 3,
     /// 1 byte per 8 components; the full vectors may stay on disk
     Product = 4,
@@ -2475,7 +2475,7 @@ pub struct SearchRequest {
     /// return the vectors of each hit
     #[prost(bool, tag = "8")]
     pub with_vectors: bool,
-    /// candidates that a graph search keeps, at most 65,536; 0: the default of the collection
+    /// candidates of a graph, or lists of clusters; at most 65,536; 0: by the target recall
     #[prost(uint32, tag = "9")]
     pub ef: u32,
     /// return only hits with at least this score
@@ -2697,7 +2697,7 @@ pub struct PartitionPlan {
     #[prost(uint64, tag = "1")]
     pub partition: u64,
     /// The method for each segment, separated by commas. By vector: exact (scans the vectors), codes (scans the quantized vectors),
-    /// graph, or filtered_graph. By text: postings (uses the index), or texts (reads the payloads of a growing segment).
+    /// graph, filtered_graph, or clusters. By text: postings (uses the index), or texts (reads the payloads of a growing segment).
     #[prost(string, tag = "2")]
     pub plan: ::prost::alloc::string::String,
     /// segments searched
@@ -2724,7 +2724,7 @@ pub struct PartitionPlan {
     /// number of searches; above 1 only with group_by
     #[prost(uint64, tag = "10")]
     pub rounds: u64,
-    /// largest number of candidates kept in a graph search; 0: no graph was searched
+    /// largest ef of a search of a graph or of clusters; 0: no index was searched
     #[prost(uint32, tag = "11")]
     pub ef: u32,
     /// The response comes from the cache, or from an equal search that ran at the same time. `micros` is 0, and the other figures
