@@ -10,7 +10,7 @@ pub struct ClusterRun {
     pub dims: u64,
     /// Bytes on disk per vector, including its key.
     pub disk_bytes: f64,
-    /// Bytes in memory per vector, without [`BASE_BYTES`].
+    /// Resident bytes per vector after 1,000 searches. Plans add [`BASE_BYTES`].
     pub memory_bytes: f64,
     /// CPU time of the server per search for 10 hits, in microseconds.
     pub search_cpu_us: f64,
@@ -27,22 +27,22 @@ pub const CLUSTER_RUNS: [ClusterRun; 2] = [
     ClusterRun {
         vectors: 1_000_000,
         dims: 768,
-        disk_bytes: 3_368.0,
-        memory_bytes: 196.0,
-        search_cpu_us: 1_000.0,
-        search_read_kib: 120.0,
-        load_cpu_us: 200.0,
-        file: None,
+        disk_bytes: 3_390.0,
+        memory_bytes: 287.0,
+        search_cpu_us: 1_247.0,
+        search_read_kib: 165.0,
+        load_cpu_us: 147.0,
+        file: Some("benches/results/2026-12-26-large.txt"),
     },
     ClusterRun {
         vectors: 10_000_000,
         dims: 384,
-        disk_bytes: 1_724.0,
-        memory_bytes: 148.0,
-        search_cpu_us: 1_600.0,
-        search_read_kib: 60.0,
-        load_cpu_us: 130.0,
-        file: None,
+        disk_bytes: 1_726.0,
+        memory_bytes: 124.0,
+        search_cpu_us: 2_672.0,
+        search_read_kib: 445.0,
+        load_cpu_us: 89.0,
+        file: Some("benches/results/2026-12-26-large.txt"),
     },
 ];
 
