@@ -256,8 +256,14 @@ impl<'a> ListScan<'a> {
     fn finish(self, stats: &mut Stats) -> Vec<Neighbor> {
         stats.visited += self.slots as u64;
         let mut found = self.shortlist.finish(&self.query, self.rerank_count, stats);
-        // A damaged block may contain a row twice.
-        found.dedup();
+        // Only a damaged block contains a row twice, so the full vectors must decide.
+        if found.windows(2).any(|pair| pair[0].row == pair[1].row) {
+            let is_candidate = |row: &u32| {
+                self.duplicates.is_first(*row)
+                    && self.duplicates.any(*row, |row| self.query.filter.contains(row))
+            };
+            return self.query.rescore(self.k, (0..self.row_count as u32).filter(is_candidate), stats);
+        }
         found.truncate(self.k);
         found
     }

@@ -22,10 +22,12 @@ const SQUARED_RATIO_MAX: f32 = 0.01;
 
 /// Minimum number of candidates for the check of clusters. A search with fewer prefers speed to recall.
 const CLUSTER_CANDIDATES_MIN: usize = 64;
-/// Number of pairs of consecutive candidates that are compared. One of them may be far apart.
-const CLUSTER_PAIRS: usize = 6;
-/// Maximum ratio of the distance within a pair to the distance from the query. Ordinary neighbours have a ratio of 1 to 2.
-const CLUSTER_RATIO_MAX: f32 = 0.65;
+/// Number of candidates that are compared with the next ones, and how many of them may be far from those.
+const CLUSTER_PROBES: usize = 6;
+const ISOLATED_PROBES_MAX: usize = 2;
+/// For each of the next candidates: the maximum ratio of its distance from the probe to that of the query. Ordinary neighbours have a
+/// ratio of 1 to 2. The later ones detect a beam with several clusters.
+const CLUSTER_RATIOS_MAX: [f32; 6] = [0.65, 0.45, 0.45, 0.45, 0.45, 0.45];
 /// Limits of a short scan: rows with codes, and words without codes.
 const SCANNED_CODES_MAX: usize = 250_000;
 const SCANNED_WORDS_MAX: usize = 8 << 20;
@@ -54,14 +56,16 @@ fn has_tight_cluster(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
         distance => distance,
     };
     let second_half = &found[found.len() / 2..];
-    let pairs = second_half.windows(2).step_by(second_half.len() / CLUSTER_PAIRS).take(CLUSTER_PAIRS);
-    let mut distant_pairs = pairs.filter(|pair| {
-        let [first, second] = [pair[0].0, pair[1].0].map(|row| query.rows.row(row));
-        let is_close =
-            distance.between(first, second) < CLUSTER_RATIO_MAX * distance.between(query.vector, first);
-        !is_close
+    let groups = second_half.windows(1 + CLUSTER_RATIOS_MAX.len());
+    let groups =
+        groups.step_by((second_half.len() - CLUSTER_RATIOS_MAX.len()) / CLUSTER_PROBES).take(CLUSTER_PROBES);
+    let mut isolated = groups.filter(|group| {
+        let probe = query.rows.row(group[0].0);
+        let from_query = distance.between(query.vector, probe);
+        let mut next = group[1..].iter().zip(CLUSTER_RATIOS_MAX);
+        !next.any(|((row, _), ratio)| distance.between(probe, query.rows.row(*row)) < ratio * from_query)
     });
-    distant_pairs.nth(1).is_none()
+    isolated.nth(ISOLATED_PROBES_MAX).is_none()
 }
 
 fn has_near_copies(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
