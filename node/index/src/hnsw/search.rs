@@ -106,7 +106,8 @@ impl Graph {
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
         let IndexSearch { ref query, k, effort } = *search;
-        let (duplicates, rerank_count) = (Duplicates::default(), effort.rerank_count);
+        let duplicates = Duplicates::default();
+        let rerank_count = effort.rerank_count;
         let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
         if near_copies::fill_beam(query, found, true) {
             return scan
