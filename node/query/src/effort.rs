@@ -42,7 +42,7 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
     let search = round.search;
     let vector = search.column_name();
     let all_rows = (segment.rows() as usize).max(ALL_ROWS_EF_MIN);
-    // A scan of all lists is far cheaper than an exact scan, and misses less than 1 of 1,000 rows.
+    // A scan of all lists is far cheaper than an exact scan, and misses only rows beyond its widest error bounds.
     let has_exhaustive_search =
         || !round.is_multi && segment.clusters(vector).is_some_and(|index| index.has_error_bounds());
     if search.recall_goal == RecallGoal::Reference {

@@ -2,6 +2,7 @@
 
 use flotilla_env::fs;
 use flotilla_index::{AnyIndex, Progress, VectorIndex as _};
+use flotilla_proto::schema::VectorForm;
 
 use super::file::{FileEntry, FileWriter};
 use super::header::{HEADER, graph_name};
@@ -52,6 +53,14 @@ impl SealedSegment {
         fs::sync_dir(dir).map_err(|error| Fault::io(dir, &error))?;
         let ordinal = u16::try_from(ordinal).unwrap_or(u16::MAX);
         Ok(GraphEntry { ordinal, file: FileEntry { name, ..entry } })
+    }
+
+    /// Returns the average number of vectors per row in the largest index, at least 1. The pairs of sparse vectors do not count.
+    pub fn vectors_per_row(&self) -> usize {
+        let shapes = self.files.header.shapes.iter().enumerate();
+        let indexed = shapes.filter(|(_, shape)| shape.has_index() && shape.spec.form != VectorForm::Sparse);
+        let counts = indexed.filter_map(|(ordinal, _)| Some(self.column(ordinal)?.rows.len()));
+        counts.max().unwrap_or(0).div_ceil((self.rows() as usize).max(1)).max(1)
     }
 
     /// Returns the ordinals of vectors that need a graph (those with at least `rows_min` rows) but have none.

@@ -79,9 +79,9 @@ impl Store {
             .memory_bytes
             .map_or(memory_max, |limit| memory_max.min(limit / BUILD_MEMORY_DIVISOR));
         let bytes_per_row: u64 = state.shapes.iter().map(|shape| shape.build_bytes(scale)).sum();
-        let members_per_row = state.sealed.iter().map(|segment| segment.members_per_row()).max().unwrap_or(1);
+        let vectors_per_row = state.sealed.iter().map(|segment| segment.vectors_per_row()).max().unwrap_or(1);
         let rows_in_memory =
-            memory_max.checked_div(bytes_per_row * members_per_row as u64).unwrap_or(u64::MAX);
+            memory_max.checked_div(bytes_per_row * vectors_per_row as u64).unwrap_or(u64::MAX);
         let rows_factor = if has_only_clusters { CLUSTER_ROWS_FACTOR } else { 1 };
         let rows_max =
             narrow(options.segment_rows_max).saturating_mul(rows_factor).min(narrow(rows_in_memory));
@@ -110,7 +110,7 @@ impl State {
         let in_memory = self.frozen.iter().map(|frozen| &frozen.rows).chain([&self.growing]);
         let unsealed: u64 = in_memory.map(|rows| u64::from(rows.live())).sum();
         let sealed =
-            self.sealed.iter().map(|segment| u64::from(segment.live()) * segment.members_per_row() as u64);
+            self.sealed.iter().map(|segment| u64::from(segment.live()) * segment.vectors_per_row() as u64);
         let vectors = unsealed + sealed.sum::<u64>();
         let graph_bytes = vectors * self.shapes.iter().map(VectorShape::graph_bytes).sum::<u64>();
         let exceeds_memory =

@@ -112,6 +112,28 @@ fn kind_of_index_follows_the_spec_and_the_memory() {
 }
 
 #[test]
+fn pairs_of_sparse_vectors_do_not_make_a_collection_large() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut spec = (*spec_with(default_vector())).clone();
+    let sparse =
+        VectorSpec { form: VectorForm::Sparse, ..VectorSpec::new(0, schema::Distance::Dot, IndexKind::Flat) };
+    spec.vectors.insert("words".to_owned(), sparse);
+    let store = open_with(dir.path(), Arc::new(spec));
+    let row = |key: u64| {
+        let mut record = Record::new(key).vector("a", vector(key));
+        record
+            .vectors
+            .insert("words".to_owned(), Vector::Sparse((0..50).map(|index| (index, 1.0)).collect()));
+        StoredRow::from_domain(&record, &store.spec()).unwrap()
+    };
+    store.upsert(1, (0..100).map(row).collect()).unwrap();
+    store.publish(1);
+    assert!(store.freeze(1, Vec::new()));
+    store.seal().unwrap();
+    assert_eq!((settle(&store), kinds(&store)), (100, vec![false]));
+}
+
+#[test]
 fn bulk_load_indexes_each_row_once_before_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with(dir.path(), spec_with(default_vector()));
