@@ -53,6 +53,15 @@ impl MatrixKernel {
         .into_iter()
         .flatten()
     }
+
+    /// Returns the bits that are inverted in each packed byte.
+    fn sign_flip(self) -> i8 {
+        match self {
+            #[cfg(target_arch = "x86_64")]
+            MatrixKernel::Avx512 => i8::MIN,
+            _ => 0,
+        }
+    }
 }
 
 /// A matrix of values from -127 to 127, packed for [`PackedMatrix::multiply`].
@@ -89,16 +98,11 @@ impl PackedMatrix {
         assert!(width > 0 && width.is_multiple_of(WIDTH_STEP), "invalid matrix width {width}");
         let len = rows.len();
         let mut matrix = PackedMatrix { kernel, lines: Vec::new(), rows: Vec::new(), len, width };
-        let sign_flip: i8 = match kernel {
-            #[cfg(target_arch = "x86_64")]
-            MatrixKernel::Avx512 => i8::MIN,
-            #[cfg(target_arch = "x86_64")]
-            MatrixKernel::Avx2 => 0,
-            MatrixKernel::Portable => {
-                rows.for_each(|row| matrix.rows.extend_from_slice(&row[..width]));
-                return matrix;
-            }
-        };
+        if kernel == MatrixKernel::Portable {
+            rows.for_each(|row| matrix.rows.extend_from_slice(&row[..width]));
+            return matrix;
+        }
+        let sign_flip = kernel.sign_flip();
         let tile_len = width / LINE_COLUMNS;
         let zeros = TileLine([[sign_flip; LINE_COLUMNS]; TILE_ROWS]);
         matrix.lines = vec![zeros; len.div_ceil(TILE_ROWS) * tile_len];
