@@ -3,15 +3,15 @@
 //! 1. Matrix products find near candidates for every vertex of a layer ([`cells`](super::cells)).
 //! 2. Each vertex selects links from its candidates ([`links`](super::links)).
 //! 3. Each vertex selects again, from these links and from the vertices that selected it.
-//! 4. A vertex of the layer above also keeps its longest links from there. Near candidates alone would not connect clusters that
-//!    are far apart.
+//! 4. Near candidates alone would not connect clusters that are far apart. So each vertex also gets a few **far links**, to
+//!    further cells in directions that its other links do not cover. A vertex of the layer above keeps its longest links from there.
 //!
 //! By the dot product, all rows of a region can be nearest to the same long rows elsewhere, which leaves no links within the
 //! region. So for rows of different lengths, the build also selects some links by Euclidean distance.
 //!
 //! No step depends on the order in which vertices are processed, so the graph is the same with any number of threads.
 
-use super::cells::{Candidate, CellOptions, CellQuery, Cells};
+use super::cells::{Candidate, CellOptions, CellQuery, Cells, Neighbourhood};
 use super::code_metric::CodeMetric;
 use super::format::{Graph, LayerParts};
 use super::layer::Layer;
@@ -24,6 +24,9 @@ use crate::{Cancelled, Codes, Distance, Duplicates, Progress, Rows, duplicates};
 
 /// One in this many link slots is reserved for the links from the layer above, and as many for Euclidean links.
 const SLOTS_PER_RESERVED_LINK: usize = 4;
+/// One in this many link slots may contain a far link. With 100 separate clusters (15,000 x 64, 2026-12), they raised the recall for
+/// queries in a deleted cluster from 0.87 to 0.997, and for queries outside of all clusters from 0.72 to 0.97.
+const SLOTS_PER_FAR_LINK: usize = 8;
 /// Maximum number of shadows of a link in the first selection. For 100,000 x 384 at `ef` 44 (2026-12), the recall was 0.958 with 1
 /// and 0.961 with 3, and the build took 38 % longer.
 const FIRST_SHADOWS_MAX: usize = 2;
@@ -60,6 +63,14 @@ struct VertexLinks {
     links: Vec<u32>,
     /// The links after this many only fill free slots.
     essential: usize,
+}
+
+/// The members that a vertex may link to.
+#[derive(Clone, Default)]
+struct LinkCandidates {
+    /// The links that it selects from its nearest members, and the members that select it.
+    mutual: Vec<Candidate>,
+    far_links: Vec<u32>,
 }
 
 impl GraphBuilder<'_> {
@@ -204,18 +215,19 @@ struct LayerLinker<'a, M> {
 impl<M: RowMetric> LayerLinker<'_, M> {
     /// Returns the links of each member. `add_reserved` adds the links that a member gets regardless of its candidates.
     fn link(&self, add_reserved: impl Fn(u32, &mut Vec<u32>) + Sync) -> Result<Vec<VertexLinks>, Cancelled> {
-        let candidates = self.mutual_candidates()?;
+        let candidates = self.candidates()?;
         let members: Vec<u32> = (0..self.rows.len() as u32).collect();
         self.workers.map_chunks(&members, |members| {
             let mut selector = LinkSelector::new(self.metric, self.rows);
             let mut sorted = Vec::new();
             let mut reserved = Vec::new();
             let select = |member: &u32| {
-                sorted.clone_from(&candidates[*member as usize]);
+                let LinkCandidates { mutual, far_links } = &candidates[*member as usize];
+                sorted.clone_from(mutual);
                 sorted.sort_unstable();
                 sorted.dedup_by_key(|candidate| candidate.member());
                 selector.start(sorted.iter().copied().take(self.params.candidates()));
-                reserved.clear();
+                reserved.clone_from(far_links);
                 add_reserved(*member, &mut reserved);
                 self.final_links(&mut selector, &reserved)
             };
@@ -223,8 +235,8 @@ impl<M: RowMetric> LayerLinker<'_, M> {
         })
     }
 
-    /// Returns for each member the links that it selects from its nearest members, and the members that select it.
-    fn mutual_candidates(&self) -> Result<Vec<Vec<Candidate>>, Cancelled> {
+    /// Returns the candidates of each member.
+    fn candidates(&self) -> Result<Vec<LinkCandidates>, Cancelled> {
         let workers = self.workers;
         let leader_metric = &self.metric.for_cells();
         let options = CellOptions {
@@ -237,24 +249,34 @@ impl<M: RowMetric> LayerLinker<'_, M> {
         let members = cells.members(self.rows);
         let selections = workers.map_chunks(&members, |members| {
             let queries: Vec<CellQuery> = members.iter().map(|(_, query)| *query).collect();
-            let nearest = cells.nearest(&queries, self.params.candidates(), workers.progress)?;
+            let neighbourhoods =
+                cells.neighbourhoods(&queries, self.params.candidates(), workers.progress)?;
             let mut selector = LinkSelector::new(self.metric, self.rows);
-            let selections = members.iter().zip(nearest).map(|((member, _), nearest)| {
-                selector.start(nearest.into_iter().filter(|candidate| candidate.member() != *member));
-                selector.select(0, self.slots);
-                selector.select(FIRST_SHADOWS_MAX, self.slots).to_vec()
-            });
+            let selections =
+                members.iter().zip(neighbourhoods).map(|((member, _), Neighbourhood { near, mut far })| {
+                    selector.start(near.into_iter().filter(|candidate| candidate.member() != *member));
+                    selector.select(0, self.slots);
+                    // By the dot product, a row need not be among its own nearest rows.
+                    far.retain(|candidate| candidate.member() != *member);
+                    let far_links = selector.unshadowed(&far, self.slots / SLOTS_PER_FAR_LINK);
+                    LinkCandidates {
+                        mutual: selector.select(FIRST_SHADOWS_MAX, self.slots).to_vec(),
+                        far_links,
+                    }
+                });
             let selections = selections.collect();
             workers.progress.advance(if self.is_bottom { members.len() as u64 } else { 0 })?;
             Ok(selections)
         })?;
         drop(cells);
-        let mut candidates = vec![Vec::new(); self.rows.len()];
+        let mut candidates = vec![LinkCandidates::default(); self.rows.len()];
         for ((member, _), selection) in members.iter().zip(selections) {
-            for link in &selection {
-                candidates[link.member() as usize].push(Candidate::new(*member, link.distance()));
+            for link in &selection.mutual {
+                candidates[link.member() as usize].mutual.push(Candidate::new(*member, link.distance()));
             }
-            candidates[*member as usize].extend(selection);
+            let own = &mut candidates[*member as usize];
+            own.mutual.extend(selection.mutual);
+            own.far_links = selection.far_links;
         }
         Ok(candidates)
     }

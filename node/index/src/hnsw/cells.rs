@@ -52,6 +52,14 @@ pub(super) struct CellQuery {
     home: u32,
 }
 
+/// The candidates for the links of a row. Both lists are sorted by distance.
+pub(super) struct Neighbourhood {
+    /// The nearest members.
+    pub(super) near: Vec<Candidate>,
+    /// The nearest member of each cell that contains none of those.
+    pub(super) far: Vec<Candidate>,
+}
+
 struct Cell<M: RowMetric> {
     members: Vec<u32>,
     block: M::Block,
@@ -83,7 +91,7 @@ impl<'a, M: RowMetric> Cells<'a, M> {
     pub(super) fn new(metric: &'a M, rows: &[u32], options: &CellOptions<'a, M>) -> Result<Self, Cancelled> {
         let CellOptions { leader_metric, comparisons, seed, workers } = *options;
         let mut leaders = None;
-        let members: Vec<Vec<u32>> = if rows.len() <= comparisons.max(CELL_ROWS_MAX) {
+        let members: Vec<Vec<u32>> = if rows.len() <= CELL_ROWS_MAX {
             let all: Vec<u32> = (0..rows.len() as u32).collect();
             all.chunks(CELL_ROWS).map(<[u32]>::to_vec).collect()
         } else {
@@ -99,6 +107,7 @@ impl<'a, M: RowMetric> Cells<'a, M> {
             })?;
             assign(&choices, sample.len())
         };
+        let leaders = leaders.filter(|_| rows.len() > comparisons);
         let cells = workers.map_chunks(&members, |chunk| {
             let cells = chunk.iter().map(|members| Cell {
                 block: metric.block(members.iter().map(|member| rows[*member as usize]).collect()),
@@ -120,28 +129,63 @@ impl<'a, M: RowMetric> Cells<'a, M> {
         members
     }
 
-    /// Returns the `count` nearest members that are found for each query, nearest first. The result for a query does not depend on
-    /// the other queries.
-    pub(super) fn nearest(
+    /// Returns the `count` nearest members that are found for each query, and a further member of each other cell that the query
+    /// was compared with. The result for a query does not depend on the other queries.
+    pub(super) fn neighbourhoods(
+        &self,
+        queries: &[CellQuery],
+        count: usize,
+        progress: &Progress,
+    ) -> Result<Vec<Neighbourhood>, Cancelled> {
+        let mut nearest: Vec<NearestMembers> = queries.iter().map(|_| NearestMembers::new(count)).collect();
+        let mut far = vec![Vec::new(); queries.len()];
+        self.compare(queries, progress, |query, members, distances| {
+            nearest[query].offer(members, distances);
+            far[query].extend(nearest_member(members, distances));
+        })?;
+        let neighbourhoods = nearest.into_iter().zip(far).map(|(nearest, mut far)| {
+            let near = nearest.into_sorted();
+            far.retain(|candidate| Some(candidate) > near.last());
+            far.sort_unstable();
+            Neighbourhood { near, far }
+        });
+        Ok(neighbourhoods.collect())
+    }
+
+    /// Returns the `count` nearest members that are found for each query, nearest first.
+    fn nearest(
         &self,
         queries: &[CellQuery],
         count: usize,
         progress: &Progress,
     ) -> Result<Vec<Vec<Candidate>>, Cancelled> {
         let mut nearest: Vec<NearestMembers> = queries.iter().map(|_| NearestMembers::new(count)).collect();
+        self.compare(queries, progress, |query, members, distances| {
+            nearest[query].offer(members, distances)
+        })?;
+        Ok(nearest.into_iter().map(NearestMembers::into_sorted).collect())
+    }
+
+    /// Calls `found` for each query and each of its cells, with the position of the query, the members and their distances.
+    fn compare(
+        &self,
+        queries: &[CellQuery],
+        progress: &Progress,
+        mut found: impl FnMut(usize, &[u32], &[f32]),
+    ) -> Result<(), Cancelled> {
         let mut left = Vec::new();
         for (cell, visitors) in self.cells.iter().zip(self.visitors(queries, progress)?) {
-            if visitors.is_empty() {
+            if visitors.is_empty() || cell.members.is_empty() {
                 continue;
             }
             progress.advance(0)?;
             left.clear();
             left.extend(visitors.iter().map(|visitor| queries[*visitor as usize].row));
             self.metric.compare(&left, &cell.block, |position, distances| {
-                nearest[visitors[position] as usize].offer(&cell.members, distances);
+                found(visitors[position] as usize, &cell.members, distances);
             });
         }
-        Ok(nearest.into_iter().map(NearestMembers::into_sorted).collect())
+        Ok(())
     }
 
     /// Returns for each cell the positions of the queries that are compared with it.
@@ -166,6 +210,19 @@ impl<'a, M: RowMetric> Cells<'a, M> {
         }
         Ok(visitors)
     }
+}
+
+/// Returns the member with the lowest distance.
+#[inline]
+fn nearest_member(members: &[u32], distances: &[f32]) -> Option<Candidate> {
+    vectorized(
+        #[inline(always)]
+        || {
+            let candidates = members.iter().zip(distances);
+            candidates.map(|(member, distance)| Candidate::new(*member, to_ordered(*distance)).0).min()
+        },
+    )
+    .map(Candidate)
 }
 
 /// Returns the nearest leaders of a row. If too few were found, for example for a row with NaN, the first leader replaces them.

@@ -18,6 +18,12 @@ struct Shadowed {
     shadows: usize,
 }
 
+impl Shadowed {
+    fn new(candidate: Candidate) -> Shadowed {
+        Shadowed { candidate, compared: 0, shadows: 0 }
+    }
+}
+
 /// Selects links between the members of a layer.
 pub(super) struct LinkSelector<'a, M> {
     metric: &'a M,
@@ -38,7 +44,7 @@ impl<'a, M: RowMetric> LinkSelector<'a, M> {
         self.selected.clear();
         self.selected_rows.clear();
         self.remaining.clear();
-        self.remaining.extend(candidates.map(|candidate| Shadowed { candidate, compared: 0, shadows: 0 }));
+        self.remaining.extend(candidates.map(Shadowed::new));
         if let Some(first) = self.remaining.first() {
             let probe = self.metric.from(self.rows[first.candidate.member() as usize]);
             self.remaining
@@ -75,5 +81,16 @@ impl<'a, M: RowMetric> LinkSelector<'a, M> {
             false
         });
         &self.selected
+    }
+
+    /// Returns up to `count` of these candidates that no selected link shadows. They do not join the selection.
+    pub(super) fn unshadowed(&mut self, candidates: &[Candidate], count: usize) -> Vec<u32> {
+        let candidates = candidates.iter().map(|candidate| Shadowed::new(*candidate));
+        let remaining = std::mem::replace(&mut self.remaining, candidates.collect());
+        let len = self.selected.len();
+        self.select(0, len + count);
+        self.remaining = remaining;
+        self.selected_rows.truncate(len);
+        self.selected.drain(len..).map(Candidate::member).collect()
     }
 }

@@ -5,7 +5,7 @@
 //! displace the candidates that lead to nearer rows. A search then scans the rows instead.
 //!
 //! **Tight clusters** have the same effect on a query outside of them, for example if the rows near the query are deleted or fail the
-//! filter. The beam fills with one cluster, and few links lead to the others. The calibration cannot measure this, because its
+//! filter. The beam fills with one cluster, and only far links lead to the others. The calibration cannot measure this, because its
 //! queries are rows. So a search also scans if its candidates are much nearer to each other than to the query, and the scan is short.
 
 use super::super::neighbor::from_ordered;

@@ -90,6 +90,28 @@ fn dot_product_has_high_recall_near_almost_equal_rows() {
     assert!(hits >= 900, "{hits} of 1000");
 }
 
+/// The beam is too narrow for the check for tight clusters, so only links lead out of the rejected cluster.
+#[test]
+fn far_links_connect_separate_clusters() {
+    const CLUSTERS: u32 = 40;
+    let mut random = SeededRandom::new(8);
+    let centres: Vec<f32> = (0..CLUSTERS * 64).map(|_| random.signed()).collect();
+    let data: Vec<f32> =
+        centres.iter().cycle().take(6_000 * 64).map(|value| value + 0.5 * random.signed()).collect();
+    let rows = Rows::new(&data, 64).unwrap();
+    let accepted = crate::Bitset::with_rows(6_000, (0..6_000).filter(|row| row % CLUSTERS >= 8));
+    let graph = build(rows, Distance::Euclidean, &HnswBuildParams::default(), 1, &Progress::new()).unwrap();
+    let mut hits = 0;
+    for row in (0..400).filter(|row| !accepted.contains(*row)) {
+        let query = VectorQuery::new(rows, Distance::Euclidean, rows.row(row))
+            .with_filter(crate::RowFilter::Bits(&accepted));
+        let tenth = query.exact(10)[9].distance * 1.000_01;
+        let found = graph.search(&query, 10, 60, &mut Stats::default());
+        hits += found.iter().filter(|hit| hit.distance <= tenth).count();
+    }
+    assert!(hits >= 780, "{hits} of 800");
+}
+
 #[test]
 fn dot_product_of_normalized_rows_creates_same_graph_as_cosine() {
     let mut sample = clustered(3, 500, 8, 10);
