@@ -229,7 +229,7 @@ async fn full_disk_rejects_writes_until_space_is_free() {
             done
         }
     });
-    wait_until("the log segment is full", || fault.failed_calls() > 0).await;
+    wait_until("the log segment is full", || one.group.check_disk_space().is_err()).await;
     // The write that found the disk full waits. Later writes are rejected immediately.
     let result = upsert(&one, 0..1).await;
     assert!(
