@@ -13,8 +13,6 @@ pub enum Basis {
     Measured,
     /// Scaled from a run of another size.
     Extrapolated,
-    /// Calculated from the layout of the index, without a run.
-    Calculated,
 }
 
 impl Basis {
@@ -22,7 +20,6 @@ impl Basis {
         match self {
             Basis::Measured => "measured",
             Basis::Extrapolated => "extrapolated",
-            Basis::Calculated => "calculated",
         }
     }
 }
@@ -37,7 +34,7 @@ pub struct Figure {
     /// Dimensions of the run.
     pub dims: u64,
     /// Results file of the run.
-    pub file: Option<&'static str>,
+    pub file: &'static str,
 }
 
 /// The costs of one partition.
@@ -101,7 +98,7 @@ fn graph_figure(workload: &Workload, measurement: Measurement, has_same_codes: b
         basis: if is_measured { Basis::Measured } else { Basis::Extrapolated },
         vectors: measurements::GRAPH_VECTORS,
         dims: measurements::GRAPH_DIMS,
-        file: Some(measurement.file),
+        file: measurement.file,
     }
 }
 
@@ -125,11 +122,7 @@ fn clusters(workload: &Workload, partitions: u64) -> IndexCosts {
 }
 
 fn cluster_figure(run: &ClusterRun, value: f64, is_like_run: bool) -> Figure {
-    let basis = match run.file {
-        _ if !is_like_run => Basis::Extrapolated,
-        Some(_) => Basis::Measured,
-        None => Basis::Calculated,
-    };
+    let basis = if is_like_run { Basis::Measured } else { Basis::Extrapolated };
     Figure { value, basis, vectors: run.vectors, dims: run.dims, file: run.file }
 }
 

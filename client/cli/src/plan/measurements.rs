@@ -18,8 +18,8 @@ pub struct ClusterRun {
     pub search_read_kib: f64,
     /// CPU time per vector until it is indexed, in microseconds.
     pub load_cpu_us: f64,
-    /// Path of the results file in the repository. `None`: the values are calculated from the layout of the index.
-    pub file: Option<&'static str>,
+    /// Path of the results file in the repository.
+    pub file: &'static str,
 }
 
 /// The runs from which plans for clusters are scaled, ascending by size.
@@ -32,7 +32,7 @@ pub const CLUSTER_RUNS: [ClusterRun; 2] = [
         search_cpu_us: 1_247.0,
         search_read_kib: 165.0,
         load_cpu_us: 147.0,
-        file: Some("benches/results/2026-12-26-large.txt"),
+        file: "benches/results/2026-12-26-large.txt",
     },
     ClusterRun {
         vectors: 10_000_000,
@@ -42,7 +42,7 @@ pub const CLUSTER_RUNS: [ClusterRun; 2] = [
         search_cpu_us: 2_672.0,
         search_read_kib: 445.0,
         load_cpu_us: 89.0,
-        file: Some("benches/results/2026-12-26-large.txt"),
+        file: "benches/results/2026-12-26-large.txt",
     },
 ];
 
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn cluster_runs_match_result_files() {
         for run in CLUSTER_RUNS {
-            let Some(name) = run.file else { continue };
+            let name = run.file;
             let file =
                 std::fs::read_to_string(format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
             let words = file.split(|c: char| !c.is_ascii_digit() && c != '.' && c != ',');

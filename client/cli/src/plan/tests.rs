@@ -70,8 +70,7 @@ fn only_the_sizes_of_runs_are_not_extrapolated() {
     assert_eq!(bases("--preset small"), [Basis::Measured; 3]);
     for run in measurements::CLUSTER_RUNS {
         let arguments = format!("--vectors {} --dims {} --p99-ms 1000", run.vectors, run.dims);
-        let expected = if run.file.is_some() { Basis::Measured } else { Basis::Calculated };
-        assert_eq!(bases(&arguments), [expected; 3]);
+        assert_eq!(bases(&arguments), [Basis::Measured; 3]);
         let estimate = estimate::calculate(&workload(&arguments).unwrap(), &NODE);
         assert_eq!(estimate.memory_measured.round(), (run.memory_bytes * run.vectors as f64).round());
     }

@@ -39,13 +39,12 @@ impl Worksheet {
         self.row(&format!("{item}, {}", figure.basis.name()), value, &source);
     }
 
-    fn add_memory(&mut self, estimate: &Estimate) {
-        self.row(
-            "memory per replica, formula",
-            gib(estimate.memory_formula),
-            "vectors × (M×2×4+16) + raw vectors",
-        );
-        self.row("memory per replica, rule of thumb", gib(estimate.memory_rule), "2.5 times the formula");
+    fn add_memory(&mut self, workload: &Workload, estimate: &Estimate) {
+        // Both rules describe a graph and its vectors in memory.
+        let item = if workload.has_clusters() { "memory of a graph instead" } else { "memory per replica" };
+        let formula = "vectors × (M×2×4+16) + raw vectors";
+        self.row(&format!("{item}, formula"), gib(estimate.memory_formula), formula);
+        self.row(&format!("{item}, rule of thumb"), gib(estimate.memory_rule), "2.5 times the formula");
         let figure = &estimate.costs.memory_bytes;
         let base_mib = measurements::BASE_BYTES >> 20;
         let detail = format!("{:.0} bytes per vector, without {base_mib} MiB per node", figure.value);
@@ -54,7 +53,7 @@ impl Worksheet {
 
     fn add_work(&mut self, workload: &Workload, estimate: &Estimate) {
         self.row("CPUs, rule of thumb", format!("{:.1}", estimate.cpus_rule), "100 queries/s per CPU");
-        let detail = format!("{:.2} ms per search, p99 {} ms", estimate.search_cpu_ms(), workload.p99_ms);
+        let detail = format!("{:.2} CPU ms per search, p99 {} ms", estimate.search_cpu_ms(), workload.p99_ms);
         self.figure_row(
             "CPUs",
             format!("{:.1}", estimate.cpus_measured),
@@ -86,7 +85,7 @@ pub fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> Strin
     );
     let partitions = crate::output::counted(estimate.partitions, "partition");
     sheet.row("index", index_name(workload).to_owned(), &partitions);
-    sheet.add_memory(estimate);
+    sheet.add_memory(workload, estimate);
     sheet.add_work(workload, estimate);
     let disk = &estimate.costs.disk_bytes;
     let detail = format!("{:.0} bytes per vector, and the records", disk.value);
@@ -97,7 +96,7 @@ pub fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> Strin
     sheet.row("shard nodes", estimate.nodes.to_string(), &size);
 
     let figures = [estimate.costs.memory_bytes, estimate.costs.search_cpu_us, *disk];
-    let files: std::collections::BTreeSet<&str> = figures.iter().filter_map(|figure| figure.file).collect();
+    let files: std::collections::BTreeSet<&str> = figures.iter().map(|figure| figure.file).collect();
     let sources = files.iter().map(|file| format!("measurements: {file}"));
     let notes = estimate.notes.iter().cloned().chain(sources);
     notes.fold(sheet.0.render(), |text, note| format!("{text}  {note}\n"))
