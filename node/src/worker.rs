@@ -481,6 +481,7 @@ impl WorkerState {
     }
 
     fn build(&self) -> Result<bool, Fault> {
+        self.drop_damaged_indexes()?;
         let _timer = self.build_rate.begin(&self.indexing);
         self.store.build_graph(&self.indexing)
     }

@@ -89,7 +89,7 @@ async fn graph_reaches_the_target_recall_despite_offsets() {
 async fn clusters_survive_a_crash_and_a_damaged_file() {
     let dir = crate::folder();
     let settings = dir.path().join("flotilla.yaml");
-    let text = "storage:\n  seal_rows: 1000\n  verify_seconds: 1\nindex:\n  graph_vectors_max: 0\n  backlog_max: 8000\n";
+    let text = "storage:\n  seal_rows: 1000\nindex:\n  graph_vectors_max: 0\n  backlog_max: 8000\n";
     std::fs::write(&settings, text).unwrap();
     let data = dir.path().join("data");
     let start = || Server::start(crate::binary(), &data, &["--config", settings.to_str().unwrap()]).unwrap();
@@ -116,6 +116,8 @@ async fn clusters_survive_a_crash_and_a_damaged_file() {
     std::fs::write(&file, damaged).unwrap();
     let server = start();
     let client = server.client().await.unwrap();
+    // The first periodic check is minutes away, so the searches must find the damage.
+    assert_recall(&client).await;
     let rebuilt = eventually("the index is built again", TIMEOUT, async || {
         std::fs::read(&file).ok().filter(|bytes| *bytes == intact)
     });

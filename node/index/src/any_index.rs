@@ -107,7 +107,7 @@ impl AnyIndex {
 
     /// Copies the codes of these rows into one block, for repeated scans of the same rows. Returns `None` without codes.
     pub fn pack(&self, rows: &Bitset) -> Option<PackedCodes> {
-        self.request_codes(rows);
+        self.request_codes(Some(rows));
         Some(PackedCodes::new(self.codes()?, rows.iter()))
     }
 
@@ -122,12 +122,10 @@ impl AnyIndex {
     ) -> Option<Vec<Neighbor>> {
         let scan = self.scan(query, k, rerank_count)?;
         let all = 0..scan.codes.len().min(query.rows.len()) as u32;
+        self.request_codes(if let RowFilter::Bits(bits) = query.filter { Some(bits) } else { None });
         Some(match query.filter {
             RowFilter::All => scan.scan_rows(all, stats),
-            RowFilter::Bits(bits) => {
-                self.request_codes(bits);
-                scan.scan_rows(bits.iter().take_while(|row| all.contains(row)), stats)
-            }
+            RowFilter::Bits(bits) => scan.scan_rows(bits.iter().take_while(|row| all.contains(row)), stats),
             filter @ (RowFilter::Live { .. } | RowFilter::AllExcept(_)) => {
                 scan.scan_rows(all.filter(|row| filter.contains(*row)), stats)
             }
@@ -164,8 +162,8 @@ impl AnyIndex {
         })
     }
 
-    /// Requests the codes of these rows from the disk, if they may not be in memory.
-    fn request_codes(&self, rows: &Bitset) {
+    /// Requests the codes of these rows, or of all rows, from the disk if they may not be in memory.
+    fn request_codes(&self, rows: Option<&Bitset>) {
         if let AnyIndex::Clusters(clusters) = self {
             clusters.request_row_codes(rows);
         }
@@ -237,6 +235,13 @@ impl VectorIndex for AnyIndex {
             AnyIndex::Graph(graph) => graph.duplicates(),
             AnyIndex::Clusters(clusters) => clusters.duplicates(),
             AnyIndex::Lsh(lsh) => lsh.duplicates(),
+        }
+    }
+
+    fn verify_reads(&self) -> bool {
+        match self {
+            AnyIndex::Clusters(clusters) => clusters.verify_reads(),
+            AnyIndex::Graph(_) | AnyIndex::Lsh(_) => true,
         }
     }
 

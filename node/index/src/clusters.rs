@@ -12,6 +12,7 @@
 //! number of threads. Equal rows are stored once: see [`Duplicates`].
 
 mod build;
+mod checksums;
 mod format;
 mod kmeans;
 mod routing;
@@ -26,6 +27,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use self::checksums::PageChecksums;
 use self::format::{BodyLayout, ClustersHeader, HEADER, LINKS, List, MAGIC};
 use self::space::Space;
 use crate::codes::aligned_bytes::AlignedBytes;
@@ -46,8 +48,9 @@ const BLOCK_LINES_MAX: usize = 128;
 
 /// The file of an index, which may not be in memory.
 pub trait IndexFile: fmt::Debug + Send + Sync {
-    /// Is called at the start of each search.
-    fn begin_search(&self);
+    /// Is called at the start of each search. Returns true if the pages of earlier searches may have left the memory since it last
+    /// returned true.
+    fn begin_search(&self) -> bool;
 
     /// Starts to load this range of bytes unless it is probably in memory, and returns without waiting. A search requests all
     /// ranges of one step before it reads the first.
@@ -64,6 +67,8 @@ pub struct Clusters {
     duplicates: Backing,
     row_codes: Option<Codes>,
     file: Option<Arc<dyn IndexFile>>,
+    /// `None` if the index was built instead of opened.
+    checksums: Option<Box<PageChecksums>>,
 }
 
 /// The body of an index, borrowed for one search.
@@ -75,7 +80,7 @@ struct IndexBody<'a> {
     links: &'a [[u32; LINKS]],
     centroids: &'a [f32],
     width: usize,
-    file: Option<&'a dyn IndexFile>,
+    index: &'a Clusters,
 }
 
 impl Clusters {
@@ -88,7 +93,7 @@ impl Clusters {
         let layout = header.layout();
         let centre = words((*body).as_ref(), layout.centre.clone()).to_vec();
         let space = Space::new(header.distance, centre, header.query_length, header.seed);
-        Clusters { header, layout, space, body, duplicates, row_codes, file: None }
+        Clusters { header, layout, space, body, duplicates, row_codes, file: None, checksums: None }
     }
 
     /// Whether the bytes start like a cluster index.
@@ -111,8 +116,16 @@ impl Clusters {
     /// Returns the parts of [`VectorIndex::to_bytes`], without a copy of the large ones.
     pub fn sections(&self) -> Vec<Cow<'_, [u8]>> {
         let codes = self.row_codes.as_ref().map_or(&[][..], Codes::bytes);
-        let large = [(*self.body).as_ref(), (*self.duplicates).as_ref(), codes].map(Cow::Borrowed);
-        [Cow::Owned(self.header.encode().to_vec())].into_iter().chain(large).collect()
+        let large = [(*self.body).as_ref(), (*self.duplicates).as_ref(), codes];
+        let mut sections = vec![Cow::Owned(self.header.encode().to_vec())];
+        sections.extend(large.map(Cow::Borrowed));
+        sections.push(Cow::Owned(checksums::table(&large)));
+        sections
+    }
+
+    /// Returns the offset in the file at which searches have found damage; see [`VectorIndex::verify_reads`].
+    pub fn damage(&self) -> Option<usize> {
+        self.checksums.as_ref()?.damage()
     }
 
     /// Whether error bounds determine the rows to re-rank. They do not for the Manhattan distance.
@@ -124,21 +137,41 @@ impl Clusters {
         self.row_codes.as_ref()
     }
 
-    /// Requests the sketches of these rows from the file, in runs without large gaps.
-    pub(super) fn request_row_codes(&self, rows: &Bitset) {
-        let Some((file, codes)) = self.file.as_ref().zip(self.row_codes.as_ref()) else { return };
-        file.begin_search();
-        let start = self.header.duplicates().end;
-        let mut run = 0..0;
+    /// Requests the sketches of these rows from the file, in runs without large gaps. `None` stands for all rows.
+    pub(super) fn request_row_codes(&self, rows: Option<&Bitset>) {
+        let Some(codes) = &self.row_codes else { return };
+        self.begin_search();
+        let Some(rows) = rows else { return self.request(self.header.row_codes()) };
+        let start = self.header.row_codes().start;
+        // The first run contains the centre.
+        let mut run = start..start + codes.sketch_range(0..0).start;
         // One range for each word of the set is precise enough: it covers about one page.
         for (word, _) in rows.words().iter().enumerate().filter(|(_, bits)| **bits != 0) {
             let bytes = codes.sketch_range(word * 64..(word + 1) * 64);
             if run.end != start + bytes.start {
-                file.request(std::mem::replace(&mut run, start + bytes.start..0));
+                self.request(std::mem::replace(&mut run, start + bytes.start..0));
             }
             run.end = start + bytes.end;
         }
-        file.request(run);
+        self.request(run);
+    }
+
+    fn begin_search(&self) {
+        if self.file.as_ref().is_some_and(|file| file.begin_search())
+            && let Some(checksums) = &self.checksums
+        {
+            checksums.forget();
+        }
+    }
+
+    /// Announces that a search reads these bytes of the file.
+    fn request(&self, bytes: Range<usize>) {
+        if let Some(checksums) = &self.checksums {
+            checksums.note(&bytes);
+        }
+        if let Some(file) = &self.file {
+            file.request(bytes);
+        }
     }
 
     pub(super) fn calibration(&self) -> Calibration {
@@ -162,7 +195,7 @@ impl Clusters {
             links: words(bytes, self.layout.links.clone()).as_chunks().0,
             centroids: words(bytes, self.layout.centroids.clone()),
             width: self.space.width(),
-            file: self.file.as_deref(),
+            index: self,
         }
     }
 }
@@ -208,6 +241,13 @@ impl<'a> IndexBody<'a> {
             ..blocks.start + list.blocks.end as usize * block_len
     }
 
+    /// Reports damage in a block whose page was intact when it was verified.
+    fn report_damaged_block(&self) {
+        if let Some(checksums) = &self.index.checksums {
+            checksums.report_damage(HEADER + self.layout.blocks.start);
+        }
+    }
+
     /// Prefetches a block of a list into the processor's cache.
     fn prefetch_block(&self, number: u32) {
         let start = self.layout.blocks.start + number as usize * self.layout.block_len;
@@ -233,8 +273,8 @@ impl<'a> IndexBody<'a> {
     }
 
     fn request(&self, range: Range<usize>) {
-        if let Some(file) = self.file.filter(|_| !range.is_empty() && range.end <= self.bytes.len()) {
-            file.request(HEADER + range.start..HEADER + range.end);
+        if !range.is_empty() && range.end <= self.bytes.len() {
+            self.index.request(HEADER + range.start..HEADER + range.end);
         }
     }
 }
@@ -272,6 +312,10 @@ impl VectorIndex for Clusters {
         self.duplicate_groups()
     }
 
+    fn verify_reads(&self) -> bool {
+        self.checksums.as_ref().is_none_or(|checksums| checksums.verify())
+    }
+
     fn len(&self) -> usize {
         self.header.rows as usize
     }
@@ -291,14 +335,17 @@ impl VectorIndex for Clusters {
         }
         let part = |range: Range<usize>| Arc::new(ByteRange { backing: backing.clone(), range });
         let duplicates = header.duplicates();
+        let checksums = PageChecksums::new(backing.clone(), header.row_codes().end);
+        checksums.note(&(HEADER..HEADER + header.layout().links.end));
+        checksums.note(&duplicates);
+        if !checksums.verify() {
+            return Err(IndexError::InvalidHeader);
+        }
         let row_codes =
-            (header.codes_len > 0).then(|| Codes::open(part(duplicates.end..len), header.rows as usize));
-        let index = Clusters::from_parts(
-            header,
-            part(HEADER..duplicates.start),
-            part(duplicates),
-            row_codes.transpose()?,
-        );
+            (header.codes_len > 0).then(|| Codes::open(part(header.row_codes()), header.rows as usize));
+        let body = part(HEADER..duplicates.start);
+        let mut index = Clusters::from_parts(header, body, part(duplicates), row_codes.transpose()?);
+        index.checksums = Some(Box::new(checksums));
         if index.duplicate_groups().is_sound() { Ok(index) } else { Err(IndexError::InvalidHeader) }
     }
 }

@@ -302,7 +302,8 @@ fn damage_of<I: VectorIndex>(params: &I::Params, sample: &Sample) {
             let Ok(index) = open::<I>(bytes, 0) else { return };
             let query = VectorQuery::new(sample.rows(), Distance::Cosine, sample.rows().row(0));
             let found = index.search(&query, 10, 30, &mut Stats::default());
-            assert_eq!(found.len(), 10, "undetected damage must not change the number of hits");
+            let is_detected = !index.verify_reads();
+            assert!(is_detected || found.len() == 10, "undetected damage must not change the number of hits");
         }));
         assert!(result.is_ok(), "{context}");
     };

@@ -172,6 +172,12 @@ pub trait VectorIndex: Sized + Send + Sync {
         Duplicates::default()
     }
 
+    /// Verifies the bytes that searches have read since the last call, unless [`VectorIndex::open`] has done so. If it returns
+    /// false, the file is damaged, and the results of all searches may be wrong.
+    fn verify_reads(&self) -> bool {
+        true
+    }
+
     /// Number of rows in the index.
     fn len(&self) -> usize;
 

@@ -21,6 +21,9 @@ use super::SearchRound;
 
 /// Exponent of a graph's share of all rows, for the number of candidates.
 const SHARE_EXPONENT: f64 = 0.4;
+/// Minimum number of candidates per hit in a graph with deleted or filtered rows. The calibration needs few if the neighbours of each
+/// row form a cluster, but the hits are spread over several clusters if that of the query is rejected.
+const REJECTING_CANDIDATES_PER_HIT: usize = 3;
 /// Minimum `ef` of a search that reads all rows. Clusters use their widest error bounds from this value on.
 const ALL_ROWS_EF_MIN: usize = 4_096;
 
@@ -49,23 +52,30 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
         return (all_rows, round.exact || !has_exhaustive_search());
     }
     if let Some(target) = search.target_recall {
-        // The calibration measures single vectors, which does not predict the recall of records with several.
-        let calibration = segment.calibration(vector).filter(|_| !round.is_multi);
-        return match calibration.and_then(|calibration| calibration.effort(target, round.limit)) {
+        return match calibrated_ef(segment, round, target) {
+            _ if target >= 1.0 => (all_rows, true),
             // A higher target than the collection's must not keep fewer candidates than a search without options.
             Some(ef) if round.recall_min.is_some_and(|usual| target >= usual) => {
                 (ef.max(share_of(search.ef, segment, round)), round.exact)
             }
             Some(ef) => (ef, round.exact),
-            None => (all_rows, round.exact || target >= 1.0 || !has_exhaustive_search()),
+            None => (all_rows, round.exact || !has_exhaustive_search()),
         };
     }
     let ef = share_of(search.ef, segment, round);
-    let Some((target, calibration)) = round.recall_min.zip(segment.calibration(vector)) else {
+    let Some(target) = round.recall_min.filter(|_| segment.calibration(vector).is_some()) else {
         return (ef, round.exact);
     };
-    let calibrated = calibration.effort(target, round.limit).unwrap_or(all_rows);
-    (ef.max(calibrated), round.exact || target >= 1.0)
+    (ef.max(calibrated_ef(segment, round, target).unwrap_or(all_rows)), round.exact || target >= 1.0)
+}
+
+/// Returns the number of candidates for this recall, or `None` if no measured number reaches it.
+fn calibrated_ef(segment: &dyn SegmentView, round: &SearchRound<'_>, target: f32) -> Option<usize> {
+    let vector = round.search.column_name();
+    let ef = segment.calibration(vector)?.effort(target, round.limit)?;
+    let rejects_rows = round.filter.is_some() || segment.live() < segment.rows();
+    let needs_margin = rejects_rows && segment.clusters(vector).is_none();
+    Some(if needs_margin { ef.max(round.limit.saturating_mul(REJECTING_CANDIDATES_PER_HIT)) } else { ef })
 }
 
 /// Returns the number of candidates that an index needs if an index of all rows needs `ef`. See the module.

@@ -5,6 +5,8 @@
 //! If a segment contains most of the hits, for example because similar records were written together, it is searched again with
 //! all candidates ([`search_dense_segments`]).
 
+use std::collections::HashSet;
+
 use flotilla_index::{Neighbor, Stats};
 use flotilla_proto::limits::EF_MAX;
 use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView};
@@ -20,6 +22,14 @@ const TIES_CHECKED: usize = 16;
 const TIES_MAX: usize = 4_096;
 /// A graph is searched again if it kept this many times fewer candidates per hit than requested.
 const DENSITY_MIN: f64 = 1.5;
+/// Each further search of multivectors keeps this many times as many candidates.
+const WIDENING_FACTOR: usize = 4;
+/// Minimum number of candidates per hit for multivectors. With fewer, a narrower search re-ranks as many records, and both agree.
+const MULTIVECTOR_CANDIDATES_PER_HIT: usize = 16;
+/// Minimum share of common hits of two searches of multivectors. Searches with a low recall can have many common hits too.
+const AGREEMENT_MIN: f32 = 0.95;
+/// Minimum number of hits that are compared between two searches of multivectors.
+const COMPARED_HITS_MIN: usize = 10;
 /// Cost of reading one value of an index to evaluate a filter, in the unit of the plan.
 const FILTER_VALUE: u64 = 4;
 
@@ -49,34 +59,22 @@ pub(super) fn segment(
         limit,
         rows: rows.as_ref(),
         rerank_count: rerank_count(round).filter(|_| input.has_codes),
+        distance_max,
         stats: Stats::default(),
     };
     if is_worth_a_probe(&input) {
         input.probe_accepted = Some(search.probe()?);
     }
     let mut step = choose(&input);
-    let found = match step {
+    let found = match (step.ef(), round.multivector_target()) {
         _ if accepted == 0 => vec![],
-        SegmentPlan::Exact | SegmentPlan::Postings | SegmentPlan::Texts => search.scan()?,
-        SegmentPlan::Codes
-        | SegmentPlan::Graph { .. }
-        | SegmentPlan::FilteredGraph { .. }
-        | SegmentPlan::Clusters { .. } => {
-            let method = match step {
-                SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } => Method::Graph { ef },
-                SegmentPlan::Clusters { ef } => Method::Clusters { ef, distance_max },
-                _ => Method::Codes,
-            };
-            let found = search.nearest(method, limit)?;
-            // Clusters read lists until they have enough rows, so a scan would find no others.
-            if found.len() < limit.min(accepted) && !matches!(step, SegmentPlan::Clusters { .. }) {
-                step = SegmentPlan::Exact;
-                search.scan()?
-            } else {
-                found
-            }
-        }
+        (Some(ef), Some(target)) => search.widen(&mut step, &PlanInput { ef, ..input }, target)?,
+        _ => search.run(&mut step, accepted)?,
     };
+    if let Some(clusters) = segment.clusters(search.vector) {
+        plan.has_clusters = true;
+        plan.has_damaged_index |= clusters.damage().is_some();
+    }
     plan.steps.push(step);
     plan.distances += search.stats.distances;
     plan.visited += search.stats.visited;
@@ -93,7 +91,8 @@ pub(super) fn graph_request<'a>(
     query: &'a [f32],
 ) -> Option<NearestQuery<'a>> {
     let input = plan_input(segment, round);
-    let is_plain = round.filter.is_none() && round.search.is_by_vector() && input.accepted > 0;
+    let is_plain =
+        round.filter.is_none() && !round.is_multi && round.search.is_by_vector() && input.accepted > 0;
     let SegmentPlan::Graph { ef } = is_plain.then(|| choose(&input))? else { return None };
     let (vector, rerank_count) =
         (round.search.column_name(), rerank_count(round).filter(|_| input.has_codes));
@@ -168,12 +167,7 @@ pub(super) fn search_dense_segments(
     cancelled: &dyn Fn() -> bool,
 ) -> Result<(), Fault> {
     for (number, view) in segments.iter().enumerate() {
-        let is_graph = matches!(
-            plan.steps.get(number),
-            Some(
-                SegmentPlan::Graph { .. } | SegmentPlan::FilteredGraph { .. } | SegmentPlan::Clusters { .. }
-            )
-        );
+        let is_graph = plan.steps.get(number).is_some_and(|step| step.ef().is_some());
         if !is_graph || !is_dense(*view, round, merge.hits_in(number).min(round.limit)) {
             continue;
         }
@@ -209,6 +203,13 @@ fn rerank_count(round: &SearchRound<'_>) -> Option<usize> {
     Some(((round.limit as f64 * factor).ceil() as usize).min(EF_MAX as usize).max(round.limit))
 }
 
+/// Returns the number of hits of `wider` that are in `narrower` too, or as near as its last one.
+fn common_hits(narrower: &[Neighbor], wider: &[Neighbor]) -> usize {
+    let rows: HashSet<u32> = narrower.iter().map(|hit| hit.row).collect();
+    let last = narrower.last().map(|hit| hit.distance);
+    wider.iter().filter(|hit| rows.contains(&hit.row) || Some(hit.distance) == last).count()
+}
+
 struct SegmentSearch<'a> {
     segment: &'a dyn SegmentView,
     vector: &'a str,
@@ -216,10 +217,63 @@ struct SegmentSearch<'a> {
     limit: usize,
     rows: Option<&'a FilterMatches>,
     rerank_count: Option<usize>,
+    distance_max: Option<f32>,
     stats: Stats,
 }
 
 impl SegmentSearch<'_> {
+    /// Executes `step`. Replaces it by an exact scan if it finds too few of the `accepted` rows.
+    fn run(&mut self, step: &mut SegmentPlan, accepted: usize) -> Result<Vec<Neighbor>, Fault> {
+        let method = match *step {
+            SegmentPlan::Exact | SegmentPlan::Postings | SegmentPlan::Texts => return self.scan(),
+            // Clusters read lists until they have enough rows, so a scan would find no others.
+            SegmentPlan::Clusters { ef } => {
+                return self.nearest(Method::Clusters { ef, distance_max: self.distance_max }, self.limit);
+            }
+            SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } => Method::Graph { ef },
+            SegmentPlan::Codes => Method::Codes,
+        };
+        let found = self.nearest(method, self.limit)?;
+        if found.len() >= self.limit.min(accepted) {
+            return Ok(found);
+        }
+        *step = SegmentPlan::Exact;
+        self.scan()
+    }
+
+    /// Searches multivectors with more and more candidates, until a wider search changes few hits or a scan is cheaper. Sets `step`
+    /// to the last search.
+    ///
+    /// A record can be among the nearest although none of its vectors is near one of the query. The number of such records depends on
+    /// the query, so the calibration of the index cannot predict it.
+    fn widen(
+        &mut self,
+        step: &mut SegmentPlan,
+        input: &PlanInput,
+        target: f32,
+    ) -> Result<Vec<Neighbor>, Fault> {
+        let count = self.limit.max(COMPARED_HITS_MIN);
+        let mut ef = input.ef.max(count.saturating_mul(MULTIVECTOR_CANDIDATES_PER_HIT));
+        let mut previous = None;
+        // The costs of clusters are those of single vectors, so the costs of a graph decide.
+        while choose(&PlanInput { ef, cluster_rows: None, ..*input }).ef().is_some() {
+            let narrower = match previous {
+                Some(found) => found,
+                None => self.nearest(Method::Graph { ef: ef / WIDENING_FACTOR }, count)?,
+            };
+            let mut found = self.nearest(Method::Graph { ef }, count)?;
+            if common_hits(&narrower, &found) as f32 >= target.max(AGREEMENT_MIN) * count as f32 {
+                *step = step.with_ef(ef);
+                found.truncate(self.limit);
+                return Ok(found);
+            }
+            previous = Some(found);
+            ef = ef.saturating_mul(WIDENING_FACTOR);
+        }
+        *step = SegmentPlan::Exact;
+        self.scan()
+    }
+
     fn nearest(&mut self, method: Method, limit: usize) -> Result<Vec<Neighbor>, Fault> {
         let SegmentSearch { vector, query, rows, rerank_count, .. } = *self;
         let nearest = NearestQuery { vector, query, limit, method, rerank_count, rows };

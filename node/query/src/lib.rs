@@ -143,6 +143,11 @@ impl<'a> SearchRound<'a> {
         }
     }
 
+    /// Returns the recall that a search of multivectors must reach.
+    fn multivector_target(&self) -> Option<f32> {
+        self.search.target_recall.or(self.recall_min).filter(|_| self.is_multi)
+    }
+
     /// Sets the values that depend on the view and on the collection.
     fn bind(self, segments: &[&dyn SegmentView], spec: &CollectionSpec) -> SearchRound<'a> {
         let search = self.search;
@@ -195,6 +200,10 @@ pub struct PlanReport {
     pub matches: Option<u64>,
     /// Visited candidates: vertices of a graph, or rows of a scan.
     pub visited: u64,
+    /// Whether a searched segment has clusters, so that its records may not be in memory.
+    pub has_clusters: bool,
+    /// Whether an index is damaged, so that its segment was scanned.
+    pub has_damaged_index: bool,
     /// Duration of the search in microseconds. The caller measures it.
     pub micros: u64,
     /// Time before the search in microseconds, until the view was recent enough and a compute slot was free.
@@ -212,20 +221,9 @@ impl PlanReport {
         names.join(",")
     }
 
-    /// Whether the search used clusters, whose records may not be in memory.
-    pub fn has_clusters(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, SegmentPlan::Clusters { .. }))
-    }
-
     /// Returns the maximum `ef` of the index searches, or 0 without one.
     pub fn ef(&self) -> usize {
-        let kept = self.steps.iter().map(|step| match step {
-            SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } | SegmentPlan::Clusters { ef } => {
-                *ef
-            }
-            SegmentPlan::Exact | SegmentPlan::Codes | SegmentPlan::Postings | SegmentPlan::Texts => 0,
-        });
-        kept.max().unwrap_or(0)
+        self.steps.iter().filter_map(|step| step.ef()).max().unwrap_or(0)
     }
 
     fn add(&mut self, round: PlanReport) {
@@ -238,6 +236,8 @@ impl PlanReport {
         self.distances += round.distances;
         self.unindexed += round.unindexed;
         self.visited += round.visited;
+        self.has_clusters |= round.has_clusters;
+        self.has_damaged_index |= round.has_damaged_index;
     }
 
     /// Sets the waiting time and the duration of the search.

@@ -80,6 +80,26 @@ pub enum SegmentPlan {
 }
 
 impl SegmentPlan {
+    /// Returns the effort of a search in a vector index.
+    pub(super) fn ef(self) -> Option<usize> {
+        match self {
+            SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } | SegmentPlan::Clusters { ef } => {
+                Some(ef)
+            }
+            SegmentPlan::Exact | SegmentPlan::Codes | SegmentPlan::Postings | SegmentPlan::Texts => None,
+        }
+    }
+
+    /// Returns the same method with another effort.
+    pub(super) fn with_ef(self, ef: usize) -> SegmentPlan {
+        match self {
+            SegmentPlan::Graph { .. } => SegmentPlan::Graph { ef },
+            SegmentPlan::FilteredGraph { .. } => SegmentPlan::FilteredGraph { ef },
+            SegmentPlan::Clusters { .. } => SegmentPlan::Clusters { ef },
+            scan => scan,
+        }
+    }
+
     /// Returns the name used in plan reports.
     pub fn name(self) -> &'static str {
         match self {

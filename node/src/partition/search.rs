@@ -106,6 +106,9 @@ impl Replica {
         let (view, duration) = (view_search.read.view.clone(), started.elapsed());
         self.resources.load().record_search(duration);
         self.worker.record_search(started);
+        if answer.plan.has_damaged_index {
+            self.worker.report_damaged_index();
+        }
         self.sample_recall(view_search, &answer);
         PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) }
     }
@@ -123,7 +126,7 @@ impl Replica {
         }
         let PartitionSearchResult { answer, view, .. } = found.clone();
         let count = answer.hits.len().saturating_sub(offset);
-        let may_be_on_disk = self.is_cold.load(Ordering::Relaxed) || answer.plan.has_clusters();
+        let may_be_on_disk = self.is_cold.load(Ordering::Relaxed) || answer.plan.has_clusters;
         let runs_here = count <= INLINE_ROWS_MAX && !may_be_on_disk;
         let spec = self.store.spec();
         let memory = Reservation::empty();
@@ -132,9 +135,10 @@ impl Replica {
             let rows = hits.iter().map(|hit| (&hit.key, hit.segment, hit.row));
             encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES, memory)
         };
-        match runs_here {
-            true => read().map_err(|fault| self.read_failed(&fault))?,
-            false => self.compute(move |_| read()).await?,
+        if runs_here {
+            read().map_err(|fault| self.read_failed(&fault))?
+        } else {
+            self.compute(move |_| read()).await?
         }
     }
 

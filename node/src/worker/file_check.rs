@@ -3,7 +3,7 @@
 //! The merging track checks one segment per interval, or a piece of a large one. A deep verification, and a backup that has met damage, check all files.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
@@ -28,6 +28,8 @@ pub(super) struct FileChecks {
     running: Arc<tokio::sync::Mutex<()>>,
     /// Descriptions of the repaired files.
     repairs: Mutex<Vec<String>>,
+    /// Set from the report of a damaged index until its removal, so that further searches do not wake the worker.
+    is_index_reported: AtomicBool,
 }
 
 impl FileChecks {
@@ -68,6 +70,13 @@ impl Worker {
         result.await.unwrap_or(Err(Fault::Cancelled))
     }
 
+    /// Lets the worker replace the indexes in which searches have found damage.
+    pub fn report_damaged_index(&self) {
+        if !self.state.file_checks.is_index_reported.swap(true, Ordering::SeqCst) {
+            self.state.index_wake.notify_one();
+        }
+    }
+
     /// Returns the descriptions of the files that were repaired since the last call.
     pub fn take_repairs(&self) -> Vec<String> {
         std::mem::take(&mut self.state.file_checks.repairs.lock())
@@ -75,6 +84,13 @@ impl Worker {
 }
 
 impl WorkerState {
+    /// Removes the indexes in which searches have found damage. Blocks.
+    pub(super) fn drop_damaged_indexes(&self) -> Result<(), Fault> {
+        self.store.drop_damaged_indexes()?.iter().for_each(|fault| self.file_checks.record(fault));
+        self.file_checks.is_index_reported.store(false, Ordering::SeqCst);
+        Ok(())
+    }
+
     /// Checks the next segment, and starts its repair. Blocks.
     pub(super) fn check_segment_after(
         &self,

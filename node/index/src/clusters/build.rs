@@ -64,7 +64,6 @@ pub(super) fn build(
         query_length: space.query_length,
         seed,
         codes_len: 0,
-        tables_crc: 0,
         calibration: Calibration::default(),
     };
     let mut writer = ListWriter::new(&header);
@@ -75,7 +74,6 @@ pub(super) fn build(
     header.blocks = writer.block_lists.len() as u32;
     header.has_duplicates = !duplicate_words.is_empty();
     let body = writer.finish(&space, &tree, threads, progress)?;
-    header.tables_crc = header.layout().tables_crc(body.as_ref());
     let row_codes = row_codes.map(SketchWriter::finish);
     header.codes_len = row_codes.as_ref().map_or(0, |codes| codes.bytes().len() as u64);
     let mut duplicates = AlignedBytes::new((duplicate_words.len() * 4).next_multiple_of(LINE));

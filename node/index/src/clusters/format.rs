@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! 128 bytes    magic (8), then u32: version, distance, words per row, rows, lists, blocks, rows with duplicates (0 or all);
-//!              query length f32, seed u64, length of the row codes u64, CRC-32 of the centre, the lists and the links,
-//!              a [`Calibration`], zeros, CRC-32 of all before
+//!              query length f32, seed u64, length of the row codes u64, a [`Calibration`], zeros, CRC-32 of all before
 //! centre       width x f32
 //! lists        per list: first block u32, end of its blocks u32, term, stretch and squared length f32 each,
 //!              1 if it is far and else 0, u32; padded to 64 bytes
@@ -13,14 +12,15 @@
 //! blocks       blocks with the sketches of the rows, list by list; their links are row numbers
 //! duplicates   see [`Duplicates`]; padded to 64 bytes
 //! row codes    see [`Codes`]; none if the distance has no codes
+//! checksums    CRC-32 of each 4,096 bytes before, without the header: see [`checksums`]
 //! ```
 //!
 //! A block contains 32 sketches: see [`link_sketches`]. Numbers are little-endian. Opening checks everything up to the links, and
-//! the duplicates. The rest is checked with the whole file; damage there causes wrong results, but never a panic.
+//! the duplicates. The rest is checked after searches have read it; damage there causes wrong results, but never a panic.
 
 use std::ops::Range;
 
-use super::space;
+use super::{checksums, space};
 use crate::codes::link_sketches;
 use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration};
 
@@ -31,7 +31,7 @@ pub(super) const LINE: usize = 64;
 /// Number of links of a list.
 pub(super) const LINKS: usize = 24;
 /// Offset of the calibration in the header.
-const CALIBRATION: usize = 60;
+const CALIBRATION: usize = 56;
 /// Maximum number of values of a vector.
 const WIDTH_MAX: usize = 1 << 16;
 
@@ -65,8 +65,6 @@ pub(super) struct ClustersHeader {
     pub seed: u64,
     /// Length of the row codes in bytes.
     pub codes_len: u64,
-    /// See [`BodyLayout::tables_crc`].
-    pub tables_crc: u32,
     pub calibration: Calibration,
 }
 
@@ -81,13 +79,6 @@ pub(super) struct BodyLayout {
     pub blocks: Range<usize>,
     /// Length of one block.
     pub block_len: usize,
-}
-
-impl BodyLayout {
-    /// Returns the checksum of the sections that every search depends on: the centre, the lists and the links.
-    pub fn tables_crc(&self, body: &[u8]) -> u32 {
-        crc32fast::hash(&body[..self.links.end])
-    }
 }
 
 /// The entry of a list in the table.
@@ -150,7 +141,6 @@ impl ClustersHeader {
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..40].copy_from_slice(words.map(u32::to_le_bytes).as_flattened());
         bytes[40..56].copy_from_slice([self.seed, self.codes_len].map(u64::to_le_bytes).as_flattened());
-        bytes[56..CALIBRATION].copy_from_slice(&self.tables_crc.to_le_bytes());
         bytes[CALIBRATION..][..calibration::BYTES].copy_from_slice(&self.calibration.to_bytes());
         let crc = crc32fast::hash(&bytes[..HEADER - 4]);
         bytes[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
@@ -177,19 +167,16 @@ impl ClustersHeader {
             query_length: f32::from_bits(words[9]),
             seed: read_u64(10),
             codes_len: read_u64(12),
-            tables_crc: words[14],
             calibration: bytes[CALIBRATION..].first_chunk().map(Calibration::from_bytes).unwrap_or_default(),
         };
         let is_sound = header.words > 0 && header.width() <= WIDTH_MAX && header.rows as usize <= MAX_ROWS;
         if crc32fast::hash(&bytes[..HEADER - 4]) != words[HEADER / 4 - 1] || !is_sound {
             return Err(IndexError::InvalidHeader);
         }
-        let expected = (header.duplicates().end as u64).saturating_add(header.codes_len);
+        let covered_len = (header.duplicates().end as u64).saturating_add(header.codes_len);
+        let expected = covered_len.saturating_add(checksums::table_len(covered_len));
         if expected != file.len() as u64 {
             return Err(IndexError::WrongLength { expected, actual: file.len() as u64 });
-        }
-        if header.layout().tables_crc(&file[HEADER..]) != header.tables_crc {
-            return Err(IndexError::InvalidHeader);
         }
         Ok(header)
     }
@@ -210,6 +197,12 @@ impl ClustersHeader {
         let centroids = routing.end..routing.end + list_count * self.width() * 4;
         let blocks = centroids.end..centroids.end + self.blocks as usize * block_len;
         BodyLayout { centre, lists, links, routing, centroids, blocks, block_len }
+    }
+
+    /// Returns the range of the row codes in the file.
+    pub fn row_codes(&self) -> Range<usize> {
+        let start = self.duplicates().end;
+        start..start + self.codes_len as usize
     }
 
     /// Returns the number of words of the duplicates.

@@ -131,7 +131,7 @@ impl Clusters {
         distance_max: Option<f32>,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        self.file.iter().for_each(|file| file.begin_search());
+        self.begin_search();
         let prepared = PreparedQuery::new(self, query);
         let mut scan =
             ListScan::new(self, &prepared, &IndexSearch { query: *query, k, effort }, distance_max);
@@ -256,13 +256,9 @@ impl<'a> ListScan<'a> {
     fn finish(self, stats: &mut Stats) -> Vec<Neighbor> {
         stats.visited += self.slots as u64;
         let mut found = self.shortlist.finish(&self.query, self.rerank_count, stats);
-        // Only a damaged block contains a row twice, so the full vectors must decide.
+        // Only a damaged block contains a row twice.
         if found.windows(2).any(|pair| pair[0].row == pair[1].row) {
-            let is_candidate = |row: &u32| {
-                self.duplicates.is_first(*row)
-                    && self.duplicates.any(*row, |row| self.query.filter.contains(row))
-            };
-            return self.query.rescore(self.k, (0..self.row_count as u32).filter(is_candidate), stats);
+            self.body.report_damaged_block();
         }
         found.truncate(self.k);
         found

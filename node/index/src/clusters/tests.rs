@@ -183,7 +183,9 @@ fn index_does_not_depend_on_threads() {
 struct RecordingFile(Mutex<Vec<Range<usize>>>);
 
 impl IndexFile for RecordingFile {
-    fn begin_search(&self) {}
+    fn begin_search(&self) -> bool {
+        false
+    }
 
     fn request(&self, bytes: Range<usize>) {
         self.0.lock().push(bytes);
@@ -203,7 +205,10 @@ fn search_requests_all_bytes_that_it_reads() {
         let expected = index.search(&query, 10, effort, &mut Stats::default());
         let mut is_read = vec![false; bytes.len()];
         let codes_start = index.header.duplicates().end;
-        let read_on_open = [0..HEADER + index.layout.links.end, codes_start..codes_start + 64];
+        // Opening verifies whole pages.
+        let tables_end = (HEADER + index.layout.links.end).next_multiple_of(4_096);
+        let read_on_open =
+            [0..tables_end, codes_start..codes_start + 64, index.header.row_codes().end..bytes.len()];
         file.0.lock().iter().cloned().chain(read_on_open).for_each(|range| is_read[range].fill(true));
         let partial: Vec<u8> =
             bytes.iter().zip(&is_read).map(|(byte, is_read)| if *is_read { *byte } else { 0 }).collect();
@@ -213,5 +218,36 @@ fn search_requests_all_bytes_that_it_reads() {
         );
         let share = is_read.iter().filter(|is_read| **is_read).count() as f32 / bytes.len() as f32;
         assert!(share < share_max, "{share} of the file with the effort {effort}");
+    }
+}
+
+/// Every page after the tables is damaged in turn.
+#[test]
+fn damage_that_changes_a_result_is_reported() {
+    let fixture = Fixture::new(vectors(|_, _| ()), Distance::Euclidean);
+    let bytes = fixture.index.to_bytes();
+    let query = fixture.queries().next().unwrap();
+    let third = Bitset::with_rows(ROWS, (0..ROWS as u32).step_by(3));
+    let run = |index: &AnyIndex, method| match method {
+        0 => index.search(&query, 10, 16, &mut Stats::default()),
+        1 => index.scan_codes(&query, 10, None, &mut Stats::default()).unwrap(),
+        _ => index
+            .scan_codes(&query.with_filter(RowFilter::Bits(&third)), 10, None, &mut Stats::default())
+            .unwrap(),
+    };
+    for method in 0..3 {
+        let expected = run(&fixture.index, method);
+        assert!(fixture.index.verify_reads());
+        let mut changed = 0;
+        for start in (4_096..bytes.len() - 4_096).step_by(4_096) {
+            let mut damaged = bytes.clone();
+            damaged[start..start + 4_096].fill(0x55);
+            let Ok(index) = AnyIndex::open(Arc::new(damaged)) else { continue };
+            if run(&index, method) != expected {
+                assert!(!index.verify_reads(), "method {method}, offset {start}");
+                changed += 1;
+            }
+        }
+        assert!(changed > 0, "method {method}");
     }
 }

@@ -373,3 +373,46 @@ fn multi_vector_search_has_high_recall() {
         }
     }
 }
+
+/// The best records are moderately similar to all vectors of the query, so the nearest vectors of each miss half of them.
+#[test]
+fn multivectors_with_unrelated_members_reach_the_target() {
+    let members =
+        |n: u64| -> Vec<Vec<f32>> { (0..4).map(|i| TestRandom::new(4 * n + i).floats(8)).collect() };
+    for quantization in [None, Some(Quantization::Binary)] {
+        let index = graph(quantization);
+        let tokens = VectorSpec {
+            form: VectorForm::Multi(Datatype::F32),
+            ..VectorSpec::new(8, Distance::Cosine, index)
+        };
+        let spec =
+            Arc::new(CollectionSpec { vectors: [("v".to_owned(), tokens)].into(), ..(*spec(index)).clone() });
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options { seal_rows: 1 << 30, seal_bytes: 1 << 40, ..Options::default() };
+        let (store, _) = Store::open(dir.path(), spec.clone(), options).unwrap();
+        let fixture = RecallFixture { store, spec, index: 1 };
+        let records = (0..3_000).map(|n| Record::new(n).vector("v", Vector::Multi(members(n))));
+        let rows = records.map(|record| StoredRow::from_domain(&record, &fixture.spec).unwrap());
+        fixture.store.upsert(1, rows.collect()).unwrap();
+        fixture.store.publish(1);
+        fixture.settle();
+        let view = fixture.store.view();
+        let segments: Vec<&dyn SegmentView> = view.segments().collect();
+        let run = |request: &PartitionSearch| search(&segments, &fixture.spec, request, &|| false).unwrap();
+        let mut found = [0; 3];
+        for n in 0..QUERIES {
+            let fixed = PartitionSearch { ef: 40, ..new_search(&members(10_000 + n).concat(), None) };
+            let exact = run(&PartitionSearch { exact: true, ..fixed.clone() }).hits;
+            let default = PartitionSearch { recall_goal: RecallGoal::Collection, ..fixed.clone() };
+            let low_target = PartitionSearch { target_recall: Some(0.8), ..fixed.clone() };
+            for (found, request) in found.iter_mut().zip([&fixed, &default, &low_target]) {
+                let hits = run(request).hits;
+                *found += exact.iter().filter(|hit| hits.iter().any(|other| other.key == hit.key)).count();
+            }
+        }
+        assert!(found[0] < 240 && found[1] >= 294 && found[2] >= 240, "{quantization:?}: {found:?} of 300");
+        let one_vector = new_search(&members(9_999)[0], None);
+        let plan = run(&PartitionSearch { recall_goal: RecallGoal::Collection, ..one_vector }).plan;
+        assert_ne!(plan.step_names(), "exact", "a query with one vector needs no wider search");
+    }
+}

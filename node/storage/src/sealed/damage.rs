@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use flotilla_env::fs;
+use flotilla_index::AnyIndex;
 
 use super::file::{FileEntry, RunningChecksum};
 use super::{PAYLOAD_DIR, SealedSegment, SegmentHeader, is_graph_file, keys};
@@ -114,6 +115,15 @@ impl SealedSegment {
             }
         }
         Ok(damage)
+    }
+
+    /// Returns the fault of an index in which a search has found damage.
+    pub fn damage_found_by_search(&self) -> Option<Fault> {
+        self.graphs.iter().flatten().find_map(|(entry, index)| {
+            let AnyIndex::Clusters(clusters) = index else { return None };
+            let offset = clusters.damage()? as u64;
+            Some(Fault::damaged(entry.file.path(&self.files.dir), offset, "a search has read a damaged page"))
+        })
     }
 
     /// Whether the background must write the segment again from its rows, without the use of its indexes.

@@ -50,13 +50,14 @@ impl IndexPages {
 }
 
 impl IndexFile for IndexPages {
-    fn begin_search(&self) {
-        if let Some(mut cleared_at) = self.cleared_at.try_lock()
-            && cleared_at.elapsed() >= FORGET_AFTER
-        {
-            *cleared_at = clock::now();
-            self.requested.iter().for_each(|word| word.store(0, Ordering::Relaxed));
-        }
+    fn begin_search(&self) -> bool {
+        let Some(mut cleared_at) = self.cleared_at.try_lock().filter(|at| at.elapsed() >= FORGET_AFTER)
+        else {
+            return false;
+        };
+        *cleared_at = clock::now();
+        self.requested.iter().for_each(|word| word.store(0, Ordering::Relaxed));
+        true
     }
 
     fn request(&self, bytes: Range<usize>) {
@@ -82,7 +83,7 @@ mod tests {
         assert!(!pages.mark(&(0..2 * PAGE_BYTES)));
         assert!(pages.mark(&(PAGE_BYTES..2 * PAGE_BYTES + 1)));
         *pages.cleared_at.lock() = clock::now().before(FORGET_AFTER);
-        pages.begin_search();
+        assert!(pages.begin_search() && !pages.begin_search());
         assert!(pages.mark(&(0..1)));
     }
 }

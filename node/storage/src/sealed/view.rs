@@ -451,8 +451,9 @@ impl SegmentView for SealedView {
             return unless_cancelled(self.search_inverted(inverted, &column, request, stats));
         }
         let graph = self.sealed.graphs[ordinal].as_ref().map(|(_, graph)| graph);
-        if let Some(found) =
-            graph.and_then(|graph| self.search_graph(graph, ordinal, &column, request, stats))
+        if let Some(graph) = graph
+            && let Some(found) = self.search_graph(graph, ordinal, &column, request, stats)
+            && graph.verify_reads()
         {
             return unless_cancelled(found);
         }

@@ -60,6 +60,24 @@ impl Store {
         Ok(check.faults().next().is_none())
     }
 
+    /// Removes the indexes in which searches have found damage, so that the background builds them again. Returns their faults. Skips
+    /// segments that the background is working on.
+    ///
+    /// # Errors
+    /// If the manifest cannot be written.
+    pub fn drop_damaged_indexes(&self) -> Result<Vec<Fault>, Fault> {
+        let sealed = self.state.lock().sealed.clone();
+        let mut faults = Vec::new();
+        for segment in sealed {
+            if let Some(fault) = segment.damage_found_by_search()
+                && self.drop_graphs(segment.number())?
+            {
+                faults.push(fault);
+            }
+        }
+        Ok(faults)
+    }
+
     /// Verifies the manifest, and writes it again if it is damaged. Returns that damage.
     ///
     /// # Errors

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use flotilla_env::fault_injection::{Failure, inject};
+use flotilla_env::fs::FileOp;
 use flotilla_proto::schema::{self, Datatype, Hnsw, IndexKind, Quantization, VectorForm, VectorSpec};
 
 use super::*;
@@ -65,6 +67,11 @@ fn growing_collection_changes_from_graphs_to_clusters() {
     drop(store);
     let store = open_with(dir.path(), spec_with(default_vector()));
     assert_eq!((kinds(&store), store.status().clustered_bytes), (vec![true], 600 * DIMS as u64 * 4));
+    assert_rows_find_themselves(&store);
+}
+
+/// Searches the first segment, which must contain the keys below 600.
+fn assert_rows_find_themselves(store: &Store) {
     let view = store.view();
     let segment = view.segment(0).unwrap();
     for key in (0..600).step_by(7) {
@@ -80,6 +87,46 @@ fn growing_collection_changes_from_graphs_to_clusters() {
         let found = segment.nearest(&request, &mut Stats::default()).unwrap();
         assert_eq!(segment.key(found[0].row).unwrap(), key.into());
     }
+}
+
+#[test]
+fn full_disk_during_a_build_leaves_no_file_and_correct_searches() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    write(&store, 0..600);
+    let number = store.view().segment(0).unwrap().identity().unwrap();
+    let staged = dir.path().join(format!("seg-{number}/graph.0.new"));
+    for op in [FileOp::Create, FileOp::Write, FileOp::Sync] {
+        let fault = inject(staged.display().to_string(), op, Failure::Full, Some(1));
+        let error = store.build_graph(&Progress::new()).unwrap_err();
+        assert!(matches!(error, Fault::Io { is_full: true, .. }), "{error}");
+        assert!(fault.failed_calls() == 1 && !staged.exists());
+        assert_rows_find_themselves(&store);
+    }
+    assert_eq!((settle(&store), kinds(&store)), (600, vec![true]));
+    assert_rows_find_themselves(&store);
+}
+
+#[test]
+fn search_that_reads_damaged_codes_scans_and_has_the_index_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    write(&store, 0..600);
+    settle(&store);
+    assert!(store.drop_damaged_indexes().unwrap().is_empty());
+    let number = store.view().segment(0).unwrap().identity().unwrap();
+    drop(store);
+    let file = dir.path().join(format!("seg-{number}/graph.0"));
+    let mut bytes = std::fs::read(&file).unwrap();
+    let len = bytes.len();
+    bytes[len / 2..len - 64].fill(0);
+    std::fs::write(&file, bytes).unwrap();
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    assert_eq!(kinds(&store), [true], "opening does not read the lists");
+    assert_rows_find_themselves(&store);
+    assert_eq!(store.drop_damaged_indexes().unwrap().len(), 1);
+    assert_eq!((settle(&store), kinds(&store)), (600, vec![true]));
+    store.verify().unwrap();
 }
 
 #[test]
