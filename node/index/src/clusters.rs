@@ -137,7 +137,7 @@ impl Clusters {
         self.row_codes.as_ref()
     }
 
-    /// Requests the sketches of these rows from the file, in runs without large gaps. `None` stands for all rows.
+    /// Requests the sketches of these rows, or of all rows, from the file, in runs without large gaps.
     pub(super) fn request_row_codes(&self, rows: Option<&Bitset>) {
         let Some(codes) = &self.row_codes else { return };
         self.begin_search();
@@ -241,7 +241,7 @@ impl<'a> IndexBody<'a> {
             ..blocks.start + list.blocks.end as usize * block_len
     }
 
-    /// Reports damage in a block whose page was intact when it was verified.
+    /// Reports damage in a block that was intact when its page was verified.
     fn report_damaged_block(&self) {
         if let Some(checksums) = &self.index.checksums {
             checksums.report_damage(HEADER + self.layout.blocks.start);
