@@ -8,8 +8,8 @@ prepared data, and $BENCH_WORK/results the results of the adapter. The reference
 after Flotilla. The ratios are queries per CPU second divided by those of the reference at the same recall. The script writes
 NAME.json with all raw figures, NAME-recall.svg, NAME-filtered.svg and NAME-memory.svg. It requires numpy and matplotlib.
 
-The peer `symphonyqg` is SymphonyQG of rabitqlib 0.9 with degree 32. It needs no adapter. It is measured before and after Flotilla,
-with all queries in one call, and the faster run counts.
+The peer `symphonyqg` is SymphonyQG of rabitqlib 0.9 with degree 32. It needs no adapter. It gets all queries in one call. It and
+Flotilla run in turns, three times each, and the fastest run of each counts.
 """
 import argparse
 import json
@@ -21,6 +21,7 @@ import time
 
 REFERENCE = "faiss-hnsw-flat"
 SYMPHONY = "symphonyqg"
+SYMPHONY_ROUNDS = 3
 EFS = "16,24,32,48,64,96,128,192,256,512"
 FILTERED_EFS = "16,24,32,48,64,128"
 KINDS = ["scalar", "binary", "none"]
@@ -102,6 +103,11 @@ def run_flotilla(args, kind, extra=()):
     return lines
 
 
+def fastest(curves):
+    """Returns the fastest measurement of each point of several runs."""
+    return [max(points, key=lambda point: point["qps_cpu"]) for points in zip(*curves)]
+
+
 def measure(args):
     result = {"data": args.data, "reference": [], "ours": {}, "filtered": {}, "peers": {}}
     # The other engines run first, because one of them may be missing.
@@ -111,12 +117,16 @@ def measure(args):
         kept_keys = ("curve", "filtered", "rss_per_vec", "ref_before", "ref_after")
         result["peers"][engine] = {key: peer_result.get(key) for key in kept_keys}
     result["reference"].append(run_peer(args, REFERENCE)["curve"])
-    symphony_before = run_symphony(args) if SYMPHONY in peers else None
-    for kind in args.kinds.split(","):
-        result["ours"][kind] = run_flotilla(args, kind)
-    if symphony_before:
-        pairs = zip(symphony_before, run_symphony(args))
-        result["peers"][SYMPHONY] = {"curve": [max(pair, key=lambda point: point["qps_cpu"]) for pair in pairs]}
+    kinds = args.kinds.split(",")
+    symphony_runs, our_runs = [], {kind: [] for kind in kinds}
+    for _ in range(SYMPHONY_ROUNDS if SYMPHONY in peers else 1):
+        if SYMPHONY in peers:
+            symphony_runs.append(run_symphony(args))
+        for kind in kinds:
+            our_runs[kind].append(run_flotilla(args, kind))
+    result["ours"] = {kind: fastest(runs) for kind, runs in our_runs.items()}
+    if symphony_runs:
+        result["peers"][SYMPHONY] = {"curve": fastest(symphony_runs)}
     if args.records:
         with open(args.filters) as file:
             filters = json.load(file)
