@@ -37,7 +37,13 @@ impl Client {
         self.call_with_retries(v1::StatusRequest {}, ReadPreference::Master, send).await
     }
 
-    /// Returns which nodes respond, their leaderships, and their replicas that are behind.
+    /// Like [`Client::status`], for an operator. Its limits and metrics determine the desired number for the next minute.
+    pub async fn operate(&self, message: v1::OperateRequest) -> Result<v1::StatusResponse> {
+        let send = |channel, request| async move { Client::cluster(channel).operate(request).await };
+        self.call_with_retries(message, ReadPreference::Master, send).await
+    }
+
+    /// Returns which nodes respond, their leaderships, their replicas that are behind, and whether they may restart.
     pub async fn nodes(&self) -> Result<v1::NodesResponse> {
         let send = |channel, request| async move { Client::cluster(channel).nodes(request).await };
         self.call_with_retries(v1::NodesRequest {}, ReadPreference::Master, send).await

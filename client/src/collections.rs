@@ -23,6 +23,8 @@ pub struct Collection {
     pub epoch: Epoch,
     /// Present number of voting replicas of each partition; the smallest one if partitions differ.
     pub replicas: u32,
+    /// Only from [`Client::create_collection`]: for example, that the collection has fewer replicas because a node is down.
+    pub warnings: Vec<String>,
 }
 
 impl Collection {
@@ -30,7 +32,7 @@ impl Collection {
         let collection = collection.ok_or_else(|| Error::invalid_response("the collection is missing"))?;
         let replicas = collection.replicas;
         let (spec, id, epoch) = collection_from_wire(collection).map_err(Error::invalid_response)?;
-        Ok(Collection { spec, id, epoch, replicas })
+        Ok(Collection { spec, id, epoch, replicas, warnings: Vec::new() })
     }
 }
 
@@ -41,7 +43,7 @@ impl Client {
         let message = v1::CreateCollectionRequest { spec: Some(spec_to_wire(spec)) };
         let send = |channel, request| async move { Client::collections(channel).create(request).await };
         let response = self.call_once(message, send).await?;
-        Collection::from_wire(response.collection)
+        Ok(Collection { warnings: response.warnings, ..Collection::from_wire(response.collection)? })
     }
 
     /// Returns a collection and its status, summed over the partitions that responded (see its coverage).
@@ -75,7 +77,7 @@ impl Client {
         self.call_once(message, send).await.map(drop)
     }
 
-    /// Adds and drops fields and vectors, and changes search defaults. Keeps everything else.
+    /// Adds and drops fields and vectors, and changes search defaults and the replication factor. Keeps everything else.
     pub async fn update_collection(&self, name: &str, change: &CollectionChange) -> Result<Collection> {
         let message = collection_change_to_wire(name, change);
         let send = |channel, request| async move { Client::collections(channel).update(request).await };

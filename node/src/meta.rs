@@ -11,6 +11,8 @@ pub mod autoscale;
 pub mod catalogue;
 pub mod derived;
 pub mod growth;
+pub mod healing;
+mod leader_report;
 pub mod leases;
 mod machine;
 pub mod plan;
@@ -36,11 +38,11 @@ use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
 use flotilla_raft::{Group, GroupStart, NodeContext};
 use flotilla_storage::Fault;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use self::autoscale::ScaleDecision;
 use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
+pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RequestLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
 use crate::machine::Reply;
@@ -63,7 +65,7 @@ pub struct MetaGroup {
     leases: RequestLeases,
     reopening: tokio::sync::Mutex<()>,
     is_over: watch::Sender<bool>,
-    recommendation: Mutex<Option<ScaleDecision>>,
+    report: Mutex<LeaderReport>,
 }
 
 impl MetaGroup {
@@ -87,7 +89,7 @@ impl MetaGroup {
             leases: RequestLeases::default(),
             reopening: tokio::sync::Mutex::new(()),
             is_over: watch::Sender::new(false),
-            recommendation: Mutex::default(),
+            report: Mutex::default(),
         })
     }
 
@@ -160,14 +162,9 @@ impl MetaGroup {
         self.published.read_catalogue(read)
     }
 
-    /// The recommended number of shard nodes; `None` unless this node leads the group.
-    pub fn recommendation(&self) -> Option<ScaleDecision> {
-        self.recommendation.lock().clone()
-    }
-
-    /// Publishes a recommendation; `None` if this node does not lead the group.
-    pub fn set_recommendation(&self, decision: Option<ScaleDecision>) {
-        *self.recommendation.lock() = decision;
+    /// Locks the results of the surveys. They are empty unless this node leads the group.
+    pub fn report(&self) -> MutexGuard<'_, LeaderReport> {
+        self.report.lock()
     }
 
     /// Nodes that this leader heard from recently, including itself.
@@ -264,13 +261,21 @@ impl MetaGroup {
         Ok((self.leases.grant(tenant, limits.max_requests_per_minute, wanted, overdrawn), limits))
     }
 
-    /// Declares more fields and changes search defaults.
+    /// Changes the fields, the vectors, the search defaults and the replication factor of a collection.
     pub async fn update(
         &self,
         name: String,
-        change: CollectionChange,
+        mut change: CollectionChange,
     ) -> Result<CollectionPlacement, ApiError> {
-        self.change_collection(Change::Update { name, change }).await
+        let Some(factor) = change.replication_factor.take() else {
+            return self.change_collection(Change::Update { name, change }).await;
+        };
+        if change != CollectionChange::default() {
+            // These are two commands, so an invalid factor must fail before the first.
+            replica_placement::check_replication_factor(&self.map(), factor)?;
+            self.change_collection(Change::Update { name: name.clone(), change }).await?;
+        }
+        self.change_collection(Change::SetReplicationFactor { name, factor }).await
     }
 
     /// Deletes a collection; returns the first epoch without it.

@@ -13,6 +13,7 @@ mod admit;
 mod aggregate;
 pub mod cuts;
 pub mod divergence;
+mod elections;
 mod erasure;
 #[cfg(test)]
 mod fault_tests;
@@ -159,6 +160,8 @@ pub struct Replica {
     maintenance: Mutex<Option<task::JoinHandle<()>>>,
     /// Whether a request has used the replica since the last call of [`Replica::take_was_used`].
     was_used: AtomicBool,
+    /// Number of requests since the replica was opened.
+    requests: AtomicU64,
 }
 
 impl Replica {
@@ -199,6 +202,7 @@ impl Replica {
         // members yet.
         let members = group.members();
         if (members.is_only_voter(group.node()) || members.voters().is_empty() && is_created_alone)
+            && group.has_reached_floor()
             && let Err(error) = group.wait_ready(READY_TIMEOUT).await
         {
             tracing::warn!(partition = id.0, %error, "opened a replica that has not finished its log replay");
@@ -241,6 +245,7 @@ impl Replica {
             peers,
             maintenance,
             was_used: AtomicBool::new(true),
+            requests: AtomicU64::new(0),
         })
     }
 

@@ -2,6 +2,7 @@
 //!
 //! [`Node::guarded_routes`] returns the services for routers, [`Node::guarded_peer_routes`] those for other nodes.
 
+mod contacts;
 mod decommission;
 mod disk;
 #[cfg(test)]
@@ -13,14 +14,16 @@ mod membership;
 mod membership_step;
 mod meta_controller;
 pub mod metrics;
+mod options;
 mod pressure;
+mod readiness;
 pub mod recovery;
 mod replacements;
+mod rollback;
 mod slot_movers;
 mod tenant_quotas;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,12 +33,11 @@ use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer::peer_server::PeerServer;
 use flotilla_proto::peer::raft_server::RaftServer;
-use flotilla_proto::placement::{Node as Member, NodeKind, PlacementMap};
+use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::backups_server::BackupsServer;
 use flotilla_proto::shard::meta_server::MetaServer;
 use flotilla_proto::shard::shard_server::ShardServer;
 use flotilla_proto::shard::writes_server::WritesServer;
-use flotilla_proto::tenant::ClassLimits;
 use flotilla_security::ClusterTrust;
 use flotilla_trace::LatencyHistograms;
 use futures::future::BoxFuture;
@@ -48,6 +50,7 @@ use tower::layer::layer_fn;
 pub use self::decommission::DecommissionStatus;
 pub use self::folder::{FORMAT, belongs_to_cluster};
 pub use self::join::{Bootstrap, is_join_fault, joining_peer_routes};
+pub use self::options::{ClusterOptions, Options};
 use flotilla_env::{clock, mmap, task};
 use flotilla_log::Lanes;
 use flotilla_raft::peers::Peers;
@@ -56,143 +59,31 @@ use flotilla_raft::{DurableProgress, GroupStart, NodeContext};
 use flotilla_storage::Fault;
 use flotilla_storage::vector_cache::{self, VectorCache};
 
+use self::contacts::ContactCaller;
 use self::disk::DiskController;
 use self::folder::{DataFolder, Membership};
 use self::membership::MembershipReconciler;
 use self::meta_controller::MetaController;
 use self::pressure::PressureController;
+use self::rollback::{RollbackRecovery, StoredMarks};
 use crate::meta::MetaGroup;
-use crate::meta::autoscale;
 use crate::meta::catalogue::moves::Move;
-use crate::meta::growth::GrowthThresholds;
 use crate::partition::ReplicaContext;
-use crate::partition::divergence::{self, DivergenceChecker, OnDivergent};
+use crate::partition::divergence::{DivergenceChecker, OnDivergent};
 use crate::partition::hibernation::run_hibernation;
 use crate::partition::lag;
-use crate::partition::query_cache::{self, QueryCache};
+use crate::partition::query_cache::QueryCache;
 use crate::partition::recall::RecallSampling;
 use crate::partition::registry::Registry;
 use crate::resources::ResourceLimits;
 use crate::resources::reserve_file::ReserveFile;
 use crate::service::{
     BackupService, MetaService, MovePlanner, PeerService, RaftService, ShardService, WriteStreamService,
+    relay,
 };
-use crate::{resources, worker};
+use crate::worker;
 
 pub use crate::service::CollectionDefaults;
-
-/// Configuration of a node.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Data folder; created if it is missing.
-    pub data_dir: PathBuf,
-    /// Address for routers: `host:port`, or `inproc` for a router in the same process.
-    pub address: String,
-    /// Cluster settings. `None`: the node runs alone.
-    pub cluster: Option<ClusterOptions>,
-    /// Number of cores for reads and background work (at least 1).
-    pub threads: usize,
-    /// Write-ahead log.
-    pub log: flotilla_log::Options,
-    /// Partition stores.
-    pub store: flotilla_storage::store::Options,
-    /// Raft groups.
-    pub raft: flotilla_raft::Options,
-    /// Measurement of the replication lag, and the default limit for bounded reads.
-    pub lag: lag::Options,
-    /// Background work of the partitions.
-    pub worker: worker::Options,
-    /// Interval at which each replica compares one search of each vector with an exact search, to measure recall. Zero disables it.
-    pub recall_interval: Duration,
-    /// Interval at which a node that runs alone closes the replicas without records that no request has used.
-    pub idle_interval: Duration,
-    /// Comparison of replicas by digest.
-    pub divergence: divergence::Options,
-    /// Partitions, replicas and index of new collections that do not specify them.
-    pub defaults: CollectionDefaults,
-    /// Sizes at which a collection gets more partitions.
-    pub growth: GrowthThresholds,
-    /// Thresholds for the recommended number of shard nodes.
-    pub autoscale: autoscale::Options,
-    /// Batch sizes of slot moves.
-    pub slots: worker::slot_moves::MoveLimits,
-    /// Memory limit and disk reserve.
-    pub resources: resources::Options,
-    /// Size and lifetime of cached search results.
-    pub query_cache: query_cache::Options,
-    /// Cache for vectors that stay on disk, at most 1/8 of the memory limit. The first node of a process configures it.
-    pub vector_cache: vector_cache::Options,
-    /// Whether to memory-map sealed files instead of reading them into memory (default true). Applies to the whole process.
-    pub is_mmap_enabled: bool,
-    /// Limits per tenant class for the whole cluster. `None` keeps the present limits.
-    pub tenant_classes: Option<ClassLimits>,
-}
-
-/// Cluster settings of a node.
-#[derive(Clone, Debug, Default)]
-pub struct ClusterOptions {
-    /// Address for other nodes, as `host:port`.
-    pub peer_address: String,
-    /// Peer addresses (`host:port`) of existing members. With an empty list, a new folder bootstraps a cluster.
-    pub seeds: Vec<String>,
-    /// Availability zone; may be empty.
-    pub zone: String,
-    /// Relative share of the replicas, above 0; 0 counts as 1.
-    pub weight: f64,
-    /// Whether the node holds only learners (role `replica`).
-    pub is_replica: bool,
-    /// Ordinal within its StatefulSet.
-    pub ordinal: Option<u32>,
-    /// How long a new node retries to join (default 0: it calls each seed once).
-    pub join_timeout: Duration,
-    /// Whether a new node with seeds may create a cluster.
-    pub bootstrap: Bootstrap,
-    /// Key and certificates for calls between members. Default: neither.
-    pub trust: ClusterTrust,
-}
-
-impl Options {
-    /// Default options for a folder; uses all cores.
-    pub fn new(data_dir: PathBuf) -> Options {
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        Options {
-            data_dir,
-            address: "inproc".to_owned(),
-            cluster: None,
-            threads,
-            // Entries are applied as soon as they are durable, so the log needs little cache.
-            log: flotilla_log::Options { cache_bytes: 8 << 20, ..flotilla_log::Options::default() },
-            store: flotilla_storage::store::Options { index_threads: threads, ..Default::default() },
-            raft: flotilla_raft::Options::default(),
-            lag: lag::Options::default(),
-            worker: worker::Options::default(),
-            recall_interval: Duration::from_secs(30),
-            idle_interval: Duration::from_secs(60),
-            divergence: divergence::Options::default(),
-            defaults: CollectionDefaults::default(),
-            growth: GrowthThresholds::default(),
-            autoscale: autoscale::Options::default(),
-            slots: worker::slot_moves::MoveLimits::default(),
-            resources: resources::Options::default(),
-            query_cache: query_cache::Options::default(),
-            vector_cache: vector_cache::Options::default(),
-            is_mmap_enabled: true,
-            tenant_classes: None,
-        }
-    }
-
-    fn member(&self, uuid: uuid::Uuid, id: NodeId) -> Member {
-        let mut member = Member::new(id, uuid, self.address.clone());
-        if let Some(cluster) = &self.cluster {
-            member.peer_address = cluster.peer_address.clone();
-            member.zone = cluster.zone.clone();
-            member.weight = if cluster.weight > 0.0 { cluster.weight } else { 1.0 };
-            member.role = if cluster.is_replica { NodeKind::Replica } else { NodeKind::Shard };
-            member.ordinal = cluster.ordinal;
-        }
-        member
-    }
-}
 
 /// A running node. Its methods return boxed futures, so that they are compiled here and not in each crate that awaits them.
 pub struct Node {
@@ -206,6 +97,9 @@ pub struct Node {
     tasks: Mutex<Vec<task::JoinHandle<()>>>,
     defaults: CollectionDefaults,
     max_lag: Duration,
+    heartbeat: Duration,
+    /// `None` for a node that runs alone.
+    rollback: Option<Arc<RollbackRecovery>>,
     trust: ClusterTrust,
     join_rejection: join::JoinRejection,
     timings: Option<LatencyHistograms>,
@@ -227,6 +121,7 @@ impl Node {
         let mut folder = DataFolder::open(&options.data_dir)?;
         let reserve_file = ReserveFile::released(folder.path()).map_err(|e| Fault::io(folder.path(), &e))?;
         let mut map = PlacementMap::default();
+        let is_restart = folder.membership().is_some() && options.cluster.is_some();
         let membership = match (folder.membership(), &options.cluster) {
             (Some(membership), _) => membership,
             (None, Some(cluster)) if !cluster.seeds.is_empty() => {
@@ -251,6 +146,10 @@ impl Node {
         let peers = Peers::new(node_id, membership.cluster, trust.clone());
         let peers = Arc::new(peers.without_lost(lost.clone()));
         peers.update_addresses(&map);
+        let marks = if is_restart { StoredMarks::read(folder.path())? } else { StoredMarks::default() };
+        if is_restart {
+            marks.start(peers.guard(), lanes.synced_records());
+        }
         let context =
             NodeContext { peers: peers.clone(), throttle: Arc::default(), options: options.raft.clone() };
         let start = if node_id == NodeId(1) { GroupStart::Create(vec![node_id]) } else { GroupStart::Join };
@@ -277,6 +176,8 @@ impl Node {
         let registry = Arc::new(Registry::new(partitions, lanes.clone(), shared));
         let member = options.member(folder.uuid(), node_id);
         let (mut tasks, join_rejection) = (Vec::new(), join::JoinRejection::default());
+        let heartbeat = Duration::from_millis(options.raft.heartbeat_ms);
+        let mut rollback = None;
         if options.cluster.is_none() {
             if meta.group().has_other_members().await {
                 meta.stop().await;
@@ -290,6 +191,18 @@ impl Node {
             registry.reconcile(&meta.map(), true).await;
             tasks.push(registry.start_on_use_task(meta.watch(), options.idle_interval).await);
         } else {
+            if is_restart {
+                peers.update_addresses(&meta.map());
+            }
+            let caller = ContactCaller {
+                registry: registry.clone(),
+                meta: meta.clone(),
+                peers: peers.clone(),
+                heartbeat,
+            };
+            tasks.push(task::spawn(caller.clone().run()));
+            let recovery = Arc::new(RollbackRecovery::new(caller, folder.path().to_owned(), marks));
+            tasks.push(task::spawn(rollback.insert(recovery).clone().run()));
             let seeds = options.cluster.map(|cluster| cluster.seeds).unwrap_or_default();
             tasks.push(task::spawn(recovery::remove_lost_nodes(meta.clone(), lost)));
             tasks.push(task::spawn(join::announce(
@@ -315,12 +228,12 @@ impl Node {
             growth: options.growth,
             classes: options.tenant_classes,
             autoscale: options.autoscale,
+            healing: options.healing,
         };
         let meta_controller =
             MetaController::new(registry.clone(), meta.clone(), peers.clone(), mover.clone(), meta_options);
         tasks.push(task::spawn(meta_controller.run()));
         tasks.push(task::spawn(lag::measure_lag(registry.clone(), peers.clone(), options.lag)));
-        let heartbeat = Duration::from_millis(options.raft.heartbeat_ms);
         tasks.push(task::spawn(run_hibernation(registry.clone(), peers.clone(), heartbeat)));
         tasks.push(task::spawn(apply_copy_rate(meta.clone(), context.throttle)));
         // Only logs: the divergent replica quarantines itself, and `MetaController` rebuilds it.
@@ -352,6 +265,8 @@ impl Node {
             tasks,
             defaults,
             max_lag,
+            heartbeat,
+            rollback,
             trust,
             join_rejection,
             timings,
@@ -389,6 +304,10 @@ impl Node {
 
     /// Services for routers, without access control: wrap them with [`guarded`].
     pub fn routes(&self) -> Routes {
+        relay::sending(self.own_routes(), self.peers.clone())
+    }
+
+    fn own_routes(&self) -> Routes {
         let shard = ShardServer::new(self.shard());
         let meta = MetaService::new(
             self.registry.clone(),
@@ -433,7 +352,12 @@ impl Node {
 
     /// Services for other nodes, with access control.
     pub fn guarded_peer_routes(&self) -> Routes {
-        guarded(self.peer_routes(), Rights::PEER, self.trust.node_authenticator())
+        let relayed = guarded(self.own_routes(), Rights::DATA, self.trust.node_authenticator());
+        relay::receiving(
+            guarded(self.peer_routes(), Rights::PEER, self.trust.node_authenticator()),
+            self.id(),
+            relayed,
+        )
     }
 
     /// Transfers the leaderships to other nodes, as far as possible within `timeout`.
@@ -555,6 +479,9 @@ impl Node {
         for task in tasks {
             task.abort();
             let _ = task.await;
+        }
+        if let Some(rollback) = &self.rollback {
+            rollback.store_progress().await;
         }
         self.registry.stop().await;
         self.meta.stop().await;

@@ -40,6 +40,7 @@ use Right::{Admin, Backup, Monitor, Open, Peer, Read, Write};
 
 /// Each method and the right that it requires, sorted by name.
 pub const RULES: &[(&str, Right)] = &[
+    ("flotilla.peer.v1.Peer/Contact", Peer),
     ("flotilla.peer.v1.Peer/Digest", Peer),
     ("flotilla.peer.v1.Peer/Hibernate", Peer),
     ("flotilla.peer.v1.Peer/Join", Peer),
@@ -57,7 +58,9 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Backups/Confirm", Backup),
     ("flotilla.shard.v1.Backups/Describe", Backup),
     ("flotilla.shard.v1.Backups/Keep", Backup),
+    ("flotilla.shard.v1.Backups/LogEnds", Backup),
     ("flotilla.shard.v1.Backups/Pin", Backup),
+    ("flotilla.shard.v1.Backups/PinIdle", Backup),
     ("flotilla.shard.v1.Backups/Read", Backup),
     ("flotilla.shard.v1.Backups/Stage", Backup),
     ("flotilla.shard.v1.Backups/StoreRouterFiles", Admin),
@@ -70,6 +73,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.shard.v1.Meta/Lease", Read),
     ("flotilla.shard.v1.Meta/Moves", Read),
     ("flotilla.shard.v1.Meta/Node", Read),
+    ("flotilla.shard.v1.Meta/Operate", Admin),
     ("flotilla.shard.v1.Meta/Plan", Admin),
     ("flotilla.shard.v1.Meta/Replace", Write),
     ("flotilla.shard.v1.Meta/Scale", Admin),
@@ -101,6 +105,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.v1.Cluster/Describe", Read),
     ("flotilla.v1.Cluster/Moves", Read),
     ("flotilla.v1.Cluster/Nodes", Read),
+    ("flotilla.v1.Cluster/Operate", Admin),
     ("flotilla.v1.Cluster/Plan", Admin),
     ("flotilla.v1.Cluster/Scale", Admin),
     ("flotilla.v1.Cluster/Status", Read),

@@ -79,5 +79,12 @@ pub use wire::shard::v1 as shard;
 /// The public API, `flotilla.v1`, generated from `proto/flotilla/v1/*.proto`.
 pub use wire::v1;
 
+impl peer::FolderMark {
+    /// Returns the key by which the states of one data folder are ordered.
+    pub fn position(&self) -> (u64, u64) {
+        (self.generation, self.records)
+    }
+}
+
 /// The encoded descriptors of all services, for gRPC reflection and for tests that enumerate the methods.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/flotilla.bin");

@@ -355,6 +355,16 @@ impl PlacementMap {
     pub fn partitions(&self) -> impl Iterator<Item = (&CollectionPlacement, &Partition)> {
         self.collections.iter().flat_map(|c| c.partitions.iter().map(move |p| (&**c, p)))
     }
+
+    /// Returns the number of voting replicas that each partition of `collection` should have: its replication factor or the default,
+    /// at most one for each node that accepts replicas.
+    pub fn replicas_wanted(&self, collection: &CollectionPlacement) -> u32 {
+        let factor = match collection.spec.replication_factor {
+            0 => crate::limits::REPLICATION_FACTOR_DEFAULT,
+            factor => factor,
+        };
+        self.nodes.iter().filter(|node| node.accepts_replicas()).take(factor as usize).count() as u32
+    }
 }
 
 /// Returns the first owner of each slot, as the ordinal of a partition. The ring uses ordinals, not ids, so all collections

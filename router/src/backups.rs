@@ -2,10 +2,11 @@
 //!
 //! A cut first pins a state of each partition, and then confirms that none has changed. The first attempt does not delay writes. It
 //! succeeds if there are none, and otherwise proves that all partitions have a leader. Further attempts pause the writes between both
-//! phases, with a growing limit.
+//! phases, with a growing limit. The first two attempts let hibernating partitions sleep: see [`idle`].
 //!
 //! If the caller allows it, the cut omits the collections with an unavailable partition, and lists them.
 
+mod idle;
 mod router_files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,8 @@ use crate::placement::CollectionView;
 
 /// The longest pause of writes in each attempt, in milliseconds.
 const PAUSES_MS: [u64; 7] = [0, 250, 500, 1_000, 2_000, 4_000, 8_000];
+/// Attempts with a longer pause wake the hibernating partitions, so that these can pause too.
+const IDLE_PAUSE_MS_MAX: u64 = PAUSES_MS[1];
 /// The second phase may take this long, plus twice the time of the first. The next attempt avoids a node that has become silent.
 const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Time without a leader after which a cut omits a collection. An election takes about 3 s.
@@ -86,8 +89,11 @@ pub(crate) async fn cut(
 ) -> Result<v1::ConsistentCut, Status> {
     let server_files = if request.with_server_files { router.server_files.read()? } else { BTreeMap::new() };
     let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.node(request).await };
-    let cluster =
-        router.fanout.meta(deadline, ResendPolicy::Always, shard::NodeRequest {}, send).await?.cluster;
+    let cluster = router
+        .fanout
+        .meta(deadline, ResendPolicy::Always, shard::NodeRequest::default(), send)
+        .await?
+        .cluster;
     let mut omitted: Vec<v1::OmittedCollection> = Vec::new();
     let mut attempt = 0;
     while let Some(&pause_ms) = PAUSES_MS.get(attempt) {
@@ -148,11 +154,18 @@ async fn try_cut(
         .iter()
         .flat_map(|view| view.partitions.iter().map(move |partition| (view, partition.id)))
         .collect();
+    let idle_pins = if pause_ms <= IDLE_PAUSE_MS_MAX {
+        idle::pin(router, cut, &members, deadline).await
+    } else {
+        idle::Pins::new()
+    };
+    let awake: Vec<CutMember<'_>> =
+        members.iter().copied().filter(|(_, id)| !idle_pins.contains_key(id)).collect();
     let started = tokio::time::Instant::now();
     let message = shard::PinRequest { target: None, cut, pause_ms };
-    let pins = members.iter().map(|member| pin(router, request, *member, message.clone(), deadline));
+    let pins = awake.iter().map(|member| pin(router, request, *member, message.clone(), deadline));
     let results = run_all_or_fail(pins.collect(), request.allows_omissions).await?;
-    let unavailable = unavailable_collections(&members, &results);
+    let unavailable = unavailable_collections(&awake, &results);
     if !unavailable.is_empty() {
         return Ok(CutOutcome::Unavailable(unavailable));
     }
@@ -164,13 +177,20 @@ async fn try_cut(
         Box::pin(deadline.enforce(forward(router, pinned.node.0, message, deadline, send)))
     };
     // After an error, such as a change of the leader, the next attempt finds the new state or reports the reason.
-    let confirmed = run_all(members.iter().zip(&pinned).map(confirm).collect()).await;
-    if !confirmed.iter().all(|result| result.as_ref().is_ok_and(|response| response.is_unchanged)) {
-        release(router, cut, pinned.iter().map(|pinned| pinned.node).collect()).await;
+    let (confirmed, are_idle_unchanged) = tokio::join!(
+        run_all(awake.iter().zip(&pinned).map(confirm).collect()),
+        idle::confirm(router, &members, &idle_pins, deadline)
+    );
+    let mut pins = idle_pins;
+    pins.extend(awake.iter().map(|(_, partition)| *partition).zip(pinned));
+    if !are_idle_unchanged
+        || !confirmed.iter().all(|result| result.as_ref().is_ok_and(|response| response.is_unchanged))
+    {
+        release(router, cut, pins.values().map(|pinned| pinned.node).collect()).await;
         return Ok(CutOutcome::Changed);
     }
-    let time_ms = pinned.iter().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
-    let mut pinned = pinned.into_iter();
+    let time_ms = pins.values().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
+    let mut pinned = members.iter().filter_map(|(_, partition)| pins.remove(partition));
     let describe = |view: &CollectionView| {
         let mut schema = schema_to_wire(&view.spec, &view.slots);
         (schema.tenancy, schema.aliases) = (view.tenancy.as_ref().map(tenancy_to_wire), view.aliases());

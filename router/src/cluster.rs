@@ -76,6 +76,16 @@ pub(crate) async fn status(
     router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
 }
 
+/// Like [`status`], with the limits and the metrics of an operator.
+pub(crate) async fn operate(
+    router: &Router,
+    request: v1::OperateRequest,
+    deadline: Deadline,
+) -> Result<v1::StatusResponse, Status> {
+    let send = |mut meta: Meta, request| async move { meta.operate(request).await };
+    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+}
+
 /// Polls all nodes and returns their state. Needs no quorum.
 pub(crate) async fn nodes(router: &Router, deadline: Deadline) -> Result<v1::NodesResponse, Status> {
     router.placement.wait_for_map(deadline).await?;

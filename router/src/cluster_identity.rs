@@ -137,7 +137,7 @@ impl ClusterIdentity {
     /// Requests the state of a node, also if it belongs to another cluster.
     async fn request_state(&self, address: &str) -> Result<shard::NodeResponse, Status> {
         let mut meta = self.pool.meta(address)?;
-        let call = meta.node(shard::NodeRequest {});
+        let call = meta.node(shard::NodeRequest::default());
         Ok(Deadline::after(RESPONSE_TIMEOUT).enforce(call).await?.into_inner())
     }
 }

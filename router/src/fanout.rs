@@ -27,6 +27,7 @@ mod retry_decision;
 mod retry_state;
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ use flotilla_proto::shard;
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::v1::Consistency;
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select};
 use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
@@ -52,7 +53,7 @@ use crate::coverage::PartitionResponse;
 use crate::health::Health;
 use crate::hedge::Hedges;
 use crate::metrics::Metrics;
-use crate::node_channel::NodeChannel;
+use crate::node_channel::{INPROC, NodeChannel};
 use crate::node_client::NodeClient;
 use crate::node_monitor::NodeMonitor;
 use crate::node_wait::NodeCall;
@@ -66,6 +67,8 @@ use crate::read_options::{Preference, ReadOptions};
 const ROUND_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// The next replica is called as well after this fraction (1/n) of the remaining time.
 const ATTEMPT_TIMEOUT_DIVISOR: u32 = 3;
+/// Interval at which a running attempt checks whether its node has got a relay.
+const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of concurrent calls of one request.
 const CONCURRENT_CALLS_MAX: usize = 64;
 /// Maximum number of partitions with a cached leader.
@@ -199,20 +202,20 @@ pub struct Fanout {
     hedges: Hedges,
     random: Arc<RandomSource>,
     attempt_timeout_max: Duration,
+    zone: String,
     leaders: RwLock<HashMap<PartitionId, NodeId>>,
     meta_leader: Mutex<Option<String>>,
 }
 
 impl Fanout {
-    /// Creates a fanout over the connections of `pool`. `attempt_timeout_max` limits the wait for one replica before the next one is
-    /// called as well.
+    /// Creates a fanout over the connections of `pool`.
     pub(crate) fn new(
         pool: Arc<Pool>,
         placement: Arc<Placement>,
         monitor: Arc<NodeMonitor>,
         metrics: Metrics,
         random: Arc<RandomSource>,
-        attempt_timeout_max: Duration,
+        options: &crate::Options,
     ) -> Fanout {
         Fanout {
             pool,
@@ -222,7 +225,8 @@ impl Fanout {
             metrics,
             hedges: Hedges::default(),
             random,
-            attempt_timeout_max,
+            attempt_timeout_max: options.attempt_timeout,
+            zone: options.zone.clone(),
             leaders: RwLock::default(),
             meta_leader: Mutex::default(),
         }
@@ -305,11 +309,28 @@ impl Fanout {
     {
         let no_address =
             || ApiError::Unavailable(format!("the placement map has no address for node {node}"));
-        let client = self.pool.shard(call.view.address(node).ok_or_else(no_address)?)?;
+        let address = call.view.address(node).ok_or_else(no_address)?;
+        let is_direct = address != INPROC && self.pool.relay(address).is_none();
+        let client = self.pool.shard(address)?;
         let _call = NodeCall::start();
-        Ok(send(client, CallContext { target, node, timeout: call.deadline.next_hop_timeout() })
-            .await?
-            .into_inner())
+        let timeout = call.deadline.next_hop_timeout();
+        let mut attempt = pin!(send(client, CallContext { target, node, timeout }));
+        if !is_direct {
+            return Ok(attempt.await?.into_inner());
+        }
+        // A connection that drops its packets reports no error for a long time.
+        let relay = loop {
+            if let Ok(result) = tokio::time::timeout(RELAY_CHECK_INTERVAL, &mut attempt).await {
+                return Ok(result?.into_inner());
+            }
+            if let Some(relay) = self.pool.relay(address) {
+                break relay;
+            }
+        };
+        let context = CallContext { target: call.target(), node, timeout: call.deadline.next_hop_timeout() };
+        let relayed = Box::pin(send(NodeClient::new(relay), context));
+        let (result, _) = select(attempt, relayed).await.factor_first();
+        Ok(result?.into_inner())
     }
 
     /// Returns the replicas that may answer, in the order for the case that all are healthy.
@@ -327,18 +348,19 @@ impl Fanout {
             return order;
         }
         let now = Instant::now();
-        let latency = |node: &NodeId| self.health.latency(*node, now);
+        let is_remote = |node: &NodeId| !self.zone.is_empty() && view.zone(*node) != Some(&self.zone);
+        let distance = |node: &NodeId| (is_remote(node), self.health.latency(*node, now));
         match selector {
             ReplicaSelector::Leader => {}
             ReplicaSelector::WithView(viewer, _) | ReplicaSelector::OnlyView(viewer, _) => {
-                order.sort_by_cached_key(|node| (*node != viewer, latency(node)))
+                order.sort_by_cached_key(|node| (*node != viewer, distance(node)))
             }
             ReplicaSelector::AllowedBy(options) => match options.preference {
-                Preference::Leader => order.sort_by_cached_key(|node| (is_other(node), latency(node))),
-                Preference::Nearest => order.sort_by_cached_key(latency),
+                Preference::Leader => order.sort_by_cached_key(|node| (is_other(node), distance(node))),
+                Preference::Nearest => order.sort_by_cached_key(distance),
                 Preference::Replica => {
                     self.random.shuffle(&mut order);
-                    order.sort_by_key(|node| !is_other(node));
+                    order.sort_by_key(|node| (!is_other(node), is_remote(node)));
                 }
             },
         }

@@ -79,6 +79,7 @@ mod node_wait;
 mod pattern_warning;
 mod pipeline;
 mod random;
+mod replication_health;
 mod request_ids;
 mod router;
 mod scope;

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use flotilla_port::budget::{RequestAccount, Reservation};
+use flotilla_proto::ids::NodeId;
 use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_security::AuthenticatedChannel;
@@ -47,6 +48,14 @@ impl NodeChannel {
         let channel = channel.into();
         let writes = Arc::new(WriteQueue::new(channel.clone()));
         NodeChannel::Remote(RemoteNode { channel, writes })
+    }
+
+    /// Returns a transport to `node` through the node at the other end of this connection.
+    pub(crate) fn relayed_to(&self, node: NodeId) -> Option<NodeChannel> {
+        match self {
+            NodeChannel::Remote(remote) => Some(NodeChannel::remote(remote.channel.relayed_to(node.0))),
+            NodeChannel::Local(_) => None,
+        }
     }
 
     /// Creates a transport to these services: `all` contains every service of the node, `shard` is its partition service. `maps`

@@ -4,6 +4,9 @@
 //! another cluster, does not count. Elections take less time. So if a partition still has no leader then, and a majority of its voting
 //! replicas is down, it has lost its quorum. Calls first try every replica, and only then fail because of a lost quorum. A partition
 //! therefore works again as soon as its nodes do.
+//!
+//! If a node does not answer the router but another node, that one relays all calls to it. The polls also carry the latest state of
+//! each data folder that the router has seen, by which the nodes detect old copies of a folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -12,9 +15,10 @@ use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::{META_GROUP, NodeId};
-use flotilla_proto::placement::{Partition, PlacementMap};
-use flotilla_proto::{shard, v1};
-use futures::StreamExt as _;
+use flotilla_proto::placement::{CollectionPlacement, Node, Partition, PlacementMap};
+use flotilla_proto::shard::meta_client::MetaClient;
+use flotilla_proto::{peer, shard, v1};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -22,15 +26,16 @@ use tonic::{Code, Status};
 
 use crate::admission::Deadline;
 use crate::cluster_identity::ClusterIdentity;
+use crate::fanout::run_all;
 use crate::node_channel::INPROC;
 use crate::placement::Placement;
 use crate::pool::{Pool, is_simulated};
+use crate::replication_health::ReplicationHealth;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that answers no poll for this time is down.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(5);
-const CONCURRENT_CALLS_MAX: usize = 64;
 /// Reads that work without a quorum. A node that restarts without a quorum does not serve them.
 pub(crate) const ANY_READS: &str =
     "reads with the consistency `any` still work on nodes that have not restarted";
@@ -55,6 +60,8 @@ struct NodeContact {
     silent_since: Option<Instant>,
     /// The answer to the latest poll.
     answer: Option<shard::NodeResponse>,
+    /// The id of its cluster, and the latest state of its data folder in any answer.
+    mark: Option<(String, peer::FolderMark)>,
 }
 
 impl NodeContact {
@@ -63,6 +70,11 @@ impl NodeContact {
             (self.answered_at, self.silent_since) = (Some(now), None);
         } else {
             self.silent_since = self.silent_since.or(Some(now));
+        }
+        if let Some(shard::NodeResponse { cluster, mark: Some(mark), .. }) = &answer
+            && self.mark.as_ref().is_none_or(|(id, seen)| id != cluster || seen.position() <= mark.position())
+        {
+            self.mark = Some((cluster.clone(), *mark));
         }
         self.answer = answer;
     }
@@ -108,13 +120,22 @@ impl NodeMonitor {
     /// Polls all nodes once.
     pub(crate) async fn poll(&self) {
         let Some(map) = self.placement.map() else { return };
-        let nodes: Vec<(NodeId, String)> =
-            map.nodes.iter().map(|node| (node.id, node.address.clone())).collect();
-        let answers: Vec<(NodeId, Option<shard::NodeResponse>)> = futures::stream::iter(nodes)
-            .map(|(node, address)| async move { (node, self.request_state(node, &address).await) })
-            .buffer_unordered(CONCURRENT_CALLS_MAX)
-            .collect()
-            .await;
+        let request = self.request();
+        let calls = map
+            .nodes
+            .iter()
+            .map(|node| -> BoxFuture<'_, _> { Box::pin(self.request_state(&map, node, &request)) });
+        let direct: Vec<_> = map.nodes.iter().zip(run_all(calls.collect()).await).collect();
+        let calls = direct.iter().map(|(node, answer)| -> BoxFuture<'_, _> {
+            Box::pin(async {
+                if answer.is_some() {
+                    self.pool.remove_relay(&node.address);
+                    return answer.clone();
+                }
+                self.find_relay(node, &direct, &request).await
+            })
+        });
+        let answers = map.nodes.iter().map(|node| node.id).zip(run_all(calls.collect()).await);
         let now = Instant::now();
         {
             let mut contacts = self.nodes.lock();
@@ -131,13 +152,68 @@ impl NodeMonitor {
         });
     }
 
+    fn request(&self) -> shard::NodeRequest {
+        let contacts = self.nodes.lock();
+        let answers = contacts.values().filter_map(|contact| contact.answer.as_ref());
+        let marks = contacts.values().filter_map(|contact| contact.mark.as_ref());
+        let clusters = answers.map(|answer| &answer.cluster).chain(marks.clone().map(|(cluster, _)| cluster));
+        let cluster = clusters.into_iter().find(|cluster| !cluster.is_empty()).cloned().unwrap_or_default();
+        shard::NodeRequest {
+            marks: marks.filter(|(id, _)| *id == cluster).map(|(_, mark)| *mark).collect(),
+            cluster,
+        }
+    }
+
+    /// Polls `node` through one of the nodes with a `direct` answer. If it answers, all calls go that way until the next poll.
+    async fn find_relay(
+        &self,
+        node: &Node,
+        direct: &[(&Node, Option<shard::NodeResponse>)],
+        request: &shard::NodeRequest,
+    ) -> Option<shard::NodeResponse> {
+        let relayed = async {
+            let (via, _) = direct.iter().find(|(via, answer)| {
+                via.address != INPROC
+                    && answer
+                        .as_ref()
+                        .is_some_and(|answer| answer.node != 0 && !answer.unreachable.contains(&node.id.0))
+            })?;
+            let mut meta = MetaClient::new(self.pool.connection(&via.address).ok()?.relayed_to(node.id)?);
+            let answer = Deadline::after(RESPONSE_TIMEOUT)
+                .enforce(meta.node(request.clone()))
+                .await
+                .ok()?
+                .into_inner();
+            // A node of an earlier version answers such a call itself.
+            (answer.node == node.id.0).then_some((via, answer))
+        };
+        let Some((via, answer)) = relayed.await else {
+            self.pool.remove_relay(&node.address);
+            return None;
+        };
+        self.pool.set_relay(&node.address, node.id, &via.address);
+        Some(answer)
+    }
+
     /// Returns the answer of `node`, or `None` if it does not respond or another node answers at its address.
-    async fn request_state(&self, node: NodeId, address: &str) -> Option<shard::NodeResponse> {
-        let mut meta = self.pool.meta(address).ok()?;
-        match Deadline::after(RESPONSE_TIMEOUT).enforce(meta.node(shard::NodeRequest {})).await {
+    async fn request_state(
+        &self,
+        map: &PlacementMap,
+        node: &Node,
+        request: &shard::NodeRequest,
+    ) -> Option<shard::NodeResponse> {
+        let address = node.address.as_str();
+        let mut meta = MetaClient::new(self.pool.connection(address).ok()?);
+        match Deadline::after(RESPONSE_TIMEOUT).enforce(meta.node(request.clone())).await {
             Ok(response) => {
                 let answer = response.into_inner();
-                let is_same_node = answer.node == 0 || answer.node == node.0;
+                let is_same_node = answer.node == 0 || answer.node == node.id.0;
+                // An outdated DNS entry can lead to the node that now has this IP address.
+                if !is_same_node
+                    && map.node(NodeId(answer.node)).is_some_and(|other| other.address != address)
+                {
+                    self.pool.reconnect(address);
+                }
                 (self.cluster.accepts(address, &answer) && is_same_node).then_some(answer)
             }
             // The node of this process may be busy, but works as long as the router does.
@@ -156,7 +232,19 @@ impl NodeMonitor {
         }
     }
 
-    fn down_nodes(&self) -> BTreeSet<NodeId> {
+    /// Returns the number of voting replicas of `collection` that are missing, or on nodes that are down.
+    pub(crate) fn unavailable_replicas(&self, collection: &CollectionPlacement) -> u64 {
+        let wanted = self.placement.map().map_or(0, |map| map.replicas_wanted(collection)) as usize;
+        let down = self.down_nodes();
+        let unavailable = collection.partitions.iter().map(|partition| {
+            let missing = wanted.saturating_sub(partition.replicas.len());
+            missing + partition.replicas.iter().filter(|node| down.contains(node)).count()
+        });
+        unavailable.sum::<usize>() as u64
+    }
+
+    /// Returns the nodes that have answered no poll for [`DOWN_AFTER`].
+    pub(crate) fn down_nodes(&self) -> BTreeSet<NodeId> {
         let now = Instant::now();
         let contacts = self.nodes.lock();
         contacts.iter().filter(|(_, contact)| contact.is_down(now)).map(|(node, _)| *node).collect()
@@ -214,12 +302,8 @@ impl NodeMonitor {
     pub(crate) fn report(&self) -> v1::NodesResponse {
         let Some(map) = self.placement.map() else { return v1::NodesResponse::default() };
         let (contacts, now) = (self.nodes.lock(), Instant::now());
-        let answers = || contacts.values().filter_map(|contact| contact.answer.as_ref());
-        let led: BTreeSet<u64> = answers().flat_map(|answer| answer.leads.iter().copied()).collect();
-        let mut replicas_behind: BTreeMap<u64, u64> = BTreeMap::new();
-        for follower in answers().flat_map(|answer| &answer.followers) {
-            *replicas_behind.entry(follower.node).or_default() += follower.replicas_behind;
-        }
+        let answers = contacts.iter().filter_map(|(node, contact)| Some((*node, contact.answer.as_ref()?)));
+        let health = ReplicationHealth::new(&map, &answers.collect());
         let status = |id: NodeId| {
             let contact = contacts.get(&id);
             let answer = contact.and_then(|contact| contact.answer.as_ref());
@@ -231,15 +315,15 @@ impl NodeMonitor {
                 last_contact_ms: answered_at.map(|at| {
                     u64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
                 }),
-                replicas_behind: replicas_behind.get(&id.0).copied().unwrap_or(0),
+                stop_blocked_by: health.stop_blocked_by(id).unwrap_or_default(),
+                replicas_behind: health.replicas_behind.get(&id).copied().unwrap_or(0),
                 leaders: answer.map_or(0, |answer| answer.leads.iter().filter(is_partition).count() as u64),
             }
         };
-        let without_leader =
-            map.partitions().map(|(_, partition)| partition.id.0).filter(|id| !led.contains(id));
         v1::NodesResponse {
             nodes: map.nodes.iter().map(|node| status(node.id)).collect(),
-            partitions_without_leader: without_leader.collect(),
+            problems: health.problems(),
+            partitions_without_leader: health.partitions_without_leader,
         }
     }
 }
@@ -313,7 +397,7 @@ mod tests {
 
     #[test]
     fn outage_is_total_without_any_quorum() {
-        let collection = |partitions: &[&[u64]]| flotilla_proto::placement::CollectionPlacement {
+        let collection = |partitions: &[&[u64]]| CollectionPlacement {
             id: uuid::Uuid::nil(),
             spec: Default::default(),
             epoch: Default::default(),

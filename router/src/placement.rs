@@ -138,6 +138,11 @@ impl CollectionView {
         self.map.node(node).map(|node| node.address.as_str())
     }
 
+    /// Returns the zone of a node.
+    pub(crate) fn zone(&self, node: NodeId) -> Option<&String> {
+        self.map.node(node).map(|node| &node.zone)
+    }
+
     /// Whether this view assigns each key to the same partition as the older view `other`. It can have new partitions without
     /// slots.
     pub fn has_layout_of(&self, other: &CollectionView) -> bool {

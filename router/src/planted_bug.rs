@@ -10,6 +10,7 @@ use crate::coverage::CoverageBuilder;
 
 static HIDES_MISSING: AtomicBool = AtomicBool::new(false);
 static UNBINDS_ALIASES: AtomicBool = AtomicBool::new(false);
+static SKIPS_STOP_CHECKS: AtomicBool = AtomicBool::new(false);
 
 /// Enables a bug: from now on, responses do not list missing partitions.
 pub fn hide_missing() {
@@ -19,6 +20,15 @@ pub fn hide_missing() {
 /// Enables a bug: from now on, each message of a stream resolves its alias again.
 pub fn unbind_aliases() {
     UNBINDS_ALIASES.store(true, Ordering::Relaxed);
+}
+
+/// Enables a bug: from now on, every node may restart, also if a partition then loses its quorum.
+pub fn skip_stop_checks() {
+    SKIPS_STOP_CHECKS.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn are_stops_unchecked() -> bool {
+    SKIPS_STOP_CHECKS.load(Ordering::Relaxed)
 }
 
 pub(crate) fn are_aliases_unbound() -> bool {

@@ -1,12 +1,14 @@
 //! A cache of connections to nodes, by address. Connections are opened at the first call; tonic reopens them when they break.
 //!
-//! An address is `host:port`, resolved at each connection attempt, or `inproc` for the node within this process.
+//! An address is `host:port`, resolved at each connection attempt, or `inproc` for the node within this process. The calls to
+//! a node that the router does not reach go through another node: see [`Pool::set_relay`].
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_proto::api_error::{ApiError, status_text};
+use flotilla_proto::ids::NodeId;
 use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::backups_client::BackupsClient;
@@ -14,6 +16,7 @@ use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_security::{AuthenticatedChannel, ClusterTrust};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::Status;
 #[cfg(feature = "sim")]
 use tonic::transport::Channel;
@@ -27,10 +30,22 @@ const CHANNELS_MAX: usize = 4_096;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A relay that is not set again within this time is no longer used.
+const RELAY_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Flow control windows, in bytes: received but unread data of one call, and of one connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
+
+/// The way to a node through another one.
+#[derive(Debug)]
+struct Relay {
+    /// Address of the relaying node.
+    via: String,
+    node: NodeId,
+    channel: NodeChannel,
+    set_at: Instant,
+}
 
 /// The connections to the nodes.
 #[derive(Debug)]
@@ -38,6 +53,8 @@ pub struct Pool {
     inproc: Option<NodeChannel>,
     trust: ClusterTrust,
     channels: Mutex<HashMap<String, NodeChannel>>,
+    /// By the address of the node that the router does not reach.
+    relays: RwLock<HashMap<String, Relay>>,
     /// Addresses where a node of another cluster answers.
     foreign: RwLock<HashSet<String>>,
 }
@@ -46,14 +63,57 @@ impl Pool {
     /// Creates a pool. `inproc` connects to the node within this process, if there is one. `trust` contains the credentials and
     /// TLS settings for the other nodes.
     pub fn new(inproc: Option<NodeChannel>, trust: ClusterTrust) -> Pool {
-        Pool { inproc, trust, channels: Mutex::new(HashMap::new()), foreign: RwLock::default() }
+        Pool {
+            inproc,
+            trust,
+            channels: Mutex::default(),
+            relays: RwLock::default(),
+            foreign: RwLock::default(),
+        }
     }
 
-    /// Returns the connection to `address`.
+    /// Returns the transport to the node at `address`: its relay, or else its own connection.
     ///
     /// # Errors
     /// `INTERNAL` if the address is invalid.
     pub fn channel(&self, address: &str) -> Result<NodeChannel, Status> {
+        self.relay(address).map_or_else(|| self.connection(address), Ok)
+    }
+
+    /// Returns the transport through another node, if the calls to `address` need one.
+    pub(crate) fn relay(&self, address: &str) -> Option<NodeChannel> {
+        let relays = self.relays.read();
+        let relay = relays.get(address).filter(|relay| relay.set_at.elapsed() < RELAY_LIFETIME)?;
+        Some(relay.channel.clone())
+    }
+
+    /// Sends the calls to `node`, which has the `address`, through the node at `via`.
+    pub(crate) fn set_relay(&self, address: &str, node: NodeId, via: &str) {
+        let mut relays = self.relays.write();
+        relays.retain(|_, relay| relay.set_at.elapsed() < RELAY_LIFETIME);
+        if let Some(relay) = relays.get_mut(address).filter(|relay| relay.via == via && relay.node == node) {
+            relay.set_at = Instant::now();
+        } else if let Some(channel) = self.connection(via).ok().and_then(|channel| channel.relayed_to(node)) {
+            tracing::warn!(address, via, "the router does not reach a node: another node relays the calls");
+            relays.insert(
+                address.to_owned(),
+                Relay { via: via.to_owned(), node, channel, set_at: Instant::now() },
+            );
+        }
+    }
+
+    /// Sends the calls to `address` over its own connection again.
+    pub(crate) fn remove_relay(&self, address: &str) {
+        self.relays.write().remove(address);
+    }
+
+    /// Lets the next call resolve `address` again. Running calls keep their connection.
+    pub(crate) fn reconnect(&self, address: &str) {
+        self.channels.lock().remove(address);
+    }
+
+    /// Returns the connection to `address`. Has the errors of [`Pool::channel`].
+    pub(crate) fn connection(&self, address: &str) -> Result<NodeChannel, Status> {
         let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());

@@ -217,6 +217,7 @@ pub async fn collection_status(
             continue;
         }
         let mut status = sum_status(&view.spec, view.partitions.iter().map(|p| p.id).zip(results))?;
+        status.replicas_unavailable = router.monitor.unavailable_replicas(&view);
         let lost_quorum = |partition| router.monitor.partition_error(name, partition, false);
         if let (Some(coverage), Some(error)) =
             (&mut status.coverage, view.partitions.iter().find_map(lost_quorum))

@@ -89,6 +89,8 @@ pub struct Options {
     /// How long the router waits for one replica before it also calls the next one; at most a third of the remaining time.
     /// Default 1 s.
     pub attempt_timeout: Duration,
+    /// Zone of the router. Reads that several replicas may answer prefer those in this zone. Default: none.
+    pub zone: String,
     /// Seed for jitter, for the choice of replicas and for the ids of writes. The same seed gives the same sequence. Default: a
     /// random seed.
     pub seed: Option<u64>,
@@ -112,6 +114,7 @@ impl Default for Options {
             bounds: PortLimits::default(),
             memory_bytes: 0,
             attempt_timeout: Duration::from_secs(1),
+            zone: String::new(),
             seed: None,
             trust: ClusterTrust::default(),
             hub: None,
@@ -156,7 +159,7 @@ impl Router {
         inproc: Option<NodeChannel>,
         page: impl Into<MetricsPage>,
     ) -> Result<Arc<Router>, prometheus::Error> {
-        let ports = Ports::new(options.bounds)?;
+        let ports = Ports::new(options.bounds.clone())?;
         ports.budget().set_process_limit(options.memory_bytes);
         let page = page.into();
         ports.collectors().into_iter().try_for_each(|collector| page.register(collector))?;
@@ -166,9 +169,8 @@ impl Router {
         let random = Arc::new(RandomSource::new(options.seed));
         let cluster = Arc::new(ClusterIdentity::new(pool.clone()));
         let placement =
-            Arc::new(Placement::new(pool.clone(), cluster.clone(), options.nodes, random.clone()));
+            Arc::new(Placement::new(pool.clone(), cluster.clone(), options.nodes.clone(), random.clone()));
         let monitor = Arc::new(NodeMonitor::new(pool.clone(), cluster, placement.clone()));
-        let attempt_timeout = options.attempt_timeout;
         let Options { limits, deadline_default, deadline_max, .. } = options;
         Ok(Arc::new(Router {
             fanout: Fanout::new(
@@ -177,7 +179,7 @@ impl Router {
                 monitor.clone(),
                 metrics.clone(),
                 random.clone(),
-                attempt_timeout,
+                &options,
             ),
             ids: RequestIds::new(random.clone()),
             random,

@@ -205,7 +205,7 @@ impl_scoped_request!(
     UpdateCollectionRequest.name,
 );
 impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
-impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, PlanRequest, ScaleRequest);
+impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
 impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
 

@@ -119,6 +119,8 @@ impl Api {
         /// Returns the current, the desired and the minimum number of shard nodes.
         status: ClusterClient.status(StatusRequest) -> StatusResponse;
         /// Requests a smaller number of shard nodes.
+        nodes: ClusterClient.nodes(NodesRequest) -> NodesResponse;
+        operate: ClusterClient.operate(OperateRequest) -> StatusResponse;
         scale: ClusterClient.scale(ScaleRequest) -> ScaleResponse;
     }
 

@@ -156,7 +156,7 @@ struct CreateArgs {
 }
 
 #[derive(Args, Debug)]
-#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf", "target_recall"])]
+#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf", "target_recall", "replicas"])]
 struct UpdateArgs {
     #[command(flatten)]
     target: Target,
@@ -190,6 +190,9 @@ struct UpdateArgs {
     /// the share `default`, the target follows the size of the collection again
     #[arg(long, value_name = "TARGET", value_parser = parse_target_recall)]
     target_recall: Vec<(String, Option<TargetRecall>)>,
+    /// Number of replicas per partition: 1, 2, 3 or 5. The cluster adds or removes them in the background
+    #[arg(long, value_name = "N")]
+    replicas: Option<u32>,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
@@ -251,7 +254,9 @@ impl CreateArgs {
         for (vector, target) in BTreeMap::from_iter(self.target_recall) {
             spec.set_target_recall(&vector, target)?;
         }
-        self.target.client().await?.create_collection(&spec).await?;
+        for warning in self.target.client().await?.create_collection(&spec).await?.warnings {
+            eprintln!("warning: {warning}");
+        }
         print_change(self.output, "created", &spec.name)
     }
 }
@@ -267,6 +272,7 @@ impl UpdateArgs {
             idf: self.idf.into_iter().map(|name| (name, true)).collect(),
             ef_search: self.ef_search.into_iter().collect(),
             target_recalls: self.target_recall.into_iter().collect(),
+            replication_factor: self.replicas,
         };
         self.target.client().await?.update_collection(self.name.get(), &change).await?;
         print_change(self.output, "updated", self.name.get())
@@ -304,6 +310,12 @@ async fn list(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
 async fn describe(client: &Client, name: &str, output: OutputFormat) -> anyhow::Result<()> {
     let (Collection { spec, replicas, .. }, status) = client.get_collection(name).await?;
     status.coverage.iter().for_each(crate::read_args::print_warnings);
+    if status.replicas_unavailable > 0 {
+        eprintln!(
+            "warning: replicas that are missing or down: {}; see `flotilla ctl nodes`",
+            status.replicas_unavailable
+        );
+    }
     for warning in recall_warnings(name, &status) {
         eprintln!("warning: {warning}");
     }

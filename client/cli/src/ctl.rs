@@ -3,6 +3,7 @@
 //! Commands that move data print their plan and queue it. With `--dry-run` they only print it, and with `--wait` they
 //! return when the moves have finished. `flotilla ctl moves` shows the progress.
 
+mod health;
 mod nodes;
 mod recover;
 mod scale;
@@ -24,6 +25,7 @@ use crate::target::{self, Target};
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   flotilla ctl nodes --to http://127.0.0.1:15010
+  flotilla ctl health --wait 60                  wait until all replicas are present and current
   flotilla ctl rebalance --dry-run               show which replicas a new node would receive
   flotilla ctl drain 3 --wait                    move all replicas away from node 3
   flotilla ctl remove 3                          remove an empty node permanently
@@ -59,6 +61,9 @@ enum CtlCommand {
     /// Lists the nodes: state, last contact, replicas that are behind, and leaderships
     #[command(after_help = "Examples:\n  flotilla ctl nodes\n  flotilla ctl nodes --output json")]
     Nodes,
+    /// Fails unless the cluster is fully replicated, so that any node may restart
+    #[command(after_help = "Examples:\n  flotilla ctl health\n  flotilla ctl health --nodes 3 --wait 60")]
+    Health(health::HealthArgs),
     /// Lists the partitions and the nodes of their replicas
     #[command(after_help = "Examples:\n  flotilla ctl partitions")]
     Partitions,
@@ -157,6 +162,7 @@ impl CtlArgs {
         let plan = |goal| v1::PlanRequest { goal: Some(goal) };
         match self.action {
             CtlCommand::Nodes => nodes::run(client, self.output).await?,
+            CtlCommand::Health(args) => args.run(client, self.output).await?,
             CtlCommand::Partitions => {
                 self.print(partitions_table, partitions_json, &client.describe().await?.0)
             }

@@ -70,6 +70,8 @@ pub(crate) struct Bases {
     pub cut: u64,
     /// The state of each partition that was in use then, by its id.
     pub states: BTreeMap<u64, v1::BaseState>,
+    /// The content of each partition without a change since then. Its node needs no call.
+    pub unchanged: BTreeMap<u64, v1::PartitionContent>,
 }
 
 /// A cut that the nodes keep until this value is dropped.
@@ -152,8 +154,12 @@ impl HeldCut {
     pub async fn describe(&self, bases: Option<&Bases>) -> anyhow::Result<Manifest> {
         let mut cut = self.cut.clone();
         let partitions = cut.collections.iter_mut().flat_map(|collection| &mut collection.partitions);
-        let used: Vec<&mut v1::CutPartition> =
+        let mut used: Vec<&mut v1::CutPartition> =
             partitions.filter(|partition| partition.log_index != 0).collect();
+        for partition in &mut used {
+            partition.content = bases.and_then(|bases| bases.unchanged.get(&partition.id)).cloned();
+        }
+        used.retain(|partition| partition.content.is_none());
         let requests: Vec<_> = used.iter().map(|partition| self.request(partition, bases)).collect();
         let calls = futures::stream::iter(requests).map(|request| self.server.long.describe_cut(request));
         let contents: Vec<_> =

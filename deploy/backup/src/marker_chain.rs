@@ -149,6 +149,7 @@ fn bases(last: &v1::ConsistentCut, next: &v1::ConsistentCut) -> anyhow::Result<B
     }
     let by_id: BTreeMap<&str, _> = next.collections.iter().map(|now| (now.id.as_str(), now)).collect();
     let mut states = BTreeMap::new();
+    let mut unchanged = BTreeMap::new();
     for before in &last.collections {
         let Some(now) = by_id.get(before.id.as_str()).filter(|now| is_same_collection(before, now)) else {
             continue;
@@ -156,12 +157,29 @@ fn bases(last: &v1::ConsistentCut, next: &v1::ConsistentCut) -> anyhow::Result<B
         let owned = owned_keys(&before.schema.clone().unwrap_or_default())?;
         for (partition, owned) in before.partitions.iter().zip(owned).filter(|(p, _)| p.log_index != 0) {
             let v1::CutPartition { id, history, .. } = *partition;
-            if !now.partitions.iter().any(|partition| partition.id == id && partition.log_index != 0) {
+            let Some(present) =
+                now.partitions.iter().find(|partition| partition.id == id && partition.log_index != 0)
+            else {
                 return Err(other_history(format!("partition {id} was replaced with an empty one")));
+            };
+            if before.schema == now.schema {
+                unchanged.extend(unchanged_content(partition, present).map(|content| (id, content)));
             }
             let records = partition.content.as_ref().map_or(0, |content| content.records);
             states.insert(id, BaseState { history: history.unwrap_or_default(), records, owned }.to_wire()?);
         }
     }
-    Ok(Bases { cut: last.id, states })
+    Ok(Bases { cut: last.id, states, unchanged })
+}
+
+/// Returns the content of a marker for a partition, if the same node still has the same state.
+fn unchanged_content(before: &v1::CutPartition, now: &v1::CutPartition) -> Option<v1::PartitionContent> {
+    let content = before.content.as_ref().filter(|content| !content.lacks_digests)?;
+    let is_same =
+        before.node == now.node && before.log_index == now.log_index && before.history == now.history;
+    is_same.then(|| v1::PartitionContent {
+        records: content.records,
+        digests: content.digests.clone(),
+        ..Default::default()
+    })
 }

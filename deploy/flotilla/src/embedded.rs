@@ -129,6 +129,8 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.growth.grow_bytes = config.cluster.grow_bytes;
     node.growth.advise_bytes = config.cluster.advise_bytes;
     node.autoscale = config.autoscale;
+    node.healing.heal_after = config.cluster.heal_after;
+    node.healing.balance_after = node.healing.balance_after.filter(|_| config.cluster.auto_balance);
 }
 
 /// A running embedded database. [`Embedded::stop`] drains it and waits. A dropped one drains in the background.

@@ -19,8 +19,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::target;
-use flotilla_node::server::{Bootstrap, ClusterOptions, Options, belongs_to_cluster};
+use flotilla_node::server::{Bootstrap, ClusterOptions, Node, Options, belongs_to_cluster};
 use flotilla_port::{PortKind, Ports};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::server_files::ROUTERS_FOLDER;
 use flotilla_router::ServerFiles;
 use flotilla_security::tls::CertificateRole;
@@ -250,6 +251,18 @@ fn listen(socket: TcpSocket, address: SocketAddr) -> anyhow::Result<TcpListener>
     socket.listen(BACKLOG).map_err(|error| up::explain_start_error(error.into(), address, Path::new("")))
 }
 
+/// Stops a node that cannot serve as a member, and returns the error for the exit.
+async fn stop_rejected(node: &Node, error: ApiError) -> anyhow::Error {
+    node.stop().await;
+    match node.reset_if_removed() {
+        Ok(true) => {
+            anyhow::anyhow!("the cluster has removed node {}; its next start joins as a new node", node.id())
+        }
+        Ok(false) => error.into(),
+        Err(fault) => anyhow::Error::from(fault).context(error),
+    }
+}
+
 async fn serve(
     watched: WatchedConfig,
     folder: PathBuf,
@@ -331,8 +344,7 @@ async fn serve(
     let is_ready = tokio::select! {
         ready = node.wait_ready(READY_TIMEOUT) => {
             if let Err(error) = ready {
-                node.stop().await;
-                return Err(error.into());
+                return Err(stop_rejected(&node, error).await);
             }
             true
         }
@@ -351,10 +363,7 @@ async fn serve(
         drop(out);
         tokio::select! {
             () = &mut stop => {}
-            replaced = node.wait_replaced() => {
-                node.stop().await;
-                return Err(replaced.into());
-            }
+            replaced = node.wait_replaced() => return Err(stop_rejected(&node, replaced).await),
         }
     }
     tracing::info!("draining");

@@ -52,6 +52,9 @@ pub struct RouterArgs {
     /// Address to listen on [default: 127.0.0.1]
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<String>,
+    /// Zone of this router; reads that several replicas may answer prefer those in this zone
+    #[arg(long, default_value = "", hide_default_value = true)]
+    zone: String,
     /// At shutdown, report NOT_SERVING but accept calls for this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     lame_duck: u64,
@@ -63,7 +66,15 @@ pub struct RouterArgs {
 impl RouterArgs {
     /// Returns the arguments for [`RouterArgs::run_with`] if the configuration of `flotilla up` describes a router.
     pub fn configured(insecure_bind: bool) -> RouterArgs {
-        RouterArgs { node: Vec::new(), config: None, port: None, bind: None, lame_duck: 0, insecure_bind }
+        RouterArgs {
+            node: Vec::new(),
+            config: None,
+            port: None,
+            bind: None,
+            zone: String::new(),
+            lame_duck: 0,
+            insecure_bind,
+        }
     }
 
     /// Serves until the process receives a signal.
@@ -124,6 +135,7 @@ impl RouterArgs {
             hub,
             slow_query,
             server_files,
+            zone: self.zone,
             ..Default::default()
         };
         let registry = Registry::new();

@@ -48,6 +48,22 @@ pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
+/// Returns the CPU time per second that this process may use. Unlike [`processors`], it can be a fraction, as in the limit of a container.
+pub fn cpu_limit() -> f64 {
+    let read = |file: &str| real::read_to_string(Path::new(CGROUP_ROOT).join(file)).ok();
+    let quota =
+        || read("cpu.max").or_else(|| Some(read("cpu/cpu.cfs_quota_us")? + &read("cpu/cpu.cfs_period_us")?));
+    let quota = if is_simulated() { None } else { quota().and_then(|text| parse_quota(&text)) };
+    quota.unwrap_or(processors() as f64).min(processors() as f64 + 1.0)
+}
+
+/// Parses the quota and the period of a control group. Returns `None` if there is no limit.
+fn parse_quota(text: &str) -> Option<f64> {
+    let mut numbers =
+        text.split_whitespace().map(|number| number.parse::<u32>().ok().filter(|number| *number > 0));
+    Some(f64::from(numbers.next()??) / f64::from(numbers.next()??))
+}
+
 fn is_simulated() -> bool {
     #[cfg(any(test, feature = "sim"))]
     return super::sim::hooks().is_some();

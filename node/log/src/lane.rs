@@ -55,6 +55,8 @@ pub struct LaneCounters {
     pub syncs: AtomicU64,
     pub sync_micros: AtomicU64,
     pub sync_micros_max: AtomicU64,
+    /// Sequence number after the last synced record. Unlike the other counters, it continues after a restart.
+    pub synced_seq: AtomicU64,
 }
 
 /// A lane without its files.

@@ -103,6 +103,11 @@ impl Lanes {
         }
     }
 
+    /// Returns the number of records that the log has synced since its creation. It decreases only if the log loses records.
+    pub fn synced_records(&self) -> u64 {
+        self.lanes.iter().map(|lane| lane.counters.synced_seq.load(Ordering::SeqCst)).sum()
+    }
+
     /// Returns the counters since opening.
     pub fn stats(&self) -> LogStats {
         let mut stats = LogStats::default();

@@ -210,6 +210,7 @@ impl Writer {
         if sync && self.staged.run_start < self.next_seq {
             self.sync().await?;
             self.staged.run_start = self.next_seq;
+            self.lane.counters.synced_seq.store(self.next_seq, Ordering::SeqCst);
         }
         if !self.staged.positions.is_empty() {
             self.lane.set_positions(&self.staged.positions);

@@ -7,7 +7,9 @@ use flotilla_env::clock;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::{LogIndex, NodeId};
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -68,6 +70,9 @@ pub fn offer_end(head: &Bytes) -> Result<LogIndex, ApiError> {
 impl RaftHandler for Group {
     async fn append(&self, head: Bytes, entries: Vec<Bytes>) -> Result<Bytes, ApiError> {
         let (vote, prev_log_id, leader_commit): AppendHead = decode(&head)?;
+        if let Some(higher) = self.peers.guard().floor(self.id)?.higher_vote(&vote) {
+            return encode_response(&AppendEntriesResponse::<Types>::HigherVote(higher));
+        }
         let decode_error = || ApiError::Internal("cannot decode a log entry".to_owned());
         let entries: Vec<Entry> = entries
             .iter()
@@ -75,12 +80,22 @@ impl RaftHandler for Group {
             .collect::<Result<_, _>>()?;
         let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
         let response = self.raft.append_entries(request).await;
-        self.end_hibernation();
+        self.end_hibernation(!matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)));
         encode_response(&response.map_err(|error| self.raft_error(&error))?)
     }
 
     async fn vote(&self, request: Bytes, pre: bool) -> Result<Bytes, ApiError> {
         let request: VoteRequest<Types> = decode(&request)?;
+        let floor = self.peers.guard().floor(self.id)?;
+        let higher = floor.higher_vote(&request.vote);
+        if higher.is_some() || request.last_log_id < floor.last {
+            let own_vote = self.raft.metrics().borrow_watched().vote;
+            return encode_response(&VoteResponse::<Types>::new(
+                higher.unwrap_or(own_vote),
+                floor.last,
+                false,
+            ));
+        }
         // The old leader itself requests a transfer, so its lease does not matter.
         if !request.leadership_transfer {
             let reject =
@@ -106,6 +121,9 @@ impl RaftHandler for Group {
 
     fn decide_offer(&self, head: &Bytes) -> Result<OfferDecision, ApiError> {
         let (vote, mark): OfferHead = decode(head)?;
+        if let Some(higher) = self.peers.guard().floor(self.id)?.higher_vote(&vote) {
+            return Ok(OfferDecision::StaleLeader(encode_response(&higher)?));
+        }
         let own_vote: Vote = self.raft.metrics().borrow_watched().vote;
         if matches!(vote.partial_cmp(&own_vote), Some(Ordering::Less) | None) {
             return Ok(OfferDecision::StaleLeader(encode_response(&own_vote)?));

@@ -8,13 +8,14 @@
 //! **A group with other members** hibernates after a time without requests, in three steps:
 //! 1. The leader announces that the group is idle, with its term and last log index ([`Group::announce_idle`]). One message per
 //!    node and heartbeat interval contains the announcements of all its groups.
-//! 2. A member accepts if it has applied the same log, and no request has used it ([`Group::accept_hibernation`]). If all members
-//!    accept, the leader stops its timer ([`Group::finish_announcement`]).
+//! 2. A member accepts if it has applied the same log, and no request has used it ([`Group::accept_hibernation`]). If a majority
+//!    accepts, and all other members are silent, the leader stops its timer ([`Group::finish_announcement`]).
 //! 3. The next announcement contains this, and the other members stop their timers.
 //!
-//! The leader repeats its announcements during the hibernation. It starts its timer again if a member does not accept one, or if
-//! a request needs a lease ([`Group::resume`]). Its heartbeats and appends then wake the other members. A member without an
-//! announcement for [`ANNOUNCEMENT_INTERVALS_MAX`] heartbeat intervals starts its timer, and then an election.
+//! The leader repeats its announcements during the hibernation. It starts its timer again if a member refuses one, if the
+//! majority is silent, or if a request needs a lease ([`Group::resume`]). Its heartbeats and appends then wake the other members. A
+//! member without an announcement for [`ANNOUNCEMENT_INTERVALS_MAX`] heartbeat intervals starts its timer, and then an election. If
+//! many groups need one, the node defers some of them ([`Group::defer_election`]).
 //!
 //! **Safety does not depend on hibernation.** It only changes when heartbeats are sent and when elections start. Votes and leases
 //! follow the same rules as in a group that is awake. In particular, an announcement never extends a lease: the lease expires, and
@@ -31,16 +32,35 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{ReadPolicy, ServerState};
 
 use super::Group;
+use super::rollback::FolderState;
 
 /// Number of heartbeat intervals without an accepted announcement after which a member starts its timer. With the next tick, it
 /// starts an election, at about the same time as a member that is awake.
 const ANNOUNCEMENT_INTERVALS_MAX: u32 = 4;
+/// The same for the leader. It is higher, because the heartbeats of all groups would add to the load that delays the answers.
+const LEADER_ANNOUNCEMENT_INTERVALS_MAX: u32 = 32;
+
+/// Whether a replica needs an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ElectionNeed {
+    /// The replica leads, has heard from a leader recently, or has no vote.
+    Unneeded,
+    /// A majority of the voters can be reached.
+    Possible,
+    /// Too many voters are silent.
+    Hopeless,
+}
 
 /// State of a group's timer on this node.
 #[derive(Debug)]
 pub(crate) struct TimerState {
     /// Whether the timer is stopped, because the group hibernates.
     is_stopped: bool,
+    /// Whether the timer is stopped, because the election waits for those of other groups.
+    is_deferred: bool,
+    /// Time of the last append or accepted announcement from a leader.
+    leader_heard_at: Option<Instant>,
+    opened_at: Instant,
     /// The timer does not stop before this time.
     runs_until: Instant,
     /// Time of the last accepted announcement to hibernate.
@@ -51,7 +71,16 @@ pub(crate) struct TimerState {
 
 impl Default for TimerState {
     fn default() -> TimerState {
-        TimerState { is_stopped: false, runs_until: clock::now(), accepted_at: None, announced_index: 0 }
+        let now = clock::now();
+        TimerState {
+            is_stopped: false,
+            is_deferred: false,
+            leader_heard_at: None,
+            opened_at: now,
+            runs_until: now,
+            accepted_at: None,
+            announced_index: 0,
+        }
     }
 }
 
@@ -62,10 +91,37 @@ impl TimerState {
     }
 }
 
+/// The answers to an announcement.
+#[derive(Default)]
+struct AnswerCount {
+    is_refused: bool,
+    voters: usize,
+    /// Includes the leader.
+    accepting_voters: usize,
+    /// Members that have not answered, although they are not silent.
+    late: usize,
+}
+
 impl Group {
     /// Whether the group hibernates on this node.
     pub fn is_hibernating(&self) -> bool {
         self.timer.lock().is_stopped
+    }
+
+    /// Returns the last log index if this node leads the group, the group hibernates, and all entries are applied.
+    pub fn hibernating_index(&self) -> Option<LogIndex> {
+        let (_, log_index, _) = self.settled_leader_state()?;
+        self.is_hibernating().then_some(log_index)
+    }
+
+    /// Returns the last index of the log, also of an entry that is not durable yet. No later entry can have been committed with this
+    /// replica. Returns `None` unless the group has exactly these voters.
+    pub fn last_index_among(&self, voters: &[NodeId]) -> Option<LogIndex> {
+        let members = self.members();
+        let is_expected = !members.is_joint() && members.voters() == voters.iter().copied().collect();
+        let state = self.log.state().ok().filter(|_| is_expected && self.has_reached_floor())?;
+        // A Raft snapshot can be newer than the log.
+        Some(state.last_index.or(state.purged.map(|(index, _)| index))?.max(self.applied()))
     }
 
     /// Whether this node leads the group: with a valid lease, or while the group hibernates.
@@ -94,9 +150,19 @@ impl Group {
         self.keep_awake(&mut self.timer.lock());
     }
 
-    /// Starts the timer if it is stopped. Call it after a message from the leader, which restarts the election timeout.
-    pub(crate) fn end_hibernation(&self) {
-        self.start_timer(&mut self.timer.lock());
+    /// Returns the time since a leader has last reached this replica; `None` if none has since the replica was opened.
+    pub fn time_since_leader(&self) -> Option<Duration> {
+        self.timer.lock().leader_heard_at.map(Instant::elapsed)
+    }
+
+    /// Starts the timer if it is stopped. Call it after an append, which restarts the election timeout.
+    pub(crate) fn end_hibernation(&self, is_from_leader: bool) {
+        let mut timer = self.timer.lock();
+        if is_from_leader {
+            timer.leader_heard_at = Some(clock::now());
+            self.set_deferred(&mut timer, false);
+        }
+        self.start_timer(&mut timer);
     }
 
     fn keep_awake(&self, timer: &mut TimerState) {
@@ -106,7 +172,7 @@ impl Group {
 
     fn start_timer(&self, timer: &mut TimerState) {
         if std::mem::take(&mut timer.is_stopped) {
-            self.raft.runtime_config().tick(true);
+            self.raft.runtime_config().tick(!timer.is_deferred);
         }
     }
 
@@ -117,17 +183,50 @@ impl Group {
         }
     }
 
+    fn set_deferred(&self, timer: &mut TimerState, is_deferred: bool) {
+        if std::mem::replace(&mut timer.is_deferred, is_deferred) != is_deferred {
+            self.raft.runtime_config().tick(!is_deferred && !timer.is_stopped);
+        }
+    }
+
+    /// Delays the election of this replica, or ends the delay. The replica still votes. A message from a leader also ends the delay.
+    pub fn defer_election(&self, is_deferred: bool) {
+        self.set_deferred(&mut self.timer.lock(), is_deferred);
+    }
+
     /// Stops the timer if the group has no other members, and starts it if the announcements have ended. Call it regularly.
-    pub fn update_timer(&self) {
+    pub fn update_timer(&self) -> ElectionNeed {
+        self.follow_guard();
         let mut timer = self.timer.lock();
-        let is_due = match timer.is_stopped {
-            true => !timer.has_agreement(self.heartbeat * ANNOUNCEMENT_INTERVALS_MAX),
-            false => clock::now() >= timer.runs_until,
-        };
-        if is_due && self.is_only_member() && self.has_lease() {
+        let silence_max = self.heartbeat * ANNOUNCEMENT_INTERVALS_MAX;
+        if timer.is_stopped && timer.has_agreement(silence_max) {
+            return ElectionNeed::Unneeded;
+        }
+        let is_leader = self.is_leader();
+        let is_due = timer.is_stopped || clock::now() >= timer.runs_until;
+        if is_due && is_leader && self.is_only_member() && self.has_lease() {
             self.stop_timer(&mut timer);
-        } else if is_due {
+        } else if !is_leader || !timer.has_agreement(self.heartbeat * LEADER_ANNOUNCEMENT_INTERVALS_MAX) {
             self.start_timer(&mut timer);
+        }
+        let has_leader =
+            is_leader || timer.leader_heard_at.unwrap_or(timer.opened_at).elapsed() < silence_max;
+        let need = if has_leader { ElectionNeed::Unneeded } else { self.election_need() };
+        if need == ElectionNeed::Unneeded {
+            self.set_deferred(&mut timer, false);
+        }
+        need
+    }
+
+    fn election_need(&self) -> ElectionNeed {
+        let voters = self.members().voters();
+        let silent = voters.iter().filter(|node| self.peers.contacts().is_silent(**node)).count();
+        if !voters.contains(&self.node) || voters.len() == 1 {
+            ElectionNeed::Unneeded
+        } else if silent * 2 < voters.len() {
+            ElectionNeed::Possible
+        } else {
+            ElectionNeed::Hopeless
         }
     }
 
@@ -152,10 +251,7 @@ impl Group {
             timer.announced_index = log_index;
             self.keep_awake(&mut timer);
         }
-        let is_idle = timer.is_stopped
-            || clock::now() >= timer.runs_until
-                && self.has_lease()
-                && others.iter().all(|node| self.is_responsive(*node));
+        let is_idle = timer.is_stopped || clock::now() >= timer.runs_until;
         let is_hibernating = timer.is_stopped;
         is_idle.then_some((peer::IdleGroup { partition: self.id.0, term, log_index, is_hibernating }, others))
     }
@@ -179,19 +275,48 @@ impl Group {
         (is_settled && !others.is_empty()).then_some((term, log_index, others))
     }
 
-    /// Ends an announcement of this leader. `is_accepted` is whether all other members have accepted it.
-    pub fn finish_announcement(&self, announced: &peer::IdleGroup, is_accepted: bool) {
-        // A write, a transfer or a membership change can have begun since the announcement.
-        let is_accepted = is_accepted
-            && self.settled_leader_state().is_some_and(|(term, log_index, _)| {
-                (term, log_index) == (announced.term, announced.log_index)
-            });
+    /// Ends an announcement of this leader. `answer_of` returns whether a member has accepted it, or `None` without an answer.
+    pub fn finish_announcement(
+        &self,
+        announced: &peer::IdleGroup,
+        answer_of: impl Fn(NodeId) -> Option<bool>,
+    ) {
+        let answers = self.count_answers(announced, answer_of);
         let mut timer = self.timer.lock();
-        if is_accepted && (timer.is_stopped || clock::now() >= timer.runs_until) {
+        let may_stop = timer.is_stopped || answers.late == 0 && clock::now() >= timer.runs_until;
+        if answers.is_refused || (answers.accepting_voters + answers.late) * 2 <= answers.voters {
+            if timer.is_stopped {
+                self.keep_awake(&mut timer);
+            }
+        } else if answers.accepting_voters * 2 > answers.voters && may_stop {
             self.may_lack_lease.store(true, Ordering::SeqCst);
             self.stop_timer(&mut timer);
-        } else if timer.is_stopped {
-            self.keep_awake(&mut timer);
+        }
+    }
+
+    fn count_answers(
+        &self,
+        announced: &peer::IdleGroup,
+        answer_of: impl Fn(NodeId) -> Option<bool>,
+    ) -> AnswerCount {
+        // A write, a transfer or a membership change can have begun since the announcement.
+        let unchanged = self
+            .settled_leader_state()
+            .filter(|(term, log_index, _)| (*term, *log_index) == (announced.term, announced.log_index));
+        let Some((.., others)) = unchanged else {
+            return AnswerCount { is_refused: true, ..AnswerCount::default() };
+        };
+        let metrics = self.raft.metrics();
+        let current = metrics.borrow_watched();
+        let voters = || current.membership_config.membership().get_joint_config().iter().flatten();
+        let accepts = |node: &&u64| **node == self.node.0 || answer_of(NodeId(**node)) == Some(true);
+        let is_late =
+            |node: &&NodeId| answer_of(**node).is_none() && !self.peers.contacts().is_silent(**node);
+        AnswerCount {
+            is_refused: others.iter().any(|node| answer_of(*node) == Some(false)),
+            voters: voters().count(),
+            accepting_voters: voters().filter(accepts).count(),
+            late: others.iter().filter(is_late).count(),
         }
     }
 
@@ -202,6 +327,7 @@ impl Group {
             let metrics = self.raft.metrics();
             let current = metrics.borrow_watched();
             from != self.node
+                && self.peers.guard().folder_state() == FolderState::Usable
                 && current.running_state.is_ok()
                 && current.current_leader == Some(from.0)
                 && current.current_term == announced.term
@@ -216,7 +342,9 @@ impl Group {
         }
         let is_accepted = has_same_log && clock::now() >= timer.runs_until;
         if is_accepted && (announced.is_hibernating || timer.is_stopped) {
+            timer.leader_heard_at = Some(clock::now());
             self.stop_timer(&mut timer);
+            self.set_deferred(&mut timer, false);
         }
         is_accepted
     }

@@ -23,6 +23,8 @@
 //! **Hibernation.** An idle group has no heartbeats and no election timeouts. One message per pair of nodes replaces the heartbeats
 //! of all idle groups (`hibernation`).
 //!
+//! **Old copies of a data folder.** A node that has lost acknowledged entries in this way must not decide elections ([`rollback`]).
+//!
 //! **Errors after a proposal mean an unknown result.** After a command was proposed, every error except a rejection leaves
 //! open whether it is applied. Callers retry with the same request id.
 
@@ -47,6 +49,7 @@ pub mod peers;
 mod planted;
 mod proposals;
 mod purge;
+pub mod rollback;
 pub mod snapshot_receiver;
 pub mod snapshot_sender;
 pub mod state_machine;
@@ -67,6 +70,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 
 use self::boot_gate::BootGate;
+pub use self::hibernation::ElectionNeed;
 use self::hibernation::TimerState;
 pub use self::history::{History, HistoryPosition};
 use self::log_store::LogStore;
@@ -121,6 +125,8 @@ impl Options {
             // Send a snapshot only to followers that need purged entries.
             replication_lag_threshold: u64::MAX,
             max_payload_entries: 256,
+            // See `Group::follow_guard`.
+            enable_elect: false,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
             // If a follower lost entries that it had acknowledged, the leader sends them again, and `network` reports it. (A
@@ -174,6 +180,9 @@ pub struct Group {
     node: NodeId,
     raft: openraft::Raft<Types, StateMachine>,
     log: GroupLog,
+    peers: Arc<Peers>,
+    /// False until the replica has reached its floor: see [`rollback`].
+    may_campaign: AtomicBool,
     proposals: ProposalQueue,
     proposal_gate: ProposalGate,
     gate: BootGate,
@@ -273,6 +282,8 @@ impl Group {
             node,
             raft,
             log,
+            peers: context.peers,
+            may_campaign: AtomicBool::new(false),
             proposals,
             proposal_gate: ProposalGate::default(),
             gate: BootGate::new(boot_index, quiet),
@@ -289,8 +300,9 @@ impl Group {
             may_lack_lease: AtomicBool::new(false),
             entries_kept: context.options.entries_kept,
         };
+        group.follow_guard();
         // No other node can be or become the leader, so the election need not wait for a timeout.
-        if starts_election || group.members().is_only_voter(node) {
+        if (starts_election || group.members().is_only_voter(node)) && group.has_reached_floor() {
             group.raft.trigger().elect(false).await.map_err(|e| io_fault("cannot start an election", &e))?;
         }
         Ok(group)

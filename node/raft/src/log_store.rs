@@ -20,6 +20,7 @@ use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{BasicNode, EntryPayload, LogState, Membership};
 
+use super::rollback::LogEnd;
 use super::types::{Entry, LogId, Types, Vote, decode_entry, encode_entry};
 use crate::invariants::{committed_stays, purge_behind_state, vote_goes_forward};
 
@@ -94,6 +95,22 @@ impl LogStore {
         self.log.append(vec![LogEntry { index: 0, body }], callback).await.map_err(io::Error::other)?;
         flushed.await.map_err(io::Error::other)??;
         Ok(true)
+    }
+
+    /// Returns the vote and the last log id, including changes that are not durable yet.
+    pub(crate) fn end(&self) -> io::Result<LogEnd> {
+        let vote = decode_mark(self.log.vote().map_err(io::Error::other)?)?;
+        Ok(LogEnd { vote, last: self.state()?.last_log_id })
+    }
+
+    fn state(&self) -> io::Result<LogState<Types>> {
+        let state = self.log.state().map_err(io::Error::other)?;
+        let purged: Option<LogId> = decode_mark(state.purged.map(|(_, id)| id))?;
+        let last = match state.last_index {
+            Some(last) => self.read(last, last + 1, u64::MAX)?.pop().map(|entry| entry.log_id),
+            None => purged,
+        };
+        Ok(LogState { last_purged_log_id: purged, last_log_id: last })
     }
 
     /// Writes a vote durably.
@@ -216,13 +233,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let state = self.log.state().map_err(io::Error::other)?;
-        let purged: Option<LogId> = decode_mark(state.purged.map(|(_, id)| id))?;
-        let last = match state.last_index {
-            Some(last) => self.read(last, last + 1, u64::MAX)?.pop().map(|entry| entry.log_id),
-            None => purged,
-        };
-        Ok(LogState { last_purged_log_id: purged, last_log_id: last })
+        self.state()
     }
 
     async fn get_log_reader(&mut self) -> LogStore {

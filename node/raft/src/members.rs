@@ -120,6 +120,14 @@ impl Group {
             .is_some_and(|responded_at| openraft::Instant::elapsed(&*responded_at) < self.heartbeat * 3)
     }
 
+    /// Sends the missing entries to `node` now. Call it when a silent node answers again.
+    pub async fn retry_replication(&self, node: NodeId) {
+        if self.is_leader() {
+            // An error means that the group has stopped.
+            let _ = self.raft.trigger().reset_backoff([node.0]).await;
+        }
+    }
+
     /// Adds a learner, which then starts to replicate.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), ApiError> {
         let members = [(node.0, BasicNode::default())].into();

@@ -14,7 +14,7 @@ use flotilla_env::clock;
 use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::peer;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -28,6 +28,11 @@ use super::state_machine::DurableState;
 use super::types::{LogId, Types, Vote, encode_entry};
 use crate::peers::Peers;
 use crate::peers::append_queue::Append;
+
+/// Pause before entries are sent again after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Replaces [`RETRY_PAUSE`] for a silent node. Its first answer ends the pause ([`Group::retry_replication`](crate::Group)).
+const SILENT_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// Header of an append: vote, previous log id, commit index.
 pub(super) type AppendHead = (Vote, Option<LogId>, Option<LogId>);
@@ -165,6 +170,11 @@ impl Connection {
         timeout: Duration,
         pre: bool,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if request.last_log_id
+            < self.network.peers.guard().floor(self.network.group).map_err(unreachable)?.last
+        {
+            return Err(unreachable("this replica lacks entries that it may have acknowledged"));
+        }
         let mut client = self.client()?;
         let message = peer::Envelope { to: self.to(), body: encode_body(&request)? };
         let call = async { if pre { client.pre_vote(message).await } else { client.vote(message).await } };
@@ -176,6 +186,14 @@ impl Connection {
 impl RaftNetworkV2<Types> for Connection {
     type SnapshotData = DurableState;
 
+    fn backoff(&self) -> Option<Backoff> {
+        let peers = self.network.peers.clone();
+        let target = self.target;
+        Some(Backoff::new(std::iter::repeat_with(move || {
+            if peers.contacts().is_silent(target) { SILENT_RETRY_PAUSE } else { RETRY_PAUSE }
+        })))
+    }
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
@@ -185,6 +203,7 @@ impl RaftNetworkV2<Types> for Connection {
         let entries = request.entries.iter().map(encode_entry).collect::<Result<Vec<Bytes>, _>>();
         let entries = entries.map_err(|e| RPCError::Network(NetworkError::new(&io::Error::other(e))))?;
         let Network { peers, group, heartbeat, .. } = &self.network;
+        peers.guard().floor(*group).map_err(unreachable)?;
         let has_news = !entries.is_empty() || self.received_commit != request.leader_commit;
         // A request waits for the first heartbeat after a hibernation. Other heartbeats can wait to share a message.
         let is_first = self.sent_at.is_some_and(|sent_at| sent_at.elapsed() > *heartbeat * 2);

@@ -14,9 +14,10 @@
 
 pub mod append_queue;
 pub mod connect;
+pub mod contacts;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use flotilla_proto::api_error::ApiError;
@@ -34,6 +35,8 @@ use tonic::transport::Endpoint;
 use uuid::Uuid;
 
 use self::append_queue::{AppendClient, AppendQueue};
+use self::contacts::Contacts;
+use crate::rollback::RollbackGuard;
 
 /// Number of connections to each peer for groups.
 pub const CONNECTIONS: usize = 3;
@@ -52,6 +55,8 @@ pub struct Peers {
     announced: Mutex<BTreeMap<NodeId, AnnouncedNode>>,
     foreign_call_logged: Once,
     lost: BTreeSet<NodeId>,
+    contacts: Contacts,
+    guard: Arc<RollbackGuard>,
 }
 
 /// A node with the address that it has announced.
@@ -70,6 +75,8 @@ struct PeerConnections {
     append_queues: Vec<AppendQueue>,
     bulk: AuthenticatedChannel,
     data: AuthenticatedChannel,
+    /// For the calls of routers that do not reach the node themselves.
+    relay: AuthenticatedChannel,
 }
 
 impl Peers {
@@ -83,6 +90,8 @@ impl Peers {
             announced: Mutex::default(),
             foreign_call_logged: Once::new(),
             lost: BTreeSet::new(),
+            contacts: Contacts::default(),
+            guard: Arc::new(RollbackGuard::new(node)),
         }
     }
 
@@ -99,6 +108,21 @@ impl Peers {
     /// Returns the id of this node.
     pub fn node(&self) -> NodeId {
         self.node
+    }
+
+    /// Returns the other nodes that have an address.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.connections.read().keys().copied().collect()
+    }
+
+    /// Returns which other nodes answer.
+    pub fn contacts(&self) -> &Contacts {
+        &self.contacts
+    }
+
+    /// Returns the protection against a start from an old copy of the data folder.
+    pub fn guard(&self) -> &RollbackGuard {
+        &self.guard
     }
 
     /// Returns the id of the cluster.
@@ -150,6 +174,10 @@ impl Peers {
         });
         let mut connections = self.connections.write();
         connections.retain(|id, _| map.node(*id).is_some());
+        self.contacts.retain(|id| map.node(id).is_some());
+        // Ids are never reused. The map can be too old to contain the highest ones.
+        let highest = map.nodes.iter().map(|node| node.id).max();
+        self.guard.retain(|id| map.node(id).is_some() || Some(id) > highest);
         for node in &map.nodes {
             let node = announced.get(&node.id).map_or(node, |announced| &announced.node);
             self.connect(&mut connections, node);
@@ -164,26 +192,45 @@ impl Peers {
         if node.id == self.node || is_current || node.peer_address.is_empty() || self.is_lost(node.id) {
             return;
         }
-        match (endpoint(&node.peer_address, &self.trust), endpoint(&node.address, &self.trust)) {
-            (Ok(peer_endpoint), Ok(data_endpoint)) => {
-                let connect = |endpoint| connect::connect_lazy(endpoint, &self.trust);
-                let groups: Vec<AuthenticatedChannel> =
-                    (0..CONNECTIONS).map(|_| connect(&peer_endpoint)).collect();
-                let recipient = || self.recipient(node.id, META_GROUP);
-                let append_queues =
-                    groups.iter().map(|channel| AppendQueue::new(channel.clone(), recipient())).collect();
-                let (peer_address, address) = (node.peer_address.clone(), node.address.clone());
-                let (bulk, data) = (connect(&peer_endpoint), connect(&data_endpoint));
-                let Some(calls) = groups.into_iter().next() else { return };
-                connections.insert(
-                    node.id,
-                    PeerConnections { peer_address, address, calls, append_queues, bulk, data },
-                );
-            }
-            (Err(error), _) | (_, Err(error)) => {
-                tracing::warn!(node = node.id.0, %error, "ignoring a node with an invalid address");
-            }
+        match self.open_connections(node.id, &node.peer_address, &node.address) {
+            Ok(opened) => drop(connections.insert(node.id, opened)),
+            Err(error) => tracing::warn!(node = node.id.0, %error, "ignoring a node with an invalid address"),
         }
+    }
+
+    /// Replaces the connections to `node`, so that its host name is resolved again. A connection to another process at its former IP
+    /// address would otherwise stay open.
+    pub fn reconnect(&self, node: NodeId) {
+        if let Some(peer) = self.connections.write().get_mut(&node)
+            && let Ok(opened) = self.open_connections(node, &peer.peer_address, &peer.address)
+        {
+            *peer = opened;
+        }
+    }
+
+    fn open_connections(
+        &self,
+        node: NodeId,
+        peer_address: &str,
+        address: &str,
+    ) -> Result<PeerConnections, tonic::transport::Error> {
+        let peer_endpoint = endpoint(peer_address, &self.trust)?;
+        let connect = || connect::connect_lazy(&peer_endpoint, &self.trust);
+        let calls = connect();
+        let channels =
+            std::iter::once(calls.clone()).chain(std::iter::repeat_with(connect)).take(CONNECTIONS);
+        let append_queues = channels
+            .map(|channel| AppendQueue::new(channel, self.recipient(node, META_GROUP), self.guard.clone()))
+            .collect();
+        Ok(PeerConnections {
+            peer_address: peer_address.to_owned(),
+            address: address.to_owned(),
+            calls,
+            append_queues,
+            bulk: connect(),
+            data: connect::connect_lazy(&endpoint(address, &self.trust)?, &self.trust),
+            relay: connect(),
+        })
     }
 
     fn with_peer<T>(&self, node: NodeId, select: impl FnOnce(&PeerConnections) -> T) -> Result<T, ApiError> {
@@ -232,6 +279,11 @@ impl Peers {
     pub fn peer(&self, node: NodeId) -> Result<PeerClient<AuthenticatedChannel>, ApiError> {
         let client = PeerClient::new(self.with_peer(node, |peer| peer.calls.clone())?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns the channel to the peer port of `node` for relayed calls of routers.
+    pub fn relay(&self, node: NodeId) -> Result<AuthenticatedChannel, ApiError> {
+        self.with_peer(node, |peer| peer.relay.clone())
     }
 
     /// Returns a client for the shard service of `node`, which routers also use.

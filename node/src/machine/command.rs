@@ -25,8 +25,8 @@ const VERSION: u8 = 4;
 const VERSION_WITH_LONG_WORDS: u8 = 5;
 
 /// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
-/// Set 2 adds target recalls to the changes of the catalogue.
-pub const COMMAND_SET: u32 = 2;
+/// Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes of replication factors and of preferred leaders.
+pub const COMMAND_SET: u32 = 3;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

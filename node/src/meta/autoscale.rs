@@ -1,7 +1,7 @@
 //! Recommends a number of shard nodes, from the load reports of the nodes. The leader of the meta group calls this.
 //!
 //! The functions are pure: one observation of the cluster with its time is the input, a [`ScaleDecision`] the output. This module
-//! starts and stops no nodes; it publishes the number for an autoscaler.
+//! starts and stops no nodes; `flotilla operator` applies the number. It also provides the limits, and the loads from Prometheus.
 //!
 //! - **Scale out** when memory, disk or CPU would exceed its threshold on that number of nodes, when the remaining nodes
 //!   could not hold the data of a failed one, when a node would hold too many replicas, or when searches are slow or reads
@@ -12,6 +12,7 @@
 //!   must hold for tens of minutes ([`Options::down_after`]).
 //! - **A bulk load** does not predict later load: CPU, latency and queues are ignored while it runs. Memory and disk still
 //!   count.
+//! - **Missing or stale metrics** keep the present number, and restart both waiting times.
 //!
 //! The calculation assumes that the load is spread evenly over the nodes; the rebalancer is responsible for that. A new
 //! leader starts without history, so its first decisions take longer.
@@ -22,6 +23,7 @@ mod tests;
 use std::time::Duration;
 
 use flotilla_proto::limits::NODES_MAX;
+use flotilla_proto::v1;
 
 /// Thresholds of the recommendation.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -95,6 +97,22 @@ pub struct LoadReport {
     pub queued: u64,
 }
 
+impl From<&v1::ShardLoad> for LoadReport {
+    fn from(load: &v1::ShardLoad) -> LoadReport {
+        let finite = |value: f64| if value.is_finite() { value.max(0.0) } else { 0.0 };
+        LoadReport {
+            memory_used: load.memory_used_bytes,
+            memory_limit: load.memory_limit_bytes,
+            disk_used: load.disk_used_bytes,
+            disk_whole: load.disk_bytes,
+            cpu_used: finite(load.cpu_used),
+            cpus: finite(load.cpus),
+            p99: Duration::try_from_secs_f64(load.search_p99_seconds).ok().filter(|p99| !p99.is_zero()),
+            queued: load.reads_waiting,
+        }
+    }
+}
+
 /// Size and load of the cluster at one time: the input of a recommendation.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterObservation {
@@ -114,6 +132,10 @@ pub struct ClusterObservation {
     pub replicas_per_partition_max: u32,
     /// Whether moves of replicas or slots are queued or running.
     pub is_moving: bool,
+    /// The minimum and the maximum number of nodes of an operator. They replace those of the options.
+    pub limits: Option<(u32, u32)>,
+    /// Why the monitoring system of the operator has no usable loads.
+    pub metrics_error: Option<String>,
 }
 
 /// The condition that determines the number of nodes.
@@ -148,6 +170,8 @@ pub enum ScaleInBlocker {
     Moves,
     /// A node does not answer. It may return or be replaced.
     UnreachableNode,
+    /// The metrics of the operator are missing or stale.
+    Metrics,
 }
 
 /// The recommended number of shard nodes.
@@ -200,6 +224,7 @@ impl ScaleInBlocker {
             ScaleInBlocker::BulkLoad => "bulk",
             ScaleInBlocker::Moves => "moves",
             ScaleInBlocker::UnreachableNode => "unreachable",
+            ScaleInBlocker::Metrics => "metrics",
         }
     }
 }
@@ -234,10 +259,26 @@ impl Autoscaler {
 
     /// Adds an observation and returns the new recommendation.
     pub fn observe(&mut self, observation: &ClusterObservation) -> ScaleDecision {
-        let mut history = self.history.take().unwrap_or_else(|| AutoscalerHistory::of(observation));
-        history.adopt_members(observation, self.options.up_after);
-        let is_bulk = history.is_bulk(observation, &self.options);
-        let assessment = Assessment { observation, options: &self.options, is_bulk };
+        let history = self.history.take();
+        if let Some(error) = &observation.metrics_error {
+            let note = format!("the load is unknown: {error}");
+            return ScaleDecision {
+                note,
+                scale_in_blocker: Some(ScaleInBlocker::Metrics),
+                ..keep_members(observation.members)
+            };
+        }
+        let (nodes_min, nodes_max) =
+            observation.limits.unwrap_or((self.options.nodes_min, self.options.nodes_max));
+        let options = Options { nodes_min, nodes_max, ..self.options };
+        let mut history = history.unwrap_or_else(|| AutoscalerHistory::of(observation));
+        history.adopt_members(observation, options.up_after);
+        if history.decision.nodes > nodes_max.max(observation.members) {
+            // The maximum was lowered before the recommended nodes joined.
+            history.decision = keep_members(observation.members);
+        }
+        let is_bulk = history.is_bulk(observation, &options);
+        let assessment = Assessment { observation, options: &options, is_bulk };
         history.decision.scale_in_blocker = assessment.scale_in_blocker();
         history.scale_out(&assessment);
         history.scale_in(&assessment);

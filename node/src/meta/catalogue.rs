@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::copy_on_write::CopyOnWrite;
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId};
+use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_proto::placement::{
     AliasChange, CollectionPlacement, CommittedReplacement, Node, PlacementMap, ReplacementId,
 };
@@ -161,6 +161,15 @@ pub enum Change {
     Restore(restore::RestoredCollection),
     /// Removes nodes that are lost for good, with their replicas: see [`lost_nodes`].
     RemoveLostNodes(BTreeSet<NodeId>),
+    /// Sets the number of voting replicas that the partitions of a collection should have.
+    SetReplicationFactor {
+        /// Name of the collection.
+        name: String,
+        /// The new value of [`CollectionSpec::replication_factor`].
+        factor: u32,
+    },
+    /// Makes these nodes the preferred leaders of the partitions, if they have a voting replica.
+    SetPreferredLeaders(BTreeMap<PartitionId, NodeId>),
 }
 
 /// The tenant that owns a new collection.
@@ -277,7 +286,11 @@ impl Change {
 
     /// Returns the first [`COMMAND_SET`](crate::machine::command::COMMAND_SET) that applies the whole change.
     pub fn command_set(&self) -> u32 {
-        if self.extension().is_empty() { 0 } else { 2 }
+        match self {
+            Change::SetReplicationFactor { .. } | Change::SetPreferredLeaders(_) => 3,
+            _ if self.extension().is_empty() => 0,
+            _ => 2,
+        }
     }
 }
 
@@ -328,6 +341,8 @@ impl Catalogue {
             Change::Scale(target) => self.scale(target),
             Change::Leave(node) => self.leave(node),
             Change::Stay(node) => self.stay(node),
+            Change::SetReplicationFactor { name, factor } => self.set_replication_factor(&name, factor),
+            Change::SetPreferredLeaders(leaders) => Ok(self.set_preferred_leaders(&leaders)),
         }
     }
 

@@ -4,11 +4,13 @@
 //! search of ten partitions costs several times as much as that of one partition with all rows.
 //!
 //! On a node that runs alone, a collection starts with few partitions and gets more once it is large. Above a second
-//! threshold the node recommends a cluster; there, the operator decides. Pure functions.
+//! threshold the node recommends a cluster. In a cluster, a partition is also the unit of healing and balancing. So all its bytes
+//! count there, and the number of partitions doubles when they reach the threshold on average. Pure functions.
 
 use std::collections::BTreeMap;
 
 use flotilla_proto::ids::PartitionId;
+use flotilla_proto::limits::PARTITIONS_MAX;
 use flotilla_proto::placement::PlacementMap;
 
 /// Size thresholds for growth.
@@ -37,7 +39,7 @@ pub struct GrowthAdvice {
     pub cluster: Option<u64>,
 }
 
-/// Returns the actions for a node that runs alone; in a cluster, none. Skips collections that are already growing, and those
+/// Returns the actions. Skips collections that are already growing, and those
 /// with strategy `range` (the user chose their partitions). `clustered_bytes` is the part of `bytes` that consists of full
 /// vectors with clusters.
 pub fn recommend(
@@ -46,23 +48,26 @@ pub fn recommend(
     clustered_bytes: &BTreeMap<PartitionId, u64>,
     thresholds: &GrowthThresholds,
 ) -> GrowthAdvice {
-    if map.nodes.len() != 1 {
-        return GrowthAdvice::default();
-    }
+    let is_alone = map.nodes.len() == 1;
     let mut advice = GrowthAdvice::default();
     let mut total = 0_u64;
     for collection in &map.collections {
         let stored: u64 = collection.partitions.iter().filter_map(|p| bytes.get(&p.id)).sum();
         total = total.saturating_add(stored);
         let clustered: u64 = collection.partitions.iter().filter_map(|p| clustered_bytes.get(&p.id)).sum();
-        let is_large = stored.saturating_sub(clustered) >= thresholds.grow_bytes;
-        let is_small = (collection.partitions.len() as u64) < u64::from(thresholds.partitions);
+        let present = u32::try_from(collection.partitions.len()).unwrap_or(u32::MAX);
+        let (counted, partitions) = if is_alone {
+            (stored.saturating_sub(clustered), thresholds.partitions)
+        } else {
+            (stored / u64::from(present.max(1)), present.saturating_mul(2).min(PARTITIONS_MAX))
+        };
         let can_grow = collection.slot_move.is_none() && collection.spec.strategy.is_hashed();
-        if thresholds.grow_bytes > 0 && is_large && is_small && can_grow {
-            advice.grow.push((collection.spec.name.clone(), thresholds.partitions));
+        if thresholds.grow_bytes > 0 && counted >= thresholds.grow_bytes && partitions > present && can_grow {
+            advice.grow.push((collection.spec.name.clone(), partitions));
         }
     }
-    advice.cluster = (thresholds.advise_bytes > 0 && total >= thresholds.advise_bytes).then_some(total);
+    advice.cluster =
+        (is_alone && thresholds.advise_bytes > 0 && total >= thresholds.advise_bytes).then_some(total);
     advice
 }
 
@@ -110,11 +115,9 @@ mod tests {
         );
         let large = recommend(&map(1, 10), &bytes(100), &BTreeMap::new(), &thresholds);
         assert_eq!((large.grow.len(), large.cluster), (0, Some(1_000)));
-        assert_eq!(
-            recommend(&map(3, 4), &bytes(1_000), &BTreeMap::new(), &thresholds),
-            GrowthAdvice::default(),
-            "in a cluster, operators decide"
-        );
+        let in_cluster = |each| recommend(&map(3, 4), &bytes(each), &bytes(each), &thresholds);
+        assert_eq!(in_cluster(99), GrowthAdvice::default());
+        assert_eq!(in_cluster(1_000), GrowthAdvice { grow: vec![("c".to_owned(), 8)], cluster: None });
         let mut by_shard_key = map(1, 4);
         by_shard_key.collections[0].spec.strategy = Strategy::ShardKey { delimiter: b'/' };
         assert_eq!(

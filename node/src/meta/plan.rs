@@ -2,6 +2,7 @@
 //!
 //! [`plan_behind`] takes the moves into account that have not ended. So a repeated request does not queue the same moves again.
 
+pub mod balance;
 mod open_moves;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +20,10 @@ use super::catalogue::replica_placement::{self, PlacementLoad};
 /// Goal of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// Spreads the replicas evenly, by node weight and zone.
+    /// Spreads the replicas evenly, by their bytes and requests, and by node weight and zone.
     Rebalance,
+    /// The same, with at most this number of moves, and without moves from draining nodes.
+    Balance(usize),
     /// Moves all replicas away from this node.
     Drain(NodeId),
     /// Moves all replicas of the first node to the second, or to any node with capacity. Other nodes also receive the replicas of
@@ -41,6 +44,8 @@ pub struct PlanInput {
     pub bytes: BTreeMap<PartitionId, u64>,
     /// Free disk space of each node in bytes.
     pub free: BTreeMap<NodeId, u64>,
+    /// Recent requests of each partition, over all replicas.
+    pub requests_per_second: BTreeMap<PartitionId, f64>,
 }
 
 impl PlanInput {
@@ -136,6 +141,7 @@ fn plan_from(
     let mut planner = Planner { map, without_quorum, input, loads, planned: Plan::default() };
     match *goal {
         Goal::Rebalance => planner.rebalance(),
+        Goal::Balance(moves_max) => planner.balance_replicas(moves_max),
         Goal::Drain(node) => {
             planner.find_leaving_node(node, "drain")?;
             planner.drain_node(node, None, "drain");
@@ -293,7 +299,7 @@ impl<'a> Planner<'a> {
             }
             let target = successor
                 .filter(|successor| !replicas.contains(successor))
-                .or_else(|| replica_placement::best_node(self.map, &candidates, &replicas, &self.loads));
+                .or_else(|| self.best_target(&candidates, partition, node));
             match target {
                 Some(target) => self.push(collection, partition, Some(target), Some(node), reason),
                 None => {
@@ -307,50 +313,30 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Moves one replica at a time from the fullest to the emptiest node, relative to their weights, until that no longer
-    /// helps.
+    /// Returns the best of `candidates` for the replica on `leaving`. Nodes with enough disk space come first.
+    fn best_target(&self, candidates: &[&Node], partition: &Partition, leaving: NodeId) -> Option<NodeId> {
+        // Without the leaving replica, so that its zone gets the new one.
+        let mut remaining = partition.target_replicas();
+        remaining.retain(|node| *node != leaving);
+        let with_space: Vec<&Node> =
+            candidates.iter().copied().filter(|node| self.has_space(node.id, partition.id)).collect();
+        let best_of =
+            |nodes: &[&Node]| replica_placement::best_node(self.map, nodes, &remaining, &self.loads);
+        best_of(&with_space).or_else(|| best_of(candidates))
+    }
+
+    fn has_space(&self, node: NodeId, partition: PartitionId) -> bool {
+        self.missing_space(node, self.input.bytes.get(&partition).copied().unwrap_or(0)).is_none()
+    }
+
+    /// Empties the draining nodes, and evens out the others.
     fn rebalance(&mut self) {
         let leaving: Vec<NodeId> =
             self.map.nodes.iter().filter(|node| !node.accepts_replicas()).map(|node| node.id).collect();
         for node in leaving {
             self.drain_node(node, None, "rebalance: the node is draining");
         }
-        let mut replicas: BTreeMap<PartitionId, Vec<NodeId>> =
-            self.map.partitions().map(|(_, p)| (p.id, p.target_replicas())).collect();
-        while self.planned.moves.len() < MOVES_MAX && self.balance_one_replica(&mut replicas) {}
-    }
-
-    fn balance_one_replica(&mut self, replicas: &mut BTreeMap<PartitionId, Vec<NodeId>>) -> bool {
-        let mut open = self.input.available_nodes(self.map);
-        let fill = |node: &Node, extra: f64| {
-            (self.loads.get(&node.id).map_or(0.0, |load| load.replicas) + extra) / node.weight
-        };
-        open.sort_by(|a, b| fill(a, 0.0).total_cmp(&fill(b, 0.0)).then(a.id.cmp(&b.id)));
-        for full in open.iter().rev() {
-            for empty in &open {
-                if fill(empty, 1.0) > fill(full, -1.0) || empty.id == full.id {
-                    break;
-                }
-                let moved = self.map.partitions().find(|(_, p)| {
-                    !self.without_quorum.contains(&p.id)
-                        && replicas.get(&p.id).is_some_and(|nodes| {
-                            nodes.contains(&full.id)
-                                && !nodes.contains(&empty.id)
-                                && self.keeps_zones(nodes, full, empty)
-                        })
-                });
-                if let Some((collection, partition)) = moved {
-                    if let Some(nodes) = replicas.get_mut(&partition.id)
-                        && let Some(index) = nodes.iter().position(|node| *node == full.id)
-                    {
-                        nodes[index] = empty.id;
-                    }
-                    self.push(collection, partition, Some(empty.id), Some(full.id), "rebalance");
-                    return true;
-                }
-            }
-        }
-        false
+        self.balance_replicas(MOVES_MAX);
     }
 
     /// Whether the replica stays in its zone, or moves to a zone without another replica of its partition.

@@ -1,4 +1,4 @@
-//! Adds missing replicas. Pure functions.
+//! Adds missing replicas, and removes those above the replication factor. Pure functions.
 //!
 //! A collection with the replication factor 0 has the default number of replicas, [`REPLICATION_FACTOR_DEFAULT`]. A smaller cluster
 //! creates it with one replica per node. A partition can also lose a replica: the rebuild of a damaged one first removes it, and an
@@ -6,7 +6,7 @@
 //!
 //! Partitions get their missing replicas when the cluster has enough nodes for all of them. A second replica alone would not help:
 //! with two, each write needs both nodes. With enough nodes, an added replica also never takes the last node that a drained one can
-//! move to. The number never decreases.
+//! move to. The number decreases only for a collection with a fixed replication factor.
 //!
 //! [`REPLICATION_FACTOR_DEFAULT`]: flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT
 
@@ -21,6 +21,49 @@ use super::plan::PlanInput;
 
 /// Maximum number of queued additions. Later plans contain the others.
 const ADDITIONS_MAX: usize = 1_000;
+
+/// Reason of the moves that even out the nodes without a request.
+pub const BALANCE_REASON: &str = "balance";
+/// Reason of the moves that rebuild the replicas of a silent node.
+pub const HEAL_REASON: &str = "heal";
+const SURPLUS_REASON: &str = "fewer replicas";
+
+/// Returns a move for each partition with more replicas than its replication factor. Skips the partitions in `moving`.
+///
+/// A silent replica is removed first. No other one is removed before it, because the remaining ones could lack a quorum.
+pub fn surplus_replicas(
+    map: &PlacementMap,
+    input: &PlanInput,
+    moving: &BTreeSet<PartitionId>,
+) -> Vec<PlannedMove> {
+    let has_surplus = |(collection, partition): &(&CollectionPlacement, &Partition)| {
+        (1..partition.replicas.len()).contains(&(collection.spec.replication_factor as usize))
+            && partition.change.is_none()
+            && !moving.contains(&partition.id)
+            && input.has_quorum(partition)
+    };
+    let mut loads = None;
+    let mut moves = Vec::new();
+    for (collection, partition) in map.partitions().filter(has_surplus).take(ADDITIONS_MAX) {
+        let loads = loads.get_or_insert_with(|| replica_placement::loads(map));
+        let holders: Vec<&Node> = partition.replicas.iter().filter_map(|node| map.node(*node)).collect();
+        let rank = |node: &Node| {
+            let in_zone = replica_placement::replicas_in_zone(node, &holders);
+            (!input.alive.contains(&node.id), !node.accepts_replicas(), in_zone)
+        };
+        let load = |node: &Node| replica_placement::relative_load(node, loads);
+        let surplus = holders.iter().max_by(|a, b| rank(a).cmp(&rank(b)).then(load(a).total_cmp(&load(b))));
+        let Some(node) = surplus.map(|node| node.id) else { continue };
+        loads.entry(node).or_default().replicas -= 1.0;
+        moves.push(PlannedMove {
+            collection: collection.id,
+            kind: MoveKind::Replica { partition: partition.id, add: None, remove: Some(node) },
+            bytes: 0,
+            reason: SURPLUS_REASON.to_owned(),
+        });
+    }
+    moves
+}
 
 /// Returns the moves that add the missing replicas. Skips the partitions in `moving`, which have open moves.
 pub fn missing_replicas(
@@ -69,7 +112,7 @@ pub fn missing_replicas(
 /// Returns the moves to nodes that cannot accept the replica any more, if a later plan selects another node. Abort them, because they
 /// block all later moves of their partitions.
 ///
-/// `leaving` contains the nodes that a scale-in request drains. `is_lost` returns whether a node has not responded for a long time.
+/// `leaving` contains the nodes that a scale-in request drains, or that are being healed. `is_lost` returns whether a node has not responded for a long time.
 pub fn impossible_moves<'a>(
     map: &PlacementMap,
     leaving: &BTreeSet<NodeId>,
@@ -77,11 +120,18 @@ pub fn impossible_moves<'a>(
     is_lost: impl Fn(NodeId) -> bool,
 ) -> Vec<u64> {
     let is_impossible = |m: &&Move| {
-        let MoveKind::Replica { add: Some(node), remove, .. } = m.planned.kind else { return false };
+        let MoveKind::Replica { partition, add, remove } = m.planned.kind else { return false };
+        let Some(node) = add else {
+            // The next plan removes the lost replica instead.
+            let others = map.partition(partition).into_iter().flat_map(|(_, partition)| &partition.replicas);
+            return m.planned.reason == SURPLUS_REASON
+                && others.filter(|node| Some(**node) != remove).any(|node| is_lost(*node));
+        };
         let is_lost = is_lost(node);
         if let Some(source) = remove {
-            // The scale-in plans its own moves again. All others wait for the node, or for the operator.
-            return is_lost && (leaving.contains(&node) || leaving.contains(&source));
+            // The cluster plans its own moves again. All others wait for the node, or for the operator.
+            let is_own = [BALANCE_REASON, HEAL_REASON].contains(&m.planned.reason.as_str());
+            return is_lost && (is_own || leaving.contains(&node) || leaving.contains(&source));
         }
         // Read replicas copy all partitions, so no other node can replace them.
         let is_unavailable =
@@ -166,6 +216,28 @@ mod tests {
             partition.replicas = [1, 2, 3].map(NodeId).into();
         }
         assert_eq!(additions(&complete, &[]), []);
+    }
+
+    #[test]
+    fn silent_replica_is_the_first_to_be_removed() {
+        let mut map = map(3, 1);
+        for partition in &mut map.collections[0].partitions {
+            partition.replicas = [1, 2, 3].map(NodeId).into();
+        }
+        let removed = |map: &PlacementMap, alive: &[u64]| {
+            let input =
+                PlanInput { alive: alive.iter().copied().map(NodeId).collect(), ..PlanInput::default() };
+            let node = |planned: PlannedMove| match planned.kind {
+                MoveKind::Replica { add: None, remove: Some(node), .. } => node.0,
+                other => panic!("{other:?}"),
+            };
+            surplus_replicas(map, &input, &BTreeSet::new()).into_iter().map(node).collect::<Vec<_>>()
+        };
+        assert_eq!(removed(&map, &[1, 2, 3]), [3, 2], "the fullest node");
+        assert_eq!(removed(&map, &[2, 3]), [1, 1]);
+        assert!(removed(&map, &[2]).is_empty(), "no quorum");
+        map.collections[0].spec.replication_factor = 0;
+        assert!(removed(&map, &[1, 2, 3]).is_empty());
     }
 
     fn open_move(state: MoveState, add: u64, remove: Option<u64>) -> Move {

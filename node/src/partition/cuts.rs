@@ -5,6 +5,8 @@
 //! a state that the cluster really had (a double collect: Afek et al., "Atomic snapshots of shared memory", 1993). To let this
 //! succeed under load, a leader can pause its proposals between the phases.
 //!
+//! A hibernating partition is pinned without a lease, so that it does not wake. The logs of its voters then confirm it.
+//!
 //! A cut ends [`IDLE_MAX`] after its last renewal, because its views keep the files of merged segments.
 
 use std::collections::BTreeMap;
@@ -13,7 +15,7 @@ use std::time::Duration;
 
 use flotilla_env::{clock, task};
 use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::{LogIndex, PartitionId};
+use flotilla_proto::ids::{Epoch, LogIndex, PartitionId};
 use flotilla_proto::key_set::KeySet;
 use flotilla_proto::v1;
 use flotilla_raft::{History, HistoryPosition};
@@ -22,6 +24,7 @@ use flotilla_storage::backup::{BaseState, Export, OwnedRows};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, oneshot};
 
+use super::read_view::ReadView;
 use super::{ReadTerms, Replica};
 
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -52,6 +55,8 @@ struct PinnedPartition {
     complete: OnceCell<Arc<Export>>,
     /// With the cut that the changes refer to.
     changes: OnceCell<(Option<u64>, Arc<Export>)>,
+    /// The description of the same state in an earlier cut. A marker does not request one for an unchanged partition.
+    inherited: Option<Arc<Export>>,
 }
 
 struct PinnedCut {
@@ -95,15 +100,49 @@ impl Cuts {
             }));
             read = replica.read_view(terms).await?;
         }
-        let (log_index, history) = (read.view.at, replica.group.history());
+        self.keep(cut, replica, read, terms.owned.area.clone(), Some(end_pause))
+    }
+
+    /// Like [`Cuts::pin`], for a hibernating partition of this leader with the placement of `epoch`. Returns `None` for all others.
+    pub fn pin_idle(
+        self: &Arc<Cuts>,
+        cut: u64,
+        replica: &Replica,
+        epoch: Epoch,
+    ) -> Result<Option<(LogIndex, v1::HistoryPosition)>, ApiError> {
+        let Some(log_index) = replica.group.hibernating_index() else { return Ok(None) };
+        let view = replica.store.view();
+        let owned = replica.ownership();
+        if view.at != log_index
+            || owned.epoch != epoch
+            || view.presence().generation != owned.replaces.generation
+        {
+            return Ok(None);
+        }
+        let Ok(ownership_filter) = replica.ownership.ownership_filter(&view, &owned) else { return Ok(None) };
+        self.keep(cut, replica, ReadView { view, ownership_filter }, owned.area.clone(), None).map(Some)
+    }
+
+    fn keep(
+        self: &Arc<Cuts>,
+        cut: u64,
+        replica: &Replica,
+        read: ReadView,
+        owned: KeySet,
+        end_pause: Option<oneshot::Sender<()>>,
+    ) -> Result<(LogIndex, v1::HistoryPosition), ApiError> {
+        let log_index = read.view.at;
+        let history = replica.group.history();
         let position = history.position_at(log_index);
         let hidden = read.ownership_filter.map(|mask| mask.hidden().clone()).unwrap_or_default();
+        let rows = OwnedRows { view: read.view, hidden };
         let pinned = PinnedPartition {
-            rows: OwnedRows { view: read.view, hidden },
-            owned: terms.owned.area.clone(),
+            inherited: self.unchanged_description(replica.id(), &rows),
+            rows,
+            owned,
             history,
             pinned_at: clock::now(),
-            pause: Mutex::new(Some(end_pause)),
+            pause: Mutex::new(end_pause),
             complete: OnceCell::new(),
             changes: OnceCell::new(),
         };
@@ -121,6 +160,17 @@ impl Cuts {
         });
         entry.partitions.insert(replica.id(), Arc::new(pinned));
         Ok((log_index, v1::HistoryPosition { id: position.id, log_index: position.index }))
+    }
+
+    /// Returns the description of `rows` if another cut has described the same state.
+    fn unchanged_description(&self, partition: PartitionId, rows: &OwnedRows) -> Option<Arc<Export>> {
+        let cuts = self.cuts.lock();
+        let earlier = cuts.values().filter_map(|cut| cut.partitions.get(&partition));
+        let mut unchanged =
+            earlier.filter(|other| other.rows.view.at == rows.view.at && other.rows.hidden == rows.hidden);
+        let described = unchanged.find_map(|other| other.described())?;
+        // Reads nothing. The result refers to the new view, so the files of the earlier one can be deleted.
+        Export::changes(rows.clone(), Some(&described)).ok().map(Arc::new)
     }
 
     /// Returns whether the pinned state with this log index is still the present one. Ends the pause.
@@ -258,7 +308,11 @@ impl Replica {
 
 impl PinnedPartition {
     fn described(&self) -> Option<Arc<Export>> {
-        self.complete.get().or(self.changes.get().map(|(_, export)| export)).cloned()
+        self.complete
+            .get()
+            .or(self.changes.get().map(|(_, export)| export))
+            .or(self.inherited.as_ref())
+            .cloned()
     }
 }
 

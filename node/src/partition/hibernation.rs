@@ -10,18 +10,23 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::peer;
+use flotilla_raft::ElectionNeed;
 use flotilla_raft::peers::Peers;
 use futures::future::join_all;
 
 use super::Replica;
+use super::elections::{Candidate, ElectionQueue};
 use super::registry::Registry;
+
+/// Number of heartbeat intervals that a replica has for its election: enough for two rounds of votes.
+const ELECTION_TURN_INTERVALS: u32 = 8;
 
 /// An idle group that this node leads.
 struct Announcement {
     replica: Arc<Replica>,
     group: peer::IdleGroup,
-    /// Whether all members have accepted it so far.
-    is_accepted: bool,
+    /// The members that have answered, and whether they have accepted it.
+    answers: Vec<(NodeId, bool)>,
 }
 
 impl Registry {
@@ -41,13 +46,27 @@ impl Registry {
 /// Announces the idle groups once per heartbeat interval, and updates the timers of all groups twice. Never returns.
 pub async fn run_hibernation(registry: Arc<Registry>, peers: Arc<Peers>, heartbeat: Duration) {
     // Separate loops: a node that does not answer must not delay the election of its successors.
-    tokio::join!(update_timers(&registry, heartbeat / 2), repeat_announcements(&registry, &peers, heartbeat));
+    tokio::join!(update_timers(&registry, heartbeat), repeat_announcements(&registry, &peers, heartbeat));
 }
 
-async fn update_timers(registry: &Registry, interval: Duration) {
+async fn update_timers(registry: &Registry, heartbeat: Duration) {
+    let mut elections = ElectionQueue::new(registry.node(), heartbeat * ELECTION_TURN_INTERVALS);
     loop {
-        registry.serving().iter().for_each(|replica| replica.group().update_timer());
-        clock::sleep(interval).await;
+        let mut without_leader = Vec::new();
+        let mut candidates = Vec::new();
+        for replica in registry.serving() {
+            let need = replica.group().update_timer();
+            if need != ElectionNeed::Unneeded {
+                let has_quorum = need == ElectionNeed::Possible;
+                candidates.push(Candidate { id: replica.id(), is_used: replica.was_used(), has_quorum });
+                without_leader.push(replica);
+            }
+        }
+        elections.update(&mut candidates, clock::now());
+        for replica in without_leader {
+            replica.group().defer_election(!elections.has_turn(replica.id()));
+        }
+        clock::sleep(heartbeat / 2).await;
     }
 }
 
@@ -70,24 +89,26 @@ async fn announce_idle_groups(replicas: Vec<Arc<Replica>>, peers: &Peers, timeou
         for node in receivers {
             by_node.entry(node).or_default().push(announcements.len());
         }
-        announcements.push(Announcement { replica, group, is_accepted: true });
+        announcements.push(Announcement { replica, group, answers: Vec::new() });
     }
+    by_node.retain(|node, _| !peers.contacts().is_silent(*node));
     let mut requests = Vec::new();
     for (node, indexes) in by_node {
         let groups: Vec<peer::IdleGroup> = indexes.iter().map(|index| announcements[*index].group).collect();
         requests.push(async move {
             let answers = tokio::time::timeout(timeout, request_hibernation(peers, node, groups)).await;
-            // A node that does not answer accepts nothing.
-            (indexes, answers.ok().and_then(Result::ok).unwrap_or_default())
+            (node, indexes, answers.ok().and_then(Result::ok).unwrap_or_default())
         });
     }
-    for (indexes, accepted) in join_all(requests).await {
-        for (position, index) in indexes.into_iter().enumerate() {
-            announcements[index].is_accepted &= accepted.get(position) == Some(&true);
+    for (node, indexes, accepted) in join_all(requests).await {
+        for (index, is_accepted) in indexes.into_iter().zip(accepted) {
+            announcements[index].answers.push((node, is_accepted));
         }
     }
-    for Announcement { replica, group, is_accepted } in &announcements {
-        replica.group().finish_announcement(group, *is_accepted);
+    for Announcement { replica, group, answers } in &announcements {
+        let answer_of =
+            |node| answers.iter().find(|(other, _)| *other == node).map(|(_, is_accepted)| *is_accepted);
+        replica.group().finish_announcement(group, answer_of);
     }
 }
 

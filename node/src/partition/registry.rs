@@ -10,6 +10,7 @@
 
 mod erasure;
 pub(super) mod folders;
+mod log_ends;
 mod opening;
 mod removal;
 
@@ -433,6 +434,11 @@ impl Registry {
             Ok(entry) => entry.map(|entry| entry.serving(id)).transpose(),
             Err(_) => Err(opening_error(id)),
         }
+    }
+
+    /// Whether the replicas follow the map of `epoch` or a later one, and that map is at least as new as this process.
+    pub fn has_applied(&self, epoch: Epoch) -> bool {
+        *self.is_map_current.borrow() && *self.applied_epoch.borrow() >= epoch
     }
 
     /// Waits until this node has applied the placement map of `epoch` or a later one.

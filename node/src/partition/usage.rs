@@ -43,10 +43,21 @@ impl Replica {
 
     /// Records that a request uses the replica.
     pub(super) fn mark_used(&self) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         // Usually it is set. Writing it again would slow down other threads that read it.
         if !self.was_used.load(Ordering::Relaxed) {
             self.was_used.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Returns the number of requests since the replica was opened.
+    pub fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Like [`Replica::take_was_used`], without a reset.
+    pub(super) fn was_used(&self) -> bool {
+        self.was_used.load(Ordering::Relaxed)
     }
 
     /// Whether a request has used the replica since the last call.

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::placement::NodeKind;
+use flotilla_storage::Fault;
 use futures::future::BoxFuture;
 use prometheus::IntCounter;
 
@@ -58,6 +60,20 @@ impl Node {
             self.meta.read_fence().await?;
             Ok(scaling::floor(&self.meta.map()))
         })
+    }
+
+    /// If the cluster has removed this node and its folder contains no data of value, lets the next start join as a new node. Returns
+    /// whether it has. That is the case for a read replica, and for a drained shard node. Call it after [`Node::stop`].
+    ///
+    /// # Errors
+    /// If the folder is not writable.
+    pub fn reset_if_removed(&self) -> Result<bool, Fault> {
+        let is_read_replica = self.map().node(self.id()).is_some_and(|node| node.role == NodeKind::Replica);
+        let can_reset = self.join_rejection.is_removed() && (is_read_replica || !self.folder.has_replicas());
+        if can_reset {
+            self.folder.mark_for_reset()?;
+        }
+        Ok(can_reset)
     }
 
     /// Counts a failed update of the Kubernetes policy that contains the minimum number of shard nodes.

@@ -20,6 +20,9 @@ use uuid::Uuid;
 /// Raise it with each incompatible change of any of them.
 pub const FORMAT: u32 = 8;
 
+/// If this file exists, the cluster has removed the node, and the next start deletes the contents of the folder.
+const RESET_FILE: &str = "RESET";
+
 /// The cluster that a data folder belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
@@ -39,7 +42,7 @@ impl Membership {
 /// Whether the data folder belongs to a cluster. Also true if its identity is damaged: opening the folder returns the reason.
 pub fn belongs_to_cluster(path: &Path) -> bool {
     let file = path.join("NODE");
-    if let Ok(false) = fs::exists(&file) {
+    if !fs::exists(&file).unwrap_or(true) || fs::exists(&path.join(RESET_FILE)).unwrap_or(false) {
         return false;
     }
     let identity = fs::read(&file).ok().and_then(|bytes| parse(&file, &bytes).ok());
@@ -60,6 +63,7 @@ impl DataFolder {
         let fault = |error: io::Error| io_fault(path, &error);
         fs::make_dir(path).map_err(fault)?;
         let lock = fs::lock_folder(path).map_err(fault)?;
+        reset_if_marked(path).map_err(fault)?;
         let file = path.join("NODE");
         let (uuid, membership) = if fs::exists(&file).map_err(fault)? {
             parse(&file, &fs::read(&file).map_err(fault)?)?
@@ -96,6 +100,20 @@ impl DataFolder {
         Ok(())
     }
 
+    /// Lets the next start delete the contents of the folder.
+    pub fn mark_for_reset(&self) -> Result<(), Fault> {
+        fs::write_atomic(&self.path.join(RESET_FILE), &[]).map_err(|error| io_fault(&self.path, &error))
+    }
+
+    /// Whether the folder contains files of a replica.
+    pub fn has_replicas(&self) -> bool {
+        let has_entries = |name: &str| match fs::read_dir(&self.path.join(name)) {
+            Ok(entries) => !entries.is_empty(),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        has_entries("partitions") || has_entries("tenants")
+    }
+
     /// Opens the log of the folder, and logs what its recovery dropped. Call it before [`DataFolder::bind`], so that the folder of
     /// every member contains a log.
     ///
@@ -123,11 +141,30 @@ impl DataFolder {
     }
 }
 
+/// Deletes the data of a removed node. The mark is deleted last, so the next start repeats an interrupted reset.
+fn reset_if_marked(path: &Path) -> io::Result<()> {
+    if !fs::exists(&path.join(RESET_FILE))? {
+        return Ok(());
+    }
+    for name in ["log", "meta", "partitions", "tenants", "restores", "LOST", "MARKS", "NODE", RESET_FILE] {
+        let entry = path.join(name);
+        if fs::exists(&entry)? {
+            if fs::is_dir(&entry)? {
+                fs::remove_dir_all(&entry)?
+            } else {
+                fs::remove_file(&entry)?
+            }
+            fs::sync_dir(path)?;
+        }
+    }
+    Ok(())
+}
+
 fn lost_log(path: PathBuf, id: NodeId) -> Fault {
     let reason = format!(
         "its write-ahead log is missing, which contains the latest writes and votes. Move the folder `log` back; an old copy lacks \
-         acknowledged writes. If other nodes have replicas, you can instead delete the whole data folder, start the node with --seed, \
-         and then run: flotilla ctl replace {id}"
+         acknowledged writes. If other nodes have replicas, you can instead delete the whole data folder and start the node with \
+         --seed. It then replaces node {id}"
     );
     Fault::Io { file: path, reason, is_full: false }
 }
@@ -205,7 +242,7 @@ mod tests {
         folder.open_log(options()).await.unwrap().close().await;
         std::fs::remove_dir_all(dir.path().join("log")).unwrap();
         let error = folder.open_log(options()).await.err().expect("refused").to_string();
-        assert!(error.contains("log is missing") && error.contains("ctl replace 3"), "{error}");
+        assert!(error.contains("log is missing") && error.contains("replaces node 3"), "{error}");
         assert!(!dir.path().join("log").exists());
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_proto::access::Rights;
-use flotilla_proto::api_error::{self, ApiError};
+use flotilla_proto::api_error::{self, ApiError, Violation};
 use flotilla_proto::convert::{map_from_wire, node_to_wire};
 use flotilla_proto::ids::NodeId;
 use flotilla_proto::peer;
@@ -92,7 +92,7 @@ pub(super) enum JoinError {
     /// A member rejected the node for good.
     Rejected(String),
     /// The node cannot join again: the cluster has removed it, or another process runs with a copy of its data folder.
-    Removed(String),
+    Removed(Violation),
 }
 
 /// The result of calls to members that did not add the node.
@@ -110,13 +110,13 @@ pub(super) struct NoAnswer {
 /// Why the cluster does not accept this member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct JoinRejection {
-    removal: watch::Sender<Option<String>>,
+    removal: watch::Sender<Option<Violation>>,
     rejection: watch::Sender<Option<String>>,
 }
 
 impl JoinRejection {
     /// Records that the cluster has removed this node, or that another process runs as this node. This process can only stop.
-    pub fn report_removal(&self, reason: String) {
+    pub fn report_removal(&self, reason: Violation) {
         self.removal.send_replace(Some(reason));
     }
 
@@ -125,7 +125,12 @@ impl JoinRejection {
         let mut removal = self.removal.subscribe();
         // The sender exists as long as `self`, so the wait cannot fail.
         let reason = removal.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-        ApiError::PermissionDenied(reason.unwrap_or_default())
+        ApiError::PermissionDenied(reason.map(|reason| reason.description).unwrap_or_default())
+    }
+
+    /// Whether a member has answered that the cluster has removed this node.
+    pub fn is_removed(&self) -> bool {
+        self.removal.borrow().as_ref().is_some_and(|reason| reason.field == "node.uuid")
     }
 
     /// Records the reason of a member that rejected this node, or `None` once a member accepts it.
@@ -212,10 +217,10 @@ pub(super) async fn call_members(
 }
 
 /// Returns the reason if the cluster does not contain this node any more, or if another process runs as this node.
-fn removal_reason(status: &Status) -> Option<String> {
+fn removal_reason(status: &Status) -> Option<Violation> {
     let violation = api_error::violation(status)?;
     let is_final = matches!(violation.field.as_str(), "node.uuid" | "node.id" | FORMER_PROCESS_FIELD);
-    is_final.then_some(violation.description)
+    is_final.then_some(violation)
 }
 
 fn joined(response: peer::JoinResponse) -> Result<Joined, String> {
@@ -233,7 +238,9 @@ pub(super) async fn join_cluster(node: &Node, options: &ClusterOptions) -> Resul
         let NoAnswer { cluster, is_permanent, reason } =
             match call_members(&options.seeds, node, None, 0, &options.trust).await {
                 Ok(joined) => return Ok(Some(joined)),
-                Err(JoinError::Rejected(reason) | JoinError::Removed(reason)) => {
+                Err(
+                    JoinError::Rejected(reason) | JoinError::Removed(Violation { description: reason, .. }),
+                ) => {
                     return Err(join_fault(reason));
                 }
                 Err(JoinError::NoAnswer(no_answer)) => no_answer,
@@ -292,7 +299,7 @@ pub(super) async fn announce(
         let result = match result {
             Ok(()) => meta.read_epoch().await.map_err(|reason| reason.to_string()),
             Err(ApiError::Invalid(violation)) if violation.field == FORMER_PROCESS_FIELD => {
-                return join_rejection.report_removal(violation.description);
+                return join_rejection.report_removal(violation);
             }
             Err(error) => {
                 let reason = error.to_string();
@@ -328,10 +335,11 @@ pub(super) async fn announce(
                 let mut maps = meta.watch();
                 let id = member.id;
                 let _ = maps.wait_for(|map| map.epoch >= epoch && map.node(id).is_some()).await;
-                log_former_nodes(&meta.map(), &member);
                 registry.mark_map_current();
                 tokio::select! {
-                    reason = wait_for_successor(maps, &member) => return join_rejection.report_removal(reason),
+                    reason = wait_for_successor(maps, &member) => {
+                        return join_rejection.report_removal(Violation::new(FORMER_PROCESS_FIELD, reason));
+                    }
                     // A second process can have joined meanwhile. The members then reject this one.
                     () = wait_for_pause() => is_logged = false,
                     () = check_seeds(&meta, &seeds, &member, membership, boot, &peers, &join_rejection) => {}
@@ -420,19 +428,6 @@ async fn announce_to_leader(
         map.map_err(|_| ApiError::Unavailable("the leader of the meta group does not answer".to_owned()))??;
     check_former_process(&map, peers, member, boot).await?;
     meta.submit(Change::AddNode(member.clone()), PAUSE * 5).await.map(drop)
-}
-
-/// Logs the other nodes that the map contains at the address of this one. Only an operator can replace them: their data folders may
-/// still exist.
-fn log_former_nodes(map: &PlacementMap, member: &Node) {
-    let has_address = |other: &&Node| other.id != member.id && other.peer_address == member.peer_address;
-    for former in map.nodes.iter().filter(has_address) {
-        let id = former.id;
-        tracing::warn!(
-            "node {id} had the address of this node before. If it has lost its data folder, rebuild its replicas with `flotilla ctl \
-             replace {id} --wait`, and then remove it with `flotilla ctl remove {id}`"
-        );
-    }
 }
 
 /// Services for other nodes until this node is open, with access control. They answer that this node belongs to no cluster.

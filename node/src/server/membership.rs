@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{Epoch, PartitionId};
+use flotilla_proto::ids::{Epoch, NodeId, PartitionId};
 use flotilla_proto::placement::Partition;
 use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;
@@ -58,6 +58,7 @@ impl GroupHistory {
 pub(super) struct MembershipReconciler {
     registry: Arc<Registry>,
     meta: Arc<MetaGroup>,
+    peers: Arc<Peers>,
     history: Mutex<HashMap<PartitionId, GroupHistory>>,
     slots: SlotMovers,
     replaces: ReplacementReconciler,
@@ -71,17 +72,18 @@ impl MembershipReconciler {
         peers: Arc<Peers>,
         limits: MoveLimits,
     ) -> MembershipReconciler {
-        let slots = SlotMovers::new(registry.clone(), meta.clone(), peers, limits);
+        let slots = SlotMovers::new(registry.clone(), meta.clone(), peers.clone(), limits);
         let replaces = ReplacementReconciler::new(meta.clone());
-        MembershipReconciler { registry, meta, history: Mutex::default(), slots, replaces }
+        MembershipReconciler { registry, meta, peers, history: Mutex::default(), slots, replaces }
     }
 
     /// Runs until the task is aborted.
     pub async fn run(self) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // Groups that match the map of this epoch.
-        let (mut settled_epoch, mut settled) = (Epoch(0), HashSet::<PartitionId>::new());
+        // Groups that match the map of this epoch, with these silent nodes.
+        let mut settled = HashSet::<PartitionId>::new();
+        let mut settled_for = (Epoch(0), Vec::new());
         for tick in 0_u64.. {
             ticks.tick().await;
             let led: Vec<Arc<Replica>> =
@@ -90,9 +92,10 @@ impl MembershipReconciler {
             self.history.lock().retain(|id, _| led_ids.contains(id));
             self.replaces.retain(|id| led_ids.contains(&id));
             self.slots.reconcile(&led).await;
-            let epoch = self.meta.map().epoch;
-            if epoch != settled_epoch {
-                (settled_epoch, settled) = (epoch, HashSet::new());
+            let situation = (self.meta.map().epoch, self.peers.contacts().silent());
+            if situation != settled_for {
+                settled_for = situation;
+                settled.clear();
             }
             settled.retain(|id| led_ids.contains(id));
             let checks_settled = tick.is_multiple_of(SETTLED_TICKS);
@@ -151,7 +154,9 @@ impl MembershipReconciler {
         let step = MembershipStep::decide(partition, group, &members);
         let leads_since = self.leader_since(replica.id());
         let is_up_to_date = step == MembershipStep::UpToDate && partition.change.is_none();
-        if !is_up_to_date || partition.replicas.first().is_some_and(|preferred| *preferred != group.node()) {
+        let can_return =
+            |preferred: &NodeId| *preferred != group.node() && !self.peers.contacts().is_silent(*preferred);
+        if !is_up_to_date || partition.replicas.first().is_some_and(can_return) {
             // The next step and the return of the leadership require that the other members respond.
             group.wake();
         }

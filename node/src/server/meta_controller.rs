@@ -1,4 +1,6 @@
-//! Tasks of the leader of the meta group: the membership of that group, moves, rebuilds, quotas and scaling.
+//! Tasks of the leader of the meta group: the membership of that group, moves, rebuilds, healing, balancing, quotas and scaling.
+
+mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -7,20 +9,23 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::ids::{NodeId, PartitionId};
-use flotilla_proto::placement::NodeKind;
+use flotilla_proto::placement::{Node, NodeKind};
 use flotilla_proto::tenant::ClassLimits;
+use flotilla_proto::v1;
+use flotilla_proto::v1::operate_request::Metrics;
 use flotilla_raft::peers::Peers;
 
+use self::upkeep::{AvailableNodes, RequestRates};
 use super::membership_step::MembershipStep;
 use super::tenant_quotas::{TenantQuotas, storage_by_tenant};
-use crate::meta::MetaGroup;
-use crate::meta::autoscale::{self, Autoscaler, ClusterObservation};
+use crate::meta::autoscale::{self, Autoscaler, ClusterObservation, LoadReport};
 use crate::meta::catalogue::Change;
 use crate::meta::catalogue::moves::{Move, MoveControl, MoveKind};
 use crate::meta::catalogue::scaling;
 use crate::meta::growth::{self, GrowthThresholds};
 use crate::meta::plan::PlanInput;
 use crate::meta::replication;
+use crate::meta::{LeaderReport, MetaGroup, healing};
 use crate::partition::registry::Registry;
 use crate::service::MovePlanner;
 use crate::service::node_status::{self, CollectedStatus};
@@ -52,6 +57,8 @@ pub(super) struct Options {
     pub classes: Option<ClassLimits>,
     /// Thresholds for the recommended number of shard nodes.
     pub autoscale: autoscale::Options,
+    /// When the cluster moves replicas by itself.
+    pub healing: healing::Options,
 }
 
 /// State that is kept while this node leads the meta group.
@@ -66,6 +73,20 @@ struct LeaderState {
     tenant_quotas: TenantQuotas,
     leader_since: clock::Instant,
     autoscaler: Autoscaler,
+    request_rates: RequestRates,
+    available: AvailableNodes,
+    /// The silent nodes that are losing their replicas.
+    evacuated: BTreeSet<NodeId>,
+}
+
+fn log_failure(result: Result<(), ApiError>) {
+    match result {
+        Ok(()) => {}
+        Err(error @ (ApiError::NotLeader { .. } | ApiError::Unavailable(_) | ApiError::Aborted(_))) => {
+            tracing::debug!(%error, "a task of the meta leader must wait: retrying");
+        }
+        Err(error) => tracing::warn!(%error, "a task of the meta leader failed"),
+    }
 }
 
 impl MetaController {
@@ -89,7 +110,7 @@ impl MetaController {
             ticks.tick().await;
             if !self.meta.group().is_leader() {
                 if state.take().is_some() {
-                    self.meta.set_recommendation(None);
+                    *self.meta.report() = LeaderReport::default();
                 }
                 continue;
             }
@@ -102,6 +123,9 @@ impl MetaController {
                 tenant_quotas: TenantQuotas::default(),
                 leader_since: clock::now(),
                 autoscaler: Autoscaler::new(self.options.autoscale),
+                request_rates: RequestRates::default(),
+                available: AvailableNodes::default(),
+                evacuated: BTreeSet::new(),
             });
             for result in [
                 self.reconcile_meta_group(state).await,
@@ -110,16 +134,7 @@ impl MetaController {
                 self.start_moves(state).await,
                 self.survey(state).await,
             ] {
-                match result {
-                    Ok(()) => {}
-                    Err(
-                        error
-                        @ (ApiError::NotLeader { .. } | ApiError::Unavailable(_) | ApiError::Aborted(_)),
-                    ) => {
-                        tracing::debug!(%error, "a task of the meta leader must wait: retrying");
-                    }
-                    Err(error) => tracing::warn!(%error, "a task of the meta leader failed"),
-                }
+                log_failure(result);
             }
         }
     }
@@ -128,17 +143,17 @@ impl MetaController {
     async fn reconcile_meta_group(&self, state: &mut LeaderState) -> Result<(), ApiError> {
         let group = self.meta.group();
         let (map, members) = (self.meta.map(), group.members());
+        state.last_heard.retain(|node, _| map.node(*node).is_some());
         for node in &map.nodes {
-            if group.is_responsive(node.id) {
+            if group.is_responsive(node.id) || !state.last_heard.contains_key(&node.id) {
                 state.last_heard.insert(node.id, clock::now());
             }
         }
         if !members.is_committed || map.nodes.is_empty() {
             return Ok(());
         }
-        let is_alive = |node: NodeId| {
-            state.last_heard.get(&node).is_some_and(|at| at.elapsed() < UNREACHABLE_VOTER_TIMEOUT)
-        };
+        let is_alive =
+            |node: NodeId| state.last_heard.get(&node).is_some_and(|at| at.elapsed() < self.lost_after());
         let target = self.meta.read_catalogue(|catalogue| {
             catalogue.desired_meta_group(&members.voters(), group.node(), is_alive)
         });
@@ -151,16 +166,26 @@ impl MetaController {
         }
     }
 
+    /// Returns the silence after which a node loses its vote in the meta group, and moves to it end.
+    fn lost_after(&self) -> Duration {
+        let heal_after = self.options.healing.heal_after;
+        if heal_after.is_zero() {
+            UNREACHABLE_VOTER_TIMEOUT
+        } else {
+            heal_after.min(UNREACHABLE_VOTER_TIMEOUT)
+        }
+    }
+
     /// Aborts moves to nodes that cannot accept the replica any more, if a later plan selects another node.
     async fn abort_impossible_moves(&self, state: &LeaderState) -> Result<(), ApiError> {
         let map = self.meta.map();
         let is_lost = |node: NodeId| {
             let last_heard = state.last_heard.get(&node);
-            last_heard.is_some_and(|at| at.elapsed() >= UNREACHABLE_VOTER_TIMEOUT)
+            state.evacuated.contains(&node) || last_heard.is_some_and(|at| at.elapsed() >= self.lost_after())
         };
         let impossible = self.meta.read_catalogue(|catalogue| {
-            let (leaving, open_moves) = (&catalogue.scaling.leaving, catalogue.moves.open());
-            replication::impossible_moves(&map, leaving, open_moves, is_lost)
+            let leaving = &catalogue.scaling.leaving | &state.evacuated;
+            replication::impossible_moves(&map, &leaving, catalogue.moves.open(), is_lost)
         });
         for id in impossible {
             self.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await?;
@@ -255,7 +280,10 @@ impl MetaController {
             state.is_cluster_recommended = true;
             tracing::warn!(stored, "consider a cluster for this much data: see `flotilla node --help`");
         }
-        for (name, partitions) in advice.grow {
+        // The sizes are not final while slots move. And new partitions need all nodes for their replicas.
+        let is_busy = self.meta.read_catalogue(|catalogue| catalogue.moves.open().next().is_some());
+        let has_silent_node = !self.meta.report().healing_note.is_empty();
+        for (name, partitions) in advice.grow.into_iter().filter(|_| !is_busy && !has_silent_node) {
             tracing::info!(collection = name, partitions, "the collection is large: adding partitions");
             self.mover.grow(name, partitions).await?;
         }
@@ -270,8 +298,22 @@ impl MetaController {
             // No node has joined yet, or this leader has not applied its log yet. It would recommend 0 nodes.
             return;
         }
-        let is_active = |node: &NodeId| map.node(*node).is_some_and(|node| node.accepts_replicas());
-        let loads = status.loads.iter().filter(|(node, _)| is_active(node)).map(|(_, loads)| *loads);
+        let mut report = self.meta.report();
+        let active = || map.nodes.iter().filter(|node| node.accepts_replicas());
+        let with_ordinal =
+            |node: &Node| Some(v1::ShardLoad { ordinal: node.ordinal?, ..*status.loads.get(&node.id)? });
+        report.loads = active().filter_map(with_ordinal).collect();
+        let operator = report.operator_request();
+        let metrics = operator.and_then(|request| request.metrics.as_ref());
+        let load_of = |node: &Node| match metrics {
+            Some(Metrics::Loads(all)) => all.loads.iter().find(|load| Some(load.ordinal) == node.ordinal),
+            _ => status.loads.get(&node.id),
+        };
+        // The monitoring system can still have values of a node that has failed.
+        let loads = active()
+            .filter(|node| status.loads.contains_key(&node.id))
+            .filter_map(load_of)
+            .map(LoadReport::from);
         let replicas = map.partitions().map(|(_, partition)| partition.replicas.len() as u64);
         let observation = ClusterObservation {
             at: state.leader_since.elapsed(),
@@ -285,10 +327,14 @@ impl MetaController {
             replicas: replicas.sum(),
             replicas_per_partition_max: scaling::replicas_per_partition_max(&map),
             is_moving: self.meta.read_catalogue(|catalogue| catalogue.moves.open().next().is_some()),
+            limits: operator.map(|request| (request.nodes_min, request.nodes_max)),
+            metrics_error: match metrics {
+                Some(Metrics::MetricsError(error)) => Some(error.clone()),
+                _ => None,
+            },
         };
         let decision = state.autoscaler.observe(&observation);
-        let previous = self.meta.recommendation();
-        if previous.as_ref().is_some_and(|previous| previous.nodes != decision.nodes) {
+        if report.recommendation.as_ref().is_some_and(|previous| previous.nodes != decision.nodes) {
             tracing::info!(
                 nodes = decision.nodes,
                 reason = decision.reason.word(),
@@ -296,7 +342,7 @@ impl MetaController {
                 "the recommended number of shard nodes changed"
             );
         }
-        self.meta.set_recommendation(Some(decision));
+        report.recommendation = Some(decision);
     }
 
     /// Collects the status of all nodes, periodically and when their number changes. Rebuilds failed replicas.
@@ -310,7 +356,10 @@ impl MetaController {
         let messages = state.tenant_quotas.next_messages();
         let status = node_status::collect(&self.registry, &self.meta, &self.peers, &messages).await;
         self.update_recommendation(state, &status);
-        let CollectedStatus { plan_input, failed_replicas, accepted_writes, stored_bytes, .. } = status;
+        let CollectedStatus {
+            mut plan_input, failed_replicas, accepted_writes, stored_bytes, requests, ..
+        } = status;
+        plan_input.requests_per_second = state.request_rates.update(requests, clock::now());
         if state.tenant_quotas.apply_survey(
             &self.meta.map(),
             &plan_input.alive,
@@ -321,10 +370,14 @@ impl MetaController {
             state.last_survey = None;
         }
         self.update_full_tenants(&stored_bytes).await?;
-        self.grow(state, &plan_input.bytes).await?;
-        self.mover.queue_draining_moves(&plan_input).await?;
-        if let Err(error) = self.mover.queue_missing_replicas(&plan_input).await {
-            tracing::debug!(%error, "missing replicas must wait: retrying");
+        // A task that must wait does not block the others.
+        for result in [
+            self.heal(state, &plan_input).await,
+            self.mover.queue_replication(&plan_input).await,
+            self.grow(state, &plan_input.bytes).await,
+            self.balance(state, &plan_input).await,
+        ] {
+            log_failure(result);
         }
         state.disk_free_bytes = plan_input.free;
         let map = self.meta.map();

@@ -453,7 +453,7 @@ async fn shard_id_of_a_running_node_is_rejected() {
     let mut member = first.node.map().node(first.node.id()).unwrap().clone();
     member.ordinal = Some(4);
     first.node.meta.submit(Change::AddNode(member.clone()), TIMEOUT).await.unwrap();
-    let new = Member { id: NodeId(0), uuid: uuid::Uuid::from_u128(9), ..member };
+    let new = flotilla_proto::placement::Node { id: NodeId(0), uuid: uuid::Uuid::from_u128(9), ..member };
     let joined = join::call_members(&[seed], &new, None, 0, &ClusterTrust::default()).await;
     let error = format!("{:?}", joined.map(|joined| joined.membership).unwrap_err());
     assert!(error.starts_with("Rejected"), "{error}");

@@ -67,7 +67,8 @@ async fn serve(
                 while let Some(Some(next)) = running.next().now_or_never() {
                     ready.push(next);
                 }
-                if results.send(Ok(peer::Appended { answers: ready, command_set: COMMAND_SET })).await.is_err() {
+                let mark = Some(groups.registry.folder_mark());
+                if results.send(Ok(peer::Appended { answers: ready, command_set: COMMAND_SET, mark })).await.is_err() {
                     return Ok(());
                 }
             }

@@ -1,5 +1,6 @@
 //! gRPC service for backups and restores: cuts of partitions, and the staging of restored ones.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +26,11 @@ use super::{ShardService, time_left, with_timeout};
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::restore::RestoredCollection;
 use crate::meta::catalogue::{Change, Owner};
-use crate::partition::ReadTerms;
 use crate::partition::cuts::ExportKind;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::registry::Registry;
 use crate::partition::staging::{StagedId, StagingStep};
+use crate::partition::{ReadTerms, Replica};
 
 /// Longest pause of writes for a cut, in milliseconds.
 const PAUSE_MS_MAX: u64 = 10_000;
@@ -73,6 +74,10 @@ impl BackupService {
         let map = self.meta.map();
         let placement = map.collection_by_id(target.collection_id.parse().ok()?)?;
         (placement.epoch == Epoch(target.epoch)).then(|| columns_to_wire(&placement.spec.vector_slots))
+    }
+
+    fn replicas(&self) -> BTreeMap<u64, Arc<Replica>> {
+        self.registry.serving().into_iter().map(|replica| (replica.id().0, replica)).collect()
     }
 
     async fn export(&self, request: &v1::DescribeCutRequest) -> Result<Arc<Export>, ApiError> {
@@ -185,6 +190,53 @@ impl backups_server::Backups for BackupService {
         })
         .await?;
         Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns, history }))
+    }
+
+    async fn pin_idle(
+        &self,
+        request: Request<shard::PinIdleRequest>,
+    ) -> Result<Response<shard::PinIdleResponse>, Status> {
+        let shard::PinIdleRequest { cut, targets } = request.into_inner();
+        let replicas = self.replicas();
+        let map = self.meta.map();
+        let mut pins = BTreeMap::new();
+        for target in targets {
+            let Some(replica) = replicas.get(&target.partition) else { continue };
+            let spec = replica.spec();
+            let is_current = map.collection(&spec.name).is_some_and(|placement| {
+                placement.epoch == Epoch(target.epoch)
+                    && placement.slot_move.is_none()
+                    && placement.spec == *spec
+            });
+            if is_current
+                && collection_id(&target.collection_id)? == replica.collection()
+                && let Some((log_index, history)) =
+                    self.registry.cuts().pin_idle(cut, replica, Epoch(target.epoch))?
+            {
+                let columns = columns_to_wire(&spec.vector_slots);
+                let pin = shard::PinResponse {
+                    log_index,
+                    time_ms: clock::unix_millis(),
+                    columns,
+                    history: Some(history),
+                };
+                pins.insert(target.partition, pin);
+            }
+        }
+        Ok(Response::new(shard::PinIdleResponse { pins }))
+    }
+
+    async fn log_ends(
+        &self,
+        request: Request<shard::LogEndsRequest>,
+    ) -> Result<Response<shard::LogEndsResponse>, Status> {
+        let replicas = self.replicas();
+        let map = self.meta.map();
+        let voters: BTreeMap<u64, &[NodeId]> =
+            map.partitions().map(|(_, partition)| (partition.id.0, partition.replicas.as_slice())).collect();
+        let end = |id: u64| Some((id, replicas.get(&id)?.group().last_index_among(voters.get(&id)?)?));
+        let log_indexes = request.into_inner().partitions.into_iter().filter_map(end).collect();
+        Ok(Response::new(shard::LogEndsResponse { node: self.registry.node().0, log_indexes }))
     }
 
     async fn confirm(

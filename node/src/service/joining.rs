@@ -39,6 +39,13 @@ impl peer_server::Peer for JoiningPeerService {
         not_a_member()
     }
 
+    async fn contact(
+        &self,
+        _: Request<peer::ContactRequest>,
+    ) -> Result<Response<peer::ContactResponse>, Status> {
+        not_a_member()
+    }
+
     async fn digest(
         &self,
         _: Request<peer::DigestRequest>,

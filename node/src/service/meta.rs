@@ -9,8 +9,8 @@ use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, limits_to_wire, map_to_wire,
     spec_from_wire, tenancy_from_wire,
 };
-use flotilla_proto::limits::PARTITIONS_MAX;
-use flotilla_proto::placement::PlacementMap;
+use flotilla_proto::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
+use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::schema::{Hnsw, IndexKind, Quantization, TargetRecall};
 use flotilla_proto::shard::{self, meta_server};
 use flotilla_proto::tenant::{Tenancy, TenantClass, check_tenant};
@@ -136,6 +136,20 @@ fn partitions_for(spec: &v1::CollectionSpec, configured: u32, shard_nodes: usize
     partitions.clamp(1, PARTITIONS_MAX as usize) as u32
 }
 
+/// Returns a warning, and logs it, if a new collection of a cluster has fewer replicas than the default.
+fn replica_warning(placement: &CollectionPlacement, shard_nodes: usize) -> Option<String> {
+    let replicas = placement.replicas_min();
+    if shard_nodes < 2 || placement.spec.replication_factor != 0 || replicas >= REPLICATION_FACTOR_DEFAULT {
+        return None;
+    }
+    let warning = format!(
+        "the collection has {replicas} of {REPLICATION_FACTOR_DEFAULT} replicas, because too few shard nodes answer. Until the cluster \
+         has added the others, it does not survive the loss of a node"
+    );
+    tracing::warn!(collection = placement.spec.name, "{warning}");
+    Some(warning)
+}
+
 impl MetaService {
     /// Creates the service. It acknowledges a change once the replicas on this node follow it.
     pub fn new(
@@ -192,6 +206,14 @@ impl meta_server::Meta for MetaService {
         Ok(Response::new(v1::ScaleResponse { status: Some(status) }))
     }
 
+    async fn operate(
+        &self,
+        request: Request<v1::OperateRequest>,
+    ) -> Result<Response<v1::StatusResponse>, Status> {
+        let timeout = time_left(&request);
+        Ok(Response::new(with_timeout(timeout, scaling::operate(&self.meta, request.into_inner())).await?))
+    }
+
     async fn create(
         &self,
         request: Request<shard::CreateRequest>,
@@ -210,7 +232,11 @@ impl meta_server::Meta for MetaService {
             Ok(placement)
         })
         .await?;
-        Ok(Response::new(v1::CreateCollectionResponse { collection: Some(collection_to_wire(&placement)) }))
+        let warnings = replica_warning(&placement, shard_nodes).into_iter().collect();
+        Ok(Response::new(v1::CreateCollectionResponse {
+            collection: Some(collection_to_wire(&placement)),
+            warnings,
+        }))
     }
 
     async fn update(
@@ -292,7 +318,17 @@ impl meta_server::Meta for MetaService {
         }))
     }
 
-    async fn node(&self, _: Request<shard::NodeRequest>) -> Result<Response<shard::NodeResponse>, Status> {
+    async fn node(
+        &self,
+        request: Request<shard::NodeRequest>,
+    ) -> Result<Response<shard::NodeResponse>, Status> {
+        let shard::NodeRequest { cluster, marks } = request.into_inner();
+        if cluster == self.peers.cluster().to_string() {
+            marks
+                .into_iter()
+                .take(flotilla_proto::limits::NODES_MAX)
+                .for_each(|mark| self.peers.guard().record(mark));
+        }
         Ok(Response::new(node_status::leaderships(&self.registry, &self.meta, &self.peers)))
     }
 

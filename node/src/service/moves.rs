@@ -4,7 +4,9 @@
 //! contains the epoch of a map, it fails if the map has changed since. Growing a collection adds the partitions first and then queues
 //! slot moves.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod automatic;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_proto::api_error::{ApiError, Violation};
@@ -20,15 +22,12 @@ use crate::meta::MetaGroup;
 use crate::meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
 use crate::meta::catalogue::{Change, Outcome};
 use crate::meta::plan::{self, Goal, Plan, PlanInput};
-use crate::meta::replication;
 use crate::partition::registry::Registry;
 
 /// Maximum number of attempts to queue moves while the map changes.
 const ATTEMPTS_MAX: u32 = 20;
 /// Copy rate in bytes per second that plans assume if there is no rate limit.
 const ASSUMED_BYTES_PER_SECOND: u64 = 64 << 20;
-/// Reason of the moves that a scale-in request creates.
-const SCALE_REASON: &str = "scale";
 
 /// Plans and queues moves: see the module.
 pub struct MovePlanner {
@@ -150,7 +149,10 @@ impl MovePlanner {
                 self.queue_replica_moves(&goal, request.epoch, &plan_input).await
             }
             RequestedGoal::Leave(node) => {
-                self.meta.change(Change::RemoveNode { node }).await?;
+                // The cluster may have removed a stopped node already.
+                if !self.meta.read_catalogue(|catalogue| catalogue.is_removed(node)) {
+                    self.meta.change(Change::RemoveNode { node }).await?;
+                }
                 Ok(Vec::new())
             }
             RequestedGoal::Grow(name, partitions) => {
@@ -240,53 +242,6 @@ impl MovePlanner {
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    /// Queues the remaining moves away from draining nodes. Periodic calls continue a scale-in request after failed or
-    /// aborted moves.
-    pub async fn queue_draining_moves(&self, plan_input: &PlanInput) -> Result<(), ApiError> {
-        let draining = self.meta.read_catalogue(|catalogue| catalogue.scaling.leaving.clone());
-        let moving = self.partitions_with_open_moves();
-        for node in draining {
-            let map = self.meta.map();
-            let mut planned = plan::plan(&map, &Goal::Drain(node), plan_input)?;
-            for warning in planned.warnings {
-                tracing::debug!(node = node.0, warning, "the node cannot be drained yet");
-            }
-            planned.moves.retain(
-                |planned_move| !matches!(planned_move.kind, MoveKind::Replica { partition, .. } if moving.contains(&partition)),
-            );
-            if planned.moves.is_empty() {
-                continue;
-            }
-            for planned_move in &mut planned.moves {
-                planned_move.reason = SCALE_REASON.to_owned();
-            }
-            self.meta.change(Change::QueueMoves { epoch: map.epoch, moves: planned.moves }).await?;
-        }
-        Ok(())
-    }
-
-    /// Queues the additions of missing replicas.
-    pub async fn queue_missing_replicas(&self, plan_input: &PlanInput) -> Result<(), ApiError> {
-        let (moving, map) = (self.partitions_with_open_moves(), self.meta.map());
-        let moves = replication::missing_replicas(&map, plan_input, &moving);
-        if moves.is_empty() {
-            return Ok(());
-        }
-        let replicas = moves.len();
-        self.meta.change(Change::QueueMoves { epoch: map.epoch, moves }).await?;
-        tracing::info!(replicas, "adding missing replicas");
-        Ok(())
-    }
-
-    /// Returns the partitions with queued or running moves of replicas.
-    fn partitions_with_open_moves(&self) -> BTreeSet<PartitionId> {
-        let partition = |m: &Move| match m.planned.kind {
-            MoveKind::Replica { partition, .. } => Some(partition),
-            MoveKind::Slots { .. } => None,
-        };
-        self.meta.read_catalogue(|catalogue| catalogue.moves.open().filter_map(partition).collect())
     }
 
     /// Requests a number of shard nodes. `None` cancels the request.

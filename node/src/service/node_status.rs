@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use flotilla_env::{fs, memory};
 use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
-use flotilla_proto::{peer, shard};
+use flotilla_proto::{peer, shard, v1};
 use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;
 
 use crate::meta::MetaGroup;
-use crate::meta::autoscale::LoadReport;
 use crate::meta::plan::PlanInput;
 use crate::partition::registry::Registry;
 
@@ -28,7 +27,9 @@ pub struct CollectedStatus {
     /// Replicas that do not serve: (partition, node, reason).
     pub failed_replicas: Vec<(PartitionId, NodeId, String)>,
     /// Load of each node.
-    pub loads: BTreeMap<NodeId, LoadReport>,
+    pub loads: BTreeMap<NodeId, v1::ShardLoad>,
+    /// Number of requests of each replica since it was opened.
+    pub requests: BTreeMap<(PartitionId, NodeId), u64>,
     /// Number of records in each partition.
     pub records: BTreeMap<PartitionId, u64>,
     /// Accepted writes of tenants on each node.
@@ -79,7 +80,7 @@ impl CollectedStatus {
         let node = NodeId(response.node);
         self.plan_input.free.insert(node, response.disk_free_bytes);
         if let Some(load) = &response.load {
-            self.loads.insert(node, load_report(load, response.disk_free_bytes));
+            self.loads.insert(node, shard_load(load, response.disk_free_bytes));
         }
         if response.boot != 0 {
             self.accepted_writes
@@ -91,6 +92,7 @@ impl CollectedStatus {
                 self.failed_replicas.push((id, node, replica.quarantined));
                 continue;
             }
+            self.requests.insert((id, node), replica.requests);
             let keep_max = |values: &mut BTreeMap<PartitionId, u64>, value: u64| {
                 let current = values.entry(id).or_default();
                 *current = (*current).max(value);
@@ -103,18 +105,18 @@ impl CollectedStatus {
     }
 }
 
-fn load_report(load: &peer::NodeLoad, disk_free: u64) -> LoadReport {
-    let (limit, disk_bytes) = (load.memory_limit_bytes, load.disk_bytes);
-    let p99 = Some(Duration::from_micros(load.search_p99_micros)).filter(|p99| !p99.is_zero());
-    LoadReport {
-        memory_used: load.memory_used_bytes,
-        memory_limit: limit,
-        disk_used: disk_bytes.saturating_sub(disk_free),
-        disk_whole: disk_bytes,
-        cpu_used: if load.cpu_used.is_finite() { load.cpu_used.max(0.0) } else { 0.0 },
-        cpus: if load.cpus.is_finite() { load.cpus.max(0.0) } else { 0.0 },
-        p99,
-        queued: load.reads_waiting,
+/// The caller sets the ordinal.
+fn shard_load(load: &peer::NodeLoad, disk_free: u64) -> v1::ShardLoad {
+    v1::ShardLoad {
+        ordinal: 0,
+        cpu_used: load.cpu_used,
+        cpus: load.cpus,
+        memory_used_bytes: load.memory_used_bytes,
+        memory_limit_bytes: load.memory_limit_bytes,
+        disk_used_bytes: load.disk_bytes.saturating_sub(disk_free),
+        disk_bytes: load.disk_bytes,
+        search_p99_seconds: Duration::from_micros(load.search_p99_micros).as_secs_f64(),
+        reads_waiting: load.reads_waiting,
     }
 }
 
@@ -150,6 +152,7 @@ pub fn own_status(
             quarantined: String::new(),
             waiting_vectors: status.waiting_vectors,
             stored_bytes: status.stored_bytes,
+            requests: replica.requests(),
         }
     };
     let mut replicas: Vec<peer::ReplicaStatus> = registry.serving().iter().map(status).collect();
@@ -163,12 +166,16 @@ pub fn own_status(
         is_leader: true,
         ..Default::default()
     }));
+    let disk_free_bytes = fs::free_bytes(meta.folder()).unwrap_or(0);
+    // The files of other programs on the same disk do not move to further nodes.
+    let disk_bytes =
+        replicas.iter().fold(disk_free_bytes, |sum, replica| sum.saturating_add(replica.disk_bytes));
     peer::StatusResponse {
         node: peers.node().0,
-        disk_free_bytes: fs::free_bytes(meta.folder()).unwrap_or(0),
+        disk_free_bytes,
         memory_bytes: replicas.iter().map(|replica| replica.memory_bytes).sum(),
         replicas,
-        load: Some(load(registry, meta)),
+        load: Some(load(registry, disk_bytes)),
         boot,
         tenants,
         cluster: peers.cluster().to_string(),
@@ -201,27 +208,30 @@ pub fn leaderships(registry: &Registry, meta: &MetaGroup, peers: &Peers) -> shar
         followers: replicas_behind.into_iter().map(to_wire).collect(),
         cluster: peers.cluster().to_string(),
         node: peers.node().0,
+        unreachable: peers.contacts().unanswered().into_iter().map(|node| node.0).collect(),
+        mark: Some(registry.folder_mark()),
     }
 }
 
 /// Whether a follower lacks entries. One that responds always lacks the newest entries for a moment.
 fn is_behind(group: &Group, node: NodeId) -> bool {
     match (group.is_responsive(node), group.lag_of(node)) {
-        (true, lag) => lag.unwrap_or(0) > ENTRIES_BEHIND_MAX,
-        (false, lag) => lag != Some(0),
+        (true, lag) => lag.is_none_or(|lag| lag > ENTRIES_BEHIND_MAX),
+        // In a group that is awake, the node has stopped, or its replica is not open or quarantined.
+        (false, lag) => lag != Some(0) || !group.is_hibernating() && group.is_confirmed_leader(),
     }
 }
 
-fn load(registry: &Registry, meta: &MetaGroup) -> peer::NodeLoad {
+fn load(registry: &Registry, disk_bytes: u64) -> peer::NodeLoad {
     let resources = registry.resources();
     let (used, limit) = resources.memory();
     let p99 = resources.load().p99().unwrap_or_default();
     peer::NodeLoad {
         memory_used_bytes: used,
         memory_limit_bytes: limit,
-        disk_bytes: fs::total_bytes(meta.folder()).unwrap_or(0),
+        disk_bytes,
         cpu_used: resources.cpu_usage(),
-        cpus: memory::processors() as f64,
+        cpus: memory::cpu_limit(),
         search_p99_micros: u64::try_from(p99.as_micros()).unwrap_or(u64::MAX),
         reads_waiting: resources.load().waiting(),
     }

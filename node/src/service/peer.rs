@@ -7,14 +7,14 @@ use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::convert::{map_to_wire, node_from_wire};
 use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::peer::{self, peer_server};
-use flotilla_proto::placement::NodeState;
+use flotilla_proto::placement::{NodeState, PlacementMap};
 use flotilla_proto::ring::HASH_VERSION;
 use flotilla_raft::peers::Peers;
 use tonic::{Request, Response, Status};
 
 use super::former_process::{check_former_process, check_ordinal};
 use super::raft::check_target;
-use super::{digests, node_status, time_left, with_timeout};
+use super::{digests, node_status, succession, time_left, with_timeout};
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::{Change, Outcome};
 use crate::partition::registry::Registry;
@@ -62,6 +62,9 @@ impl PeerService {
             return Err(ApiError::Unavailable(
                 "the first node of the cluster is still starting: retry".to_owned(),
             ));
+        }
+        if node.id == NodeId(0) {
+            succession::retire_former_nodes(&self.meta, &node, JOIN_TIMEOUT).await?;
         }
         // The change may run twice. This has no effect, as the node's identity is then known.
         match self.meta.submit(Change::AddNode(node), JOIN_TIMEOUT).await? {
@@ -118,6 +121,29 @@ impl peer_server::Peer for PeerService {
         let from = NodeId(to.map_or(0, |to| to.from));
         let accepted = self.registry.accept_hibernation(from, &groups);
         Ok(Response::new(peer::HibernateResponse { accepted }))
+    }
+
+    async fn contact(
+        &self,
+        request: Request<peer::ContactRequest>,
+    ) -> Result<Response<peer::ContactResponse>, Status> {
+        let peer::ContactRequest { to, seen, wants_logs } = request.into_inner();
+        check_target(&self.peers, to.as_ref())?;
+        let guard = self.peers.guard();
+        seen.into_iter().for_each(|mark| guard.record(mark));
+        let mut response = peer::ContactResponse {
+            mark: Some(self.registry.folder_mark()),
+            seen: to.and_then(|to| guard.seen(NodeId(to.from))),
+            ..Default::default()
+        };
+        if wants_logs {
+            let map = self.meta.map();
+            let members =
+                PlacementMap { epoch: map.epoch, nodes: map.nodes.clone(), ..PlacementMap::default() };
+            response.members = Some(map_to_wire(&members));
+            response.logs = self.registry.log_ends(&self.meta.group())?;
+        }
+        Ok(Response::new(response))
     }
 
     async fn digest(

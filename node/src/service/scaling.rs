@@ -1,13 +1,38 @@
 //! Status of the shard nodes: their present, recommended and minimum number.
 
-use flotilla_proto::api_error::ApiError;
+use flotilla_env::clock;
+use flotilla_proto::api_error::{ApiError, Violation};
 use flotilla_proto::ids::NodeId;
+use flotilla_proto::limits::NODES_MAX;
 use flotilla_proto::placement::{Node, NodeKind, NodeState, PlacementMap};
+use flotilla_proto::schema::check_max;
 use flotilla_proto::v1;
+use flotilla_proto::v1::operate_request::Metrics;
 
 use crate::meta::MetaGroup;
 use crate::meta::autoscale::ScaleInBlocker;
 use crate::meta::catalogue::scaling;
+
+/// Maximum size of a text in the request of an operator.
+const NOTE_BYTES_MAX: usize = 1_024;
+
+/// Stores the request of an operator for the next surveys, and returns the current status.
+pub async fn operate(meta: &MetaGroup, request: v1::OperateRequest) -> Result<v1::StatusResponse, ApiError> {
+    if request.nodes_min == 0 || request.nodes_min > request.nodes_max {
+        return Err(Violation::range("nodes_min", 1, request.nodes_max, request.nodes_min).into());
+    }
+    check_max("note", "bytes", NOTE_BYTES_MAX, request.note.len())?;
+    match &request.metrics {
+        Some(Metrics::Loads(loads)) => check_max("loads", "loads", NODES_MAX, loads.loads.len())?,
+        Some(Metrics::MetricsError(error)) => {
+            check_max("metrics_error", "bytes", NOTE_BYTES_MAX, error.len())?
+        }
+        None => {}
+    }
+    meta.read_fence().await?;
+    meta.report().operator = Some((clock::now(), request));
+    status(meta).await
+}
 
 /// Returns the current status. Only the leader of the meta group can do this.
 pub async fn status(meta: &MetaGroup) -> Result<v1::StatusResponse, ApiError> {
@@ -26,7 +51,11 @@ pub async fn status(meta: &MetaGroup) -> Result<v1::StatusResponse, ApiError> {
         leaving: leaving(&map),
         ..Default::default()
     };
-    if let Some(decision) = meta.recommendation() {
+    let report = meta.report();
+    status.operator_note = report.operator_request().map(|request| request.note.clone()).unwrap_or_default();
+    status.healing_note.clone_from(&report.healing_note);
+    status.loads.clone_from(&report.loads);
+    if let Some(decision) = report.recommendation.clone() {
         status.desired_shard_nodes = decision.nodes;
         status.desired_reason = decision.reason.word().to_owned();
         status.desired_note = decision.note;

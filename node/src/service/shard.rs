@@ -489,6 +489,7 @@ impl shard_server::Shard for ShardService {
             stale_records: status.stale_records,
             stored_bytes: status.stored_bytes,
             vectors: super::vector_status::collect(&replica, &status),
+            replicas_unavailable: 0,
         };
         Ok(Response::new(shard::StatusResponse { status: Some(status), log_index }))
     }

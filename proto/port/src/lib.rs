@@ -530,14 +530,15 @@ async fn serve_connection<IO, F>(
     });
     let mut connection =
         pin!(http.serve_connection(TokioIo::new(TrackedIo::new(io, state.clone())), service));
-    let until = has_single_response.then(|| Instant::now() + OVERFLOW_TIMEOUT);
-    let deadline = async {
-        match until {
-            Some(until) => tokio::time::sleep_until(until).await,
-            None => std::future::pending().await,
+    let mut deadline = pin!(sleep_if_some(has_single_response.then_some(OVERFLOW_TIMEOUT)));
+    let mut must_close = pin!(async {
+        tokio::select! {
+            // A dropped sender also closes the connections.
+            _ = closed.wait_for(|is_closing| *is_closing) => {}
+            () = response_ready.notified() => {}
+            () = sleep_if_some(limits.connection_age(kind)) => {}
         }
-    };
-    let mut deadline = pin!(deadline);
+    });
     let mut is_closing = false;
     loop {
         tokio::select! {
@@ -554,16 +555,18 @@ async fn serve_connection<IO, F>(
             }
             () = state.closed() => return,
             () = &mut deadline => return,
-            // A dropped sender also closes the connections.
-            _ = closed.wait_for(|is_closing| *is_closing), if !is_closing => {
-                is_closing = true;
-                connection.as_mut().graceful_shutdown();
-            }
-            () = response_ready.notified(), if !is_closing => {
+            () = &mut must_close, if !is_closing => {
                 is_closing = true;
                 connection.as_mut().graceful_shutdown();
             }
         }
+    }
+}
+
+async fn sleep_if_some(duration: Option<Duration>) {
+    match duration {
+        Some(duration) => tokio::time::sleep(duration).await,
+        None => std::future::pending().await,
     }
 }
 

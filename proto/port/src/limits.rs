@@ -1,5 +1,6 @@
 //! Limits of ports, and the kinds of ports.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 /// Limits that can change while ports serve.
@@ -13,6 +14,8 @@ pub struct PortLimits {
     pub keep_alive: Duration,
     /// How long a request stream may be idle, and how long a client may not read its responses. Default 10 min.
     pub stream_idle: Duration,
+    /// Age at which a client must open a new connection, which can reach another router. Running calls finish. Default: no limit.
+    pub connection_age_max: Option<Duration>,
 }
 
 impl Default for PortLimits {
@@ -22,7 +25,18 @@ impl Default for PortLimits {
             connection_timeout: Duration::from_secs(30),
             keep_alive: Duration::from_secs(60),
             stream_idle: Duration::from_secs(600),
+            connection_age_max: None,
         }
+    }
+}
+
+impl PortLimits {
+    /// Returns the maximum age of a new connection. It varies by 10 %, so that the clients of a router do not reconnect at once. The
+    /// connections of members have no limit.
+    pub(crate) fn connection_age(&self, kind: PortKind) -> Option<Duration> {
+        let age = self.connection_age_max.filter(|_| !kind.allows_idle_streams)?;
+        let random = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
+        Some(age.mul_f64(0.9 + random / 5.0))
     }
 }
 

@@ -12,6 +12,9 @@ use tower::Service;
 
 use crate::{Reloaded, Secret};
 
+/// Header with the id of the node that a call is for, if another node must relay it.
+pub const RELAY_HEADER: &str = "flotilla-relay";
+
 /// The key to send.
 #[derive(Clone, Debug, Default)]
 enum ChannelKey {
@@ -27,6 +30,8 @@ enum ChannelKey {
 pub struct AuthenticatedChannel {
     channel: Channel,
     key: ChannelKey,
+    /// The node that the other side must relay the calls to.
+    relay: Option<u64>,
 }
 
 fn bearer(secret: &Secret) -> Option<HeaderValue> {
@@ -42,18 +47,23 @@ impl AuthenticatedChannel {
     /// The key contains characters that are invalid in a header.
     pub fn with_key(channel: Channel, key: &Secret) -> Result<AuthenticatedChannel, &'static str> {
         let key = bearer(key).ok_or("the key contains a character that is invalid in headers")?;
-        Ok(AuthenticatedChannel { channel, key: ChannelKey::Fixed(key) })
+        Ok(AuthenticatedChannel { channel, key: ChannelKey::Fixed(key), relay: None })
     }
 
     /// Sends the first of these keys at the time of each call.
     pub(crate) fn with_key_file(channel: Channel, keys: Arc<Reloaded<Vec<Secret>>>) -> AuthenticatedChannel {
-        AuthenticatedChannel { channel, key: ChannelKey::FromFile(keys) }
+        AuthenticatedChannel { channel, key: ChannelKey::FromFile(keys), relay: None }
+    }
+
+    /// Returns a channel over the same connection. The node at its other end relays all calls to `node`.
+    pub fn relayed_to(&self, node: u64) -> AuthenticatedChannel {
+        AuthenticatedChannel { relay: Some(node), ..self.clone() }
     }
 }
 
 impl From<Channel> for AuthenticatedChannel {
     fn from(channel: Channel) -> AuthenticatedChannel {
-        AuthenticatedChannel { channel, key: ChannelKey::None }
+        AuthenticatedChannel { channel, key: ChannelKey::None, relay: None }
     }
 }
 
@@ -74,6 +84,9 @@ impl Service<Request<Body>> for AuthenticatedChannel {
         };
         if let Some(key) = key {
             request.headers_mut().insert(AUTHORIZATION, key);
+        }
+        if let Some(node) = self.relay {
+            request.headers_mut().insert(RELAY_HEADER, node.into());
         }
         let hop = Hop::outgoing(&mut request);
         hop.instrument_response(self.channel.call(request))

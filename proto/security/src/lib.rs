@@ -24,7 +24,7 @@ pub mod reload;
 pub mod secret;
 pub mod tls;
 
-pub use authenticated_channel::AuthenticatedChannel;
+pub use authenticated_channel::{AuthenticatedChannel, RELAY_HEADER};
 pub use client_auth::ClientAuthenticator;
 pub use cluster_trust::ClusterTrust;
 pub use connection_probe::ConnectionProbe;

@@ -33,6 +33,7 @@ pub fn collection_change_from_wire(
         idf,
         ef_search: request.ef_search,
         target_recalls,
+        replication_factor: request.replication_factor,
     })
 }
 
@@ -77,6 +78,7 @@ pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::U
             .filter_map(|(name, target)| Some((name.clone(), f32::from((*target)?))))
             .collect(),
         reset_target_recall: resets.map(|(name, _)| name.clone()).collect(),
+        replication_factor: change.replication_factor,
     }
 }
 

@@ -46,6 +46,24 @@ pub struct Appended {
     /// the newest set of commands that the node can apply; 0: those of version 0.1.0
     #[prost(uint32, tag = "2")]
     pub command_set: u32,
+    /// state of the data folder after these appends
+    #[prost(message, optional, tag = "3")]
+    pub mark: ::core::option::Option<FolderMark>,
+}
+/// Identifies a state of a node's data folder. A later state has a higher generation, or the same one and more records.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FolderMark {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// increases when the node has recovered from an old copy of its folder
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// number of records that its write-ahead log has ever synced
+    #[prost(uint64, tag = "3")]
+    pub records: u64,
+    /// random id of the process
+    #[prost(fixed64, tag = "4")]
+    pub boot: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendAnswer {
@@ -208,6 +226,42 @@ pub struct HibernateResponse {
     pub accepted: ::prost::alloc::vec::Vec<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ContactRequest {
+    /// `group` is ignored
+    #[prost(message, optional, tag = "1")]
+    pub to: ::core::option::Option<To>,
+    /// the latest state of the called node that the caller has seen
+    #[prost(message, optional, tag = "2")]
+    pub seen: ::core::option::Option<FolderMark>,
+    /// the caller has started from an old copy of its data folder
+    #[prost(bool, tag = "3")]
+    pub wants_logs: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ContactResponse {
+    /// state of the called node
+    #[prost(message, optional, tag = "1")]
+    pub mark: ::core::option::Option<FolderMark>,
+    /// the latest state of the caller that the called node has seen
+    #[prost(message, optional, tag = "2")]
+    pub seen: ::core::option::Option<FolderMark>,
+    /// with `wants_logs`: the groups in which the called node votes
+    #[prost(message, repeated, tag = "3")]
+    pub logs: ::prost::alloc::vec::Vec<LogEnd>,
+    /// with `wants_logs`: the placement map of the called node, without collections
+    #[prost(message, optional, tag = "4")]
+    pub members: ::core::option::Option<super::super::v1::PlacementMap>,
+}
+/// The vote and the last log id of a replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEnd {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// both in the encoding of Raft
+    #[prost(bytes = "bytes", tag = "2")]
+    pub body: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DigestRequest {
     #[prost(message, optional, tag = "1")]
     pub to: ::core::option::Option<To>,
@@ -295,7 +349,7 @@ pub struct NodeLoad {
     /// 0: unknown
     #[prost(uint64, tag = "2")]
     pub memory_limit_bytes: u64,
-    /// capacity of the disk; 0: unknown
+    /// size of the replicas plus the free space; 0: unknown
     #[prost(uint64, tag = "3")]
     pub disk_bytes: u64,
     /// number of busy processors
@@ -335,6 +389,9 @@ pub struct ReplicaStatus {
     /// bytes in files and in rows that are not in a file yet
     #[prost(uint64, tag = "9")]
     pub stored_bytes: u64,
+    /// requests since the replica was opened
+    #[prost(uint64, tag = "10")]
+    pub requests: u64,
 }
 /// Generated client implementations.
 pub mod raft_client {
@@ -1255,6 +1312,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Hibernate"));
             self.inner.unary(req, path, codec).await
         }
+        /// Shows that the node can be reached, and exchanges the states of both data folders. Each node calls all others regularly.
+        pub async fn contact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ContactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ContactResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.peer.v1.Peer/Contact",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Contact"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the digest of a replica.
         pub async fn digest(
             &mut self,
@@ -1340,6 +1422,11 @@ pub mod peer_server {
             tonic::Response<super::HibernateResponse>,
             tonic::Status,
         >;
+        /// Shows that the node can be reached, and exchanges the states of both data folders. Each node calls all others regularly.
+        async fn contact(
+            &self,
+            request: tonic::Request<super::ContactRequest>,
+        ) -> std::result::Result<tonic::Response<super::ContactResponse>, tonic::Status>;
         /// Returns the digest of a replica.
         async fn digest(
             &self,
@@ -1585,6 +1672,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HibernateSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.peer.v1.Peer/Contact" => {
+                    #[allow(non_camel_case_types)]
+                    struct ContactSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::ContactRequest>
+                    for ContactSvc<T> {
+                        type Response = super::ContactResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ContactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::contact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ContactSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -699,8 +699,15 @@ pub struct LeaseResponse {
     #[prost(uint64, tag = "4")]
     pub last_minute: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NodeRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeRequest {
+    /// id of the cluster that `marks` belong to
+    #[prost(string, tag = "1")]
+    pub cluster: ::prost::alloc::string::String,
+    /// the latest state of each node that the router has seen
+    #[prost(message, repeated, tag = "2")]
+    pub marks: ::prost::alloc::vec::Vec<super::super::peer::v1::FolderMark>,
+}
 /// The identity of a node, the Raft groups that it leads, and their followers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeResponse {
@@ -715,6 +722,11 @@ pub struct NodeResponse {
     /// id of the node in this cluster
     #[prost(uint64, tag = "4")]
     pub node: u64,
+    /// nodes that do not answer this one
+    #[prost(uint64, repeated, tag = "5")]
+    pub unreachable: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "6")]
+    pub mark: ::core::option::Option<super::super::peer::v1::FolderMark>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Follower {
@@ -764,6 +776,33 @@ pub struct PinResponse {
     pub columns: ::prost::alloc::vec::Vec<super::super::v1::VectorColumn>,
     #[prost(message, optional, tag = "4")]
     pub history: ::core::option::Option<super::super::v1::HistoryPosition>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PinIdleRequest {
+    #[prost(uint64, tag = "1")]
+    pub cut: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub targets: ::prost::alloc::vec::Vec<Target>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PinIdleResponse {
+    /// by partition: the targets that the node leads and that hibernate
+    #[prost(btree_map = "uint64, message", tag = "1")]
+    pub pins: ::prost::alloc::collections::BTreeMap<u64, PinResponse>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEndsRequest {
+    #[prost(uint64, repeated, tag = "1")]
+    pub partitions: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogEndsResponse {
+    /// id of the node that answers
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// by partition: the last log index, if the voters of the group are those of the map
+    #[prost(btree_map = "uint64, uint64", tag = "2")]
+    pub log_indexes: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {
@@ -2418,6 +2457,30 @@ pub mod meta_client {
                 .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Scale"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn operate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::super::super::v1::OperateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::StatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Meta/Operate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Operate"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRequest>,
@@ -2719,6 +2782,13 @@ pub mod meta_server {
             request: tonic::Request<super::super::super::v1::ScaleRequest>,
         ) -> std::result::Result<
             tonic::Response<super::super::super::v1::ScaleResponse>,
+            tonic::Status,
+        >;
+        async fn operate(
+            &self,
+            request: tonic::Request<super::super::super::v1::OperateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::StatusResponse>,
             tonic::Status,
         >;
         async fn create(
@@ -3137,6 +3207,54 @@ pub mod meta_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScaleSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Meta/Operate" => {
+                    #[allow(non_camel_case_types)]
+                    struct OperateSvc<T: Meta>(pub Arc<T>);
+                    impl<
+                        T: Meta,
+                    > tonic::server::UnaryService<
+                        super::super::super::v1::OperateRequest,
+                    > for OperateSvc<T> {
+                        type Response = super::super::super::v1::StatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::super::super::v1::OperateRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Meta>::operate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OperateSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -3787,6 +3905,56 @@ pub mod backups_client {
                 .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Confirm"));
             self.inner.unary(req, path, codec).await
         }
+        /// Like Pin, for all hibernating partitions of a node. They do not wake, so the node does not confirm that it still leads them.
+        pub async fn pin_idle(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PinIdleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PinIdleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Backups/PinIdle",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "PinIdle"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces Confirm for those partitions: a partition is unchanged if the logs of most voters end with the pinned entry.
+        pub async fn log_ends(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LogEndsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LogEndsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Backups/LogEnds",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "LogEnds"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn keep(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::KeepCutRequest>,
@@ -3961,6 +4129,16 @@ pub mod backups_server {
             &self,
             request: tonic::Request<super::ConfirmRequest>,
         ) -> std::result::Result<tonic::Response<super::ConfirmResponse>, tonic::Status>;
+        /// Like Pin, for all hibernating partitions of a node. They do not wake, so the node does not confirm that it still leads them.
+        async fn pin_idle(
+            &self,
+            request: tonic::Request<super::PinIdleRequest>,
+        ) -> std::result::Result<tonic::Response<super::PinIdleResponse>, tonic::Status>;
+        /// Replaces Confirm for those partitions: a partition is unchanged if the logs of most voters end with the pinned entry.
+        async fn log_ends(
+            &self,
+            request: tonic::Request<super::LogEndsRequest>,
+        ) -> std::result::Result<tonic::Response<super::LogEndsResponse>, tonic::Status>;
         async fn keep(
             &self,
             request: tonic::Request<super::super::super::v1::KeepCutRequest>,
@@ -4153,6 +4331,92 @@ pub mod backups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Backups/PinIdle" => {
+                    #[allow(non_camel_case_types)]
+                    struct PinIdleSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::PinIdleRequest>
+                    for PinIdleSvc<T> {
+                        type Response = super::PinIdleResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PinIdleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::pin_idle(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PinIdleSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Backups/LogEnds" => {
+                    #[allow(non_camel_case_types)]
+                    struct LogEndsSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::LogEndsRequest>
+                    for LogEndsSvc<T> {
+                        type Response = super::LogEndsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LogEndsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::log_ends(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LogEndsSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -636,6 +636,9 @@ pub struct CreateCollectionRequest {
 pub struct CreateCollectionResponse {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
+    /// for example, the collection has fewer replicas because a node does not answer
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetCollectionRequest {
@@ -711,6 +714,9 @@ pub struct UpdateCollectionRequest {
     /// vectors that return to the target recall for the size of the collection
     #[prost(string, repeated, tag = "11")]
     pub reset_target_recall: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// New value of CollectionSpec.replication_factor: 1, 2, 3 or 5. The cluster adds or removes replicas in the background.
+    #[prost(uint32, optional, tag = "12")]
+    pub replication_factor: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollectionResponse {
@@ -796,6 +802,9 @@ pub struct CollectionStatus {
         ::prost::alloc::string::String,
         VectorStatus,
     >,
+    /// voting replicas that are missing, or on nodes that do not answer
+    #[prost(uint64, tag = "13")]
+    pub replicas_unavailable: u64,
 }
 /// The accuracy and the indexes of a vector, in the replicas that answered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5266,8 +5275,8 @@ pub struct StatusResponse {
     /// the reason as a sentence
     #[prost(string, tag = "6")]
     pub desired_note: ::prost::alloc::string::String,
-    /// Why the recommendation cannot decrease now: bulk (a bulk load or its indexing), moves (replicas or slots move), or unreachable
-    /// (a node does not answer). Empty: it can.
+    /// Why the recommendation cannot decrease now: bulk (a bulk load or its indexing), moves (replicas or slots move), unreachable
+    /// (a node does not answer), or metrics (the operator's metrics are missing or stale). Empty: it can.
     #[prost(string, tag = "7")]
     pub scale_in_blocked_by: ::prost::alloc::string::String,
     /// minimum number, counted by ordinals; with fewer nodes data would be lost
@@ -5282,6 +5291,79 @@ pub struct StatusResponse {
     /// draining shard nodes
     #[prost(message, repeated, tag = "11")]
     pub leaving: ::prost::alloc::vec::Vec<LeavingNode>,
+    /// the latest decision of the operator; empty: no operator has called recently
+    #[prost(string, tag = "12")]
+    pub operator_note: ::prost::alloc::string::String,
+    /// why the replicas of a silent node are not being rebuilt yet; empty: nothing waits
+    #[prost(string, tag = "13")]
+    pub healing_note: ::prost::alloc::string::String,
+    /// the load that each shard node has reported itself
+    #[prost(message, repeated, tag = "14")]
+    pub loads: ::prost::alloc::vec::Vec<ShardLoad>,
+}
+/// The resource usage of a shard node.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ShardLoad {
+    /// ordinal in a StatefulSet
+    #[prost(uint32, tag = "1")]
+    pub ordinal: u32,
+    /// number of busy processors
+    #[prost(double, tag = "2")]
+    pub cpu_used: f64,
+    /// number of available processors; 0: unknown
+    #[prost(double, tag = "3")]
+    pub cpus: f64,
+    #[prost(uint64, tag = "4")]
+    pub memory_used_bytes: u64,
+    /// 0: unknown
+    #[prost(uint64, tag = "5")]
+    pub memory_limit_bytes: u64,
+    /// size of the replicas
+    #[prost(uint64, tag = "6")]
+    pub disk_used_bytes: u64,
+    /// that size plus the free space; 0: unknown
+    #[prost(uint64, tag = "7")]
+    pub disk_bytes: u64,
+    /// 99th percentile of the recent search latency; 0: no searches
+    #[prost(double, tag = "8")]
+    pub search_p99_seconds: f64,
+    /// reads in the queue
+    #[prost(uint64, tag = "9")]
+    pub reads_waiting: u64,
+}
+/// The limits and the metrics of an operator. They apply to the desired number of shard nodes for a minute.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OperateRequest {
+    /// replaces autoscale.nodes_min; at least 1
+    #[prost(uint32, tag = "1")]
+    pub nodes_min: u32,
+    /// replaces autoscale.nodes_max; at least nodes_min
+    #[prost(uint32, tag = "2")]
+    pub nodes_max: u32,
+    /// the latest decision of the operator, at most 1,024 bytes
+    #[prost(string, tag = "5")]
+    pub note: ::prost::alloc::string::String,
+    /// absent: the cluster uses the loads that the nodes report
+    #[prost(oneof = "operate_request::Metrics", tags = "3, 4")]
+    pub metrics: ::core::option::Option<operate_request::Metrics>,
+}
+/// Nested message and enum types in `OperateRequest`.
+pub mod operate_request {
+    /// absent: the cluster uses the loads that the nodes report
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Metrics {
+        /// from a monitoring system
+        #[prost(message, tag = "3")]
+        Loads(super::ShardLoads),
+        /// why the monitoring system has no usable values; the desired number then does not change
+        #[prost(string, tag = "4")]
+        MetricsError(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardLoads {
+    #[prost(message, repeated, tag = "1")]
+    pub loads: ::prost::alloc::vec::Vec<ShardLoad>,
 }
 /// A draining shard node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5308,8 +5390,11 @@ pub struct NodesResponse {
     /// they accept no writes and no linearizable reads
     #[prost(uint64, repeated, tag = "2")]
     pub partitions_without_leader: ::prost::alloc::vec::Vec<u64>,
+    /// why the cluster is not fully replicated; empty: it is
+    #[prost(string, repeated, tag = "3")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStatus {
     #[prost(uint64, tag = "1")]
     pub node: u64,
@@ -5325,6 +5410,9 @@ pub struct NodeStatus {
     /// partitions that the node leads
     #[prost(uint64, tag = "5")]
     pub leaders: u64,
+    /// why the node must not be restarted now; empty: it may
+    #[prost(string, tag = "6")]
+    pub stop_blocked_by: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScaleRequest {
@@ -5604,8 +5692,8 @@ pub mod cluster_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control and Scale require the
-    /// role admin on all collections.
+    /// Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
+    /// require the role admin on all collections.
     #[derive(Debug, Clone)]
     pub struct ClusterClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5887,6 +5975,28 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Scale"));
             self.inner.unary(req, path, codec).await
         }
+        /// Like Status, for an operator that applies the desired number. Returns INVALID_ARGUMENT for contradictory limits.
+        pub async fn operate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OperateRequest>,
+        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Cluster/Operate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Operate"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Compares the replicas of each partition at one log index. Returns one response for each collection.
         pub async fn verify(
             &mut self,
@@ -6004,6 +6114,11 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::ScaleRequest>,
         ) -> std::result::Result<tonic::Response<super::ScaleResponse>, tonic::Status>;
+        /// Like Status, for an operator that applies the desired number. Returns INVALID_ARGUMENT for contradictory limits.
+        async fn operate(
+            &self,
+            request: tonic::Request<super::OperateRequest>,
+        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
         /// Server streaming response type for the Verify method.
         type VerifyStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::VerifyResponse, tonic::Status>,
@@ -6021,8 +6136,8 @@ pub mod cluster_server {
             request: tonic::Request<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status>;
     }
-    /// Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control and Scale require the
-    /// role admin on all collections.
+    /// Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
+    /// require the role admin on all collections.
     #[derive(Debug)]
     pub struct ClusterServer<T> {
         inner: Arc<T>,
@@ -6474,6 +6589,49 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScaleSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Cluster/Operate" => {
+                    #[allow(non_camel_case_types)]
+                    struct OperateSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::OperateRequest>
+                    for OperateSvc<T> {
+                        type Response = super::StatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OperateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::operate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OperateSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -56,6 +56,10 @@ pub struct CollectionChange {
     /// New target recall, by vector name: see [`CollectionSpec::set_target_recall`]. Serialization omits this field.
     #[serde(skip)]
     pub target_recalls: BTreeMap<String, Option<TargetRecall>>,
+    /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the background. Serialization
+    /// omits this field, and [`CollectionSpec::changed`] ignores it.
+    #[serde(skip)]
+    pub replication_factor: Option<u32>,
 }
 
 impl CollectionSpec {

@@ -361,7 +361,7 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
         .collect();
     let state = match status.coverage.as_ref() {
         Some(coverage) if coverage.partitions_answered < coverage.partitions_total => "red",
-        _ if status.index_progress < 1.0 => "yellow",
+        _ if status.index_progress < 1.0 || status.replicas_unavailable > 0 => "yellow",
         _ => "green",
     };
     let (dense, sparse): (Vec<_>, Vec<_>) =

@@ -58,6 +58,10 @@ impl Meta for FakeNode {
         unsupported()
     }
 
+    async fn operate(&self, _: Request<v1::OperateRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        unsupported()
+    }
+
     async fn replace(
         &self,
         _: Request<shard::ReplaceRequest>,
@@ -97,7 +101,7 @@ impl Meta for FakeNode {
             map.collections.push(placement.into());
             map.collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
         });
-        Ok(Response::new(v1::CreateCollectionResponse { collection }))
+        Ok(Response::new(v1::CreateCollectionResponse { warnings: Vec::new(), collection }))
     }
 
     async fn update(

@@ -86,6 +86,14 @@ impl Cluster for PublicApi {
             .await
     }
 
+    async fn operate(
+        &self,
+        request: Request<v1::OperateRequest>,
+    ) -> Result<Response<v1::StatusResponse>, Status> {
+        let work = |operate, deadline| crate::cluster::operate(&self.0, operate, deadline);
+        self.0.run(Operation::system("operate"), request, work).await
+    }
+
     type VerifyStream = BoxStream<'static, Result<v1::VerifyResponse, Status>>;
 
     async fn verify(

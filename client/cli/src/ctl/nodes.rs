@@ -35,8 +35,8 @@ fn lost_node_warnings(map: &PlacementMap, report: &v1::NodesResponse) -> Vec<Str
     let warning = |node: &Node| {
         let successor = map.nodes.iter().find(|other| other.address == node.address && responds(other))?;
         Some(format!(
-            "node {successor} answers at the address of node {id}. If node {id} has lost its data folder, rebuild its replicas with \
-             `flotilla ctl replace {id} --wait`, and then remove it with `flotilla ctl remove {id}`",
+            "node {successor} answers at the address of node {id}. The cluster rebuilds the replicas of node {id}, and then removes it: \
+             see `flotilla ctl moves`",
             successor = successor.id,
             id = node.id,
         ))
@@ -107,13 +107,14 @@ fn as_json(map: &PlacementMap, report: &v1::NodesResponse) -> Value {
             "node": node.id.0, "role": role_name(node.role), "state": state_name(node, status),
             "draining": node.state == NodeState::Draining, "last_contact_ms": status.last_contact_ms,
             "replicas": replica_count(map, node), "replicas_behind": status.replicas_behind, "leaders": status.leaders,
+            "stop_blocked_by": status.stop_blocked_by,
             "address": node.address, "peer_address": node.peer_address, "zone": node.zone,
             "weight": node.weight, "votes": map.meta.contains(&node.id),
         })
     };
     json!({
         "epoch": map.epoch.0, "nodes": map.nodes.iter().map(node).collect::<Vec<_>>(),
-        "partitions_without_leader": report.partitions_without_leader,
+        "partitions_without_leader": report.partitions_without_leader, "problems": report.problems,
     })
 }
 
@@ -177,6 +178,7 @@ mod tests {
                 last_contact_ms: Some(0),
                 replicas_behind: 0,
                 leaders: 4,
+                ..Default::default()
             },
             v1::NodeStatus {
                 node: 2,
@@ -184,9 +186,10 @@ mod tests {
                 last_contact_ms: Some(41_900),
                 replicas_behind: 3,
                 leaders: 0,
+                ..Default::default()
             },
         ];
-        let report = v1::NodesResponse { nodes, partitions_without_leader: vec![7, 9] };
+        let report = v1::NodesResponse { nodes, partitions_without_leader: vec![7, 9], problems: Vec::new() };
         let rows: Vec<Vec<String>> = table(&map, &report)
             .lines()
             .skip(2)

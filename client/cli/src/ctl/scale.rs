@@ -1,8 +1,8 @@
 //! `flotilla ctl status` and `flotilla ctl scale`: show and change the number of shard nodes.
 //!
 //! Nodes are drained before they are removed. `scale --nodes N` drains the nodes with the highest ordinals and returns
-//! immediately or, with `--wait`, when they are empty. Only then may their processes be stopped. `scale --cancel` cancels
-//! the request.
+//! immediately or, with `--wait`, when they are empty. Only then may their processes be stopped; the cluster then removes
+//! them. `scale --cancel` cancels the request.
 
 use clap::Args;
 use flotilla_client::Client;
@@ -79,6 +79,7 @@ fn table(status: &v1::StatusResponse) -> String {
             "bulk" => "a bulk load or its indexing is running",
             "moves" => "replicas or slots are moving",
             "unreachable" => "a node does not answer",
+            "metrics" => "the metrics of the operator are missing or stale",
             other => other,
         };
         format!("; cannot decrease now: {blocker}")
@@ -102,7 +103,14 @@ fn table(status: &v1::StatusResponse) -> String {
             if node.released { "empty".to_owned() } else { format!("{} replicas to move", node.replicas) };
         row(&format!("leaving: node {}", node.node), ordinal, remaining);
     }
-    table.render()
+    // A cell of the table would cut these sentences.
+    let mut text = table.render();
+    for (label, note) in [("operator", &status.operator_note), ("healing", &status.healing_note)] {
+        if !note.is_empty() {
+            text += &format!("{label}: {note}\n");
+        }
+    }
+    text
 }
 
 fn as_json(status: &v1::StatusResponse) -> serde_json::Value {
@@ -112,6 +120,7 @@ fn as_json(status: &v1::StatusResponse) -> serde_json::Value {
         "desired_shard_nodes": status.desired_shard_nodes, "desired_reason": status.desired_reason,
         "desired_note": status.desired_note, "scale_in_blocked_by": status.scale_in_blocked_by, "shard_nodes_min": status.shard_nodes_min,
         "scale_in_safe": status.scale_in_safe, "target": status.target,
+        "operator_note": status.operator_note, "healing_note": status.healing_note,
         "leaving": status.leaving.iter().map(leaving).collect::<Vec<_>>(),
     })
 }

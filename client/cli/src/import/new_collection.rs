@@ -232,7 +232,9 @@ pub async fn create(client: &Client, mut spec: CollectionSpec) -> anyhow::Result
         spec.replication_factor = 0;
         created = client.create_collection(&spec).await;
     }
-    let created = created.context("creating the collection")?.spec;
+    let created = created.context("creating the collection")?;
+    created.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let created = created.spec;
     let fields = output::counted(created.fields.len() as u64, "declared field");
     eprintln!("created collection `{}`, {fields}", created.name);
     Ok(created)

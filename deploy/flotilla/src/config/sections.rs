@@ -32,6 +32,8 @@ pub struct Server {
     pub keep_alive_ms: u64,
     /// Maximum idle time of a stream, in milliseconds.
     pub stream_idle_ms: u64,
+    /// Age in milliseconds at which the server asks a client to reconnect; 0 disables this.
+    pub max_connection_age_ms: u64,
     /// Limits on requests.
     pub thread_pool: ThreadPool,
 }
@@ -55,6 +57,8 @@ impl Server {
             connection_timeout: Duration::from_millis(self.connection_timeout_ms),
             keep_alive: Duration::from_millis(self.keep_alive_ms),
             stream_idle: Duration::from_millis(self.stream_idle_ms),
+            connection_age_max: Some(Duration::from_millis(self.max_connection_age_ms))
+                .filter(|age| !age.is_zero()),
         }
     }
 }
@@ -212,6 +216,10 @@ pub struct Cluster {
     pub grow_bytes: u64,
     /// Size in bytes at which the log recommends a cluster; 0 disables this.
     pub advise_bytes: u64,
+    /// Silence after which the replicas of a node are rebuilt elsewhere; zero disables this.
+    pub heal_after: Duration,
+    /// Whether the cluster moves replicas and leaders to even them out.
+    pub auto_balance: bool,
 }
 
 /// The whole configuration, with all defaults filled in.
@@ -296,6 +304,7 @@ impl From<&Settings> for Config {
                 connection_timeout_ms: settings.number("server.connection_timeout_ms"),
                 keep_alive_ms: settings.number("server.keep_alive_ms"),
                 stream_idle_ms: settings.number("server.stream_idle_ms"),
+                max_connection_age_ms: settings.number("server.max_connection_age_ms"),
                 thread_pool: ThreadPool {
                     core_size: narrow("server.thread_pool.core_size") as usize,
                     max_size: narrow("server.thread_pool.max_size") as usize,
@@ -372,6 +381,8 @@ impl From<&Settings> for Config {
                 is_range: settings.text("cluster.sharding.strategy") == "range",
                 grow_bytes: settings.number("cluster.grow_bytes"),
                 advise_bytes: settings.number("cluster.advise_bytes"),
+                heal_after: Duration::from_secs(settings.number("cluster.heal_after_seconds")),
+                auto_balance: settings.flag("cluster.auto_balance"),
             },
             autoscale: settings.autoscale(),
             security: settings.security(),

@@ -1,7 +1,7 @@
 //! A node's data port: the services for routers, gRPC health, and the pages `/`, `/metrics`, `/livez` and `/readyz`.
 //!
-//! A node is ready when it is a member of the cluster, has the placement map and its replicas are open, until it shuts down.
-//! Liveness does not depend on other processes.
+//! gRPC health reports a node as serving when it is a member of the cluster and its replicas are open, until it shuts down. `/readyz`
+//! also requires that the leaders reach the node and its replicas have caught up. Liveness does not depend on other processes.
 
 mod downscale;
 
@@ -151,7 +151,10 @@ impl DataPort {
                 (Readiness::Draining, _) => "shutting down".to_owned(),
                 (_, Some(reason)) => format!("the cluster does not accept this node: {reason}"),
                 (Readiness::Starting, None) => STARTING.to_owned(),
-                (Readiness::Ready, None) => return (StatusCode::OK, "ready\n".to_owned()),
+                (Readiness::Ready, None) => match node.unready_reason() {
+                    Some(reason) => reason,
+                    None => return (StatusCode::OK, "ready\n".to_owned()),
+                },
             };
             (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
         };

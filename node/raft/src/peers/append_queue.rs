@@ -23,6 +23,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use crate::rollback::RollbackGuard;
+
 /// Maximum number of queued appends. If the queue is full, callers wait.
 const QUEUE_MAX: usize = 1_024;
 /// Maximum number of appends per message, and their approximate size in bytes.
@@ -64,11 +66,12 @@ struct QueuedAppend {
 }
 
 impl AppendQueue {
-    /// Creates a queue over `channel` to the recipient `to`. Opens the stream with the first append.
-    pub fn new(channel: AuthenticatedChannel, to: peer::To) -> AppendQueue {
+    /// Creates a queue over `channel` to the recipient `to`. Opens the stream with the first append. `guard` receives the
+    /// marks in the responses.
+    pub fn new(channel: AuthenticatedChannel, to: peer::To, guard: Arc<RollbackGuard>) -> AppendQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let command_set = SharedCommandSet::default();
-        task::spawn(run(channel, to, receiver, command_set.clone()));
+        task::spawn(run(channel, to, receiver, command_set.clone(), guard));
         AppendQueue { queue, command_set }
     }
 
@@ -105,6 +108,7 @@ async fn run(
     to: peer::To,
     mut queue: mpsc::Receiver<QueuedAppend>,
     command_set: SharedCommandSet,
+    guard: Arc<RollbackGuard>,
 ) {
     let client = RaftClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -112,7 +116,7 @@ async fn run(
     while let Some(first) = queue.recv().await {
         let mut stream =
             OpenStream { waiting: vec![first], command_set: command_set.clone(), ..OpenStream::default() };
-        let status = stream.run_stream(client.clone(), to.clone(), &mut queue).await;
+        let status = stream.run_stream(client.clone(), to.clone(), &mut queue, &guard).await;
         for queued in stream.waiting {
             let _ = queued.response.send(Err(status.clone()));
         }
@@ -137,6 +141,7 @@ impl OpenStream {
         mut client: RaftClient<AuthenticatedChannel>,
         to: peer::To,
         queue: &mut mpsc::Receiver<QueuedAppend>,
+        guard: &RollbackGuard,
     ) -> Status {
         let (batches, outgoing) = mpsc::channel(BATCHES_BUFFERED);
         let mut to = Some(to);
@@ -153,7 +158,10 @@ impl OpenStream {
             let is_due = due.is_some_and(|due| due <= now) || self.waiting.len() >= BATCH_APPENDS_MAX;
             tokio::select! {
                 message = responses.message() => match message {
-                    Ok(Some(appended)) => self.deliver_responses(appended),
+                    Ok(Some(appended)) => {
+                        appended.mark.into_iter().for_each(|mark| guard.record(mark));
+                        self.deliver_responses(appended);
+                    }
                     Ok(None) => return Status::unavailable("the other node closed the stream"),
                     Err(status) => return status,
                 },
@@ -274,7 +282,7 @@ mod tests {
                 // In reverse order, because responses may arrive in any order.
                 Ok(peer::Appended {
                     answers: message.appends.into_iter().rev().map(respond).collect(),
-                    command_set: 0,
+                    ..Default::default()
                 })
             });
             Ok(Response::new(Box::pin(responses)))
@@ -322,7 +330,8 @@ mod tests {
         task::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
         let trust = flotilla_security::ClusterTrust::default();
         let channel = trust.connect_lazy(&crate::peers::endpoint(&address, &trust).unwrap());
-        (AppendQueue::new(channel, peer::To::default()), echo)
+        let guard = Arc::new(RollbackGuard::new(flotilla_proto::ids::NodeId(1)));
+        (AppendQueue::new(channel, peer::To::default(), guard), echo)
     }
 
     fn append(group: u64, head: &'static str, delay_max: Duration) -> Append {

@@ -60,6 +60,8 @@ impl SimulatedDay {
             queued: ((load - 1.0).max(0.0) * 1_000.0) as u64,
         };
         ClusterObservation {
+            limits: None,
+            metrics_error: None,
             at: Duration::from_secs(second),
             members: self.members,
             figures: vec![figures; alive as usize],

@@ -1,5 +1,7 @@
 //! Collections, their partitions, and the owners of their slots.
 
+use std::collections::BTreeMap;
+
 use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_proto::limits::{COLLECTIONS_MAX, PARTITIONS_MAX};
 use flotilla_proto::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
@@ -80,6 +82,31 @@ impl Catalogue {
         // Open replacements have staged records for the former schema.
         placement.replacements.open.clear();
         Ok(Outcome::Placement(placement.clone()))
+    }
+
+    pub(super) fn set_replication_factor(&mut self, name: &str, factor: u32) -> Result<Outcome, ChangeError> {
+        let index = self.position(name)?;
+        replica_placement::check_replication_factor(&self.map, factor)?;
+        let epoch = self.next_epoch();
+        let placement = &mut *self.map.collections[index];
+        placement.spec.replication_factor = factor;
+        placement.epoch = epoch;
+        Ok(Outcome::Placement(placement.clone()))
+    }
+
+    /// The epochs of the collections stay, because the order of the replicas affects no request.
+    pub(super) fn set_preferred_leaders(&mut self, leaders: &BTreeMap<PartitionId, NodeId>) -> Outcome {
+        let is_affected = |collection: &CollectionPlacement| {
+            collection.partitions.iter().any(|p| leaders.contains_key(&p.id))
+        };
+        let affected = self.map.collections.iter_mut().filter(|collection| is_affected(collection));
+        for partition in affected.flat_map(|collection| &mut collection.partitions) {
+            let leader = leaders.get(&partition.id);
+            if let Some(position) = partition.replicas.iter().position(|node| Some(node) == leader) {
+                partition.replicas.swap(0, position);
+            }
+        }
+        Outcome::Epoch(self.next_epoch())
     }
 
     pub(super) fn delete(&mut self, name: &str) -> Result<Outcome, ChangeError> {

@@ -51,6 +51,16 @@ pub enum MoveKind {
     },
 }
 
+impl MoveKind {
+    /// Returns the partition, the former node and the new node of a replica that changes its node.
+    pub fn relocation(&self) -> Option<(PartitionId, NodeId, NodeId)> {
+        match *self {
+            MoveKind::Replica { partition, add: Some(to), remove: Some(from) } => Some((partition, from, to)),
+            _ => None,
+        }
+    }
+}
+
 /// A move that has no id yet, because it is not queued.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlannedMove {

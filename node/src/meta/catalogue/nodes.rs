@@ -27,7 +27,7 @@ impl Catalogue {
             })
         {
             let reason = format!(
-                "ordinal {} belongs to node {id} with another volume; replace that node first: flotilla ctl replace {id}",
+                "ordinal {} belongs to node {id} with another volume; to replace that node, start with an empty data folder",
                 node.ordinal.unwrap_or_default(),
                 id = holder.id
             );

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_proto::api_error::Violation;
 use flotilla_proto::ids::NodeId;
-use flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT;
+use flotilla_proto::limits::{REPLICATION_FACTOR_DEFAULT, REPLICATION_FACTORS};
 use flotilla_proto::placement::{Node, PlacementMap};
 
 /// Load of a node.
@@ -27,6 +28,19 @@ pub fn replica_count(replication_factor: u32, nodes: usize) -> u32 {
 /// Returns the number of replicas for a replication factor in a cluster with enough nodes.
 pub fn full_replica_count(replication_factor: u32) -> usize {
     if replication_factor == 0 { REPLICATION_FACTOR_DEFAULT as usize } else { replication_factor as usize }
+}
+
+/// Checks the new replication factor of an existing collection.
+pub fn check_replication_factor(map: &PlacementMap, factor: u32) -> Result<(), Violation> {
+    let nodes = super::scaling::active_shard_nodes(map);
+    let reason = if !REPLICATION_FACTORS.contains(&factor) {
+        format!("must be one of {REPLICATION_FACTORS:?}, got {factor}")
+    } else if factor > nodes {
+        format!("each replica needs its own shard node: {factor} requested, {nodes} available")
+    } else {
+        return Ok(());
+    };
+    Err(Violation::new("replication_factor", reason))
 }
 
 /// Returns the load of each node after all running changes of the map.
@@ -79,11 +93,12 @@ pub fn place_replicas(
 }
 
 /// Number of chosen nodes in the zone of `node`. Nodes without a zone never share one.
-fn replicas_in_zone(node: &Node, chosen: &[&Node]) -> usize {
+pub fn replicas_in_zone(node: &Node, chosen: &[&Node]) -> usize {
     if node.zone.is_empty() { 0 } else { chosen.iter().filter(|c| c.zone == node.zone).count() }
 }
 
-fn relative_load(node: &Node, loads: &BTreeMap<NodeId, PlacementLoad>) -> f64 {
+/// Returns the number of replicas of a node, relative to its weight.
+pub fn relative_load(node: &Node, loads: &BTreeMap<NodeId, PlacementLoad>) -> f64 {
     loads.get(&node.id).map_or(0.0, |load| load.replicas) / node.weight.max(f64::MIN_POSITIVE)
 }
 

@@ -47,7 +47,10 @@ pub fn active_shard_nodes(map: &PlacementMap) -> u32 {
 
 /// Largest number of replicas of one partition.
 pub fn replicas_per_partition_max(map: &PlacementMap) -> u32 {
-    let replicas = map.partitions().map(|(_, partition)| partition.target_replicas().len());
+    // After a change of the replication factor, the replicas do not exist yet.
+    let replicas = map.partitions().map(|(collection, partition)| {
+        partition.target_replicas().len().max(collection.spec.replication_factor as usize)
+    });
     u32::try_from(replicas.max().unwrap_or(0)).unwrap_or(u32::MAX)
 }
 
@@ -75,8 +78,10 @@ pub fn is_scale_in_safe(map: &PlacementMap) -> bool {
     floor(map) < ordinals_end(shards(map))
 }
 
-/// Returns the highest ordinal plus one, or the number of nodes if that is larger (some may have no ordinal).
+/// Returns the highest ordinal plus one, or the number of nodes if that is larger (some may have no ordinal). A draining node without
+/// an ordinal does not count: it has usually lost its ordinal to its successor.
 fn ordinals_end<'a>(nodes: impl Iterator<Item = &'a Node>) -> u32 {
+    let nodes = nodes.filter(|node| node.ordinal.is_some() || node.accepts_replicas());
     let (count, ordinal) = nodes.fold((0_u32, 0), |(count, highest), node| {
         (count + 1, node.ordinal.map_or(highest, |ordinal| highest.max(ordinal.saturating_add(1))))
     });
@@ -137,7 +142,7 @@ impl Catalogue {
                 "must be at least {nodes_min}, got {target}: a partition has {nodes_min} replicas, each on its own node"
             )));
         }
-        if let Some(node) = shards(&self.map).find(|node| node.ordinal.is_none()) {
+        if let Some(node) = shards(&self.map).find(|node| node.ordinal.is_none() && node.accepts_replicas()) {
             let reason = format!("node {} has no ordinal (--shard-id): drain it by its id instead", node.id);
             return Err(invalid(reason));
         }

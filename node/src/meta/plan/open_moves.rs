@@ -83,7 +83,7 @@ fn can_add_elsewhere(collection: CollectionId, node: NodeId, map: &PlacementMap,
 fn serves_goal(kind: &MoveKind, goal: &Goal) -> bool {
     let MoveKind::Replica { partition, add, remove } = kind else { return false };
     match goal {
-        Goal::Rebalance => add.is_some() && remove.is_some(),
+        Goal::Rebalance | Goal::Balance(_) => add.is_some() && remove.is_some(),
         Goal::Drain(node) | Goal::Replace(node, _) => *remove == Some(*node),
         Goal::Move(moved, from, to) => (*partition, *add, *remove) == (*moved, Some(*to), Some(*from)),
         Goal::Rebuild(..) => false,

@@ -32,6 +32,10 @@ pub(super) struct ResourceMetrics {
     usage: IntGauge,
     limit: IntGauge,
     cpu: Gauge,
+    cpu_limit: Gauge,
+    search_p99: Gauge,
+    reads_waiting: IntGauge,
+    disk_usage: IntGauge,
     disk_free: IntGauge,
     disk_reserve: IntGauge,
     hits: IntCounterVec,
@@ -73,6 +77,15 @@ impl ResourceMetrics {
             usage: gauge("memory_usage_bytes", "Memory of the process in bytes, without mapped files")?,
             limit: gauge("memory_limit_bytes", "Memory limit of the process in bytes; 0 if unknown")?,
             cpu: Gauge::with_opts(options("cpu_usage", "CPU usage of the process, in cores")).ok()?,
+            cpu_limit: Gauge::with_opts(options("cpu_limit", "CPU time that the process may use, in cores"))
+                .ok()?,
+            search_p99: Gauge::with_opts(options(
+                "node_search_p99_seconds",
+                "99th percentile of the searches on the node in the last minute; 0 without searches",
+            ))
+            .ok()?,
+            reads_waiting: gauge("node_reads_waiting", "Reads that wait to run on the node")?,
+            disk_usage: gauge("disk_usage_bytes", "Size of the files of all replicas on the node, in bytes")?,
             disk_free: gauge("disk_free_bytes", "Free space on the data folder's disk, in bytes")?,
             disk_reserve: gauge(
                 "disk_reserve_bytes",
@@ -85,7 +98,7 @@ impl ResourceMetrics {
         })
     }
 
-    fn all(&self) -> [&dyn Collector; 12] {
+    fn all(&self) -> [&dyn Collector; 16] {
         [
             &self.memory,
             &self.pressure,
@@ -93,6 +106,10 @@ impl ResourceMetrics {
             &self.usage,
             &self.limit,
             &self.cpu,
+            &self.cpu_limit,
+            &self.search_p99,
+            &self.reads_waiting,
+            &self.disk_usage,
             &self.disk_free,
             &self.disk_reserve,
             &self.hits,
@@ -145,6 +162,11 @@ impl ResourceMetrics {
         self.usage.set(bytes(used));
         self.limit.set(bytes(limit));
         self.cpu.set(resources.cpu_usage());
+        self.cpu_limit.set(flotilla_env::memory::cpu_limit());
+        self.search_p99.set(resources.load().p99().unwrap_or_default().as_secs_f64());
+        self.reads_waiting.set(bytes(resources.load().waiting()));
+        self.disk_usage
+            .set(bytes(self.registry.serving().iter().map(|replica| replica.status().disk_bytes).sum()));
         self.disk_free.set(bytes(disk.free));
         self.disk_reserve.set(bytes(disk.reserve));
     }

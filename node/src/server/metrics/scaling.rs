@@ -51,7 +51,7 @@ impl ScalingMetrics {
 
     pub fn collect(&self) -> Vec<MetricFamily> {
         self.desired.reset();
-        if let Some(decision) = self.meta.recommendation() {
+        if let Some(decision) = &self.meta.report().recommendation {
             self.desired.with_label_values(&[decision.reason.word()]).set(decision.nodes.into());
         }
         let map = self.meta.map();

@@ -37,6 +37,12 @@ pub const KEYS: &[Key] = &[
         "Maximum time that a stream waits for the client to send the next request or to read a response.",
     )),
     live(number(
+        "server.max_connection_age_ms",
+        [0, 0, 86_400_000],
+        "ms",
+        "Age, plus or minus 10 %, at which a client must open a new connection, which can then reach a new router. Running calls continue. 0 disables this.",
+    )),
+    live(number(
         "server.thread_pool.core_size",
         [16, 1, 100_000],
         "requests per core",
@@ -340,13 +346,24 @@ pub const KEYS: &[Key] = &[
         "cluster.grow_bytes",
         [10 << 30, 0, 1 << 60],
         "bytes",
-        "Size at which a collection on a single node is split into 10 partitions, while it stays online; full vectors with clusters do not count. 0 disables this.",
+        "Size at which a collection on a single node is split into 10 partitions, while it stays online. In a cluster, the number of partitions doubles when their mean size reaches it. Full vectors with clusters do not count. 0 disables this.",
     ),
     number(
         "cluster.advise_bytes",
         [100 << 30, 0, 1 << 60],
         "bytes",
         "Size of the data at which a single node recommends a cluster in its log; 0 disables this.",
+    ),
+    number(
+        "cluster.heal_after_seconds",
+        [300, 0, 2_592_000],
+        "s",
+        "Silence after which the replicas of a shard node are rebuilt on other nodes, and a read replica is removed; 0 disables both.",
+    ),
+    flag(
+        "cluster.auto_balance",
+        true,
+        "Whether the cluster moves replicas and leaders to even out the bytes and the load of its shard nodes.",
     ),
     number(
         "autoscale.up_after_seconds",

@@ -1,0 +1,105 @@
+//! Calls all other nodes regularly. The answers show which nodes are silent, and whether this node has started from an old copy of its
+//! data folder.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_env::clock;
+use flotilla_proto::api_error::is_from_server;
+use flotilla_proto::ids::{META_GROUP, NodeId};
+use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_proto::peer;
+use flotilla_raft::peers::Peers;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tonic::{Code, Status};
+
+use crate::meta::MetaGroup;
+use crate::partition::registry::Registry;
+
+/// A node that answers is called every second heartbeat interval, per this number of nodes. That limits the calls in large clusters.
+const NODES_PER_INTERVAL: usize = 16;
+
+/// Calls the other nodes: see the module.
+#[derive(Clone)]
+pub(super) struct ContactCaller {
+    pub registry: Arc<Registry>,
+    pub meta: Arc<MetaGroup>,
+    pub peers: Arc<Peers>,
+    pub heartbeat: Duration,
+}
+
+impl ContactCaller {
+    /// Runs until the task is aborted.
+    pub async fn run(self) {
+        join_all(self.peers.nodes().into_iter().map(|node| self.check(node))).await;
+        self.peers.guard().finish_check();
+        self.follow_guard();
+        let mut calls = FuturesUnordered::new();
+        let mut called = BTreeSet::new();
+        loop {
+            let nodes = self.peers.nodes();
+            let pause = self.heartbeat * 2 * nodes.len().div_ceil(NODES_PER_INTERVAL) as u32;
+            calls.extend(
+                nodes
+                    .into_iter()
+                    .filter(|node| called.insert(*node))
+                    .map(|node| self.check_and_pause(node, pause)),
+            );
+            tokio::select! {
+                Some(node) = calls.next(), if !calls.is_empty() => drop(called.remove(&node)),
+                () = clock::sleep(self.heartbeat * 2) => {}
+            }
+        }
+    }
+
+    /// Allows the elections of all groups that have reached their floor.
+    pub fn follow_guard(&self) {
+        self.meta.group().follow_guard();
+        self.registry.serving().iter().for_each(|replica| replica.group().follow_guard());
+    }
+
+    async fn check_and_pause(&self, node: NodeId, pause: Duration) -> NodeId {
+        let has_answered = self.check(node).await;
+        clock::sleep(if has_answered { pause } else { self.heartbeat / 2 }).await;
+        node
+    }
+
+    /// Calls a node and records the result. Returns whether it has answered.
+    async fn check(&self, node: NodeId) -> bool {
+        match self.call(node, false).await {
+            // An older version does not have this call.
+            Err(status) if status.code() != Code::Unimplemented => {
+                self.peers.contacts().record_failure(node);
+                if status.code() == Code::Unavailable && is_from_server(&status) {
+                    self.peers.reconnect(node);
+                }
+                false
+            }
+            _ => {
+                if self.peers.contacts().record_answer(node) {
+                    self.meta.group().retry_replication(node).await;
+                    for replica in self.registry.serving() {
+                        replica.group().retry_replication(node).await;
+                    }
+                }
+                true
+            }
+        }
+    }
+
+    /// Calls a node once, and records the marks in its answer.
+    pub async fn call(&self, node: NodeId, wants_logs: bool) -> Result<peer::ContactResponse, Status> {
+        let to = Some(self.peers.recipient(node, META_GROUP));
+        let request = peer::ContactRequest { to, seen: self.peers.guard().seen(node), wants_logs };
+        let mut client = self.peers.peer(node)?.max_decoding_message_size(MESSAGE_BYTES_MAX);
+        // The node reads the end of each of its logs.
+        let timeout = self.heartbeat * if wants_logs { 25 } else { 3 };
+        let response = tokio::time::timeout(timeout, client.contact(request)).await;
+        let response = response.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner();
+        response.mark.iter().chain(&response.seen).for_each(|mark| self.peers.guard().record(*mark));
+        Ok(response)
+    }
+}

@@ -1,0 +1,63 @@
+//! Whether a member is ready: the leaders of all its groups reach it, and its replicas are within the lag bound. Only then can another
+//! node stop without the loss of a quorum.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_proto::ids::PartitionId;
+use flotilla_raft::Group;
+use flotilla_raft::rollback::FolderState;
+
+use super::Node;
+use crate::partition::Replica;
+
+/// Maximum lag, and maximum time since the last message of a leader. An election takes less.
+const LAG_MAX: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Returns why this member is not ready, or `None` if it is. Ignores quarantined replicas, which a restart does not repair, and
+    /// those that a move is adding.
+    pub fn unready_reason(&self) -> Option<String> {
+        if self.peers.guard().folder_state() == FolderState::OldCopy {
+            let silent: Vec<String> =
+                self.peers.contacts().unanswered().iter().map(ToString::to_string).collect();
+            return Some(format!(
+                "the data folder is an old copy: waiting for all other shard nodes; no answer from [{}]",
+                silent.join(", ")
+            ));
+        }
+        if !self.is_reached(&self.meta.group()) {
+            return Some("the leader of the meta group has not reached this node recently".to_owned());
+        }
+        let serving: BTreeMap<PartitionId, Arc<Replica>> =
+            self.registry.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
+        let quarantined = self.registry.quarantined();
+        let map = self.meta.map();
+        let own = map.partitions().map(|(_, partition)| partition).filter(|partition| {
+            partition.replicas.iter().chain(&partition.learners).any(|node| *node == self.id())
+                && partition.change.is_none_or(|change| change.remove != Some(self.id()))
+                && quarantined.iter().all(|(id, _)| *id != partition.id)
+        });
+        let mut behind = own
+            .filter(|partition| serving.get(&partition.id).is_none_or(|replica| !self.is_current(replica)));
+        let first = behind.next()?.id;
+        Some(format!(
+            "{} of its replicas, such as that of partition {first}, lag or have not been reached by their leaders",
+            behind.count() + 1
+        ))
+    }
+
+    fn lag_max(&self) -> Duration {
+        LAG_MAX.max(self.heartbeat * 8)
+    }
+
+    fn is_reached(&self, group: &Group) -> bool {
+        group.is_active_leader() || group.time_since_leader().is_some_and(|time| time < self.lag_max())
+    }
+
+    fn is_current(&self, replica: &Replica) -> bool {
+        let is_within_bound = replica.lag_stats().0.is_some_and(|lag| lag < self.lag_max().max(self.max_lag));
+        replica.group().is_active_leader() || self.is_reached(replica.group()) && is_within_bound
+    }
+}
