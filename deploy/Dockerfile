@@ -9,7 +9,7 @@ COPY . .
 # The final image does not contain this stage. The caches speed up the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked -p flotilla \
+    cargo build --profile dist --locked -p flotilla --features operator \
     && cp target/dist/flotilla /flotilla
 
 FROM debian:bookworm-slim AS root

@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{backup, config, demo, node, recover, router, up};
+use crate::{backup, config, demo, node, operator, recover, router, up};
 
 mod reference;
 
@@ -42,6 +42,8 @@ enum Command {
     Replica(node::NodeArgs),
     /// Runs a router, the stateless API server of a cluster; several can run in parallel
     Router(router::RouterArgs),
+    /// Runs the Kubernetes operator, which scales and restarts the shard nodes and grows their volumes
+    Operator(operator::OperatorArgs),
     /// The user commands.
     #[command(flatten)]
     User(Box<flotilla_cli::Command>),
@@ -60,8 +62,8 @@ enum Command {
 impl Cli {
     /// Returns the log level for the case that `RUST_LOG` is not set: servers log their actions, other commands only warnings.
     pub fn log_level(&self) -> &'static str {
-        use Command::{Node, Replica, Router, Up};
-        if matches!(self.command, Some(Up(_) | Node(_) | Replica(_) | Router(_))) {
+        use Command::{Node, Operator, Replica, Router, Up};
+        if matches!(self.command, Some(Up(_) | Node(_) | Replica(_) | Router(_) | Operator(_))) {
             "info,openraft=error"
         } else {
             "warn,openraft=error"
@@ -76,6 +78,7 @@ impl Cli {
             Command::Node(args) => args.run(false),
             Command::Replica(args) => args.run(true),
             Command::Router(args) => args.run(),
+            Command::Operator(args) => args.run(),
             Command::Backup(args) => args.run(),
             Command::Restore(args) => args.run(),
             Command::User(command) => run_user_command(*command),

@@ -40,6 +40,7 @@ pub mod config;
 pub mod demo;
 pub mod embedded;
 pub mod node;
+mod operator;
 pub mod process;
 mod recover;
 pub mod router;

@@ -1,0 +1,65 @@
+//! Restarts of outdated pods. The StatefulSet has the update strategy `OnDelete`, so Kubernetes restarts none itself.
+//!
+//! Invariant: a ready pod restarts only while all pods are ready, and with the permission of the database.
+
+use super::{Decision, Reason, Step};
+use crate::{Observation, ShardPod};
+
+pub(super) fn propose(observation: &Observation) -> Option<Decision> {
+    if observation.set.is_status_stale {
+        return None;
+    }
+    let candidates = || outdated_pods(observation).filter(|pod| !pod.is_terminating);
+    // The new template may be the repair, so broken pods do not wait for a healthy cluster.
+    if let Some(pod) = candidates().find(|pod| !pod.is_ready && is_dispensable(observation, pod)) {
+        let explanation = format!("restarting shard {}: it is outdated and not ready", pod.ordinal);
+        return Some(Decision::act(Step::RestartPod(pod.ordinal), Reason::Restarting, explanation));
+    }
+    let ordinal = candidates().map(|pod| pod.ordinal).max()?;
+    let obstacle = unavailable_pod(observation).or_else(|| {
+        let member = observation.member(ordinal)?;
+        (!member.stop_blocked_by.is_empty()).then(|| member.stop_blocked_by.clone())
+    });
+    Some(match obstacle {
+        Some(obstacle) => {
+            Decision::wait(Reason::RolloutWaiting, format!("not restarting shard {ordinal} yet: {obstacle}"))
+        }
+        None => {
+            let explanation =
+                format!("restarting shard {ordinal}: it is outdated, and its data is fully replicated");
+            Decision::act(Step::RestartPod(ordinal), Reason::Restarting, explanation)
+        }
+    })
+}
+
+pub(super) fn outdated_pods(observation: &Observation) -> impl Iterator<Item = &ShardPod> {
+    observation.pods.iter().filter(|pod| pod.is_outdated && pod.ordinal < observation.set.replicas)
+}
+
+/// Whether no quorum depends on a pod that is not ready. Such a pod may still vote.
+fn is_dispensable(observation: &Observation, pod: &ShardPod) -> bool {
+    let has_status = observation.status().is_some();
+    let is_outage = !has_status && observation.pods.iter().all(|pod| !pod.is_ready);
+    match observation.member(pod.ordinal) {
+        _ if is_outage => true,
+        Some(member) if member.responds => member.stop_blocked_by.is_empty(),
+        // Without a status, the silence may be a fault of the operator's own network.
+        _ => has_status || !pod.is_started,
+    }
+}
+
+/// Describes the first pod that is not a ready and responding member.
+pub(super) fn unavailable_pod(observation: &Observation) -> Option<String> {
+    let mut ordinals = 0..observation.set.replicas;
+    let is_ready =
+        |ordinal: u32| observation.pod(ordinal).is_some_and(|pod| pod.is_ready && !pod.is_terminating);
+    if let Some(ordinal) = ordinals.clone().find(|ordinal| !is_ready(*ordinal)) {
+        return Some(format!("shard {ordinal} is not ready"));
+    }
+    if observation.status().is_none() {
+        return Some("the database does not answer".to_owned());
+    }
+    let silent =
+        ordinals.find(|ordinal| !observation.member(*ordinal).is_some_and(|member| member.responds))?;
+    Some(format!("shard {silent} does not respond"))
+}
