@@ -2,9 +2,9 @@
 {{- $full := include "flotilla.fullname" . }}
 {{- $set := printf "%s-shard" $full }}
 {{- $policy := include "flotilla.scaleInPolicy" . }}
-# Rejects the removal of shard nodes that store data, by kubectl, Helm or an autoscaler. As installed, it rejects every reduction.
-# The cluster then adds a match condition with the minimum number of shard nodes without data loss, and updates it. An upgrade keeps
-# this condition, because the chart does not define any.
+# Rejects the removal of shard nodes that store data: by a change of the StatefulSet, or by a new one that adopts the pods. As
+# installed, it rejects nothing, so a failed first installation can be corrected. Once the cluster exists, it adds a validation with
+# the minimum number of shard nodes without data loss, and updates it. An upgrade keeps it, because the chart defines no validations.
 #
 # The policy has no parameters: Kubernetes does not watch ConfigMaps reliably for policies (kubernetes issues 130887 and 133827).
 apiVersion: admissionregistration.k8s.io/v1
@@ -20,10 +20,11 @@ spec:
     - name: wanted
       expression: "has(object.spec.replicas) ? object.spec.replicas : 0"
     - name: present
-      expression: "has(oldObject.spec.replicas) ? oldObject.spec.replicas : 0"
-  validations:
-    - expression: "variables.wanted >= variables.present"
-      messageExpression: {{ printf "'%s: data would be lost with ' + string(variables.wanted) + ' shard nodes: first run flotilla ctl scale --nodes ' + string(variables.wanted) + ' --wait'" $set | quote }}
+      expression: "oldObject != null && has(oldObject.spec.replicas) ? oldObject.spec.replicas : 0"
+  # Kubernetes requires a validation or an audit annotation.
+  auditAnnotations:
+    - key: shard-nodes
+      valueExpression: "string(variables.present) + ' to ' + string(variables.wanted)"
 ---
 # The pods can change the policy, but not this binding, which restricts it to their own StatefulSet.
 apiVersion: admissionregistration.k8s.io/v1
@@ -66,7 +67,7 @@ namespaceSelector:
 resourceRules:
   - apiGroups: [apps]
     apiVersions: [v1]
-    operations: [UPDATE]
+    operations: [CREATE, UPDATE]
     resources: [statefulsets, statefulsets/scale]
     resourceNames: [{{ include "flotilla.fullname" . }}-shard]
 {{- end -}}

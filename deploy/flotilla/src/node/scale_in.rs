@@ -1,8 +1,9 @@
 //! Protects the data of shard nodes from a Kubernetes scale-in.
 //!
-//! The chart installs a ValidatingAdmissionPolicy that rejects every reduction of the number of shard nodes. The leader of the
-//! meta group adds a condition to it: the policy applies only to numbers below the minimum without data loss. It repeats this
-//! periodically, so the condition follows each change of the cluster, and returns if someone removes it.
+//! The chart installs a ValidatingAdmissionPolicy without a validation, so an installation that has not formed a cluster can be
+//! corrected freely. The leader of the meta group adds the validation: a new StatefulSet, or a reduced one, needs the minimum
+//! number of pods without data loss. It repeats this periodically, so the validation follows each change of the cluster, and
+//! returns if someone removes it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,8 +22,6 @@ use tonic::transport::{Channel, Endpoint};
 /// Folder with the credentials of the pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
-/// Name of the condition. A patch replaces the condition with this name and keeps all others.
-const CONDITION: &str = "below-minimum";
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response, in bytes.
@@ -55,7 +54,7 @@ impl ScaleInPolicy {
         ScaleInPolicy { server, path: format!("{POLICIES}/{name}"), account_dir: account_dir.to_owned() }
     }
 
-    /// Updates the condition while `node` leads the meta group. Runs until it is dropped.
+    /// Updates the validation while `node` leads the meta group. Runs until it is dropped.
     pub async fn follow(self, node: Arc<Node>) {
         let (mut published, mut last_error) = (0, String::new());
         loop {
@@ -86,7 +85,7 @@ impl ScaleInPolicy {
         }
     }
 
-    /// Lets the policy apply only below `nodes_min`.
+    /// Lets the policy reject fewer pods than `nodes_min`.
     async fn update(&self, nodes_min: u32) -> anyhow::Result<()> {
         let file = self.account_dir.join("token");
         // Kubernetes replaces the token every hour.
@@ -95,7 +94,7 @@ impl ScaleInPolicy {
             .method(Method::PATCH)
             .uri(self.path.as_str())
             .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
-            .header(CONTENT_TYPE, "application/strategic-merge-patch+json")
+            .header(CONTENT_TYPE, "application/merge-patch+json")
             .body(tonic::body::Body::new(Body::from(patch(nodes_min).to_string())))?;
         let mut channel = self.connect()?;
         std::future::poll_fn(|context| channel.poll_ready(context)).await?;
@@ -117,10 +116,18 @@ impl ScaleInPolicy {
     }
 }
 
+/// The chart defines the variables `wanted` and `present`: the new and the former number of pods.
 fn patch(nodes_min: u32) -> Value {
-    // An object without `replicas` has none.
-    let expression = format!("!has(object.spec.replicas) || object.spec.replicas < {nodes_min}");
-    json!({"spec": {"matchConditions": [{"name": CONDITION, "expression": expression}]}})
+    // A set that is already too small may still grow, and change in other ways.
+    let expression = format!(
+        "variables.wanted >= {nodes_min} || (oldObject != null && variables.wanted >= variables.present)"
+    );
+    let message = format!(
+        "'data would be lost with ' + string(variables.wanted) + ' shard nodes, the minimum is {nodes_min}: \
+         first run flotilla ctl scale --nodes ' + string(variables.wanted) + ' --wait'"
+    );
+    // Nodes of version 0.1.0 published a match condition, which would hide the validation from some requests.
+    json!({"spec": {"matchConditions": null, "validations": [{"expression": expression, "messageExpression": message}]}})
 }
 
 #[cfg(test)]
@@ -165,11 +172,12 @@ mod tests {
         ScaleInPolicy::new("prod-db-shard", server.clone(), dir.path()).update(3).await.unwrap();
         let (token, kind, body) = received.recv().await.unwrap();
         assert_eq!(token.as_deref(), Some("Bearer secret"));
-        assert_eq!(kind.as_deref(), Some("application/strategic-merge-patch+json"));
-        let expression = "!has(object.spec.replicas) || object.spec.replicas < 3";
-        let expected =
-            json!({"spec": {"matchConditions": [{"name": "below-minimum", "expression": expression}]}});
-        assert_eq!(serde_json::from_str::<Value>(&body).unwrap(), expected);
+        assert_eq!(kind.as_deref(), Some("application/merge-patch+json"));
+        let spec = &serde_json::from_str::<Value>(&body).unwrap()["spec"];
+        let expression =
+            "variables.wanted >= 3 || (oldObject != null && variables.wanted >= variables.present)";
+        assert_eq!(spec["validations"][0]["expression"], expression);
+        assert_eq!(spec.get("matchConditions"), Some(&Value::Null));
 
         let error = ScaleInPolicy::new("other", server, dir.path()).update(3).await.unwrap_err().to_string();
         assert!(error.contains("403") && error.contains("cannot patch"), "{error}");
