@@ -105,16 +105,48 @@ node:
   priorityClassName: ""
   extraEnv: []
 
-# Shard nodes (tier cluster). They store the data, so no autoscaler changes their number: drain a node before you remove it
-# (`flotilla ctl scale`).
+# The operator (tier cluster): one pod that scales and restarts the shard nodes and grows their volumes. It explains each decision in
+# an event of the StatefulSet and in `flotilla ctl status`. It uses security.routerSecret. Without it, Kubernetes restarts pods
+# regardless of their data, and you drain a node before you remove it (`flotilla ctl scale`). After you disable it, Helm 4
+# needs --force-conflicts for the first change of shard.replicas.
+operator:
+  enabled: true
+  # Source of the load for shard.autoscaling. Without a URL, the database uses the values that its nodes report. The series need the
+  # labels of monitoring.serviceMonitor. If the latest value of a pod is older than maxAgeSeconds, the operator does not scale.
+  prometheus: {url: "", maxAgeSeconds: 60}
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {cpu: 500m, memory: 256Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  extraEnv: []
+
+# Shard nodes (tier cluster). They store the data.
 shard:
+  # Only used without autoscaling.
   replicas: 3
+  # The database computes the number of nodes from CPU, memory, disk space, latency and queues, and the operator applies it. A new
+  # cluster has minReplicas nodes. config.autoscale contains the thresholds and the stabilization windows.
+  autoscaling:
+    enabled: false
+    minReplicas: 3
+    maxReplicas: 10
+  # With the operator, the StatefulSet has no field `replicas`, except where Helm finds that the cluster needs it. `helm template`
+  # cannot see the cluster: set this to true if its output replaces a StatefulSet that had the field, or adopts running pods.
+  renderReplicas: false
   resources:
     requests: {cpu: "4", memory: 8Gi}
     limits: {cpu: "8", memory: 16Gi}
   storage:
     className: fast-ssd
     size: 100Gi
+    # The operator grows a volume by 50 % when it is more than 70 % full, up to this size. "": volumes grow only with `size`. The
+    # storage class must allow volume expansion.
+    maxSize: ""
+    # Delete or Retain: the fate of the claim of a node that the operator has drained and removed.
+    whenScaled: Delete
   # A node transfers its leaderships for up to 10 s, finishes running calls for up to 15 s, and then flushes the log.
   terminationGracePeriodSeconds: 90
   # Pod label with the zone. Kubernetes 1.35 and later copies it from the node. A pod without this label has no zone.
@@ -159,10 +191,14 @@ replica:
   # A new pod first copies all partitions. Use this for changes over a day, not over minutes.
   autoscaling:
     enabled: false
+    # hpa or keda. A scale-in deletes the volume claim of the removed pod.
+    kind: hpa
     minReplicas: 2
     maxReplicas: 5
+    # Target utilization in percent of the resource requests; 0 disables a metric. Every read replica stores all partitions, so more
+    # of them do not lower the memory usage of one.
     cpu: 70
-    memory: 80
+    memory: 0
 
 # Routers (tier cluster). They serve the API and store nothing.
 router:
@@ -171,6 +207,11 @@ router:
   resources:
     requests: {cpu: 500m, memory: 512Mi}
     limits: {cpu: "2", memory: 1Gi}
+  # Pod label with the zone, as for shard nodes. Reads that replicas may serve prefer the zone of the router.
+  zoneLabel: topology.kubernetes.io/zone
+  # After this time, a router asks a client to connect again, so that new routers receive calls. Running calls finish. 0: never.
+  # config.server.max_connection_age_ms overrides this.
+  maxConnectionAgeSeconds: 300
   # How long a router accepts calls after its health check returns NOT_SERVING.
   lameDuckSeconds: 5
   # preStop takes 5 s, then lameDuckSeconds pass, and then running calls finish within 25 s.
@@ -192,18 +233,21 @@ router:
     cpu: 70
     memory: 80
     # Target for the time that a search spends in the router, without the shard nodes: its 99th percentile in seconds, as the mean
-    # over the pods. 10m is 0.010 s. An HPA uses this value and queueDepth only with monitoring.adapter; "" disables them.
+    # over the pods. 10m is 0.010 s. "" disables it. An HPA uses this value and queueDepth only with monitoring.adapter, and
+    # KEDA only with keda.prometheusAddress.
     searchP99: 10m
     # Target for the number of waiting requests per pod.
     queueDepth: "100"
     keda:
-      # URL of Prometheus; required with kind: keda.
+      # URL of Prometheus. Without it, KEDA uses only cpu and memory.
       prometheusAddress: ""
       pollingSeconds: 30
       cooldownSeconds: 300
 
 service:
   type: ClusterIP
+  # PreferClose sends clients to the routers of their own zone, if it has any (Kubernetes 1.31 and later). "" uses all routers.
+  trafficDistribution: PreferClose
   annotations: {}
 
 networkPolicy:
@@ -212,9 +256,11 @@ networkPolicy:
   clients: []
   # Peers that may read the metrics (NetworkPolicyPeer). Metrics use the API port, so these peers can also call the API.
   monitoring: []
-  # Ports of the Kubernetes API server's endpoints, which the shard nodes call for shard.scaleIn.policy. To list yours:
+  # Ports of the Kubernetes API server's endpoints, which the operator and the shard nodes call. To list yours:
   # kubectl get endpointslices -n default -l kubernetes.io/service-name=kubernetes
   apiServerPorts: [443, 6443, 8443, 16443]
+  # Ports of the endpoints behind operator.prometheus.url. The port in the URL is always allowed.
+  prometheusPorts: [9090]
   # Destinations that the pods with backup.to may call (NetworkPolicyEgressRule). Default: HTTPS, and the local endpoints for workload
   # identity of the cloud providers. For a store with another port, such as 9000, replace the list.
   backupEgress:
@@ -255,3 +301,5 @@ monitoring:
 # The pod of `helm test`. It has no credentials, so it does not exist with config.security.
 test:
   enabled: true
+  # How long the test waits until all shard nodes respond and all partitions are fully replicated.
+  waitSeconds: 60

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import yaml
 
-import admission
 import manifests
 from report import Skip, raise_findings
 from schemas import Schemas
@@ -38,8 +37,12 @@ INVALID_VALUES = [
     ("a minimum above the maximum", ["router.autoscaling.minReplicas=11"], "minReplicas"),
     ("the same for read replicas", ["replica.enabled=true", "replica.autoscaling.enabled=true",
                                    "replica.autoscaling.minReplicas=9"], "minReplicas"),
-    ("KEDA without an address", ["router.autoscaling.kind=keda"], "prometheusAddress"),
-    ("an autoscaler for shard nodes", ["shard.autoscaling.enabled=true"], "autoscaling"),
+    ("an autoscaler without metrics", ["router.autoscaling.cpu=0", "router.autoscaling.memory=0"], "all metrics are disabled"),
+    ("an unknown traffic distribution", ["service.trafficDistribution=Nearest"], "trafficDistribution"),
+    ("the same for shard nodes", ["shard.autoscaling.enabled=true", "shard.autoscaling.minReplicas=11"], "minReplicas"),
+    ("autoscaling without the operator", ["shard.autoscaling.enabled=true", "operator.enabled=false"], "operator.enabled"),
+    ("an unknown policy for claims", ["shard.storage.whenScaled=Keep"], "whenScaled"),
+    ("credentials in the URL of Prometheus", ["operator.prometheus.url=http://id:secret@prometheus"], "url"),
     ("a size without a unit", ["shard.storage.size=100"], "size"),
     ("a short digest", ["image.digest=sha256:12"], "digest"),
     ("an unknown alert", ["monitoring.rules.enabled=true", "monitoring.rules.disabled={FlotillaNothing}"],
@@ -120,7 +123,8 @@ def check_bootstrap(helm):
 
     def pods(*flags):
         objects = rendered(helm, *flags)
-        return {one["metadata"]["name"]: one["spec"]["template"] for one in objects if one["kind"] in manifests.SETS}
+        sets = [one for one in manifests.of(objects, *manifests.SETS) if not manifests.is_operator(one)]
+        return {one["metadata"]["name"]: one["spec"]["template"] for one in sets}
 
     assert pods() == pods("--is-upgrade"), "an upgrade without changes restarts pods"
     three, nine = pods(), pods("--set", "shard.replicas=9")
@@ -212,40 +216,23 @@ def check_defaults(helm):
     scaled = [one["spec"]["scaleTargetRef"]["name"] for (kind, _), one in objects.items()
               if kind in ("HorizontalPodAutoscaler", "ScaledObject")]
     assert "flotilla-shard" not in scaled
-    return "routers scale from 3 to 10 by CPU 70 %, memory 80 % and p99 10 ms; shard nodes have 100Gi fast-ssd, 4 to 8 CPU, 8 to 16Gi, no autoscaler"
+    return "routers scale from 3 to 10 by CPU 70 %, memory 80 % and p99 10 ms; shard nodes have 100Gi fast-ssd, 4 to 8 CPU, 8 to 16Gi, no HPA"
 
 
 def check_scale_in_policy(helm):
-    """Checks that the API server rejects the removal of shard nodes with data, and nothing else, also after a new installation."""
+    """Checks the scope of the policy and the rights to change it. The checks on a real cluster test its effect."""
     objects, name = rendered(helm), "prod-flotilla-shard"
     policy = by_name(objects)["ValidatingAdmissionPolicy", name]["spec"]
     binding = by_name(objects)["ValidatingAdmissionPolicyBinding", name]["spec"]
     assert policy["failurePolicy"] == "Fail" and binding["validationActions"] == ["Deny"]
     # Kubernetes does not restart the watch of parameters of a built-in kind, which would block all sets after a new installation.
     assert "paramKind" not in policy and "paramRef" not in binding
-    assert "matchConditions" not in policy, "an upgrade would remove the published condition"
+    assert "validations" not in policy, "an upgrade would replace the published validation"
+    assert [one["name"] for one in policy["variables"]] == ["wanted", "present"], "the published validation uses these variables"
     for resources in (policy["matchConstraints"], binding["matchResources"]):
         rule, = resources["resourceRules"]
         assert rule["resourceNames"] == ["flotilla-shard"] and set(rule["resources"]) == {"statefulsets", "statefulsets/scale"}
-
-    server, shard = admission.ApiServer(), "flotilla-shard"
-    for _ in range(2):
-        server.install(objects)
-        for resource in ("statefulsets", "statefulsets/scale"):
-            for present, wanted, nodes_min, passes in [
-                    (3, 2, None, False), (3, None, None, False), (3, 3, None, True), (3, 4, None, True),
-                    (4, 3, 4, False), (4, 3, 3, True), (3, 2, 3, False), (3, None, 3, False), (2, 3, 5, True), (5, 3, 5, False)]:
-                if nodes_min is not None:
-                    server.publish(name, nodes_min)
-                    server.upgrade(objects)
-                said = server.update(shard, present, wanted, resource=resource)
-                assert (said == "") is passes, (present, wanted, nodes_min, said)
-                assert passes or f"flotilla ctl scale --nodes {wanted or 0} --wait" in said, said
-            server.install(objects)
-        for other, namespace in (("another", "prod"), (shard, "test")):
-            assert server.update(other, 3, 0, namespace) == "", f"{namespace}/{other} is blocked"
-        server.uninstall()
-        assert server.update(shard, 3, 0) == server.update("another", 3, 0) == ""
+        assert rule["operations"] == ["CREATE", "UPDATE"], "a new set adopts the pods of a deleted one"
 
     role = by_name(objects)["ClusterRole", name]["rules"]
     assert role == [{"apiGroups": ["admissionregistration.k8s.io"], "resources": ["validatingadmissionpolicies"],
@@ -253,14 +240,77 @@ def check_scale_in_policy(helm):
     for (kind, _), one in by_name(rendered(helm, "-f", str(CHART / "ci/full-values.yaml"))).items():
         if kind in manifests.SETS:
             is_shard = one["metadata"]["labels"]["app.kubernetes.io/component"] == "shard"
-            assert ("serviceAccountToken" in json.dumps(one)) == (f"--scale-in-policy={name}" in json.dumps(one)) == is_shard
+            assert (f"--scale-in-policy={name}" in json.dumps(one)) == is_shard
+            assert ("serviceAccountToken" in json.dumps(one)) == (is_shard or manifests.is_operator(one))
 
     kinds = {kind for kind, _ in by_name(rendered(helm, "--set", "shard.scaleIn.policy=false"))}
     assert not {"ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding", "ClusterRole", "ClusterRoleBinding"} & kinds
     for tier in ("embedded", "sharded"):
         kinds = {kind for kind, _ in by_name(rendered(helm, "--set", f"tier={tier}"))}
         assert "ValidatingAdmissionPolicy" not in kinds, tier
-    return "rejected for kubectl scale and apply, twice after an installation; other sets are never affected"
+    return "applies only to the set of the shard nodes, and rejects nothing until the cluster exists"
+
+
+def check_operator(helm):
+    """Checks that either the operator or Helm owns the number of shard nodes and their restarts."""
+    def parts(*values):
+        objects = by_name(rendered(helm, *(flag for one in values for flag in ("--set", one))))
+        operator = objects.get(("Deployment", "flotilla-operator"))
+        return objects, objects["StatefulSet", "flotilla-shard"], operator and operator["spec"]["template"]["spec"]["containers"][0]["args"]
+
+    objects, shard, args = parts()
+    assert "replicas" not in shard["spec"] and shard["spec"]["updateStrategy"] == {"type": "OnDelete"} and "--nodes=3" in args
+    assert objects["Deployment", "flotilla-operator"]["spec"]["strategy"] == {"type": "Recreate"}
+    assert not any(kind == "Job" for kind, _ in objects), "the set is deleted although its claim template is the same"
+    assert parts("shard.renderReplicas=true")[1]["spec"]["replicas"] == 3
+
+    # Helm waits for a rollout only if the pod of the operator changes with each template of the shard nodes.
+    revisions = []
+    for values in ([], ["shard.replicas=5"], ["shard.podAnnotations.v=new"], ["config.cluster.partitions=7"]):
+        _, shard, args = parts(*values)
+        revisions.append(shard["metadata"]["annotations"]["flotilla/revision"])
+        assert f"--revision={revisions[-1]}" in args, args
+    assert revisions[0] == revisions[1] and len(set(revisions)) == 3, revisions
+
+    source = (ROOT / "deploy/operator/src/kubernetes/api.rs").read_text()
+    needed = {(verb, group, f"{resource}/{part}".rstrip("/"))
+              for verb, group, resource, part in re.findall(r'\("(\w+)", "(\w*)", "(\w+)", (?:None|Some\("(\w+)"\))\)', source)}
+    granted = {(verb, *rule["apiGroups"], *rule["resources"])
+               for rule in objects["Role", "flotilla-operator"]["rules"] for verb in rule["verbs"]}
+    assert needed == granted, needed ^ granted
+
+    objects, _, args = parts("shard.autoscaling.enabled=true", "shard.autoscaling.minReplicas=4", "shard.storage.maxSize=1Ti",
+                             "shard.storage.whenScaled=Retain", "operator.prometheus.url=http://metrics:8428/select")
+    assert {"--nodes-min=4", "--nodes-max=10", "--volume-size-max=1Ti", "--retain-claims", "--release=flotilla"} <= set(args), args
+    assert len(objects["ConfigMap", "flotilla-start"]["data"]["seeds"].split()) == 4
+    ports = {port["port"] for rule in objects["NetworkPolicy", "flotilla-operator"]["spec"]["egress"] for port in rule["ports"]}
+    assert {53, 6443, 8428, 9090, 15002} <= ports, ports
+    assert '"operator"' in json.dumps(objects["NetworkPolicy", "flotilla-shard"]["spec"]["ingress"])
+
+    objects, shard, _ = parts("operator.enabled=false")
+    assert shard["spec"]["replicas"] == 3 and shard["spec"]["updateStrategy"] == {"type": "RollingUpdate"}
+    assert not any(name == "flotilla-operator" for _, name in objects)
+    return f"the operator owns replicas and restarts, with {len(granted)} permissions; without it, Helm and Kubernetes do"
+
+
+def check_pod_autoscalers(helm):
+    """Checks that both kinds of autoscalers work for routers and read replicas without further values."""
+    def objects(kind):
+        return by_name(rendered(helm, "--set", f"router.autoscaling.kind={kind},replica.autoscaling.kind={kind}",
+                                "--set", "replica.enabled=true,replica.autoscaling.enabled=true"))
+
+    with_hpa, with_keda = objects("hpa"), objects("keda")
+    for name, resources in (("flotilla-router", ["cpu", "memory"]), ("flotilla-replica", ["cpu"])):
+        hpa, keda = with_hpa["HorizontalPodAutoscaler", name]["spec"], with_keda["ScaledObject", name]["spec"]
+        assert [one["resource"]["name"] for one in hpa["metrics"]] == [one["type"] for one in keda["triggers"]] == resources, name
+        assert keda["advanced"]["horizontalPodAutoscalerConfig"]["behavior"] == hpa["behavior"], name
+        assert ("HorizontalPodAutoscaler", name) not in with_keda and ("ScaledObject", name) not in with_hpa
+    assert with_hpa["StatefulSet", "flotilla-replica"]["spec"]["persistentVolumeClaimRetentionPolicy"] == {
+        "whenDeleted": "Retain", "whenScaled": "Delete"}
+    router, = with_hpa["Deployment", "flotilla-router"]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "FLOTILLA_SERVER_MAX_CONNECTION_AGE_MS", "value": "300000"} in router["env"]
+    assert with_hpa["Service", "flotilla"]["spec"]["trafficDistribution"] == "PreferClose"
+    return "HPA and KEDA scale routers by CPU and memory, and read replicas by CPU; connections end after 5 minutes"
 
 
 def amount(text):
@@ -273,12 +323,10 @@ def amount(text):
 def requested(helm, values):
     """Returns the number of pods, and the CPUs, memory and storage that they request in total, as the documentation writes them."""
     objects = rendered(helm, "-f", str(values))
-    scaled = {one["spec"]["scaleTargetRef"]["name"]: one["spec"]["minReplicas"]
-              for one in objects if one["kind"] == "HorizontalPodAutoscaler"}
     pods = cpu = memory = storage = 0
     for one in objects:
         if one["kind"] in manifests.SETS:
-            count = one["spec"].get("replicas") or scaled[one["metadata"]["name"]]
+            count = manifests.initial_replicas(objects, one)
             requests = one["spec"]["template"]["spec"]["containers"][0]["resources"]["requests"]
             claims = one["spec"].get("volumeClaimTemplates", [])
             pods += count
@@ -313,6 +361,7 @@ def check_certificates(helm):
     settings = yaml.safe_load(objects["ConfigMap", "flotilla-config"]["data"]["flotilla.yaml"])["security"]
     expected = {"router": {"api": "flotilla-api-tls", "peer": "flotilla-router-tls"},
                 "shard": {"peer": "flotilla-node-tls"}, "replica": {"peer": "flotilla-node-tls"}}
+    expected["operator"] = expected["router"]
     for (kind, name), one in objects.items():
         if kind not in manifests.SETS:
             continue
@@ -341,6 +390,8 @@ def check_backups(helm):
         plain = by_name(rendered(helm, *flags, "--set", "backup.to=", "--set", "backup.continuous=false"))
         assert "backup" not in json.dumps(list(plain.values())).lower(), "objects contain parts for backups without backup.to"
         changed = {key for key, one in objects.items() if one != plain.get(key)}
+        # The operator receives only the checksum of the new pod template.
+        changed -= {("Deployment", "flotilla-operator")}
         assert changed == {("StatefulSet", name), ("NetworkPolicy", name)}, changed
         assert all(rule in objects["NetworkPolicy", name]["spec"]["egress"] for rule in egress), name
         return objects["StatefulSet", name]["spec"]["template"]
@@ -405,8 +456,10 @@ def run(report):
     report.check("chart: additional rules", check_manifest_rules, helm)
     report.check("chart: additional rules reject invalid objects", manifests.check_violations, lambda: rendered(helm, "-f", str(CHART / "ci/full-values.yaml")))
     report.check("chart: documented defaults", check_defaults, helm)
+    report.check("chart: autoscalers of routers and read replicas", check_pod_autoscalers, helm)
     report.check("chart: bootstrap of a cluster", check_bootstrap, helm)
     report.check("chart: fewer shard nodes than the minimum", check_scale_in_policy, helm)
+    report.check("chart: operator", check_operator, helm)
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
     report.check("chart: backups", check_backups, helm)

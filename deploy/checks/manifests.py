@@ -15,6 +15,22 @@ def name(one):
     return f"{one['kind']} {one['metadata']['name']}"
 
 
+def is_operator(one):
+    return one["metadata"]["labels"].get("app.kubernetes.io/component") == "operator"
+
+
+def initial_replicas(objects, one):
+    """Returns the number of pods of a new set, from the set itself, its autoscaler or the operator."""
+    scaled = [other["spec"].get("minReplicas") or other["spec"]["minReplicaCount"]
+              for other in of(objects, "HorizontalPodAutoscaler", "ScaledObject")
+              if other["spec"]["scaleTargetRef"]["name"] == one["metadata"]["name"]]
+    for operator in filter(is_operator, of(objects, "Deployment")):
+        flags = dict(word.split("=", 1) for word in operator["spec"]["template"]["spec"]["containers"][0]["args"] if "=" in word)
+        if flags["--stateful-set"] == one["metadata"]["name"]:
+            scaled.append(int(flags.get("--nodes") or flags["--nodes-min"]))
+    return one["spec"].get("replicas") or scaled[0]
+
+
 def pods(objects):
     """Returns (object, pod labels, pod spec) for each object that creates pods."""
     for one in of(objects, *SETS):
@@ -137,7 +153,7 @@ def autoscalers_fit(objects):
         if not (spec.get("metrics") or spec.get("triggers")):
             yield f"{name(one)}: no metrics"
         if target and target["metadata"]["labels"]["app.kubernetes.io/component"] == "shard":
-            yield f"{name(one)}: shard nodes must not have an autoscaler"
+            yield f"{name(one)}: only the operator may scale shard nodes"
 
 
 def pods_are_restricted(objects):
@@ -159,7 +175,8 @@ def pods_are_restricted(objects):
 
 def grace_is_long_enough(objects):
     for one, _, spec in pods(objects):
-        if one["kind"] not in SETS:
+        # The operator serves no calls, and can stop at any time.
+        if one["kind"] not in SETS or is_operator(one):
             continue
         container = spec["containers"][0]
         before = container["lifecycle"]["preStop"]["sleep"]["seconds"]
@@ -182,7 +199,7 @@ def policies_cover_every_process(objects):
 
 
 def monitors_reach_every_process(objects):
-    """Each monitor must scrape each process through exactly one service port."""
+    """Each monitor must scrape each process of the database through exactly one service port."""
     for monitor in of(objects, "ServiceMonitor"):
         reached = {}
         for service in of(objects, "Service"):
@@ -195,7 +212,7 @@ def monitors_reach_every_process(objects):
                         if selects({"matchLabels": service["spec"]["selector"]}, labels):
                             reached[name(one)] = reached.get(name(one), 0) + 1
         for one in of(objects, *SETS):
-            if reached.get(name(one)) != 1:
+            if reached.get(name(one), 0) != (0 if is_operator(one) else 1):
                 yield f"{name(monitor)} scrapes {name(one)} {reached.get(name(one), 0)} times"
 
 
@@ -226,7 +243,7 @@ def names_in_flags_are_pods(objects):
         set_name, _, ordinal = pod.rpartition("-")
         if service not in headless:
             yield f"{host}: no headless service {service}"
-        if pod != "$(POD_NAME)" and (set_name not in sets or int(ordinal) >= sets[set_name]["spec"]["replicas"]):
+        if pod != "$(POD_NAME)" and (set_name not in sets or int(ordinal) >= initial_replicas(objects, sets[set_name])):
             yield f"{host}: the pod does not exist"
 
 

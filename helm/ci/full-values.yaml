@@ -7,7 +7,8 @@ replica:
   tolerations: [{key: dedicated, operator: Equal, value: flotilla, effect: NoSchedule}]
 shard:
   scaleIn: {rolloutOperator: true}
-  replicas: 5
+  autoscaling: {enabled: true, minReplicas: 5, maxReplicas: 9}
+  storage: {maxSize: 1Ti, whenScaled: Retain}
   nodeSelector: {disk: nvme}
   priorityClassName: database
   podAnnotations: {note: "data"}
@@ -18,6 +19,8 @@ shard:
       whenUnsatisfiable: DoNotSchedule
       labelSelector: {matchLabels: {app.kubernetes.io/component: shard}}
 router: {podAnnotations: {note: "api"}}
+operator:
+  prometheus: {url: "http://prometheus.monitoring"}
 service: {type: LoadBalancer, annotations: {note: "internal"}}
 serviceAccount: {annotations: {note: "none"}}
 networkPolicy:

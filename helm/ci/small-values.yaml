@@ -1,10 +1,11 @@
-# The smallest cluster: one node, one router, no autoscaler, no policies, other names, IPv6.
+# The smallest cluster: one node, one router, no operator, no autoscaler, no policies, other names, IPv6.
 fullnameOverride: db
 nameOverride: db
 bind: "::"
 clusterDomain: k8s.local
 log: debug,openraft=error
 serviceAccount: {create: false}
+operator: {enabled: false}
 shard:
   replicas: 1
   scaleIn: {policy: false}

@@ -3,8 +3,7 @@
 # only shell builtins, because the image contains no other program.
 #
 # Only the first pod may create a cluster, and only after all other pods have answered that they belong to none. Otherwise it joins
-# their cluster. If its volume was lost, the cluster rejects it, because its ordinal belongs to another volume. The pod then fails
-# until `flotilla ctl replace`.
+# their cluster. A pod that returns with an empty volume replaces its former self, and the cluster rebuilds its replicas.
 set -eu
 
 if [ "${POD_NAME##*-}" = 0 ]; then

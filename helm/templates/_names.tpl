@@ -64,7 +64,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- define "flotilla.firstShards" -}}
 {{- $full := include "flotilla.fullname" . -}}
 {{- $hosts := list -}}
-{{- range $i := until (min 3 (int .Values.shard.replicas) | int) -}}
+{{- range $i := until (min 3 (include "flotilla.shardReplicas" . | atoi) | int) -}}
 {{- $hosts = append $hosts (printf "%s-shard-%d.%s-shard.%s.svc.%s" $full $i $full $.Release.Namespace $.Values.clusterDomain) -}}
 {{- end -}}
 {{- $hosts | join " " -}}

@@ -5,9 +5,10 @@
 app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 
+{{/* The optional parameter "account" names another service account. */}}
 {{- define "flotilla.podSpec" -}}
-serviceAccountName: {{ include "flotilla.serviceAccount" .root }}
-# Only shard nodes use the Kubernetes API. They mount a token themselves.
+serviceAccountName: {{ .account | default (include "flotilla.serviceAccount" .root) }}
+# Only the shard nodes and the operator use the Kubernetes API. They mount a token themselves.
 automountServiceAccountToken: false
 # Without this, Kubernetes sets variables such as FLOTILLA_PORT, which look like configuration keys.
 enableServiceLinks: false
@@ -75,6 +76,10 @@ capabilities: {drop: [ALL]}
 {{- define "flotilla.memberEnv" -}}
 - name: POD_NAME
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
+{{ include "flotilla.zoneEnv" . }}
+{{- end -}}
+
+{{- define "flotilla.zoneEnv" -}}
 - name: ZONE
   {{- if .values.zoneLabel }}
   # Empty without the label.
@@ -145,6 +150,21 @@ capabilities: {drop: [ALL]}
 {{- end }}
 {{- end -}}
 
+{{/* Credentials for the Kubernetes API. Both need no parameter. */}}
+{{- define "flotilla.accountMount" -}}
+- {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+{{- end -}}
+
+{{- define "flotilla.accountVolume" -}}
+- name: account
+  projected:
+    defaultMode: 0440
+    sources:
+      - serviceAccountToken: {path: token, expirationSeconds: 3600}
+      - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+      - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+{{- end -}}
+
 {{/* Also needs the parameter "port". Startup and liveness depend only on the process. A ready pod has joined the cluster and serves
      requests. */}}
 {{- define "flotilla.probes" -}}
@@ -163,9 +183,15 @@ livenessProbe:
   failureThreshold: 6
 readinessProbe:
   httpGet: {path: /readyz, port: {{ .port }}, scheme: {{ include "flotilla.scheme" . }}}
+  {{- if eq .component "shard" }}
+  # Each step of a rollout waits for this probe.
+  periodSeconds: 2
+  failureThreshold: 5
+  {{- else }}
   periodSeconds: 5
-  timeoutSeconds: 3
   failureThreshold: 2
+  {{- end }}
+  timeoutSeconds: 3
 {{- end -}}
 
 {{/* Kubernetes removes the pod from the endpoints during this time, and then sends SIGTERM. The process then reports NOT_SERVING,
@@ -178,10 +204,10 @@ lifecycle:
 
 {{/* Data volume of a pod that stores records. */}}
 {{- define "flotilla.claims" -}}
-# Volumes remain when their pod or StatefulSet is deleted. Delete their claims manually.
+# Volumes remain when their pod or StatefulSet is deleted. A read replica stores only copies, so a scale-in deletes its volume.
 persistentVolumeClaimRetentionPolicy:
   whenDeleted: Retain
-  whenScaled: Retain
+  whenScaled: {{ ternary "Delete" "Retain" (eq .component "replica") }}
 volumeClaimTemplates:
   - metadata:
       name: data

@@ -35,6 +35,10 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{- include "flotilla.podLabels" (dict "root" $ "component" "router") | nindent 14 }}
+        {{- if $.Values.operator.enabled }}
+        - podSelector:
+            matchLabels: {{- include "flotilla.podLabels" (dict "root" $ "component" "operator") | nindent 14 }}
+        {{- end }}
         {{- with $.Values.networkPolicy.monitoring }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -46,15 +50,43 @@ spec:
     {{- include "flotilla.backupEgress" $ | nindent 4 }}
     {{- end }}
     {{- if and (eq $set "shard") $.Values.shard.scaleIn.policy }}
-    # The API server, for the policy in scale-in.yaml.
+    {{- include "flotilla.apiServerEgress" $ | nindent 4 }}
+    {{- end }}
+{{- end }}
+{{- if .Values.operator.enabled }}
+---
+# The operator accepts no calls. Network policies do not apply to the probes of the kubelet.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $full }}-operator
+  labels: {{- include "flotilla.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "flotilla.podLabels" (dict "root" . "component" "operator") | nindent 6 }}
+  policyTypes: [Ingress, Egress]
+  egress: {{- include "flotilla.egress" . | nindent 4 }}
+    {{- include "flotilla.apiServerEgress" . | nindent 4 }}
+    {{- with .Values.operator.prometheus.url }}
+    {{- $url := urlParse . }}
+    # Prometheus.
     - ports:
-        {{- range $.Values.networkPolicy.apiServerPorts }}
+        - {port: {{ regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (ternary 443 80 (eq $url.scheme "https")) }}, protocol: TCP}
+        {{- range $.Values.networkPolicy.prometheusPorts }}
         - {port: {{ . }}, protocol: TCP}
         {{- end }}
     {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{- define "flotilla.apiServerEgress" -}}
+# The Kubernetes API server.
+- ports:
+    {{- range .Values.networkPolicy.apiServerPorts }}
+    - {port: {{ . }}, protocol: TCP}
+    {{- end }}
+{{- end -}}
 
 {{- define "flotilla.members" -}}
 - podSelector:

@@ -1,6 +1,7 @@
 {{- if eq .Values.tier "cluster" }}
-{{- $at := dict "root" . "component" "shard" "values" .Values.shard "port" "data" "hosts" "ScheduleAnyway" }}
+{{- $at := dict "root" . "component" "shard" "values" .Values.shard }}
 {{- $full := include "flotilla.fullname" . }}
+{{- $replicas := include "flotilla.replicasField" . }}
 # Start script and addresses of the shard nodes. A change takes effect at the next start and does not restart pods.
 apiVersion: v1
 kind: ConfigMap
@@ -11,11 +12,11 @@ data:
   start.sh: |
     {{- .Files.Get "files/start.sh" | nindent 4 }}
   seeds: |
-    {{- range $i := until (int .Values.shard.replicas) }}
+    {{- range $i := until (include "flotilla.shardReplicas" . | atoi) }}
     {{ $full }}-shard-{{ $i }}.{{ $full }}-shard.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:15003
     {{- end }}
 ---
-# Shard nodes. No autoscaler changes their number: run `flotilla ctl scale --nodes N --wait` before you remove pods (see
+# Shard nodes. The operator sets their number. Without it, run `flotilla ctl scale --nodes N --wait` before you remove pods (see
 # scale-in.yaml).
 apiVersion: apps/v1
 kind: StatefulSet
@@ -28,91 +29,104 @@ metadata:
     {{- fail "shard.scaleIn.rolloutOperator: it sends no credentials, which config.security requires" }}
     {{- end }}
     grafana.com/prepare-downscale: "true"
+    {{- end }}
   annotations:
+    flotilla/revision: {{ include "flotilla.shardRevision" . | quote }}
+    {{- if not $replicas }}
+    flotilla/replicas-owner: operator
+    {{- end }}
+    {{- if .Values.shard.scaleIn.rolloutOperator }}
     grafana.com/prepare-downscale-http-path: prepare-downscale
     grafana.com/prepare-downscale-http-port: "15002"
     {{- end }}
 spec:
-  replicas: {{ .Values.shard.replicas }}
+  {{- with $replicas }}
+  replicas: {{ . }}
+  {{- end }}
   serviceName: {{ $full }}-shard
   # All pods start at once, because none becomes ready alone: the first one creates a cluster only after all others have answered
   # that they belong to none, and after an outage the cluster needs a majority.
   podManagementPolicy: Parallel
+  {{- if .Values.operator.enabled }}
+  # The operator restarts the pods one after the other, each after the data is fully replicated.
+  updateStrategy: {type: OnDelete}
+  {{- else }}
   # Restarts the pods one after the other, and waits until each is ready.
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 10
+  {{- end }}
   selector:
     matchLabels: {{- include "flotilla.podLabels" $at | nindent 6 }}
-  template:
-    metadata:
-      labels: {{- include "flotilla.podLabels" $at | nindent 8 }}
-        {{- include "flotilla.backupLabels" .Values.backup | nindent 8 }}
-      annotations:
-        checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}
-        {{- with .Values.shard.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec: {{- include "flotilla.podSpec" $at | nindent 6 }}
-      terminationGracePeriodSeconds: {{ .Values.shard.terminationGracePeriodSeconds }}
-      {{- include "flotilla.spread" $at | nindent 6 }}
-      containers:
-        - name: flotilla
-          {{- include "flotilla.container" $at | nindent 10 }}
-          command: [/bin/sh, /etc/flotilla-start/start.sh]
-          args:
-            - --data=/var/lib/flotilla/data
-            - --config=/etc/flotilla/flotilla.yaml
-            - --port=15002
-            - --peer-port=15003
-            - {{ printf "--bind=%s" .Values.bind | quote }}
-            {{- include "flotilla.insecure" $at | nindent 12 }}
-            - --advertise=$(POD_NAME).{{ $full }}-shard.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
-            - --zone=$(ZONE)
-            - --weight={{ .Values.shard.weight }}
-            {{- if .Values.shard.scaleIn.policy }}
-            - --scale-in-policy={{ include "flotilla.scaleInPolicy" . }}
-            {{- end }}
-          env: {{- include "flotilla.memberEnv" $at | nindent 12 }}
-            # The ordinal of the pod. The cluster rejects the node if this ordinal belongs to another volume.
-            - name: SHARD_ID
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: START_DIR, value: /etc/flotilla-start}
-            {{- include "flotilla.env" $at | nindent 12 }}
-            {{- include "flotilla.backupEnv" .Values.backup | nindent 12 }}
-          {{- include "flotilla.backupCredentials" .Values.backup | nindent 10 }}
-          ports:
-            - {name: data, containerPort: 15002}
-            - {name: peers, containerPort: 15003}
-          {{- include "flotilla.probes" $at | nindent 10 }}
-          {{- include "flotilla.lifecycle" $at | nindent 10 }}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/flotilla}
-            - {name: config, mountPath: /etc/flotilla, readOnly: true}
-            {{- include "flotilla.secretMount" $at | nindent 12 }}
-            {{- include "flotilla.backupMounts" .Values.backup | nindent 12 }}
-            - {name: start, mountPath: /etc/flotilla-start, readOnly: true}
-            {{- if .Values.shard.scaleIn.policy }}
-            - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
-            {{- end }}
-      volumes:
-        - name: config
-          configMap: {name: {{ $full }}-config}
-        {{- include "flotilla.secretVolume" $at | nindent 8 }}
-        {{- include "flotilla.backupVolumes" .Values.backup | nindent 8 }}
-        - name: start
-          configMap: {name: {{ $full }}-start}
-        {{- if .Values.shard.scaleIn.policy }}
-        # Credentials for the policy in scale-in.yaml.
-        - name: account
-          projected:
-            defaultMode: 0440
-            sources:
-              - serviceAccountToken: {path: token, expirationSeconds: 3600}
-              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
-        {{- end }}
+  template: {{- include "flotilla.shardPod" . | nindent 4 }}
   {{- include "flotilla.claims" $at | nindent 2 }}
 {{- if .Values.shard.podDisruptionBudget.enabled }}
 ---
 {{ include "flotilla.budget" $at }}
 {{- end }}
 {{- end }}
+
+{{- define "flotilla.shardPod" -}}
+{{- $at := dict "root" . "component" "shard" "values" .Values.shard "port" "data" "hosts" "ScheduleAnyway" }}
+{{- $full := include "flotilla.fullname" . -}}
+metadata:
+  labels: {{- include "flotilla.podLabels" $at | nindent 4 }}
+    {{- include "flotilla.backupLabels" .Values.backup | nindent 4 }}
+  annotations:
+    checksum/config: {{ include "flotilla.config" .Values.config | sha256sum }}
+    {{- with .Values.shard.podAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec: {{- include "flotilla.podSpec" $at | nindent 2 }}
+  terminationGracePeriodSeconds: {{ .Values.shard.terminationGracePeriodSeconds }}
+  {{- include "flotilla.spread" $at | nindent 2 }}
+  containers:
+    - name: flotilla
+      {{- include "flotilla.container" $at | nindent 6 }}
+      command: [/bin/sh, /etc/flotilla-start/start.sh]
+      args:
+        - --data=/var/lib/flotilla/data
+        - --config=/etc/flotilla/flotilla.yaml
+        - --port=15002
+        - --peer-port=15003
+        - {{ printf "--bind=%s" .Values.bind | quote }}
+        {{- include "flotilla.insecure" $at | nindent 8 }}
+        - --advertise=$(POD_NAME).{{ $full }}-shard.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+        - --zone=$(ZONE)
+        - --weight={{ .Values.shard.weight }}
+        {{- if .Values.shard.scaleIn.policy }}
+        - --scale-in-policy={{ include "flotilla.scaleInPolicy" . }}
+        {{- end }}
+      env: {{- include "flotilla.memberEnv" $at | nindent 8 }}
+        # The ordinal of the pod. A node with an empty volume replaces the member with this ordinal.
+        - name: SHARD_ID
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        - {name: START_DIR, value: /etc/flotilla-start}
+        {{- include "flotilla.env" $at | nindent 8 }}
+        {{- include "flotilla.backupEnv" .Values.backup | nindent 8 }}
+      {{- include "flotilla.backupCredentials" .Values.backup | nindent 6 }}
+      ports:
+        - {name: data, containerPort: 15002}
+        - {name: peers, containerPort: 15003}
+      {{- include "flotilla.probes" $at | nindent 6 }}
+      {{- include "flotilla.lifecycle" $at | nindent 6 }}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/flotilla}
+        - {name: config, mountPath: /etc/flotilla, readOnly: true}
+        {{- include "flotilla.secretMount" $at | nindent 8 }}
+        {{- include "flotilla.backupMounts" .Values.backup | nindent 8 }}
+        - {name: start, mountPath: /etc/flotilla-start, readOnly: true}
+        {{- if .Values.shard.scaleIn.policy }}
+        {{- include "flotilla.accountMount" . | nindent 8 }}
+        {{- end }}
+  volumes:
+    - name: config
+      configMap: {name: {{ $full }}-config}
+    {{- include "flotilla.secretVolume" $at | nindent 4 }}
+    {{- include "flotilla.backupVolumes" .Values.backup | nindent 4 }}
+    - name: start
+      configMap: {name: {{ $full }}-start}
+    {{- if .Values.shard.scaleIn.policy }}
+    # Credentials for the policy in scale-in.yaml.
+    {{- include "flotilla.accountVolume" . | nindent 4 }}
+    {{- end }}
+{{- end -}}
