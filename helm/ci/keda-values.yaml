@@ -1,4 +1,7 @@
-# Routers scaled by KEDA.
+# Routers and read replicas scaled by KEDA.
+replica:
+  enabled: true
+  autoscaling: {enabled: true, kind: keda}
 router:
   autoscaling:
     kind: keda

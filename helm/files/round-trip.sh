@@ -1,6 +1,7 @@
 #!/bin/sh
-# The test of a release: creates a collection, writes, searches and counts records through the API, and deletes the collection. It
-# uses only shell builtins, because the image contains no other program.
+# The test of a release: waits until at least $NODES shard nodes respond and all partitions are fully replicated. Then creates a
+# collection, writes, searches and counts records through the API, and deletes the collection. It uses only shell builtins, because
+# the image contains no other program.
 set -eu
 
 name=helm-test
@@ -9,6 +10,7 @@ fail() {
     exit 1
 }
 
+flotilla ctl health --nodes "$NODES" --wait "$WAIT_SECONDS" --to "$API"
 # Removes the collection of an interrupted test.
 flotilla collections delete "$name" --yes --to "$API" 2> /dev/null || true
 flotilla collections create "$name" --vector default:4:cosine --to "$API"
@@ -25,4 +27,4 @@ case "$found" in
 esac
 flotilla verify --collection "$name" --to "$API"
 flotilla collections delete "$name" --yes --to "$API"
-echo "passed: write, count, search, verify, delete"
+echo "passed: health, write, count, search, verify, delete"

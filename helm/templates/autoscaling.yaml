@@ -1,82 +1,114 @@
-{{- if and (eq .Values.tier "cluster") (ne .Values.router.autoscaling.kind "none") }}
-{{- $full := include "flotilla.fullname" . }}
+{{- if eq .Values.tier "cluster" }}
 {{- with .Values.router.autoscaling }}
-{{- if gt (int .minReplicas) (int .maxReplicas) }}
-{{- fail "router.autoscaling: minReplicas is above maxReplicas" }}
+{{- if ne .kind "none" }}
+{{- $perPod := dict "flotilla_router_search_p99" .searchP99 "flotilla_request_queue_depth" .queueDepth }}
+{{- $behavior := include "flotilla.routerBehavior" $ }}
+{{- include "flotilla.autoscaler" (dict "root" $ "component" "router" "target" "Deployment" "values" . "perPod" $perPod "behavior" $behavior) }}
 {{- end }}
-{{- if eq .kind "hpa" }}
-# Scales the routers by load. Uses the search metrics only with monitoring.adapter, because an autoscaler that cannot read one of
-# its metrics never removes a pod.
-apiVersion: autoscaling/v2
-kind: HorizontalPodAutoscaler
+{{- end }}
+{{- with .Values.replica.autoscaling }}
+{{- if and $.Values.replica.enabled .enabled }}
+{{- $behavior := include "flotilla.replicaBehavior" $ }}
+{{- include "flotilla.autoscaler" (dict "root" $ "component" "replica" "target" "StatefulSet" "values" . "perPod" dict "behavior" $behavior) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "flotilla.routerBehavior" -}}
+scaleUp:
+  stabilizationWindowSeconds: 30
+  policies: [{type: Percent, value: 100, periodSeconds: 60}]
+# Scales in slowly, because a stopping router closes the connections of its clients.
+scaleDown:
+  stabilizationWindowSeconds: 300
+  policies: [{type: Pods, value: 1, periodSeconds: 120}]
+{{- end -}}
+
+{{- define "flotilla.replicaBehavior" -}}
+# A new replica first copies all partitions, so this adds one at a time and scales in slowly.
+scaleUp:
+  policies: [{type: Pods, value: 1, periodSeconds: 300}]
+scaleDown:
+  stabilizationWindowSeconds: 1800
+  policies: [{type: Pods, value: 1, periodSeconds: 600}]
+{{- end -}}
+
+{{/* An HPA or a ScaledObject of KEDA. "values" is the section `autoscaling`, "target" the kind of the scaled object, and "perPod" maps
+     metrics of Prometheus to their targets. */}}
+{{- define "flotilla.autoscaler" -}}
+{{- $name := printf "%s-%s" (include "flotilla.fullname" .root) .component }}
+{{- $isKeda := eq .values.kind "keda" }}
+{{- $resources := dict }}
+{{- range $resource, $percent := pick .values "cpu" "memory" }}
+{{- if $percent }}
+{{- $resources = set $resources $resource $percent }}
+{{- end }}
+{{- end }}
+{{- /* An autoscaler that cannot read one of its metrics never removes a pod, so metrics without a source are omitted. */}}
+{{- $address := dig "keda" "prometheusAddress" "" .values }}
+{{- $perPod := dict }}
+{{- range $metric, $target := .perPod }}
+{{- if and $target (ternary $address $.root.Values.monitoring.adapter.enabled $isKeda) }}
+{{- $perPod = set $perPod $metric $target }}
+{{- end }}
+{{- end }}
+{{- if gt (int .values.minReplicas) (int .values.maxReplicas) }}
+{{- fail (printf "%s.autoscaling: minReplicas %v is above maxReplicas %v" .component .values.minReplicas .values.maxReplicas) }}
+{{- end }}
+{{- if not (or $resources $perPod) }}
+{{- fail (printf "%s.autoscaling: all metrics are disabled; set cpu to a value above 0" .component) }}
+{{- end }}
+---
+apiVersion: {{ ternary "keda.sh/v1alpha1" "autoscaling/v2" $isKeda }}
+kind: {{ ternary "ScaledObject" "HorizontalPodAutoscaler" $isKeda }}
 metadata:
-  name: {{ $full }}-router
-  labels: {{- include "flotilla.labels" $ | nindent 4 }}
-    app.kubernetes.io/component: router
+  name: {{ $name }}
+  labels: {{- include "flotilla.labels" .root | nindent 4 }}
+    app.kubernetes.io/component: {{ .component }}
 spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: {{ $full }}-router}
-  minReplicas: {{ .minReplicas }}
-  maxReplicas: {{ .maxReplicas }}
-  metrics:
-    {{- range $name := list "cpu" "memory" }}
-    {{- if index $.Values.router.autoscaling $name }}
-    - type: Resource
-      resource:
-        name: {{ $name }}
-        target: {type: Utilization, averageUtilization: {{ index $.Values.router.autoscaling $name }}}
-    {{- end }}
-    {{- end }}
-    {{- range $metric, $most := dict "flotilla_router_search_p99" .searchP99 "flotilla_request_queue_depth" .queueDepth }}
-    {{- if and $most $.Values.monitoring.adapter.enabled }}
-    - type: Pods
-      pods:
-        metric: {name: {{ $metric }}}
-        target: {type: AverageValue, averageValue: {{ $most | quote }}}
-    {{- end }}
-    {{- end }}
-  behavior:
-    scaleUp:
-      stabilizationWindowSeconds: 30
-      policies: [{type: Percent, value: 100, periodSeconds: 60}]
-    # Scales in slowly, because a stopping router closes the connections of its clients.
-    scaleDown:
-      stabilizationWindowSeconds: 300
-      policies: [{type: Pods, value: 1, periodSeconds: 120}]
-{{- else }}
-# Scales the routers by load with KEDA, which needs no adapter.
-apiVersion: keda.sh/v1alpha1
-kind: ScaledObject
-metadata:
-  name: {{ $full }}-router
-  labels: {{- include "flotilla.labels" $ | nindent 4 }}
-    app.kubernetes.io/component: router
-spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: {{ $full }}-router}
-  minReplicaCount: {{ .minReplicas }}
-  maxReplicaCount: {{ .maxReplicas }}
-  pollingInterval: {{ .keda.pollingSeconds }}
-  cooldownPeriod: {{ .keda.cooldownSeconds }}
+  scaleTargetRef: {apiVersion: apps/v1, kind: {{ .target }}, name: {{ $name }}}
+  {{- if $isKeda }}
+  minReplicaCount: {{ .values.minReplicas }}
+  maxReplicaCount: {{ .values.maxReplicas }}
+  {{- with .values.keda }}
+  pollingInterval: {{ .pollingSeconds }}
+  cooldownPeriod: {{ .cooldownSeconds }}
+  {{- end }}
+  advanced:
+    horizontalPodAutoscalerConfig:
+      behavior: {{- .behavior | nindent 8 }}
   triggers:
-    {{- range $name := list "cpu" "memory" }}
-    {{- if index $.Values.router.autoscaling $name }}
-    - type: {{ $name }}
+    {{- range $resource, $percent := $resources }}
+    - type: {{ $resource }}
       metricType: Utilization
-      metadata: {value: {{ index $.Values.router.autoscaling $name | quote }}}
+      metadata: {value: {{ $percent | quote }}}
     {{- end }}
-    {{- end }}
-    {{- $own := printf "namespace=\"%s\",release=\"%s\"" $.Release.Namespace $.Release.Name }}
-    {{- range $metric, $most := dict "flotilla_router_search_p99" .searchP99 "flotilla_request_queue_depth" .queueDepth }}
-    {{- if $most }}
+    {{- range $metric, $target := $perPod }}
     - type: prometheus
       # AverageValue: the result of the query for all pods, divided by their number.
       metricType: AverageValue
       metadata:
-        serverAddress: {{ required "router.autoscaling.keda.prometheusAddress: must be the URL of Prometheus" $.Values.router.autoscaling.keda.prometheusAddress }}
-        query: {{ printf "sum(%s{%s})" $metric $own | quote }}
+        serverAddress: {{ $address }}
+        query: {{ printf "sum(%s{namespace=\"%s\",release=\"%s\"})" $metric $.root.Release.Namespace $.root.Release.Name | quote }}
         # KEDA accepts only plain numbers: 10m is 0.010.
-        threshold: {{ ternary (printf "%v" (divf (float64 (trimSuffix "m" $most)) 1000)) $most (hasSuffix "m" $most) | quote }}
+        threshold: {{ ternary (printf "%v" (divf (float64 (trimSuffix "m" $target)) 1000)) $target (hasSuffix "m" $target) | quote }}
     {{- end }}
+  {{- else }}
+  minReplicas: {{ .values.minReplicas }}
+  maxReplicas: {{ .values.maxReplicas }}
+  behavior: {{- .behavior | nindent 4 }}
+  metrics:
+    {{- range $resource, $percent := $resources }}
+    - type: Resource
+      resource:
+        name: {{ $resource }}
+        target: {type: Utilization, averageUtilization: {{ $percent }}}
     {{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
+    {{- range $metric, $target := $perPod }}
+    - type: Pods
+      pods:
+        metric: {name: {{ $metric }}}
+        target: {type: AverageValue, averageValue: {{ $target | quote }}}
+    {{- end }}
+  {{- end }}
+{{- end -}}

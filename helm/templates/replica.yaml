@@ -1,7 +1,6 @@
 {{- if and (eq .Values.tier "cluster") .Values.replica.enabled }}
 {{- $at := dict "root" . "component" "replica" "values" .Values.replica "port" "data" "hosts" "ScheduleAnyway" }}
 {{- $full := include "flotilla.fullname" . }}
-{{- $scaled := .Values.replica.autoscaling.enabled }}
 # Read replicas: they copy all partitions and never vote, so each can stop at any time. They have no SHARD_ID, because it would
 # conflict with those of the shard nodes.
 apiVersion: apps/v1
@@ -11,7 +10,7 @@ metadata:
   labels: {{- include "flotilla.labels" . | nindent 4 }}
     app.kubernetes.io/component: replica
 spec:
-  {{- if not $scaled }}
+  {{- if not .Values.replica.autoscaling.enabled }}
   replicas: {{ .Values.replica.replicas }}
   {{- end }}
   serviceName: {{ $full }}-replica
@@ -66,39 +65,5 @@ spec:
 {{- if .Values.replica.podDisruptionBudget.enabled }}
 ---
 {{ include "flotilla.budget" $at }}
-{{- end }}
-{{- if $scaled }}
----
-apiVersion: autoscaling/v2
-kind: HorizontalPodAutoscaler
-metadata:
-  name: {{ $full }}-replica
-  labels: {{- include "flotilla.labels" . | nindent 4 }}
-    app.kubernetes.io/component: replica
-spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ $full }}-replica}
-  {{- with .Values.replica.autoscaling }}
-  {{- if gt (int .minReplicas) (int .maxReplicas) }}
-  {{- fail "replica.autoscaling: minReplicas is above maxReplicas" }}
-  {{- end }}
-  minReplicas: {{ .minReplicas }}
-  maxReplicas: {{ .maxReplicas }}
-  metrics:
-    {{- range $name := list "cpu" "memory" }}
-    {{- if index $.Values.replica.autoscaling $name }}
-    - type: Resource
-      resource:
-        name: {{ $name }}
-        target: {type: Utilization, averageUtilization: {{ index $.Values.replica.autoscaling $name }}}
-    {{- end }}
-    {{- end }}
-  {{- end }}
-  behavior:
-    # A new replica first copies all partitions, so this adds one at a time and scales in slowly.
-    scaleUp:
-      policies: [{type: Pods, value: 1, periodSeconds: 300}]
-    scaleDown:
-      stabilizationWindowSeconds: 1800
-      policies: [{type: Pods, value: 1, periodSeconds: 600}]
 {{- end }}
 {{- end }}

@@ -38,11 +38,15 @@ spec:
             - --port=15010
             - {{ printf "--bind=%s" .Values.bind | quote }}
             {{- include "flotilla.insecure" $at | nindent 12 }}
+            - --zone=$(ZONE)
             - --lame-duck={{ .Values.router.lameDuckSeconds }}
             {{- range splitList " " (include "flotilla.firstShards" .) }}
             - --node={{ . }}:15002
             {{- end }}
-          env: {{- include "flotilla.env" $at | nindent 12 }}
+          env: {{- include "flotilla.zoneEnv" $at | nindent 12 }}
+            - name: FLOTILLA_SERVER_MAX_CONNECTION_AGE_MS
+              value: {{ dig "server" "max_connection_age_ms" (mul .Values.router.maxConnectionAgeSeconds 1000) .Values.config | int64 | quote }}
+            {{- include "flotilla.env" $at | nindent 12 }}
           ports:
             - {name: api, containerPort: 15010}
           {{- include "flotilla.probes" $at | nindent 10 }}

@@ -1,6 +1,5 @@
 {{- $component := include "flotilla.apiComponent" . }}
-# The API. gRPC clients keep their connection, so each stays with one pod. To balance the load, use several connections per client,
-# or a proxy that balances HTTP/2 requests.
+# The API. A gRPC connection stays with one pod, until router.maxConnectionAgeSeconds makes the client connect again.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,6 +11,9 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
+  {{- if and (eq .Values.tier "cluster") .Values.service.trafficDistribution }}
+  trafficDistribution: {{ .Values.service.trafficDistribution }}
+  {{- end }}
   selector: {{- include "flotilla.podLabels" (dict "root" . "component" $component) | nindent 4 }}
   ports:
     - name: api

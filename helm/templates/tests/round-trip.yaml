@@ -1,6 +1,6 @@
 {{- if and .Values.test.enabled (not .Values.config.security) }}
 {{- $full := include "flotilla.fullname" . }}
-# `helm test`: creates a collection, writes, searches and counts records, and deletes the collection, through the API service.
+# `helm test`: checks the health of the cluster, then writes, searches and counts the records of a temporary collection.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -27,7 +27,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec: {{- include "flotilla.podSpec" (dict "root" . "values" dict) | nindent 2 }}
   restartPolicy: Never
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: {{ add .Values.test.waitSeconds 120 }}
   containers:
     - name: round-trip
       {{- $resources := dict "requests" (dict "cpu" "100m" "memory" "64Mi") "limits" (dict "cpu" "1" "memory" "256Mi") }}
@@ -35,6 +35,8 @@ spec: {{- include "flotilla.podSpec" (dict "root" . "values" dict) | nindent 2 }
       command: [/bin/sh, /test/round-trip.sh]
       env:
         - {name: API, value: "http://{{ $full }}:{{ include "flotilla.apiPort" . }}"}
+        - {name: NODES, value: "{{ ternary (include "flotilla.shardReplicas" .) 1 (eq .Values.tier "cluster") }}"}
+        - {name: WAIT_SECONDS, value: "{{ .Values.test.waitSeconds }}"}
         - {name: TEST_DIR, value: /test}
       volumeMounts:
         - {name: test, mountPath: /test, readOnly: true}
