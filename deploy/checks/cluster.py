@@ -42,7 +42,7 @@ def get(url, timeout=5):
         return answer.read().decode()
 
 
-def within(seconds, what, work):
+def within(seconds, what, work, pause=0.2):
     """Waits until `work` returns a true value."""
     until = time.monotonic() + seconds
     while True:
@@ -53,7 +53,7 @@ def within(seconds, what, work):
         except Exception as error:
             why = error
         assert time.monotonic() < until, f"{what}: timeout after {seconds} s: {why}"
-        time.sleep(0.2)
+        time.sleep(pause)
 
 
 class Cluster:

@@ -81,11 +81,12 @@ def keda_queries():
                     yield "KEDA", trigger["metadata"]["query"]
 
 
-def round_trip(cluster, api):
+def round_trip(cluster, api, nodes):
     """Runs the script of the chart's test pod twice, so that the second run finds the data of the first."""
     script = CHART / "files/round-trip.sh"
     for _ in range(2):
-        code, said = quiet("/bin/sh", str(script), env={**cluster.env, "API": api, "TEST_DIR": str(CHART / "files")})
+        code, said = quiet("/bin/sh", str(script), env={**cluster.env, "API": api, "NODES": str(nodes), "WAIT_SECONDS": "60",
+                                                       "TEST_DIR": str(CHART / "files")})
         assert code == 0, said
     return said.strip().splitlines()[-1]
 
@@ -220,26 +221,22 @@ def check_stopped_node(cluster, server):
 
 
 def check_lost_volume(cluster):
-    """Follows the runbook for a lost volume: the node is rejected under its old ordinal, replaced, removed, and joins again."""
+    """Starts the stopped node with an empty volume. It must replace its former self without any command."""
     name = f"{RELEASE}-shard-{SHARDS - 1}"
-    nodes = json.loads(cluster.ctl("ctl", "nodes", "--output", "json").stdout)
-    port = str(cluster.ports[name][0])
-    node = str(next(one for one in nodes["nodes"] if one["address"].endswith(f":{port}"))["node"])
+
+    def members():
+        nodes = json.loads(cluster.ctl("ctl", "nodes", "--output", "json").stdout)["nodes"]
+        return {one["node"]: one["replicas"] for one in nodes if one["address"].endswith(f":{cluster.ports[name][0]}")}
+
+    former, = members()
     shutil.rmtree(cluster.folder / name)
-    (cluster.folder / f"{name}.log").write_text("")
-    cluster.shard(SHARDS - 1)
-    process = cluster.processes[name]
-    assert process.wait(60) != 0, "a node with an empty volume and a known ordinal was accepted"
-    assert "replace that node first" in cluster.log(name), cluster.log(name)
-    cluster.ctl("ctl", "replace", node, "--dry-run")
-    cluster.ctl("ctl", "replace", node, "--wait", timeout=120)
-    cluster.ctl("ctl", "remove", node)
     cluster.shard(SHARDS - 1)
     cluster.ready(name)
-    cluster.ctl("ctl", "rebalance", "--wait", timeout=120)
+    within(120, "a new member with replicas has replaced the former one", lambda: former not in (now := members()) and any(now.values()))
+    cluster.ctl("ctl", "health", "--nodes", str(SHARDS), "--wait", "120", timeout=150)
     assert count(cluster) == 4000, f"{count(cluster)} records of 4000"
     cluster.ctl("verify", "--collection", "docs", timeout=120)
-    return "rejected, replaced, removed, joined again, rebalanced; 4000 records, replicas equal"
+    return "the node has replaced its former self; 4000 records, replicas equal"
 
 
 def check_drain(cluster):
@@ -269,10 +266,10 @@ def run(report):
 
         if not report.check("live: a cluster starts", begun):
             return
-        report.check("live: the chart's test pod", round_trip, cluster, cluster.api)
+        report.check("live: the chart's test pod", round_trip, cluster, cluster.api, SHARDS)
         cluster.small = report.check("live: the small tiers' process", cluster.one_process)
         if cluster.small:
-            report.check("live: the chart's test pod, small tiers", round_trip, cluster, cluster.small)
+            report.check("live: the chart's test pod, small tiers", round_trip, cluster, cluster.small, 1)
         report.check("live: probes", check_probes, cluster)
         report.check("live: promtool check metrics", check_metrics_format, cluster, tools["prometheus"])
         with kubelet(cluster.ports) as port:
@@ -292,7 +289,7 @@ def run(report):
                 report.check("live: Prometheus evaluates the rules", check_rules, server)
                 report.check("live: no alert fires for the small tiers", check_small_tier_alerts, cluster, server)
                 report.check("live: a node stops", check_stopped_node, cluster, server)
-                report.check("live: a volume is lost (runbook)", check_lost_volume, cluster)
+                report.check("live: a volume is lost", check_lost_volume, cluster)
             finally:
                 server.stop()
         report.check("live: the drain", check_drain, cluster)

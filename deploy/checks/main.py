@@ -1,10 +1,12 @@
-"""Runs all deployment checks and prints one line for each. See `run`."""
+"""Runs the deployment checks and prints one line for each. See `run`."""
 
+import argparse
 import signal
 import sys
 
 import chart
 import image
+import kubernetes
 import live
 import pages
 import python_client
@@ -12,12 +14,25 @@ import rules
 import runc
 from report import Report
 
+PARTS = {part.__name__: part for part in (chart, rules, pages, python_client, image, runc, live)}
+
 if __name__ == "__main__":
     # SIGTERM raises SystemExit, so that the checks stop the processes that they have started.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    parser = argparse.ArgumentParser(prog="deploy/checks/run")
+    parser.add_argument("names", nargs="*", help=f"{', '.join(PARTS)}, kubernetes, or kubernetes.CHECK; default: all parts")
+    parser.add_argument("--long", action="store_true", help="also run the slow checks on Kubernetes")
+    arguments = parser.parse_args()
+    names = arguments.names or [*PARTS, "kubernetes"]
+    parts = {name.partition(".")[0] for name in names}
+    if unknown := parts - {*PARTS, "kubernetes"}:
+        parser.error(f"unknown parts: {', '.join(sorted(unknown))}")
+    on_kubernetes = kubernetes.selected([name.partition(".")[2] for name in names if "." in name], arguments.long)
+
     report = Report()
-    only = set(sys.argv[1:])
-    for part in (chart, rules, pages, python_client, image, runc, live):
-        if not only or part.__name__ in only:
+    for name, part in PARTS.items():
+        if name in parts:
             part.run(report)
+    if "kubernetes" in parts:
+        kubernetes.run(report, on_kubernetes)
     sys.exit(report.close())

@@ -9,6 +9,7 @@ from pathlib import Path
 import yaml
 
 import rules
+from kubernetes.release import PAGES, documented_commands
 from report import Skip, raise_findings
 from tools import CHART, ROOT, binary, helms, quiet
 
@@ -37,7 +38,7 @@ def check_runbooks_exist():
         look = text[at[1]:at[2]]
         shown = re.findall(r"^- \*\*(.+)\*\*$", look, re.M)
         found += [f"{path.name}: unknown panel {title}" for title in shown if title not in titles] + ([] if shown else [f"{path.name}: no panel"])
-        found += [f"{path.name}: dead link to {link}" for link in re.findall(r"\]\(([^)]+)\)", text) if not (RUNBOOKS / link).exists()]
+        found += [f"{path.name}: dead link to {link}" for link in re.findall(r"\]\(([^)#]+)[^)]*\)", text) if not (RUNBOOKS / link).exists()]
         if "```" not in text[at[2]:]:
             found.append(f"{path.name}: no command")
     raise_findings(found)
@@ -70,13 +71,27 @@ def check_commands(product):
     return f"{count} commands of {len(pages())} pages"
 
 
+def check_commands_are_run():
+    """Checks that the checks on Kubernetes contain each command of the pages about scaling and operations."""
+    source = "".join(path.read_text() for path in (Path(__file__).parent / "kubernetes").glob("*.py"))
+    run_by_checks = {command for _, command in re.findall(r"""\.documented\((["'])(.+)\1\)""", source)}
+    commands_of = {page.name: documented_commands(page) for page in PAGES}
+    documented = {command for commands in commands_of.values() for command in commands}
+    # The page about the installation also contains commands for Docker and for cloud providers.
+    del commands_of["kubernetes.md"]
+    raise_findings([f"{name}: no check runs: {command}" for name, commands in commands_of.items() for command in commands if command not in run_by_checks]
+                   + [f"not documented: {command}" for command in run_by_checks - documented])
+    return f"{len(run_by_checks)} commands"
+
+
 def check_setting_names():
-    """Checks that the keys in the runbooks exist in the chart's values or in the configuration reference."""
+    """Checks that the keys in the runbooks and in the pages about Kubernetes exist in the chart's values or in the configuration reference."""
     values = yaml.safe_load((CHART / "values.yaml").read_text())
     keys = set(re.findall(r"^\| `([a-z_0-9.]+)` \|", rules.SETTINGS, re.M))
+    keys |= {key.split(".")[0] for key in keys}
     found, count = [], 0
-    for path in pages():
-        for name in re.findall(r"`((?:backup|config|shard|replica|router|node|networkPolicy|monitoring|index)\.[A-Za-z_.]+)`", path.read_text()):
+    for path in pages() + PAGES:
+        for name in re.findall(r"`((?:backup|config|shard|replica|router|node|operator|networkPolicy|monitoring|index)\.[A-Za-z_.]+)`", path.read_text()):
             count += 1
             at = values
             for step in name.split("."):
@@ -157,7 +172,8 @@ def check_flags(product):
 
 def run(report):
     report.check("runbooks: a page for each alert", check_runbooks_exist)
-    report.check("runbooks: settings exist", check_setting_names)
+    report.check("runbooks, pages about Kubernetes: settings exist", check_setting_names)
+    report.check("pages about Kubernetes: the checks run the same commands", check_commands_are_run)
     report.check("values: same settings as in the reference", check_schema_keys)
     try:
         product = binary()
