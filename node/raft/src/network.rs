@@ -62,6 +62,8 @@ pub struct Connection {
     acknowledged_index: LogIndex,
     /// Time of the last append.
     sent_at: Option<clock::Instant>,
+    /// Whether the connection transfers a Raft snapshot. Each transfer has its own connection.
+    sends_snapshot: bool,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -74,6 +76,7 @@ impl RaftNetworkFactory<Types> for Network {
             received_commit: None,
             acknowledged_index: 0,
             sent_at: None,
+            sends_snapshot: false,
         }
     }
 }
@@ -189,8 +192,10 @@ impl RaftNetworkV2<Types> for Connection {
     fn backoff(&self) -> Option<Backoff> {
         let peers = self.network.peers.clone();
         let target = self.target;
+        // openraft cannot end the pause between two attempts of a Raft snapshot early.
+        let can_wait = !self.sends_snapshot;
         Some(Backoff::new(std::iter::repeat_with(move || {
-            if peers.contacts().is_silent(target) { SILENT_RETRY_PAUSE } else { RETRY_PAUSE }
+            if can_wait && peers.contacts().is_silent(target) { SILENT_RETRY_PAUSE } else { RETRY_PAUSE }
         })))
     }
 
@@ -245,6 +250,7 @@ impl RaftNetworkV2<Types> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        self.sends_snapshot = true;
         let stream_error =
             |status: Status| StreamingError::Unreachable(Unreachable::new(&io::Error::other(status)));
         let bulk = self.network.peers.bulk(self.target).map_err(|error| stream_error(error.into()))?;
