@@ -3,13 +3,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, is_not_sent};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
 use flotilla_proto::ids::NodeId;
 use flotilla_proto::shard::meta_client::MetaClient;
 use tonic::{Response, Status};
 
-use super::retry_decision::{RetryDecision, is_unresponsive, status_for_caller};
+use super::retry_decision::{RetryDecision, is_not_received, is_unresponsive, status_for_caller};
 use super::{Fanout, ROUND_PAUSE};
 use crate::admission::Deadline;
 use crate::backoff::Backoff;
@@ -64,7 +64,9 @@ impl Fanout {
             };
             let leader = match RetryDecision::from_status(&status) {
                 RetryDecision::NotLeader(leader) => leader,
-                RetryDecision::TryOtherReplica if resend == ResendPolicy::Always || is_not_sent(&status) => {
+                RetryDecision::TryOtherReplica
+                    if resend == ResendPolicy::Always || is_not_received(&status) =>
+                {
                     None
                 }
                 // The monitor knows the nodes that do not answer.

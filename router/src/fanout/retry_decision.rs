@@ -1,7 +1,9 @@
 //! Maps the result of one attempt to the next step of a call. [`api_error::retry_action`] interprets the errors of nodes; this module
 //! recognizes broken connections.
 
-use std::error::Error as _;
+use std::error::Error;
+use std::io;
+use std::iter::successors;
 
 use flotilla_proto::api_error::{self, ApiError, RetryAction};
 use flotilla_proto::ids::NodeId;
@@ -44,6 +46,17 @@ impl RetryDecision {
 /// Whether the node was not reached or did not respond. False if the status is the node's own answer.
 pub(super) fn is_unresponsive(status: &Status) -> bool {
     is_broken_connection(status) || (status.code() == Code::Unavailable && status.source().is_some())
+}
+
+/// Whether the request cannot have reached the node.
+pub(super) fn is_not_received(status: &Status) -> bool {
+    // With an own connector, as for TLS, tonic reports the timeout of a connection attempt as a plain I/O error.
+    let is_connect_timeout = |error: &(dyn Error + 'static)| {
+        let cause = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        cause.is_some_and(|cause| cause.is::<tokio::time::error::Elapsed>())
+    };
+    api_error::is_not_sent(status)
+        || successors(status.source(), |error| (*error).source()).any(is_connect_timeout)
 }
 
 /// Whether a broken connection caused the status, and not an answer of the node.
