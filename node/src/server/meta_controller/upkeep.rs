@@ -64,7 +64,10 @@ impl Default for AvailableNodes {
 impl MetaController {
     /// Moves the replicas away from failed and leaving nodes, and removes the nodes that have stopped for good.
     pub(super) async fn heal(&self, state: &mut LeaderState, input: &PlanInput) -> Result<(), ApiError> {
-        let silence = state.last_heard.iter().map(|(node, at)| (*node, at.elapsed())).collect();
+        // `last_heard` is older than the survey, which can have waited seconds for a node that has just failed.
+        let group = self.meta.group();
+        let silent = state.last_heard.iter().filter(|(node, _)| !group.is_responsive(**node));
+        let silence = silent.map(|(node, at)| (*node, at.elapsed())).collect();
         let has_operator = self.meta.report().operator_request().is_some();
         let plan = healing::plan(&self.meta.map(), &silence, self.options.healing.heal_after, has_operator);
         for node in plan.evacuate.difference(&state.evacuated) {
