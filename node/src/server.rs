@@ -8,6 +8,8 @@ mod disk;
 #[cfg(test)]
 mod divergence_tests;
 mod folder;
+#[cfg(feature = "sim")]
+pub mod inspection;
 mod join;
 mod leadership_transfer;
 mod membership;

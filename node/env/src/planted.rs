@@ -33,10 +33,12 @@ pub enum Bug {
     ManifestFirst,
     /// A partition confirms a cut for a backup although it has changed since the first phase.
     CutUnconfirmed,
+    /// A node that has started from an old copy of its data folder votes like any other.
+    OldCopyVotes,
 }
 
 /// All bugs with their names.
-pub const BUGS: [(Bug, &str); 12] = [
+pub const BUGS: [(Bug, &str); 13] = [
     (Bug::AckBeforeCommit, "ack-before-commit"),
     (Bug::NoSync, "no-sync"),
     (Bug::VoteForgotten, "vote-forgotten"),
@@ -49,6 +51,7 @@ pub const BUGS: [(Bug, &str); 12] = [
     (Bug::TombstonesDropped, "tombstones-dropped"),
     (Bug::ManifestFirst, "manifest-first"),
     (Bug::CutUnconfirmed, "cut-unconfirmed"),
+    (Bug::OldCopyVotes, "old-copy-votes"),
 ];
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-pub use self::disk::{Disk, FaultRates, PowerCut};
+pub use self::disk::{Disk, DiskImage, FaultRates, PowerCut};
 
 /// Functions that the simulator provides. They apply to the simulated host that calls them.
 #[derive(Clone, Copy, Debug)]

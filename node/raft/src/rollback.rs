@@ -171,6 +171,10 @@ impl RollbackGuard {
     /// # Errors
     /// `UNAVAILABLE` while the node takes part in no group.
     pub(crate) fn floor(&self, group: PartitionId) -> Result<LogEnd, ApiError> {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::OldCopyVotes) {
+            return Ok(LogEnd::default());
+        }
         let state = self.state.lock();
         let reason = match state.folder {
             FolderState::Usable => return Ok(state.floors.get(&group).copied().unwrap_or_default()),

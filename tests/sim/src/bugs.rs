@@ -2,13 +2,14 @@
 
 use flotilla_node::planted::{self, BUGS, Bug};
 
-use crate::plan::{ALIAS_SEEDS, BACKUP_SEEDS};
+use crate::plan::{ALIAS_SEEDS, BACKUP_SEEDS, SELF_RUNNING_SEEDS};
 use crate::sweep;
 
 /// Maximum number of seeds per bug.
 const SEEDS_MAX: u64 = 200;
 const COVERAGE_BUG: &str = "coverage-hides-missing";
 const ALIAS_BUG: &str = "alias-unbound";
+const STOP_BUG: &str = "stop-unchecked";
 
 /// A planted bug of the node or of the router.
 #[derive(Clone, Copy, Debug)]
@@ -18,13 +19,17 @@ pub enum PlantedBug {
     Coverage,
     /// A bug in the router: each message of a stream resolves its alias again.
     Alias,
+    /// A bug in the router: it permits the restart of every node.
+    Stop,
 }
 
 impl PlantedBug {
     pub fn all() -> impl Iterator<Item = PlantedBug> {
-        BUGS.iter()
-            .map(|(bug, name)| PlantedBug::Node(*bug, name))
-            .chain([PlantedBug::Coverage, PlantedBug::Alias])
+        BUGS.iter().map(|(bug, name)| PlantedBug::Node(*bug, name)).chain([
+            PlantedBug::Coverage,
+            PlantedBug::Alias,
+            PlantedBug::Stop,
+        ])
     }
 
     /// Returns the first seed that runs the code with the bug.
@@ -32,6 +37,7 @@ impl PlantedBug {
         match self {
             PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start,
             PlantedBug::Alias => ALIAS_SEEDS.start,
+            PlantedBug::Node(Bug::OldCopyVotes, _) | PlantedBug::Stop => SELF_RUNNING_SEEDS.start,
             _ => 1,
         }
     }
@@ -41,6 +47,7 @@ impl PlantedBug {
             PlantedBug::Node(_, name) => name,
             PlantedBug::Coverage => COVERAGE_BUG,
             PlantedBug::Alias => ALIAS_BUG,
+            PlantedBug::Stop => STOP_BUG,
         }
     }
 }
@@ -67,6 +74,10 @@ pub fn activate(bug: Option<PlantedBug>) {
         Some(PlantedBug::Alias) => {
             planted::plant(None);
             flotilla_router::planted_bug::unbind_aliases();
+        }
+        Some(PlantedBug::Stop) => {
+            planted::plant(None);
+            flotilla_router::planted_bug::skip_stop_checks();
         }
         None => planted::plant(None),
     }

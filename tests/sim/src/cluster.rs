@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::host::{Member, NodeRegistry};
 use crate::plan::Plan;
 use crate::workload::RunState;
-use crate::{conditions, host, net, system_calls, workload};
+use crate::{conditions, host, invariants, net, system_calls, workload};
 
 /// Timeout of the start of a cluster without faults.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,6 +42,7 @@ impl SimulatedCluster {
     /// Creates the cluster of a plan. May be called only once per process, because it sets global state.
     pub fn new(plan: &Plan) -> SimulatedCluster {
         tracing::info!(?plan, "the run starts");
+        invariants::record_panics();
         sim::install_hooks(sim::SimulatorHooks {
             clock_skew_ms: conditions::clock_skew_ms,
             computation_time: conditions::computation_time,
@@ -59,7 +60,7 @@ impl SimulatedCluster {
             .enable_random_order()
             .build();
 
-        let names: Vec<String> = (1..=plan.nodes)
+        let names: Vec<String> = (1..=plan.shard_hosts())
             .map(|n| format!("node{n}"))
             .chain((1..=plan.learners).map(|n| format!("learner{n}")))
             .collect();
@@ -74,15 +75,25 @@ impl SimulatedCluster {
         for (index, name) in names.iter().enumerate() {
             let member = Member {
                 name: name.clone(),
-                seeds: if index == 0 { vec![] } else { names[..plan.nodes].to_vec() },
+                seeds: names[..plan.nodes].to_vec(),
                 is_alone: names.len() == 1,
-                is_replica: index >= plan.nodes,
-                ordinal: u32::try_from(index).ok().filter(|_| index < plan.nodes),
+                is_replica: index >= plan.shard_hosts(),
+                ordinal: u32::try_from(index).ok().filter(|_| index < plan.shard_hosts()),
+                has_probe: plan.self_running.is_some(),
                 tuning: plan.node_settings.clone(),
             };
             let registry = registry.clone();
-            sim.host(name.as_str(), move || member.clone().run(registry.clone()));
+            let state = state.clone();
+            sim.host(name.as_str(), move || {
+                let mut member = member.clone();
+                // The first node creates the cluster. If it loses its disk later, it joins like the others.
+                if index == 0 && !state.is_ready.load(Ordering::SeqCst) {
+                    member.seeds.clear();
+                }
+                member.run(registry.clone())
+            });
         }
+        names[plan.nodes..plan.shard_hosts()].iter().for_each(|name| sim.crash(name.as_str()));
         for n in 1..=plan.routers {
             let nodes = names[..plan.nodes].to_vec();
             sim.host(format!("router{n}"), move || host::run_router(nodes.clone()));

@@ -1,10 +1,10 @@
 //! The fault storm: starts each fault at its time, and ends it after its duration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_node::env::sim::{Disk, FaultRates, PowerCut};
+use flotilla_node::env::sim::{Disk, DiskImage, FaultRates, PowerCut};
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use rand::rngs::SmallRng;
@@ -45,6 +45,14 @@ pub struct FaultInjector<'a> {
     next: usize,
     pending_ends: Vec<(Duration, FaultEnd)>,
     is_down: Vec<bool>,
+    /// Whether a host does not exist at present. It is down, and the end of a fault does not start it.
+    is_absent: Vec<bool>,
+    /// The directions of links that lose or hold messages. As in turmoil, the end of one fault also ends an overlapping one.
+    broken_links: BTreeSet<(usize, usize)>,
+    /// Whether the faults that are due must wait.
+    is_paused: bool,
+    /// The members with a disk that was replaced since the last check of the invariants.
+    replaced_disks: Vec<&'a str>,
     /// The error count of each disk at the start of the current process. After an error, a log refuses writes until the
     /// process restarts.
     errors_at_start: Vec<u64>,
@@ -65,6 +73,8 @@ impl<'a> FaultInjector<'a> {
         registry: &'a NodeRegistry,
         state: &'a RunState,
     ) -> FaultInjector<'a> {
+        let is_absent: Vec<bool> =
+            (0..members.len()).map(|index| (plan.nodes..plan.shard_hosts()).contains(&index)).collect();
         FaultInjector {
             plan,
             members,
@@ -73,7 +83,11 @@ impl<'a> FaultInjector<'a> {
             state,
             next: 0,
             pending_ends: Vec::new(),
-            is_down: vec![false; members.len()],
+            is_down: is_absent.clone(),
+            is_absent,
+            broken_links: BTreeSet::new(),
+            is_paused: false,
+            replaced_disks: Vec::new(),
             errors_at_start: vec![0; members.len()],
             bad_disk: None,
             has_bit_rot: false,
@@ -94,10 +108,17 @@ impl<'a> FaultInjector<'a> {
             let (_, fault_end) = self.pending_ends.swap_remove(index);
             self.end_fault(sim, now, fault_end);
         }
-        while let Some(fault) = self.plan.faults.get(self.next).filter(|fault| fault.at <= now).copied() {
+        while !self.is_paused
+            && let Some(fault) = self.plan.faults.get(self.next).filter(|fault| fault.at <= now).copied()
+        {
             self.next += 1;
             self.inject(sim, now, fault);
         }
+    }
+
+    /// Delays the start of further faults, or ends the delay.
+    pub fn pause(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
     }
 
     /// Schedules the restart of processes that exited by themselves, like a process supervisor.
@@ -142,8 +163,64 @@ impl<'a> FaultInjector<'a> {
     ) {
         self.stop(sim, index, Some(cut));
         // Ignores an exit of the same process, so that the member restarts only once.
-        drop(self.registry.take_exits());
+        self.schedule_restarts(now);
+        self.cancel_restart(index);
         self.pending_ends.push((now + duration, FaultEnd::Restart(index)));
+    }
+
+    fn cancel_restart(&mut self, index: usize) {
+        self.pending_ends.retain(
+            |(_, end)| !matches!(end, FaultEnd::Restart(other) | FaultEnd::KillAgain(other) if *other == index),
+        );
+    }
+
+    /// Stops a member, replaces the contents of its disk, and restarts it after a delay.
+    pub fn replace_disk(
+        &mut self,
+        sim: &mut Sim<'_>,
+        now: Duration,
+        index: usize,
+        image: DiskImage,
+        duration: Duration,
+    ) {
+        self.cut_power(sim, now, index, PowerCut::Clean, duration);
+        self.disks[index].restore(image);
+        self.replaced_disks.push(&self.members[index]);
+    }
+
+    /// Returns the members with a disk that was replaced since the last call.
+    pub fn take_replaced_disks(&mut self) -> Vec<&'a str> {
+        std::mem::take(&mut self.replaced_disks)
+    }
+
+    /// Stops a member until [`FaultInjector::add_host`].
+    pub fn remove_host(&mut self, sim: &mut Sim<'_>, index: usize) {
+        self.stop(sim, index, None);
+        self.cancel_restart(index);
+        self.is_absent[index] = true;
+    }
+
+    /// Starts an absent member.
+    pub fn add_host(&mut self, sim: &mut Sim<'_>, index: usize) {
+        self.is_absent[index] = false;
+        self.start(sim, index);
+    }
+
+    /// Returns whether a host does not exist at present.
+    pub fn is_absent(&self, index: usize) -> bool {
+        self.is_absent[index]
+    }
+
+    /// Cuts the links between a member and all others.
+    pub fn isolate(&mut self, sim: &Sim<'_>, index: usize, until: Duration) {
+        for other in (0..self.members.len()).filter(|other| *other != index) {
+            self.cut_off(sim, index, other, until);
+        }
+    }
+
+    /// Returns whether the messages between two members are lost or held, in any direction.
+    pub fn is_link_broken(&self, a: usize, b: usize) -> bool {
+        self.broken_links.contains(&(a, b)) || self.broken_links.contains(&(b, a))
     }
 
     /// Returns whether a member is stopped.
@@ -179,7 +256,7 @@ impl<'a> FaultInjector<'a> {
     }
 
     fn start(&mut self, sim: &mut Sim<'_>, index: usize) {
-        if std::mem::take(&mut self.is_down[index]) {
+        if !self.is_absent[index] && std::mem::take(&mut self.is_down[index]) {
             self.errors_at_start[index] = self.disk_errors(index);
             net::reset(&self.members[index], None);
             sim.bounce(self.members[index].as_str());
@@ -194,7 +271,8 @@ impl<'a> FaultInjector<'a> {
     fn inject(&mut self, sim: &mut Sim<'_>, now: Duration, fault: Fault) {
         let Fault { kind, duration, selector, .. } = fault;
         let count = self.members.len();
-        let index = selector % count;
+        let present: Vec<usize> = (0..count).filter(|index| !self.is_absent[*index]).collect();
+        let index = present[selector % present.len()];
         let until = now + duration;
         let other = self.other(index, selector);
         let mut has_effect = true;
@@ -234,11 +312,7 @@ impl<'a> FaultInjector<'a> {
                 }
             }
             FaultKind::Hold => self.hold(sim, index, other, until),
-            FaultKind::Isolate => {
-                for other in (0..count).filter(|other| *other != index) {
-                    self.cut_off(sim, index, other, until);
-                }
-            }
+            FaultKind::Isolate => self.isolate(sim, index, until),
             FaultKind::Split => {
                 let is_left = |index: usize| selector >> index & 1 == 0;
                 for a in 0..count {
@@ -249,6 +323,7 @@ impl<'a> FaultInjector<'a> {
             }
             FaultKind::OneWayCut => {
                 sim.partition_oneway(self.members[index].as_str(), self.members[other].as_str());
+                self.broken_links.insert((index, other));
                 self.pending_ends.push((until, FaultEnd::RepairOneWayLink(index, other)));
             }
             FaultKind::Latency => {
@@ -341,13 +416,18 @@ impl<'a> FaultInjector<'a> {
             }
             FaultEnd::RepairLink(a, b) => {
                 sim.repair(name(a), name(b));
+                self.broken_links.retain(|link| ![(a, b), (b, a)].contains(link));
                 net::reset(name(a), Some(name(b)));
             }
             FaultEnd::RepairOneWayLink(a, b) => {
                 sim.repair_oneway(name(a), name(b));
+                self.broken_links.remove(&(a, b));
                 net::reset(name(a), Some(name(b)));
             }
-            FaultEnd::ReleaseLink(a, b) => sim.release(name(a), name(b)),
+            FaultEnd::ReleaseLink(a, b) => {
+                sim.release(name(a), name(b));
+                self.broken_links.retain(|link| ![(a, b), (b, a)].contains(link));
+            }
             FaultEnd::ResetLatency(index) => {
                 for other in (0..self.members.len()).filter(|other| *other != index) {
                     sim.set_link_max_message_latency(name(index), name(other), self.plan.latency);
@@ -365,11 +445,13 @@ impl<'a> FaultInjector<'a> {
 
     fn hold(&mut self, sim: &Sim<'_>, a: usize, b: usize, until: Duration) {
         sim.hold(self.members[a].as_str(), self.members[b].as_str());
+        self.broken_links.extend([(a, b), (b, a)]);
         self.pending_ends.push((until, FaultEnd::ReleaseLink(a, b)));
     }
 
     fn cut_off(&mut self, sim: &Sim<'_>, a: usize, b: usize, until: Duration) {
         sim.partition(self.members[a].as_str(), self.members[b].as_str());
+        self.broken_links.extend([(a, b), (b, a)]);
         self.pending_ends.push((until, FaultEnd::RepairLink(a, b)));
     }
 

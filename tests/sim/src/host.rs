@@ -21,6 +21,8 @@ pub const PEERS: u16 = 15_003;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between two readiness probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The configuration of a member, used for each of its starts.
 #[derive(Clone, Debug)]
@@ -35,6 +37,8 @@ pub struct Member {
     pub is_replica: bool,
     /// The ordinal among the shard nodes. Nodes with the highest ordinals leave first.
     pub ordinal: Option<u32>,
+    /// Whether the readiness of the node is probed regularly.
+    pub has_probe: bool,
     pub tuning: NodeSettings,
 }
 
@@ -43,6 +47,8 @@ pub struct Member {
 struct ProcessHandle {
     number: u64,
     node: Weak<Node>,
+    /// The result of the last readiness probe; `None` until the node has joined and opened its replicas.
+    probe: Option<bool>,
 }
 
 /// Connects the fault injector with the running nodes.
@@ -70,7 +76,27 @@ impl NodeRegistry {
     fn register(&self, name: &str, node: &Arc<Node>) {
         let mut nodes = self.nodes.lock();
         let number = nodes.get(name).map_or(1, |process| process.number + 1);
-        nodes.insert(name.into(), ProcessHandle { number, node: Arc::downgrade(node) });
+        nodes.insert(name.into(), ProcessHandle { number, node: Arc::downgrade(node), probe: None });
+    }
+
+    fn record_probe(&self, name: &str, is_ready: bool) {
+        if let Some(process) = self.nodes.lock().get_mut(name) {
+            process.probe = Some(is_ready);
+        }
+    }
+
+    fn probe(&self, name: &str) -> Option<bool> {
+        self.nodes.lock().get(name).filter(|process| process.node.strong_count() > 0)?.probe
+    }
+
+    /// Whether a node runs, has joined and has opened its replicas. Requires [`Member::has_probe`].
+    pub fn has_started(&self, name: &str) -> bool {
+        self.probe(name).is_some()
+    }
+
+    /// Whether a node runs and has passed its last readiness probe. Requires [`Member::has_probe`].
+    pub fn passes_probe(&self, name: &str) -> bool {
+        self.probe(name) == Some(true)
     }
 
     /// Returns the running nodes: name, process number and node.
@@ -139,9 +165,20 @@ impl Member {
             (ports.port(PortKind::ROUTERS), node.guarded_routes().into_axum_router());
         let data_server =
             tokio::spawn(async move { data_port.serve(data, data_server, std::future::pending()).await });
-        if node.wait_ready(JOIN_TIMEOUT).await.is_ok() {
+        let membership = async {
+            if let Err(rejection) = node.wait_ready(JOIN_TIMEOUT).await {
+                return rejection;
+            }
             registry.ready.lock().insert(self.name.clone(), node.id().0);
-        }
+            loop {
+                tokio::select! {
+                    rejection = node.wait_replaced() => return rejection,
+                    () = tokio::time::sleep(PROBE_INTERVAL), if self.has_probe => {
+                        registry.record_probe(&self.name, node.unready_reason().is_none());
+                    }
+                }
+            }
+        };
         let transfers = async {
             loop {
                 transfer_request.notified().await;
@@ -152,6 +189,10 @@ impl Member {
             result = peer_server => Err(format!("the peer port ended: {result:?}")),
             result = data_server => Err(format!("the data port ended: {result:?}")),
             () = transfers => Ok(()),
+            rejection = membership => {
+                node.stop().await;
+                Err(format!("{rejection}; the folder is reset: {:?}", node.reset_if_removed()))
+            }
         }
     }
 }

@@ -2,18 +2,30 @@
 //! invariants).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use flotilla_node::raft::DurableProgress;
-use flotilla_proto::ids::PartitionId;
+use flotilla_proto::ids::{NodeId, PartitionId};
 
 use crate::host::NodeRegistry;
+
+/// The location and the message of the first panic.
+static FIRST_PANIC: OnceLock<String> = OnceLock::new();
+
+/// Lets a panic fail the run. Otherwise it would only end its task.
+pub fn record_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        FIRST_PANIC.get_or_init(|| panic.to_string().replace('\n', " "));
+        print(panic);
+    }));
+}
 
 /// The state observed so far.
 #[derive(Debug, Default)]
 pub struct InvariantChecker {
-    /// By member name.
-    observed: BTreeMap<Arc<str>, BTreeMap<PartitionId, SyncedState>>,
+    /// By member name and node id. A member that joins anew has another id.
+    observed: BTreeMap<(Arc<str>, NodeId), BTreeMap<PartitionId, SyncedState>>,
 }
 
 /// The synced state of a replica.
@@ -28,6 +40,11 @@ struct SyncedState {
 }
 
 impl InvariantChecker {
+    /// Forgets the synced state of a member, because its disk was replaced.
+    pub fn forget(&mut self, member: &str) {
+        self.observed.retain(|(name, _), _| **name != *member);
+    }
+
     /// Checks all running nodes. The callback returns whether a member's disk has ever had errors.
     ///
     /// # Errors
@@ -37,6 +54,9 @@ impl InvariantChecker {
         registry: &NodeRegistry,
         has_disk_errors: impl Fn(&str) -> bool,
     ) -> Result<(), String> {
+        if let Some(panic) = FIRST_PANIC.get() {
+            return Err(format!("a task has {panic}"));
+        }
         let mut leaders: BTreeMap<PartitionId, Arc<str>> = BTreeMap::new();
         for (name, process, node) in registry.running() {
             for group in node.groups_led_with_lease() {
@@ -52,7 +72,7 @@ impl InvariantChecker {
                     "invariant damage-has-cause: the replica of group {group} on {name} is damaged without a disk error: {reason}"
                 ));
             }
-            let observed = self.observed.entry(name.clone()).or_default();
+            let observed = self.observed.entry((name.clone(), node.id())).or_default();
             // A replica that was removed or rebuilt starts without a history.
             observed.retain(|group, observed| {
                 let is_open = synced.iter().any(|(id, _)| id == group);

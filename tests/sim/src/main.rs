@@ -15,6 +15,7 @@ mod invariants;
 mod net;
 mod plan;
 mod run;
+mod self_running;
 mod sweep;
 mod system_calls;
 mod workload;
@@ -115,8 +116,7 @@ fn main() -> ExitCode {
     };
     bugs::activate(arguments.bug);
     let report = run::run(seed);
-    let faults: Vec<String> =
-        report.injected.iter().map(|(kind, times)| format!("{kind:?} {times}")).collect();
+    let faults: Vec<String> = report.injected.iter().map(|(kind, times)| format!("{kind} {times}")).collect();
     let verbs: Vec<String> = report.verbs.iter().map(|(verb, times)| format!("{verb} {times}")).collect();
     let backups: String = report.backups.iter().map(|(kind, times)| format!(" {kind} {times}")).collect();
     println!(

@@ -5,11 +5,16 @@
 
 use std::time::Duration;
 
+use flotilla_node::meta::healing;
 use flotilla_node::server::Options;
 use flotilla_node::worker::slot_moves::MoveLimits;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
+
+use crate::self_running::plan::{
+    BALANCE_AFTER, HEAL_AFTER, NODES_MAX, OperationKind, SCALE_AFTER, SelfRunningPlan,
+};
 
 /// A kind of fault or administrative operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -100,6 +105,27 @@ const SINGLE_NODE_KINDS: [FaultKind; 9] = [
     FaultKind::AddPartitions,
 ];
 
+/// The faults of a self-running cluster. It loses whole disks, so no other disk may be damaged. Nobody requests its moves.
+const SELF_RUNNING_KINDS: [FaultKind; 17] = [
+    FaultKind::Kill,
+    FaultKind::KillDuringRecovery,
+    FaultKind::PowerCut,
+    FaultKind::TornPowerCut,
+    FaultKind::Blackout,
+    FaultKind::Pause,
+    FaultKind::Isolate,
+    FaultKind::Split,
+    FaultKind::OneWayCut,
+    FaultKind::Hold,
+    FaultKind::Latency,
+    FaultKind::ResetConnections,
+    FaultKind::DiskFull,
+    FaultKind::SlowDisk,
+    FaultKind::ClockSkew,
+    FaultKind::TransferLeadership,
+    FaultKind::AddPartitions,
+];
+
 /// Number of shard nodes that always remain.
 pub const NODES_MIN: u32 = 3;
 
@@ -114,6 +140,9 @@ pub const BACKUP_SEEDS: std::ops::Range<u64> = 100_000..200_000;
 
 /// All of these seeds switch an alias, and every fifth seed above the seeds with backups.
 pub const ALIAS_SEEDS: std::ops::Range<u64> = 90_000..BACKUP_SEEDS.start;
+
+/// In these seeds, the cluster heals, balances and scales itself.
+pub const SELF_RUNNING_SEEDS: std::ops::Range<u64> = 80_000..ALIAS_SEEDS.start;
 
 /// A fault with its time.
 #[derive(Clone, Copy, Debug)]
@@ -137,6 +166,7 @@ pub struct NodeSettings {
     seal_rows: usize,
     fan_in: usize,
     slots: MoveLimits,
+    is_self_running: bool,
 }
 
 impl NodeSettings {
@@ -150,6 +180,7 @@ impl NodeSettings {
             seal_rows: rng.random_range(20..=120),
             fan_in: rng.random_range(2..=4),
             slots: MoveLimits::default(),
+            is_self_running: false,
         }
     }
 
@@ -165,7 +196,12 @@ impl NodeSettings {
             seal_rows: 20,
             fan_in: 2,
             slots: MoveLimits { rows: 6, tail_min: 2, ..MoveLimits::default() },
+            is_self_running: false,
         }
+    }
+
+    pub fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.heartbeat_ms)
     }
 
     pub fn apply(&self, options: &mut Options) {
@@ -191,6 +227,12 @@ impl NodeSettings {
         options.worker.reclaim_after = Duration::from_millis(500);
         options.slots = self.slots;
         options.divergence.every = Duration::from_secs(2);
+        options.healing.balance_after = None;
+        if self.is_self_running {
+            options.healing = healing::Options { heal_after: HEAL_AFTER, balance_after: Some(BALANCE_AFTER) };
+            options.autoscale.up_after = SCALE_AFTER;
+            options.autoscale.down_after = SCALE_AFTER;
+        }
     }
 }
 
@@ -198,7 +240,7 @@ impl NodeSettings {
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
-    /// Number of shard nodes: 3 or 5, or 1 for a node that runs alone.
+    /// Initial number of shard nodes: 3 to 5, or 1 for a node that runs alone.
     pub nodes: usize,
     /// Number of learner-only nodes.
     pub learners: usize,
@@ -225,6 +267,8 @@ pub struct Plan {
     pub has_backups: bool,
     /// Whether an alias switches between two further collections.
     pub has_aliases: bool,
+    /// The operations of a cluster that heals, balances and scales itself.
+    pub self_running: Option<SelfRunningPlan>,
 }
 
 impl Plan {
@@ -232,6 +276,9 @@ impl Plan {
     pub fn from_seed(seed: u64) -> Plan {
         let mut rng = SmallRng::seed_from_u64(seed);
         let rng = &mut rng;
+        if SELF_RUNNING_SEEDS.contains(&seed) {
+            return Plan::of_self_running_cluster(seed, rng);
+        }
         let storm = Duration::from_millis(rng.random_range(3_000..=6_000));
         if seed % 16 == 14 {
             return Plan::of_single_node(seed, rng, storm);
@@ -254,7 +301,38 @@ impl Plan {
             has_rests: seed.is_multiple_of(2),
             has_backups: has_backups(seed),
             has_aliases: has_aliases(seed),
+            self_running: None,
         }
+    }
+
+    /// The storm is longer, because the cluster decides only every 2 s. Fewer calls keep the run cheap.
+    fn of_self_running_cluster(seed: u64, rng: &mut SmallRng) -> Plan {
+        let storm = Duration::from_millis(rng.random_range(7_000..=11_000));
+        let own_plan = SelfRunningPlan::random(seed, rng, storm);
+        let heartbeat_ms = if rng.random() { 100 } else { 200 };
+        Plan {
+            nodes: own_plan.nodes,
+            learners: usize::from(rng.random_bool(0.2) || own_plan.contains(OperationKind::LoseReadReplica)),
+            partitions: rng.random_range(2..=4),
+            keys: rng.random_range(20..=60),
+            pause: Duration::from_millis(rng.random_range(60..=120)),
+            storm,
+            latency: Duration::from_millis(rng.random_range(1..=10)),
+            node_settings: NodeSettings { heartbeat_ms, is_self_running: true, ..NodeSettings::random(rng) },
+            faults: faults(rng, &SELF_RUNNING_KINDS, storm)
+                .into_iter()
+                .filter(|_| rng.random_bool(0.6))
+                .collect(),
+            has_groups: rng.random_bool(0.2),
+            has_rests: rng.random_bool(0.3),
+            self_running: Some(own_plan),
+            ..Plan::without_faults(seed, 0)
+        }
+    }
+
+    /// Returns the number of hosts for shard nodes. Those beyond the initial number start later, or never.
+    pub fn shard_hosts(&self) -> usize {
+        if self.self_running.is_some() { NODES_MAX as usize } else { self.nodes }
     }
 
     /// A node that runs alone opens its replicas on first use, and closes idle ones without records. It has many partitions and few
@@ -306,6 +384,7 @@ impl Plan {
             has_rests: false,
             has_backups: false,
             has_aliases: false,
+            self_running: None,
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::conditions;
 use crate::fault_injector::FaultInjector;
 use crate::host::NodeRegistry;
 use crate::invariants::InvariantChecker;
-use crate::plan::{FaultKind, Plan};
+use crate::plan::Plan;
+use crate::self_running::{CONVERGENCE_TIMEOUT, Hosts, Members, SelfRunning};
 use crate::workload::RunState;
 
 /// Timeout of the backups and restores that follow the recovery.
@@ -27,8 +28,8 @@ pub struct Report {
     pub verdict: Result<checker::CheckSummary, String>,
     /// A hash that is equal for two runs of the same seed.
     pub trace: u64,
-    /// How often each kind of fault was injected.
-    pub injected: BTreeMap<FaultKind, u64>,
+    /// How often each kind of fault was injected. For a self-running cluster, also its operations and decisions.
+    pub injected: BTreeMap<String, u64>,
     /// The largest number of replicas that hibernated at the same time during the faults.
     pub hibernating_max: u64,
     /// How often a running node closed an idle replica during the faults.
@@ -51,11 +52,23 @@ pub fn run(seed: u64) -> Report {
     let (mut cluster, mut healed) = (SimulatedCluster::new(&plan), Duration::ZERO);
     let started = cluster.start();
     let SimulatedCluster { sim, names, disks, nodes: registry, state, recorder } = &mut cluster;
-    let mut fault_injector = FaultInjector::new(&plan, names, disks, registry, state);
+    let fault_injector = FaultInjector::new(&plan, names, disks, registry, state);
+    let members = Members { names, disks, registry };
+    let own_plan = plan.self_running.as_ref().filter(|_| started.is_ok());
+    let mut storm = Storm {
+        self_running: own_plan.map(|own_plan| SelfRunning::new(&plan, own_plan, members, state, sim)),
+        begin: sim.elapsed(),
+        sim,
+        fault_injector,
+        registry,
+        invariant_checker: InvariantChecker::default(),
+    };
     let outcome = started.and_then(|()| {
-        inject_and_recover(&plan, sim, &mut fault_injector, registry, state, recorder, &mut healed)
+        storm.inject(&plan, state)?;
+        storm.recover(&plan, state, recorder, &mut healed)
     });
-    let injected = fault_injector.injected().clone();
+    let faults = storm.fault_injector.injected().iter().map(|(kind, times)| (format!("{kind:?}"), *times));
+    let injected = faults.chain(storm.self_running.iter().flat_map(SelfRunning::counts)).collect();
     let BackupHistory { sequence, restored, counts: backups } =
         std::mem::take(&mut *cluster.state.backups.lock());
     let verdict = cluster.check_history(outcome).and_then(|summary| {
@@ -86,60 +99,92 @@ pub fn run(seed: u64) -> Report {
     }
 }
 
-/// Injects the faults, then waits until the cluster has recovered.
-fn inject_and_recover(
-    plan: &Plan,
-    sim: &mut Sim<'_>,
-    fault_injector: &mut FaultInjector<'_>,
-    registry: &NodeRegistry,
-    state: &RunState,
-    recorder: &Recorder,
-    healed: &mut Duration,
-) -> Result<(), String> {
-    tracing::info!(elapsed = ?sim.elapsed(), "the fault storm starts");
-    let (begin, mut invariant_checker) = (sim.elapsed(), InvariantChecker::default());
-    let mut unused_before = BTreeMap::new();
-    while sim.elapsed() - begin < plan.storm {
-        fault_injector.step(sim, sim.elapsed() - begin);
-        conditions::step(sim);
-        invariant_checker.check(registry, |name| fault_injector.has_disk_errors(name))?;
-        let hibernating: u64 = registry.running().iter().map(|(.., node)| node.hibernating_replicas()).sum();
-        state.hibernating_max.fetch_max(hibernating, Ordering::SeqCst);
-        for (name, process, node) in registry.running().into_iter().filter(|_| plan.nodes == 1) {
-            let unused = node.unused_replicas();
-            let before = unused_before.insert((name, process), unused).unwrap_or(unused);
-            state.closed_replicas.fetch_add(unused.saturating_sub(before) as u64, Ordering::SeqCst);
-        }
+/// A running cluster with its faults and its invariants.
+struct Storm<'a> {
+    sim: &'a mut Sim<'static>,
+    begin: Duration,
+    fault_injector: FaultInjector<'a>,
+    self_running: Option<SelfRunning<'a>>,
+    registry: &'a NodeRegistry,
+    invariant_checker: InvariantChecker,
+}
+
+impl Storm<'_> {
+    fn elapsed(&self) -> Duration {
+        self.sim.elapsed() - self.begin
     }
-    let faults_end = sim.elapsed();
-    fault_injector.end_all(sim, faults_end - begin);
-    tracing::info!(elapsed = ?sim.elapsed(), "the fault storm ends");
-    let acknowledged = || recorder.update(|history| history.acknowledged());
-    let before = acknowledged();
-    while !state.is_done.load(Ordering::SeqCst) {
-        fault_injector.step(sim, sim.elapsed() - begin);
-        conditions::step(sim);
-        invariant_checker.check(registry, |name| fault_injector.has_disk_errors(name))?;
-        *healed = sim.elapsed() - faults_end;
-        if acknowledged() >= before + CALLS_AFTER_FAULTS {
-            state.must_stop_clients.store(true, Ordering::SeqCst);
+
+    /// Simulates one tick, and checks the invariants.
+    fn step(&mut self) -> Result<(), String> {
+        let now = self.elapsed();
+        self.fault_injector.step(self.sim, now);
+        conditions::step(self.sim);
+        for name in self.fault_injector.take_replaced_disks() {
+            self.invariant_checker.forget(name);
         }
-        if *healed > RECOVERY_TIMEOUT {
-            let (calls, condition) = (acknowledged() - before, state.unmet_condition.lock());
-            return Err(format!(
-                "not healed within {RECOVERY_TIMEOUT:?} ({calls} calls succeeded): {condition}"
-            ));
-        }
+        self.invariant_checker.check(self.registry, |name| self.fault_injector.has_disk_errors(name))?;
+        let Some(self_running) = &mut self.self_running else { return Ok(()) };
+        self_running.step(&mut Hosts { sim: self.sim, injector: &mut self.fault_injector, now })
     }
-    let recovered = sim.elapsed();
-    while plan.has_backups && !state.are_backups_done.load(Ordering::SeqCst) {
-        fault_injector.step(sim, sim.elapsed() - begin);
-        conditions::step(sim);
-        invariant_checker.check(registry, |name| fault_injector.has_disk_errors(name))?;
-        if sim.elapsed() - recovered > BACKUPS_TIMEOUT {
-            let condition = state.unmet_condition.lock();
-            return Err(format!("not healed: no backup and restore within {BACKUPS_TIMEOUT:?}: {condition}"));
+
+    /// Runs the phase with faults.
+    fn inject(&mut self, plan: &Plan, state: &RunState) -> Result<(), String> {
+        tracing::info!(elapsed = ?self.sim.elapsed(), "the fault storm starts");
+        let mut unused_before = BTreeMap::new();
+        while self.elapsed() < plan.storm || self.self_running.as_ref().is_some_and(SelfRunning::is_busy) {
+            self.step()?;
+            let running = self.registry.running();
+            let hibernating: u64 = running.iter().map(|(.., node)| node.hibernating_replicas()).sum();
+            state.hibernating_max.fetch_max(hibernating, Ordering::SeqCst);
+            for (name, process, node) in running.into_iter().filter(|_| plan.nodes == 1) {
+                let unused = node.unused_replicas();
+                let before = unused_before.insert((name, process), unused).unwrap_or(unused);
+                state.closed_replicas.fetch_add(unused.saturating_sub(before) as u64, Ordering::SeqCst);
+            }
         }
+        self.fault_injector.pause(true);
+        self.fault_injector.end_all(self.sim, self.sim.elapsed() - self.begin);
+        self.self_running.iter_mut().for_each(SelfRunning::end_operations);
+        tracing::info!(elapsed = ?self.sim.elapsed(), "the fault storm ends");
+        Ok(())
     }
-    Ok(())
+
+    /// Waits until the cluster has recovered.
+    fn recover(
+        &mut self,
+        plan: &Plan,
+        state: &RunState,
+        recorder: &Recorder,
+        healed: &mut Duration,
+    ) -> Result<(), String> {
+        let faults_end = self.elapsed();
+        let acknowledged = || recorder.update(|history| history.acknowledged());
+        let before = acknowledged();
+        while !state.is_done.load(Ordering::SeqCst) {
+            self.step()?;
+            *healed = self.elapsed() - faults_end;
+            let calls = acknowledged() - before;
+            if calls >= CALLS_AFTER_FAULTS {
+                state.must_stop_clients.store(true, Ordering::SeqCst);
+            }
+            // A self-running cluster must serve calls as early as any other, but its moves and rollouts take longer.
+            let is_converging = self.self_running.is_some() && calls >= CALLS_AFTER_FAULTS;
+            let timeout = if is_converging { CONVERGENCE_TIMEOUT } else { RECOVERY_TIMEOUT };
+            if *healed > timeout {
+                let condition = state.unmet_condition.lock();
+                return Err(format!("not healed within {timeout:?} ({calls} calls succeeded): {condition}"));
+            }
+        }
+        let recovered = self.elapsed();
+        while plan.has_backups && !state.are_backups_done.load(Ordering::SeqCst) {
+            self.step()?;
+            if self.elapsed() - recovered > BACKUPS_TIMEOUT {
+                let condition = state.unmet_condition.lock();
+                return Err(format!(
+                    "not healed: no backup and restore within {BACKUPS_TIMEOUT:?}: {condition}"
+                ));
+            }
+        }
+        Ok(())
+    }
 }

@@ -9,7 +9,14 @@ use std::time::Instant;
 use flotilla_tests::load::VERBS;
 
 use crate::bugs::PlantedBug;
-use crate::plan::KINDS;
+use crate::plan::{KINDS, SELF_RUNNING_SEEDS};
+use crate::self_running::DecisionKind;
+use crate::self_running::plan::OperationKind;
+
+/// Smaller sweeps can lack a kind of fault by chance.
+const COVERING_SEEDS_MIN: u64 = 120;
+/// The same for self-running clusters. Each of their seeds begins with another operation.
+const COVERING_SELF_RUNNING_SEEDS_MIN: u64 = 16;
 
 type NamedCounts = Vec<(String, u64)>;
 
@@ -115,23 +122,26 @@ fn seed_arguments(from: u64, count: u64, bug: Option<PlantedBug>) -> Vec<Vec<Str
 }
 
 /// Total counts over many runs.
-struct TotalCounts(BTreeMap<String, u64>);
+struct TotalCounts {
+    required: Vec<String>,
+    counts: BTreeMap<String, u64>,
+}
 
 impl TotalCounts {
-    fn of(names: impl IntoIterator<Item = String>) -> TotalCounts {
-        TotalCounts(names.into_iter().map(|name| (name, 0)).collect())
+    fn of(required: Vec<String>) -> TotalCounts {
+        TotalCounts { counts: required.iter().map(|name| (name.clone(), 0)).collect(), required }
     }
 
     fn add(&mut self, more: NamedCounts) {
-        more.into_iter().for_each(|(name, times)| *self.0.entry(name).or_default() += times);
+        more.into_iter().for_each(|(name, times)| *self.counts.entry(name).or_default() += times);
     }
 
-    /// Prints the counts. Returns whether each count is at least one per 100 runs.
+    /// Prints the counts. Returns whether each required count is at least one per 100 runs.
     fn print(&self, title: &str, runs: u64) -> bool {
-        let counts: Vec<String> = self.0.iter().map(|(name, times)| format!("{name} {times}")).collect();
+        let counts: Vec<String> = self.counts.iter().map(|(name, times)| format!("{name} {times}")).collect();
         println!("{title}: {}", counts.join(", "));
-        let is_rare = |(_, times): &(&String, &u64)| **times * 100 < runs;
-        let rare: Vec<&String> = self.0.iter().filter(is_rare).map(|(name, _)| name).collect();
+        let rare: Vec<&String> =
+            self.required.iter().filter(|name| self.counts[*name] * 100 < runs).collect();
         if !rare.is_empty() {
             println!("too rare for {runs} seeds: {rare:?}");
         }
@@ -139,13 +149,23 @@ impl TotalCounts {
     }
 }
 
+/// Returns the kinds of faults, operations and decisions that a sweep from this seed must cover.
+fn required_kinds(from: u64) -> Vec<String> {
+    if SELF_RUNNING_SEEDS.contains(&from) {
+        let operations = OperationKind::all().map(|kind| format!("{kind:?}"));
+        operations.chain(DecisionKind::ALL.map(|kind| format!("{kind:?}"))).collect()
+    } else {
+        KINDS.iter().map(|kind| format!("{kind:?}")).collect()
+    }
+}
+
 /// Runs seeds and prints the failed ones, the injected faults and the acknowledged calls per verb. Returns whether all seeds
-/// succeeded and each fault and verb occurred at least once per 100 seeds.
+/// succeeded and, unless they are few, each fault and verb occurred at least once per 100 seeds.
 pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> bool {
     let start = Instant::now();
     let (mut failed, mut simulated, mut operations) = (Vec::new(), 0.0, 0);
-    let mut fault_counts = TotalCounts::of(KINDS.iter().map(|kind| format!("{kind:?}")));
-    let mut verb_counts = TotalCounts::of(VERBS.map(str::to_owned));
+    let mut fault_counts = TotalCounts::of(required_kinds(from));
+    let mut verb_counts = TotalCounts::of(VERBS.map(str::to_owned).into());
     run_each(&seed_arguments(from, count, bug), jobs, |index, output| {
         let seed = from + index as u64;
         simulated += output.simulated;
@@ -159,7 +179,10 @@ pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> boo
         }
         true
     });
-    let is_covered = verb_counts.print("calls", count) & fault_counts.print("faults", count);
+    let seeds_min =
+        if SELF_RUNNING_SEEDS.contains(&from) { COVERING_SELF_RUNNING_SEEDS_MIN } else { COVERING_SEEDS_MIN };
+    let covering = if count >= seeds_min { count } else { 0 };
+    let is_covered = verb_counts.print("calls", covering) & fault_counts.print("faults", covering);
     failed.sort_unstable();
     println!(
         "{} seeds from {from}: {} failed {failed:?}; {:.2} simulated hours, {operations} operations checked, in {:.0} s",

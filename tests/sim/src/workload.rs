@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_proto::v1;
@@ -60,6 +60,10 @@ pub struct RunState {
     pub alias_switches: AtomicU64,
     /// The first value that has crossed from one collection to another.
     pub crossed_values: Mutex<Option<String>>,
+    /// The replication factor that [`COLLECTION`] should have.
+    pub replication_factor: AtomicU32,
+    /// The goal that a self-running cluster has not reached after the faults.
+    pub missing_goal: Mutex<Option<String>>,
 }
 
 /// An administrative request.
@@ -80,7 +84,8 @@ impl RunState {
     }
 }
 
-fn api(router: usize) -> Api {
+/// Connects to the router with this number.
+pub fn api(router: usize) -> Api {
     let uri = format!("http://router{router}:{DATA}");
     let endpoint = Endpoint::from_shared(uri).unwrap_or_else(|_| Endpoint::from_static("http://router1"));
     let endpoint = endpoint
@@ -94,7 +99,11 @@ fn api(router: usize) -> Api {
 /// Runs the program of the host.
 pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> turmoil::Result {
     let routers: Vec<Api> = (1..=plan.routers).map(api).collect();
+    state.replication_factor.store(plan.nodes.min(3) as u32, Ordering::SeqCst);
     set_up(&plan, &state, &routers).await;
+    if plan.self_running.is_some() {
+        tokio::spawn(follow_replication_factor(routers[0].clone(), state.clone()));
+    }
     let work = WorkloadOptions {
         clients: plan.clients,
         keys: plan.keys,
@@ -196,6 +205,28 @@ async fn create_collections(plan: &Plan, router: &Api) -> Result<(), Status> {
     Ok(())
 }
 
+/// Sets each new replication factor. Compares it with the map, because a call that has timed out can take effect later.
+async fn follow_replication_factor(router: Api, state: Arc<RunState>) {
+    let initial = state.replication_factor.load(Ordering::SeqCst);
+    while state.replication_factor.load(Ordering::SeqCst) == initial {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    loop {
+        let replication_factor = Some(state.replication_factor.load(Ordering::SeqCst));
+        let map = router.placement().await.unwrap_or_default();
+        let mut specs =
+            map.collections.iter().filter_map(|placement| placement.collection.as_ref()?.spec.as_ref());
+        if specs.any(|spec| spec.name == COLLECTION && Some(spec.replication_factor) != replication_factor) {
+            let name = COLLECTION.to_owned();
+            let update = v1::UpdateCollectionRequest { name, replication_factor, ..Default::default() };
+            if let Err(error) = router.update(update).await {
+                tracing::info!(%error, "changing the replication factor failed");
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL * 4).await;
+    }
+}
+
 /// Executes the administrative requests one by one. Tries all routers until one succeeds.
 async fn execute_admin_requests(routers: Vec<Api>, state: Arc<RunState>) {
     loop {
@@ -241,7 +272,12 @@ async fn check_final_state(
     work: &WorkloadOptions,
 ) -> turmoil::Result {
     loop {
-        match check_placement(plan, &routers[0]).await {
+        let missing_goal = state.missing_goal.lock().clone();
+        let result = match missing_goal {
+            Some(goal) => Err(goal),
+            None => check_placement(plan, &routers[0]).await,
+        };
+        match result {
             Ok(()) => break,
             Err(error) => state.set_unmet_condition(error),
         }
@@ -285,6 +321,12 @@ async fn check_placement(plan: &Plan, router: &Api) -> Result<(), String> {
     let aliased = aliases::COLLECTIONS.into_iter().filter(|_| plan.has_aliases);
     for collection in [COLLECTION].into_iter().chain(optional.into_iter().flatten()).chain(aliased) {
         compare_replicas(router, collection).await?;
+    }
+    if plan.self_running.is_some() {
+        let health = router.nodes(v1::NodesRequest::default()).await.map_err(|error| error.to_string())?;
+        if let Some(problem) = health.problems.first() {
+            return Err(format!("the cluster is not fully replicated: {problem}"));
+        }
     }
     check_drained(router).await
 }

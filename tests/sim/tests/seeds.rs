@@ -4,18 +4,52 @@ use std::process::{Command, Stdio};
 
 /// Seeds that have found bugs. They run before all others.
 const FAILED_SEEDS: &str = include_str!("found.txt");
-const FIXED_SEEDS: u64 = 300;
+const FIXED_SEEDS: SeedCount = SeedCount { default: 120, long: 300 };
 /// Number of additional seeds per day. They differ each day, so that the tests cover new seeds over time.
-const DAILY_SEEDS: u64 = 100;
+const DAILY_SEEDS: SeedCount = SeedCount { default: 15, long: 100 };
 /// Start of the daily seeds, far above the seeds of manual sweeps.
 const DAILY_SEEDS_START: u64 = 1 << 32;
-/// The first seeds with backups: see `BACKUP_SEEDS` in `src/plan.rs`.
-const BACKUP_SEEDS: std::ops::Range<u64> = 100_000..100_016;
-/// The first seeds with switches of an alias: see `ALIAS_SEEDS` in `src/plan.rs`.
-const ALIAS_SEEDS: std::ops::Range<u64> = 90_000..90_012;
-/// Planted bugs to test here. `cargo sim --bugs` tests all fourteen.
-const PLANTED: [&str; 5] =
-    ["ack-before-commit", "tombstones-dropped", "coverage-hides-missing", "cut-unconfirmed", "alias-unbound"];
+/// The first seed of a self-running cluster: see `SELF_RUNNING_SEEDS` in `src/plan.rs`.
+const SELF_RUNNING_SEEDS_START: u64 = 80_000;
+const SELF_RUNNING_SEEDS: SeedCount = SeedCount { default: 24, long: 200 };
+/// The first seed with backups: see `BACKUP_SEEDS` in `src/plan.rs`.
+const BACKUP_SEEDS_START: u64 = 100_000;
+const BACKUP_SEEDS: SeedCount = SeedCount { default: 8, long: 16 };
+/// The first seed with switches of an alias: see `ALIAS_SEEDS` in `src/plan.rs`.
+const ALIAS_SEEDS_START: u64 = 90_000;
+const ALIAS_SEEDS: SeedCount = SeedCount { default: 4, long: 12 };
+/// Planted bugs that every run must find, with a part of the expected error. `cargo sim --bugs` tests all sixteen.
+const PLANTED: [(&str, &str); 5] = [
+    ("ack-before-commit", ""),
+    ("tombstones-dropped", ""),
+    ("alias-unbound", "a value crosses collections"),
+    ("stop-unchecked", "invariant quorum-stays"),
+    ("old-copy-votes", ""),
+];
+/// Planted bugs that need more seeds.
+const PLANTED_LONG: [(&str, &str); 2] = [("coverage-hides-missing", ""), ("cut-unconfirmed", "")];
+
+/// The number of seeds in a default run and in a long one.
+struct SeedCount {
+    default: u64,
+    long: u64,
+}
+
+impl SeedCount {
+    fn get(&self) -> u64 {
+        if is_long() { self.long } else { self.default }
+    }
+
+    /// Runs the seeds from `first` on, which must pass, and returns their reports.
+    fn reports(&self, first: u64) -> Vec<String> {
+        (first..first + self.get()).map(report_of).collect()
+    }
+}
+
+/// `.ci/run long` sets this variable.
+fn is_long() -> bool {
+    std::env::var_os("FLOTILLA_TEST_LONG").is_some()
+}
 
 fn sim(arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
@@ -45,19 +79,24 @@ fn previously_failed_seeds_pass() {
 
 #[test]
 fn fixed_seeds_pass_and_cover_all_faults() {
-    sweep(1, FIXED_SEEDS);
+    sweep(1, FIXED_SEEDS.get());
+}
+
+#[test]
+fn cluster_heals_balances_and_scales_without_losing_a_quorum() {
+    sweep(SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS.get());
 }
 
 /// If a seed fails, add it to `found.txt`. The output contains the command that repeats it.
 #[test]
 fn daily_seeds_pass() {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    sweep(DAILY_SEEDS_START + now.as_secs() / 86_400 * DAILY_SEEDS, DAILY_SEEDS);
+    sweep(DAILY_SEEDS_START + now.as_secs() / 86_400 * DAILY_SEEDS.long, DAILY_SEEDS.get());
 }
 
 #[test]
 fn seed_run_is_deterministic() {
-    for seed in ["3", "10", "24", "53", "63", "100001"] {
+    for seed in ["3", "10", "80001", "100001"] {
         let trace = || sim(&["--seed", seed]).1.split_whitespace().nth(3).map(str::to_owned);
         let (first, second) = (trace(), trace());
         assert!(first.is_some() && first == second, "seed {seed}: {first:?}, then {second:?}");
@@ -101,7 +140,7 @@ fn single_node_closes_and_reopens_idle_replicas() {
 
 #[test]
 fn backups_contain_consistent_cuts() {
-    let reports: Vec<String> = BACKUP_SEEDS.map(report_of).collect();
+    let reports = BACKUP_SEEDS.reports(BACKUP_SEEDS_START);
     // Each run ends with two backups, one marker and two restores. Higher numbers prove that others succeed during the faults.
     for (name, mean_min) in [
         ("backups", 2.5),
@@ -121,15 +160,16 @@ fn backups_contain_consistent_cuts() {
 
 #[test]
 fn no_value_crosses_collections_when_an_alias_switches() {
-    let switches: u64 = ALIAS_SEEDS.map(|seed| count_in(&report_of(seed), "switches")).sum();
-    assert!(switches >= 120, "only {switches} switches");
+    let switches: u64 =
+        ALIAS_SEEDS.reports(ALIAS_SEEDS_START).iter().map(|report| count_in(report, "switches")).sum();
+    assert!(switches >= 10 * ALIAS_SEEDS.get(), "only {switches} switches");
 }
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in PLANTED {
+    for (bug, error) in PLANTED.into_iter().chain(PLANTED_LONG.into_iter().filter(|_| is_long())) {
         let (is_success, output) = sim(&["--bug", bug, "--find"]);
         println!("{bug}: {}", output.lines().last().unwrap_or_default());
-        assert!(is_success, "the checks did not find {bug}:\n{output}");
+        assert!(is_success && output.contains(error), "the checks did not find {bug}:\n{output}");
     }
 }

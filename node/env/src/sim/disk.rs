@@ -74,6 +74,13 @@ struct StopAt {
     is_done: bool,
 }
 
+/// The contents of a disk at one instant, like a snapshot of a volume. The default is an empty disk.
+#[derive(Clone, Debug, Default)]
+pub struct DiskImage {
+    tree: Tree,
+    files: BTreeMap<u64, FileContent>,
+}
+
 /// A simulated disk.
 #[derive(Debug)]
 pub struct Disk {
@@ -196,6 +203,20 @@ impl Disk {
         files.values_mut().for_each(|file| file.apply_power_cut(&mut survives));
         counts.lost += lost;
         counts.torn += u64::from(kept > 0 && lost > 0);
+    }
+
+    /// Returns a copy of the contents, including the data that is not synced yet.
+    pub fn image(&self) -> DiskImage {
+        let state = self.state.lock();
+        DiskImage { tree: state.tree.clone(), files: state.files.clone() }
+    }
+
+    /// Ends the process and replaces the contents.
+    pub fn restore(&self, image: DiskImage) {
+        self.kill_process();
+        let mut state = self.state.lock();
+        state.tree = image.tree;
+        state.files = image.files;
     }
 
     /// Returns the paths of all files, without folders.

@@ -15,7 +15,7 @@ use crate::planted::{self, Bug};
 /// Size of a block. The disk writes or loses whole blocks.
 const BLOCK: u64 = 512;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FileContent {
     visible: Vec<u8>,
     durable: Vec<u8>,

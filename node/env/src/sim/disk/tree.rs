@@ -17,13 +17,13 @@ pub(super) struct Inode {
 
 type FolderEntries = BTreeMap<String, Inode>;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Folder {
     visible: FolderEntries,
     durable: FolderEntries,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Tree {
     folders: BTreeMap<u64, Folder>,
     last: u64,

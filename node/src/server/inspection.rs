@@ -1,0 +1,48 @@
+//! The state of a node that only the simulator's checks read.
+
+use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_proto::peer::FolderMark;
+use flotilla_raft::rollback::FolderState;
+use flotilla_raft::{Group, Members};
+
+use super::Node;
+
+/// A group, as its leader sees it.
+#[derive(Clone, Debug)]
+pub struct LedGroup {
+    /// Id of the group.
+    pub id: PartitionId,
+    /// The term of the leader.
+    pub term: u64,
+    /// The latest membership in the leader's log.
+    pub members: Members,
+}
+
+impl LedGroup {
+    fn new(group: &Group) -> Option<LedGroup> {
+        group.is_leader().then(|| LedGroup {
+            id: group.id(),
+            term: group.durable_progress().term,
+            members: group.members(),
+        })
+    }
+}
+
+impl Node {
+    /// Returns the groups that this node leads, including the meta group.
+    pub fn led_groups(&self) -> Vec<LedGroup> {
+        let replicas = self.registry.serving();
+        let partitions = replicas.iter().filter_map(|replica| LedGroup::new(replica.group()));
+        partitions.chain(LedGroup::new(&self.meta.group())).collect()
+    }
+
+    /// Whether this node takes part in no group, because its data folder is an old copy.
+    pub fn waits_as_old_copy(&self) -> bool {
+        self.peers.guard().folder_state() == FolderState::OldCopy
+    }
+
+    /// Returns the latest state of a node's data folder that this node has seen. `node` may be this node.
+    pub fn folder_mark_of(&self, node: NodeId) -> Option<FolderMark> {
+        if node == self.id() { Some(self.registry.folder_mark()) } else { self.peers.guard().seen(node) }
+    }
+}
