@@ -1,12 +1,14 @@
 //! Writes and reads at a steady rate with the default options of the client, and verifies all acknowledged writes at the end.
 //!
-//! Usage: `steady_load URL COLLECTION`. The collection needs the vector `default` with 32 dimensions, and no records from an
-//! earlier run. The Kubernetes checks in `deploy/checks` run this program while they disturb a cluster.
+//! Usage: `steady_load URL COLLECTION WRITES_PER_SECOND`. The collection needs the vector `default` with 32 dimensions,
+//! and no records from an earlier run. A slow write does not delay the next one, so no outage stays unnoticed. The Kubernetes
+//! checks in `deploy/checks` run this program while they disturb a cluster.
 //!
 //! Each line of the standard input is a number of additional clients that search without a pause. The load ends with the
 //! standard input, or after an hour. The program prints each failed or slow call, and then a summary as one line of JSON.
 
 use std::error::Error;
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
@@ -18,8 +20,6 @@ use tokio::task::JoinSet;
 const DIMS: u64 = 32;
 /// Records per write. Their keys belong to several partitions.
 const BATCH: u64 = 5;
-/// Time between the starts of two writes. A slow write does not delay the next one, so no outage stays unnoticed.
-const INTERVAL: Duration = Duration::from_millis(100);
 /// Every this many writes, a search follows.
 const SEARCH_EVERY: u64 = 5;
 const SLOW: Duration = Duration::from_secs(1);
@@ -131,9 +131,10 @@ fn searcher_counts() -> mpsc::Receiver<usize> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [url, collection] = arguments.as_slice() else {
-        return Err("usage: steady_load URL COLLECTION".into());
+    let [url, collection, writes_per_second] = arguments.as_slice() else {
+        return Err("usage: steady_load URL COLLECTION WRITES_PER_SECOND".into());
     };
+    let writes_per_second: NonZeroU8 = writes_per_second.parse()?;
     let load = Arc::new(Load {
         client: Client::connect(url).await?,
         collection: collection.clone(),
@@ -146,7 +147,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let started = Instant::now();
     let mut counts = searcher_counts();
-    let mut ticks = tokio::time::interval(INTERVAL);
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / u32::from(writes_per_second.get()));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut writes = JoinSet::new();
     let mut searchers = JoinSet::new();

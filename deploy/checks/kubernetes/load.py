@@ -36,11 +36,11 @@ class Load:
 
 
 @contextlib.contextmanager
-def steady_load(release, write_ms_max=None):
+def steady_load(release, write_ms_max=None, writes_per_second=10):
     """Writes and reads during the block. Fails if a call fails, a record is lost, or a write is slower than `write_ms_max`."""
     log = release.folder / "load.log"
     with open(log, "w") as output, release.kubernetes.process(
-            program(), release.url, COLLECTION, stdin=subprocess.PIPE, stdout=output, stderr=output) as process:
+            program(), release.url, COLLECTION, writes_per_second, stdin=subprocess.PIPE, stdout=output, stderr=output) as process:
         load = Load(process)
         try:
             yield load

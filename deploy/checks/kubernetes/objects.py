@@ -4,7 +4,7 @@ import collections
 import json
 
 from kubernetes.losses import ZONE_LABEL
-from kubernetes.release import throughout, until
+from kubernetes.release import is_ready, throughout, until
 
 ZONES = ["a", "b", "c"]
 
@@ -82,8 +82,11 @@ def expect_equal(found, expected):
 def pod_autoscalers(release):
     """The HPAs own the numbers of routers and read replicas. A removed read replica leaves neither a claim nor a member."""
     def expect_pods(routers, replicas):
-        until(180, f"{routers} routers and {replicas} read replicas", lambda: (
-            len(release.pods("router")), len(release.claims("replica")), len(release.members("replica"))) == (routers, replicas, replicas))
+        def counts():
+            ready = [sum(map(is_ready, release.pods(component).values())) for component in ("router", "replica")]
+            return [*ready, len(release.claims("replica")), len(release.members("replica"))]
+
+        until(180, f"{routers} routers and {replicas} read replicas", lambda: counts() == [routers, replicas, replicas, replicas])
 
     release.install({"config": {"cluster": {"heal_after_seconds": 30}}})
     release.fill(1000)

@@ -161,9 +161,9 @@ class Release:
         self.variables["FLOTILLA_URL"] = self.url
         until(120, "the service answers", lambda: self.run("timeout 10 flotilla collections list") is not None)
 
-    def fill(self, records, program="flotilla"):
+    def fill(self, records, partitions=6, program="flotilla"):
         """Creates the collection with three replicas of each partition, and imports random vectors."""
-        self.run(f"{program} collections create {COLLECTION} --vector default:{DIMS}:cosine:fast --partitions 6 --replicas 3")
+        self.run(f"{program} collections create {COLLECTION} --vector default:{DIMS}:cosine:fast --partitions {partitions} --replicas 3")
         draw = random.Random(42)
         with open(self.folder / "vectors.fbin", "wb") as file:
             file.write(struct.pack("<II", records, DIMS))

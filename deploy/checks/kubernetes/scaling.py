@@ -24,12 +24,14 @@ def enable_autoscaling(release, prometheus):
 def autoscaling(release):
     """Searches alone take the cluster from 3 to 5 nodes, and their end takes it back."""
     release.install({"config": {"autoscale": AUTOSCALE}, "shard": {"resources": {"limits": {"cpu": f"{CPUS * 1000:.0f}m"}}}})
-    release.fill(100_000)
+    # The leaders serve the searches. Three and four nodes each lead equal shares of 12 partitions, so all of them can be busy.
+    release.fill(100_000, partitions=12)
     prometheus = Prometheus(release)
     with prometheus.running():
         until(300, "the indexes are built", lambda: prometheus.query(f"sum(max_over_time(flotilla_cpu_usage[20s])) < {CPUS}"))
         enable_autoscaling(release, prometheus)
-        with steady_load(release, WRITE_MS_MAX) as load:
+        # This rate keeps the nodes below the threshold for a scale-in.
+        with steady_load(release, WRITE_MS_MAX, writes_per_second=4) as load:
             throughout(3 * AUTOSCALE["up_after_seconds"], lambda: expect_replicas(release, 3))
             started = time.monotonic()
             load.set_searchers(8)
