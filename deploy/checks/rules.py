@@ -43,7 +43,7 @@ def metrics():
     """Returns the metrics of the database and their labels from the reference."""
     table = METRICS.split("## Metrics")[1].split("\n## ")[0]
     return {name: set(filter(None, (labels or "").strip("{}").split(",")))
-            for name, labels in re.findall(r"^\| `(flotilla_[a-z_]+)(\{[a-z,]+\})?` \|", table, re.M)}
+            for name, labels in re.findall(r"^\| `(flotilla_[a-z0-9_]+)(\{[a-z,]+\})?` \|", table, re.M)}
 
 
 def expressions():
