@@ -77,9 +77,11 @@ class Release:
         return self
 
     def __exit__(self, kind, *_):
-        if kind is None or issubclass(kind, Exception):
-            if kind is not None:
-                self.save_evidence()
+        is_interrupted = kind is not None and not issubclass(kind, Exception)
+        if kind is not None and not is_interrupted:
+            self.save_evidence()
+        # After a signal, the end of the cluster is faster.
+        if not (is_interrupted and self.kubernetes.is_own):
             self.delete()
         shutil.rmtree(self.folder)
 

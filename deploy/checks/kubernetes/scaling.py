@@ -7,11 +7,12 @@ from kubernetes.load import WRITE_MS_MAX, steady_load
 from kubernetes.prometheus import Prometheus
 from kubernetes.release import SHARDS, throughout, until
 
-# The shortest windows. Searches on a shared machine are too slow for the default limit of the latency, so only the CPU usage counts.
 DOWN_AFTER_SECONDS = 60
-AUTOSCALE = {"up_after_seconds": 10, "down_after_seconds": DOWN_AFTER_SECONDS, "p99_ms": 5000}
-# Five nodes with this limit fit on two processors.
-CPUS = 0.3
+# Four busy nodes with this limit fit on two processors.
+CPUS = 0.4
+# The shortest windows. Searches under such a limit are too slow for the default threshold of the latency, so only the CPU usage counts.
+# The steady load alone takes 20 to 30 % of the limit, so the threshold for a scale-in is above its default.
+AUTOSCALE = {"up_after_seconds": 10, "down_after_seconds": DOWN_AFTER_SECONDS, "p99_ms": 5000, "cpu_down_percent": 40}
 OPERATOR = "flotilla-operator"
 
 
