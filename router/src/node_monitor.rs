@@ -18,6 +18,7 @@ use flotilla_proto::ids::{META_GROUP, NodeId};
 use flotilla_proto::placement::{CollectionPlacement, Node, Partition, PlacementMap};
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::{peer, shard, v1};
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -26,7 +27,6 @@ use tonic::{Code, Status};
 
 use crate::admission::Deadline;
 use crate::cluster_identity::ClusterIdentity;
-use crate::fanout::run_all;
 use crate::node_channel::INPROC;
 use crate::placement::Placement;
 use crate::pool::{Pool, is_simulated};
@@ -36,6 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that answers no poll for this time is down.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(5);
+const CONCURRENT_CALLS_MAX: usize = 64;
 /// Reads that work without a quorum. A node that restarts without a quorum does not serve them.
 pub(crate) const ANY_READS: &str =
     "reads with the consistency `any` still work on nodes that have not restarted";
@@ -326,6 +327,11 @@ impl NodeMonitor {
             partitions_without_leader: health.partitions_without_leader,
         }
     }
+}
+
+/// Returns the results of the calls in their order.
+async fn run_all<T>(calls: Vec<BoxFuture<'_, T>>) -> Vec<T> {
+    futures::stream::iter(calls).buffered(CONCURRENT_CALLS_MAX).collect().await
 }
 
 /// Returns the voters that are down, if the others are no majority.

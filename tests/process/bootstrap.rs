@@ -134,11 +134,8 @@ async fn node_with_lost_folder_never_creates_a_second_cluster() {
     });
     waiting.await.unwrap();
     let mut third = release.start_shard(2);
-    let error = format!("{:#}", first.ready_line().unwrap_err());
-    assert!(
-        error.contains("ordinal 0 belongs to node 1 with another volume; replace that node first"),
-        "{error}"
-    );
+    let line = first.ready_line().unwrap();
+    assert!(line.starts_with("flotilla node 4 ready"), "it replaces node 1: {line}");
     for shard in [&mut second, &mut third] {
         shard.ready_line().unwrap();
     }
@@ -148,8 +145,9 @@ async fn node_with_lost_folder_never_creates_a_second_cluster() {
     counted.await.unwrap();
 
     // Another cluster uses the address of the first node, and no member of the own cluster answers.
-    second.kill9();
-    third.kill9();
+    for shard in [first, second, third] {
+        shard.kill9();
+    }
     let (port, peer_port) = release.ports[0];
     let data = format!("--data={}", release.dir.path().join("other").display());
     let mut other =
@@ -209,8 +207,8 @@ async fn node_with_lost_folder_joins_again_with_the_same_command() {
     let mut first = release.start_shard(0);
     let line = first.ready_line().unwrap();
     assert!(line.starts_with("flotilla node 4 ready"), "{line}");
-    let expected = ["1 \"down\"", "2 \"active\"", "3 \"active\"", "4 \"active\""];
-    let reported = eventually("only the old id is down", TIMEOUT, async || {
+    let expected = ["2 \"active\"", "3 \"active\"", "4 \"active\""];
+    let reported = eventually("the old id is removed", TIMEOUT, async || {
         let nodes: Value =
             serde_json::from_str(&call(&url, &["ctl", "nodes", "--output", "json"]).stdout).ok()?;
         let state = |node: &Value| format!("{} {}", node["node"], node["state"]);
@@ -218,14 +216,6 @@ async fn node_with_lost_folder_joins_again_with_the_same_command() {
         (states == expected).then_some(())
     });
     reported.await.unwrap();
-    let listed = call(&url, &["ctl", "nodes"]);
-    assert!(listed.stderr.contains("flotilla ctl replace 1 --wait"), "{listed:?}");
-    let replaced = call(&url, &["ctl", "replace", "1", "--wait"]);
-    assert!(replaced.code == Some(0) && replaced.stderr.ends_with("moves have finished\n"), "{replaced:?}");
-    let removed = eventually("the old id is removed", TIMEOUT, async || {
-        (call(&url, &["ctl", "remove", "1"]).code == Some(0)).then_some(())
-    });
-    removed.await.unwrap();
     assert_eq!(client.count_matching("c", None).await.unwrap(), RECORDS);
 }
 

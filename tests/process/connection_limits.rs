@@ -102,6 +102,40 @@ impl SteadyClient {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_connections_end_without_a_failed_call() {
+    const GOAWAY: u8 = 7;
+    let dir = crate::folder();
+    let args = ["--config", &write_settings(dir.path(), "server: {max_connection_age_ms: 200}")];
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &args).unwrap();
+    let wait_for_goaways = async {
+        for _ in 0..5 {
+            let mut stream = TcpStream::connect(server.address()).await.unwrap();
+            stream.write_all(HTTP2_PREFACE).await.unwrap();
+            let mut header = [0; 9];
+            while header[3] != GOAWAY {
+                // Shorter than the timeouts for idle connections.
+                let read = tokio::time::timeout(Duration::from_secs(4), stream.read_exact(&mut header));
+                read.await.unwrap().unwrap();
+                stream.read_exact(&mut vec![0; usize::from(header[2])]).await.unwrap();
+            }
+        }
+    };
+    // The client retries a call that starts while its connection ends.
+    let client = flotilla_client::Client::connect(&server.url()).await.unwrap();
+    let call_until_failure = async {
+        loop {
+            if let Err(error) = client.list_collections().await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        () = wait_for_goaways => {}
+        error = call_until_failure => panic!("{error}"),
+    }
+}
+
 fn memory_kb(server: &Server) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();

@@ -99,7 +99,7 @@ async fn wait_for_index(client: &Api) {
     eventually("all vectors are indexed", Duration::from_secs(60), is_indexed).await.unwrap();
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+pub(crate) fn copy_folder(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

@@ -118,9 +118,11 @@ impl Api {
         control: ClusterClient.control(ControlRequest) -> ControlResponse;
         /// Returns the current, the desired and the minimum number of shard nodes.
         status: ClusterClient.status(StatusRequest) -> StatusResponse;
-        /// Requests a smaller number of shard nodes.
+        /// Polls all nodes, and returns their state.
         nodes: ClusterClient.nodes(NodesRequest) -> NodesResponse;
+        /// Returns the status for the limits and metrics of an operator.
         operate: ClusterClient.operate(OperateRequest) -> StatusResponse;
+        /// Requests a smaller number of shard nodes.
         scale: ClusterClient.scale(ScaleRequest) -> ScaleResponse;
     }
 

@@ -58,6 +58,8 @@ pub struct ClusterOptions {
     pub has_links: bool,
     /// Whether shard nodes have ordinals, which equal their indexes.
     pub has_ordinals: bool,
+    /// Whether the cluster balances itself, as it does by default. Most tests choose the moves themselves.
+    pub is_balanced: bool,
     /// Another binary for the first start of the members, such as the previous release.
     pub first_binary: Option<PathBuf>,
 }
@@ -75,6 +77,7 @@ impl ClusterOptions {
             data_folders: BTreeMap::new(),
             has_links: false,
             has_ordinals: false,
+            is_balanced: false,
             first_binary: None,
         }
     }
@@ -111,8 +114,11 @@ impl Cluster {
         let config = dir.path().join("flotilla.yaml");
         std::fs::write(&config, options.settings).context("cannot write the settings")?;
         let (later_binary, binary) = (binary, options.first_binary.as_deref().unwrap_or(binary).to_owned());
-        let (environment, has_links) = (options.environment.clone(), options.has_links);
-        let has_ordinals = options.has_ordinals;
+        let mut environment = options.environment.clone();
+        if !options.is_balanced && options.first_binary.is_none() {
+            environment.push(("FLOTILLA_CLUSTER_AUTO_BALANCE", "false".to_owned()));
+        }
+        let ClusterOptions { has_links, has_ordinals, .. } = options;
         let launch = LaunchOptions { binary, config, environment, network, has_links, has_ordinals };
         let data_folders = options.data_folders.clone();
         let mut cluster = Cluster { launch, dir, data_folders, nodes: vec![], routers: vec![] };

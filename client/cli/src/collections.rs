@@ -2,6 +2,7 @@
 
 mod arguments;
 mod compact;
+mod vector_format;
 mod vector_status;
 
 use std::collections::BTreeMap;
@@ -10,14 +11,14 @@ use std::io::Write as _;
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_client::{Client, Collection};
 use flotilla_proto::schema::{
-    CollectionSpec, Datatype, Distance, FieldType, IndexKind, Quantization, Strategy, TargetRecall,
-    VectorForm, VectorSpec,
+    CollectionSpec, Datatype, FieldType, IndexKind, Strategy, TargetRecall, VectorForm, VectorSpec,
 };
 use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
 use self::arguments::{parse_delimiter, parse_ef_search, parse_field, parse_target_recall, parse_vector};
 use self::compact::CompactArgs;
+use self::vector_format::{distance_name, format_dims, format_vector, quantization_name};
 use crate::collection_name::CollectionName;
 use crate::field_arg;
 use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
@@ -420,53 +421,6 @@ fn format_eta(eta_ms: Option<u64>) -> String {
     }
 }
 
-fn format_dims(vector: &VectorSpec) -> String {
-    match vector.form {
-        VectorForm::Dense(_) => vector.dims.to_string(),
-        VectorForm::Sparse => VectorForm::Sparse.name().to_owned(),
-        VectorForm::Multi(_) => format!("{}/multi", vector.dims),
-    }
-}
-
-fn format_vector(vector: &VectorSpec) -> String {
-    let values = match vector.form {
-        VectorForm::Dense(datatype) => format!("{} dims of {}", vector.dims, datatype.name()),
-        VectorForm::Sparse => return "sparse, dot, inverted index".to_owned(),
-        VectorForm::Multi(datatype) => format!("multi-vector of {} dims of {}", vector.dims, datatype.name()),
-    };
-    let distance = distance_name(vector.distance);
-    match vector.index {
-        IndexKind::Flat => format!("{values}, {distance}, flat"),
-        IndexKind::Lsh(lsh) => format!("{values}, {distance}, lsh coarse {} fine {}", lsh.coarse, lsh.fine),
-        IndexKind::Hnsw(hnsw) | IndexKind::Quantized(hnsw, _) => format!(
-            "{values}, {distance}, hnsw m {} ef_construction {} ef_search {}, quantization {}",
-            hnsw.m,
-            hnsw.ef_construction,
-            hnsw.ef_search,
-            quantization_name(&vector.index)
-        ),
-    }
-}
-
-fn quantization_name(index: &IndexKind) -> &'static str {
-    match index.quantization() {
-        Some(Quantization::Scalar) => "scalar",
-        Some(Quantization::Binary) => "binary",
-        Some(Quantization::Product) => "product",
-        None => "none",
-    }
-}
-
-fn distance_name(distance: Distance) -> &'static str {
-    match distance {
-        Distance::Cosine => "cosine",
-        Distance::Dot => "dot",
-        Distance::Euclidean => "euclidean",
-        Distance::Manhattan => "manhattan",
-        Distance::Hamming => "hamming",
-    }
-}
-
 fn document(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) -> serde_json::Value {
     let mut document = spec_json(spec, replicas);
     let vectors = status.vectors.iter().map(|(name, vector)| (name.clone(), vector_status::to_json(vector)));
@@ -538,6 +492,8 @@ fn indexing(partition: &PartitionIndexing) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     use flotilla_proto::fulltext::Language;
+
+    use flotilla_proto::schema::Distance;
 
     use super::*;
 

@@ -21,6 +21,8 @@ use crate::partition::registry::Registry;
 
 /// A node that answers is called every second heartbeat interval, per this number of nodes. That limits the calls in large clusters.
 const NODES_PER_INTERVAL: usize = 16;
+/// Each router polls a node within this time after its start.
+const WITNESS_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Calls the other nodes: see the module.
 #[derive(Clone)]
@@ -34,7 +36,7 @@ pub(super) struct ContactCaller {
 impl ContactCaller {
     /// Runs until the task is aborted.
     pub async fn run(self) {
-        join_all(self.peers.nodes().into_iter().map(|node| self.check(node))).await;
+        self.wait_for_witnesses().await;
         self.peers.guard().finish_check();
         self.follow_guard();
         let mut calls = FuturesUnordered::new();
@@ -53,6 +55,17 @@ impl ContactCaller {
                 () = clock::sleep(self.heartbeat * 2) => {}
             }
         }
+    }
+
+    /// Calls all nodes until they have answered. If one does not, a router may have seen a later state of this node in its place.
+    async fn wait_for_witnesses(&self) {
+        let deadline = clock::now() + WITNESS_TIMEOUT;
+        let wait = async |node| {
+            while !self.check(node).await && clock::now() < deadline {
+                clock::sleep(self.heartbeat / 2).await;
+            }
+        };
+        join_all(self.peers.nodes().into_iter().map(wait)).await;
     }
 
     /// Allows the elections of all groups that have reached their floor.

@@ -19,13 +19,8 @@ impl Node {
     /// Returns why this member is not ready, or `None` if it is. Ignores quarantined replicas, which a restart does not repair, and
     /// those that a move is adding.
     pub fn unready_reason(&self) -> Option<String> {
-        if self.peers.guard().folder_state() == FolderState::OldCopy {
-            let silent: Vec<String> =
-                self.peers.contacts().unanswered().iter().map(ToString::to_string).collect();
-            return Some(format!(
-                "the data folder is an old copy: waiting for all other shard nodes; no answer from [{}]",
-                silent.join(", ")
-            ));
+        if let reason @ Some(_) = self.old_copy_reason() {
+            return reason;
         }
         if !self.is_reached(&self.meta.group()) {
             return Some("the leader of the meta group has not reached this node recently".to_owned());
@@ -46,6 +41,18 @@ impl Node {
             "{} of its replicas, such as that of partition {first}, lag or have not been reached by their leaders",
             behind.count() + 1
         ))
+    }
+
+    /// Returns for which nodes this one waits, if it has started from an old copy of its data folder.
+    pub fn old_copy_reason(&self) -> Option<String> {
+        (self.peers.guard().folder_state() == FolderState::OldCopy).then(|| {
+            let silent: Vec<String> =
+                self.peers.contacts().unanswered().iter().map(ToString::to_string).collect();
+            format!(
+                "the data folder is an old copy: waiting for all other shard nodes; no answer from [{}]",
+                silent.join(", ")
+            )
+        })
     }
 
     fn lag_max(&self) -> Duration {

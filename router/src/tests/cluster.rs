@@ -18,6 +18,8 @@ struct Cluster {
 }
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(150);
+/// The zone of the router.
+const ZONE: &str = "eu-1c";
 
 impl Cluster {
     async fn new(partitions: u32, count: u64) -> Cluster {
@@ -32,6 +34,7 @@ impl Cluster {
         let options = Options {
             nodes: addresses,
             attempt_timeout: ATTEMPT_TIMEOUT,
+            zone: ZONE.to_owned(),
             seed: Some(1),
             ..Options::default()
         };
@@ -134,6 +137,24 @@ async fn read_preference_selects_replica() {
         let response = cluster.count(read(Consistency::Linearizable, preference)).await.unwrap();
         assert_eq!(nodes_of(response.coverage), [1], "linearizable reads always use the leader");
     }
+}
+
+#[tokio::test]
+async fn reads_prefer_the_zone_of_the_router() {
+    let mut cluster = Cluster::new(1, 10).await;
+    cluster.nodes[0].change(true, |map| map.nodes[2].zone = ZONE.to_owned());
+    cluster
+        .router
+        .placement
+        .wait_for(cluster.nodes[0].map().epoch, crate::admission::Deadline::after(SOON))
+        .await
+        .unwrap();
+    for preference in [ReadPreference::Replica, ReadPreference::Nearest] {
+        for _ in 0..10 {
+            cluster.count(any(preference)).await.unwrap();
+        }
+    }
+    assert_eq!(cluster.calls_per_node("count")[2], 20);
 }
 
 #[tokio::test]

@@ -43,10 +43,11 @@ async fn nodes_stay_consistent_with_faulty_links() {
         test.wait_for_calls(&load, 60).await;
         links.peers.release();
     }
-    // First no router reaches the leader, which stays the leader. Then no node reaches another one.
-    links.data.hold(&BOTH);
+    // First no router reaches a node. Then no node reaches another one.
+    let data_links = || (0..3).map(|index| &test.cluster.node(index).links().unwrap().data);
+    data_links().for_each(|link| link.hold(&BOTH));
     wait_for_failures(&test, test.work.clients).await;
-    links.data.release();
+    data_links().for_each(Proxy::release);
     test.wait_for_calls(&load, 60).await;
     let peer_links = || (0..3).map(|index| &test.cluster.node(index).links().unwrap().peers);
     peer_links().for_each(|link| link.hold(&BOTH));

@@ -1,21 +1,18 @@
 //! A node loses its data folder and is restarted at once with the same command. It joins with a new id, while the placement map
-//! still contains its address for the old one.
+//! still contains its address for the old one. The cluster then rebuilds its replicas.
 
 use std::time::Duration;
 
-use flotilla_proto::v1;
-use flotilla_proto::v1::plan_request::Goal;
 use flotilla_tests::api::Api;
 use flotilla_tests::cluster::ClusterOptions;
-use flotilla_tests::wait::eventually;
 
-use super::{COLLECTION, ClusterTest, PROGRESS_TIMEOUT, assert_no_failures};
+use super::{COLLECTION, ClusterTest, assert_no_failures};
 
 /// Much less than the default timeout of a call. Without the fault, the calls take milliseconds.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_replicas_answer_for_a_node_without_its_data() {
+async fn node_without_its_data_replaces_its_former_self() {
     let mut test = ClusterTest::start("cluster::lost_folder::", ClusterOptions::with_members(3, 0, 2)).await;
     test.one_client().await.upsert_all().await;
     let load = test.load().await;
@@ -35,19 +32,15 @@ async fn other_replicas_answer_for_a_node_without_its_data() {
     let client = Api::connect(&test.cluster.router(router).url()).await.unwrap().with_deadline(DEADLINE);
     assert!(!client.scan_all(COLLECTION, None).await.unwrap().is_empty());
     client.count_matching(COLLECTION, None).await.unwrap();
-    let verified =
-        eventually("all replicas except the lost ones return a digest", PROGRESS_TIMEOUT, async || {
-            let responses = client.verify(COLLECTION, false).await.unwrap();
-            let replicas: Vec<_> = responses.into_iter().flat_map(|response| response.replicas).collect();
-            let is_expected =
-                |replica: &v1::ReplicaDigest| replica.error.is_empty() == (replica.node != lost);
-            (replicas.len() == 3 * partitions.len() && replicas.iter().all(is_expected)).then_some(())
-        });
-    verified.await.unwrap();
 
-    let log = test.cluster.node(index).log();
-    assert!(log.contains(&format!("flotilla ctl replace {lost} --wait")), "{log}");
-    test.cluster.apply_and_wait(Goal::Replace(v1::Replace { node: lost, new_node: 0 })).await.unwrap();
+    let successor = test.cluster.node(index).id();
+    test.wait_for_partitions("the new node has all replicas", |partitions| {
+        partitions
+            .iter()
+            .all(|partition| partition.replicas.len() == 3 && partition.replicas.contains(&successor))
+    })
+    .await;
+    test.wait_for_removal(lost).await;
     test.wait_for_calls(&load, 200).await;
     assert_no_failures(&test.finish(load).await);
 }

@@ -150,7 +150,7 @@ impl DataPort {
             let reason = match (*readiness.borrow(), node.rejection()) {
                 (Readiness::Draining, _) => "shutting down".to_owned(),
                 (_, Some(reason)) => format!("the cluster does not accept this node: {reason}"),
-                (Readiness::Starting, None) => STARTING.to_owned(),
+                (Readiness::Starting, None) => node.old_copy_reason().unwrap_or_else(|| STARTING.to_owned()),
                 (Readiness::Ready, None) => match node.unready_reason() {
                     Some(reason) => reason,
                     None => return (StatusCode::OK, "ready\n".to_owned()),

@@ -1,0 +1,50 @@
+//! Formats the declaration of a vector for `flotilla collections list` and `describe`.
+
+use flotilla_proto::schema::{Distance, IndexKind, Quantization, VectorForm, VectorSpec};
+
+pub(super) fn format_dims(vector: &VectorSpec) -> String {
+    match vector.form {
+        VectorForm::Dense(_) => vector.dims.to_string(),
+        VectorForm::Sparse => VectorForm::Sparse.name().to_owned(),
+        VectorForm::Multi(_) => format!("{}/multi", vector.dims),
+    }
+}
+
+pub(super) fn format_vector(vector: &VectorSpec) -> String {
+    let values = match vector.form {
+        VectorForm::Dense(datatype) => format!("{} dims of {}", vector.dims, datatype.name()),
+        VectorForm::Sparse => return "sparse, dot, inverted index".to_owned(),
+        VectorForm::Multi(datatype) => format!("multi-vector of {} dims of {}", vector.dims, datatype.name()),
+    };
+    let distance = distance_name(vector.distance);
+    match vector.index {
+        IndexKind::Flat => format!("{values}, {distance}, flat"),
+        IndexKind::Lsh(lsh) => format!("{values}, {distance}, lsh coarse {} fine {}", lsh.coarse, lsh.fine),
+        IndexKind::Hnsw(hnsw) | IndexKind::Quantized(hnsw, _) => format!(
+            "{values}, {distance}, hnsw m {} ef_construction {} ef_search {}, quantization {}",
+            hnsw.m,
+            hnsw.ef_construction,
+            hnsw.ef_search,
+            quantization_name(&vector.index)
+        ),
+    }
+}
+
+pub(super) fn quantization_name(index: &IndexKind) -> &'static str {
+    match index.quantization() {
+        Some(Quantization::Scalar) => "scalar",
+        Some(Quantization::Binary) => "binary",
+        Some(Quantization::Product) => "product",
+        None => "none",
+    }
+}
+
+pub(super) fn distance_name(distance: Distance) -> &'static str {
+    match distance {
+        Distance::Cosine => "cosine",
+        Distance::Dot => "dot",
+        Distance::Euclidean => "euclidean",
+        Distance::Manhattan => "manhattan",
+        Distance::Hamming => "hamming",
+    }
+}
