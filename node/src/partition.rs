@@ -34,6 +34,7 @@ mod record_encoder;
 pub mod registry;
 mod replace;
 mod scan;
+pub mod scan_pause;
 mod search;
 pub mod staging;
 pub mod stopped;

@@ -39,6 +39,8 @@ use super::rollback::FolderState;
 const ANNOUNCEMENT_INTERVALS_MAX: u32 = 4;
 /// The same for the leader. It is higher, because the heartbeats of all groups would add to the load that delays the answers.
 const LEADER_ANNOUNCEMENT_INTERVALS_MAX: u32 = 32;
+/// Number of heartbeat intervals without a new entry after which a further one is unlikely to follow soon.
+const IDLE_INTERVALS_MIN: u32 = 5;
 
 /// Whether a replica needs an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +69,8 @@ pub(crate) struct TimerState {
     accepted_at: Option<Instant>,
     /// Last log index at the previous announcement of this node.
     announced_index: LogIndex,
+    /// Time at which `announced_index` has last changed.
+    appended_at: Instant,
 }
 
 impl Default for TimerState {
@@ -80,6 +84,7 @@ impl Default for TimerState {
             runs_until: now,
             accepted_at: None,
             announced_index: 0,
+            appended_at: now,
         }
     }
 }
@@ -108,10 +113,13 @@ impl Group {
         self.timer.lock().is_stopped
     }
 
-    /// Returns the last log index if this node leads the group, the group hibernates, and all entries are applied.
-    pub fn hibernating_index(&self) -> Option<LogIndex> {
+    /// Returns the last log index if this node leads the group, all entries are applied, and none is recent.
+    pub fn idle_index(&self) -> Option<LogIndex> {
         let (_, log_index, _) = self.settled_leader_state()?;
-        self.is_hibernating().then_some(log_index)
+        let timer = self.timer.lock();
+        let is_old = timer.announced_index == log_index
+            && timer.appended_at.elapsed() >= self.heartbeat * IDLE_INTERVALS_MIN;
+        (timer.is_stopped || is_old).then_some(log_index)
     }
 
     /// Returns the last index of the log, also of an entry that is not durable yet. No later entry can have been committed with this
@@ -124,10 +132,12 @@ impl Group {
         Some(state.last_index.or(state.purged.map(|(index, _)| index))?.max(self.applied()))
     }
 
-    /// Whether this node leads the group: with a valid lease, or while the group hibernates.
+    /// Whether this node leads the group: with a valid lease, while the group hibernates, or as its only member.
     pub fn is_active_leader(&self) -> bool {
         let age_max = self.heartbeat * ANNOUNCEMENT_INTERVALS_MAX;
-        self.is_confirmed_leader() || self.is_leader() && self.timer.lock().has_agreement(age_max)
+        // After the removal of all other members, no answers renew the lease.
+        self.is_confirmed_leader()
+            || self.is_leader() && (self.is_only_member() || self.timer.lock().has_agreement(age_max))
     }
 
     /// Returns the time since leader and members last agreed to hibernate; `None` if they never did. It limits the lag of this
@@ -165,6 +175,11 @@ impl Group {
         self.start_timer(&mut timer);
     }
 
+    /// Ends the pause of the periodic work of this node, also if the group continues to hibernate.
+    pub fn count_wakeup(&self) {
+        self.peers.count_wakeup();
+    }
+
     fn keep_awake(&self, timer: &mut TimerState) {
         timer.runs_until = clock::now() + self.hibernate_after;
         self.start_timer(timer);
@@ -172,6 +187,7 @@ impl Group {
 
     fn start_timer(&self, timer: &mut TimerState) {
         if std::mem::take(&mut timer.is_stopped) {
+            self.count_wakeup();
             self.raft.runtime_config().tick(!timer.is_deferred);
         }
     }
@@ -247,8 +263,11 @@ impl Group {
     ) -> Option<(peer::IdleGroup, Vec<NodeId>)> {
         let (term, log_index, others) = self.settled_leader_state()?;
         let mut timer = self.timer.lock();
-        if take_was_used() || timer.announced_index != log_index {
-            timer.announced_index = log_index;
+        let has_appended = std::mem::replace(&mut timer.announced_index, log_index) != log_index;
+        if has_appended {
+            timer.appended_at = clock::now();
+        }
+        if take_was_used() || has_appended {
             self.keep_awake(&mut timer);
         }
         let is_idle = timer.is_stopped || clock::now() >= timer.runs_until;

@@ -17,6 +17,7 @@ pub mod connect;
 pub mod contacts;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -57,6 +58,7 @@ pub struct Peers {
     lost: BTreeSet<NodeId>,
     contacts: Contacts,
     guard: Arc<RollbackGuard>,
+    wakeups: AtomicU64,
 }
 
 /// A node with the address that it has announced.
@@ -92,7 +94,18 @@ impl Peers {
             lost: BTreeSet::new(),
             contacts: Contacts::default(),
             guard: Arc::new(RollbackGuard::new(node)),
+            wakeups: AtomicU64::new(0),
         }
+    }
+
+    /// Returns a number that increases whenever a group of this node opens or needs attention after a hibernation.
+    pub fn wakeups(&self) -> u64 {
+        self.wakeups.load(Ordering::SeqCst)
+    }
+
+    /// Increases [`Peers::wakeups`].
+    pub fn count_wakeup(&self) {
+        self.wakeups.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Excludes the nodes that a recovery has recorded as lost. This node never connects to them.

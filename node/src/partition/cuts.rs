@@ -5,7 +5,7 @@
 //! a state that the cluster really had (a double collect: Afek et al., "Atomic snapshots of shared memory", 1993). To let this
 //! succeed under load, a leader can pause its proposals between the phases.
 //!
-//! A hibernating partition is pinned without a lease, so that it does not wake. The logs of its voters then confirm it.
+//! A partition without recent writes is pinned without a lease, so that it can hibernate. The logs of its voters then confirm it.
 //!
 //! A cut ends [`IDLE_MAX`] after its last renewal, because its views keep the files of merged segments.
 
@@ -103,14 +103,14 @@ impl Cuts {
         self.keep(cut, replica, read, terms.owned.area.clone(), Some(end_pause))
     }
 
-    /// Like [`Cuts::pin`], for a hibernating partition of this leader with the placement of `epoch`. Returns `None` for all others.
+    /// Like [`Cuts::pin`], for an idle partition of this leader with the placement of `epoch`. Returns `None` for all others.
     pub fn pin_idle(
         self: &Arc<Cuts>,
         cut: u64,
         replica: &Replica,
         epoch: Epoch,
     ) -> Result<Option<(LogIndex, v1::HistoryPosition)>, ApiError> {
-        let Some(log_index) = replica.group.hibernating_index() else { return Ok(None) };
+        let Some(log_index) = replica.group.idle_index() else { return Ok(None) };
         let view = replica.store.view();
         let owned = replica.ownership();
         if view.at != log_index

@@ -125,6 +125,7 @@ impl Replica {
     async fn wait_for_writes_before(&self, time: Instant) -> Result<(), ApiError> {
         let mut answers = self.lag.answers();
         self.lag.request_answers();
+        self.group.count_wakeup();
         loop {
             answers.borrow_and_update();
             let (is_applied, required) = self.lag.with_lag(self.group.applied(), |lag| {

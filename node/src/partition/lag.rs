@@ -26,6 +26,7 @@ use tokio::sync::watch;
 
 use super::Replica;
 use super::registry::Registry;
+use super::scan_pause::ScanPause;
 
 /// Maximum number of stored answers with a log index that is not applied yet.
 const PENDING_ANSWERS_MAX: usize = 128;
@@ -201,9 +202,18 @@ pub async fn measure_lag(registry: Arc<Registry>, peers: Arc<Peers>, options: Op
     let interval = Duration::from_millis(options.sync_interval_ms.max(10));
     let mut requests: FuturesUnordered<BoxFuture<'static, NodeId>> = FuturesUnordered::new();
     let mut pending = BTreeSet::new();
+    let mut pause = ScanPause::default();
     loop {
         let next = (clock::now() + interval).to_tokio();
-        for (leader, replicas) in by_leader(&registry) {
+        let wakeups = peers.wakeups();
+        let mut active = Vec::new();
+        if !pause.continues(&wakeups) {
+            active = active_replicas(&registry);
+            if active.is_empty() {
+                pause.begin(wakeups);
+            }
+        }
+        for (leader, replicas) in by_leader(active) {
             if pending.insert(leader) {
                 let (registry, peers) = (registry.clone(), peers.clone());
                 requests.push(Box::pin(async move {
@@ -221,16 +231,25 @@ pub async fn measure_lag(registry: Arc<Registry>, peers: Arc<Peers>, options: Op
     }
 }
 
-/// Returns the replicas that need a new read index now, grouped by leader.
-fn by_leader(registry: &Registry) -> BTreeMap<NodeId, Vec<Arc<Replica>>> {
+/// Returns the replicas that are awake, or that have a waiting read.
+fn active_replicas(registry: &Registry) -> Vec<Arc<Replica>> {
+    let now = clock::now();
+    let mut replicas = registry.serving();
+    // Reads on the leader do not use the measured lag.
+    replicas.retain(|replica| {
+        !replica.group().is_hibernating()
+            || replica.lag().is_awaited(now) && replica.leader() != Some(registry.node())
+    });
+    replicas
+}
+
+/// Returns those of the `replicas` that need a new read index now, grouped by leader.
+fn by_leader(replicas: Vec<Arc<Replica>>) -> BTreeMap<NodeId, Vec<Arc<Replica>>> {
     let mut leaders: BTreeMap<NodeId, Vec<Arc<Replica>>> = BTreeMap::new();
     let now = clock::now();
-    for replica in registry.serving() {
+    for replica in replicas {
         let Some(leader) = replica.leader() else { continue };
-        // Reads on the leader do not use the measured lag.
-        let is_needed =
-            !replica.group().is_hibernating() || leader != registry.node() && replica.lag().is_awaited(now);
-        if is_needed && replica.lag().is_due(replica.group().applied(), now) {
+        if replica.lag().is_due(replica.group().applied(), now) {
             leaders.entry(leader).or_default().push(replica);
         }
     }

@@ -299,6 +299,7 @@ impl Registry {
         let folder = self.folder_of(id);
         let opened = Replica::open(id, start, collection, spec, folder, &self.lanes, &self.shared).await;
         self.replicas.write().insert(id, ReplicaEntry::of(id, opened));
+        self.shared.home.peers.count_wakeup();
     }
 
     /// Replaces the replica's state with a received Raft snapshot that ends with the entry `end`, unless the replica has applied

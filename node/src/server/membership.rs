@@ -22,6 +22,7 @@ use crate::meta::MetaGroup;
 use crate::meta::catalogue::Change;
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
+use crate::partition::scan_pause::ScanPause;
 use crate::worker::slot_moves::MoveLimits;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -84,27 +85,40 @@ impl MembershipReconciler {
         // Groups that match the map of this epoch, with these silent nodes.
         let mut settled = HashSet::<PartitionId>::new();
         let mut settled_for = (Epoch(0), Vec::new());
+        let mut pause = ScanPause::default();
         for tick in 0_u64.. {
             ticks.tick().await;
-            let led: Vec<Arc<Replica>> =
-                self.registry.serving().into_iter().filter(|replica| replica.group().is_leader()).collect();
+            let situation = (self.meta.map().epoch, self.peers.contacts().silent());
+            let state = (self.peers.wakeups(), situation.clone());
+            if pause.continues(&state) {
+                continue;
+            }
+            let mut led = self.registry.serving();
+            let is_asleep = led.iter().all(|replica| replica.group().is_hibernating());
+            led.retain(|replica| replica.group().is_leader());
             let led_ids: HashSet<PartitionId> = led.iter().map(|replica| replica.id()).collect();
             self.history.lock().retain(|id, _| led_ids.contains(id));
             self.replaces.retain(|id| led_ids.contains(&id));
             self.slots.reconcile(&led).await;
-            let situation = (self.meta.map().epoch, self.peers.contacts().silent());
             if situation != settled_for {
                 settled_for = situation;
                 settled.clear();
             }
             settled.retain(|id| led_ids.contains(id));
-            let checks_settled = tick.is_multiple_of(SETTLED_TICKS);
+            // A pause skips ticks.
+            let checks_settled = is_asleep || tick.is_multiple_of(SETTLED_TICKS);
             let is_due = |replica: &&Arc<Replica>| {
                 let has_staged = || !replica.published_state().replaces.borrow().staged.is_empty();
                 let needs_check = || !replica.group().is_hibernating() || self.lacks_disk_space(replica);
                 !settled.contains(&replica.id()) || (checks_settled && needs_check()) || has_staged()
             };
             let due: Vec<&Arc<Replica>> = led.iter().filter(is_due).collect();
+            if is_asleep
+                && due.is_empty()
+                && self.meta.map().collections.iter().all(|c| c.slot_move.is_none())
+            {
+                pause.begin(state);
+            }
             let newly_settled = Mutex::new(Vec::new());
             futures::stream::iter(due)
                 .for_each_concurrent(CONCURRENT_GROUPS_MAX, |replica| async {

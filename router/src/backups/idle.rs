@@ -1,4 +1,4 @@
-//! Both phases of a cut for hibernating partitions, with one call for each node. The partitions do not wake.
+//! Both phases of a cut for partitions without recent writes, with one call for each node. They can hibernate meanwhile.
 //!
 //! Their leaders pin them without a lease, so a pinned state may be outdated. It is the present one if the logs of most voters still
 //! end with its entry in the second phase, because every later write would be in one of these logs.
@@ -40,7 +40,7 @@ fn by_voter<'a>(
     nodes
 }
 
-/// Pins those of the `members` that hibernate.
+/// Pins those of the `members` that are idle.
 pub(super) async fn pin(router: &Router, cut: u64, members: &[CutMember<'_>], deadline: Deadline) -> Pins {
     let deadline = deadline.capped(CALL_TIMEOUT);
     let nodes = by_voter(router, members.iter().copied());

@@ -104,6 +104,7 @@ impl Registry {
         let start = self.start_mode(&placement, id);
         let (replicas, folder) = (self.replicas.clone(), self.folder_of(id));
         let (lanes, shared) = (self.lanes.clone(), self.shared.clone());
+        let peers = shared.home.peers.clone();
         let open = task::spawn(async move {
             let spec = Arc::new(placement.spec.clone());
             let opened = Replica::open(id, start, placement.id, spec, folder, &lanes, &shared).await;
@@ -116,6 +117,7 @@ impl Registry {
         drop(task::spawn(async move {
             let entry = open.await.unwrap_or_else(|error| ReplicaEntry::Quarantined(error.to_string()));
             replicas.write().insert(id, entry);
+            peers.count_wakeup();
             // Wakes the callers that wait for the replica.
             drop(opening);
         }));
