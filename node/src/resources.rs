@@ -90,6 +90,22 @@ struct CpuSample {
     seconds: f64,
     at: clock::Instant,
     usage: f64,
+    /// Exponential moving average of `usage`.
+    mean: f64,
+}
+
+impl CpuSample {
+    /// Time constant of the mean in seconds. A merge or an index build of a few seconds changes it little.
+    const MEAN_SECONDS: f64 = 60.0;
+
+    fn update(&mut self, seconds: f64, at: clock::Instant) {
+        let elapsed = at.duration_since(self.at).as_secs_f64();
+        if elapsed > 0.0 {
+            let usage = (seconds - self.seconds).max(0.0) / elapsed;
+            let mean = self.mean + (usage - self.mean) * (elapsed / Self::MEAN_SECONDS).min(1.0);
+            *self = CpuSample { seconds, at, usage, mean };
+        }
+    }
 }
 
 /// The resources of the node.
@@ -129,7 +145,12 @@ impl ResourceLimits {
             requested_bytes: AtomicU64::new(u64::MAX),
             is_space_claimed: AtomicBool::new(false),
             builds_allowed: watch::Sender::new(true),
-            cpu: Mutex::new(CpuSample { seconds: memory::cpu_seconds(), at: clock::now(), usage: 0.0 }),
+            cpu: Mutex::new(CpuSample {
+                seconds: memory::cpu_seconds(),
+                at: clock::now(),
+                usage: 0.0,
+                mean: 0.0,
+            }),
             load: NodeLoadStats::default(),
         }
     }
@@ -249,12 +270,12 @@ impl ResourceLimits {
 
     /// Samples the CPU time.
     pub fn sample_cpu(&self) {
-        let (seconds, at) = (memory::cpu_seconds(), clock::now());
-        let mut cpu = self.cpu.lock();
-        let elapsed = at.duration_since(cpu.at).as_secs_f64();
-        if elapsed > 0.0 {
-            *cpu = CpuSample { seconds, at, usage: (seconds - cpu.seconds).max(0.0) / elapsed };
-        }
+        self.cpu.lock().update(memory::cpu_seconds(), clock::now());
+    }
+
+    /// Returns the number of busy CPU cores, averaged over about a minute.
+    pub fn mean_cpu_usage(&self) -> f64 {
+        self.cpu.lock().mean
     }
 
     /// Returns the average number of busy CPU cores between the last two samples.
@@ -318,6 +339,19 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn mean_cpu_usage_follows_a_load_but_not_a_peak() {
+        let mut cpu = CpuSample { seconds: 0.0, at: clock::now(), usage: 0.0, mean: 0.0 };
+        let mut run = |cores: f64, seconds: u32| {
+            for _ in 0..seconds {
+                cpu.update(cpu.seconds + cores, cpu.at + std::time::Duration::from_secs(1));
+            }
+            cpu.mean
+        };
+        assert!(run(2.0, 3) < 0.1);
+        assert!((1.9..2.0).contains(&run(2.0, 180)));
+    }
 
     fn sample(free: u64, total: u64) -> DiskSample {
         DiskSample { free, total, ..DiskSample::default() }

@@ -230,7 +230,7 @@ fn load(registry: &Registry, disk_bytes: u64) -> peer::NodeLoad {
         memory_used_bytes: used,
         memory_limit_bytes: limit,
         disk_bytes,
-        cpu_used: resources.cpu_usage(),
+        cpu_used: resources.mean_cpu_usage(),
         cpus: memory::cpu_limit(),
         search_p99_micros: u64::try_from(p99.as_micros()).unwrap_or(u64::MAX),
         reads_waiting: resources.load().waiting(),
