@@ -10,9 +10,10 @@ use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const CPU_USAGE: &str = "flotilla_cpu_usage";
 /// The gauges of a node, in the order in which [`shard_load`] uses them.
 const GAUGES: [&str; 8] = [
-    "flotilla_cpu_usage",
+    CPU_USAGE,
     "flotilla_cpu_limit",
     "flotilla_memory_usage_bytes",
     "flotilla_memory_limit_bytes",
@@ -22,7 +23,7 @@ const GAUGES: [&str; 8] = [
     "flotilla_node_reads_waiting",
 ];
 
-/// The time and the value of the latest sample, by pod and gauge.
+/// The time of the latest sample and the value, by pod and gauge.
 type Samples<'a> = BTreeMap<(&'a str, &'a str), (f64, f64)>;
 
 /// A Prometheus server, and the query for the shard nodes of one release.
@@ -102,7 +103,7 @@ fn latest_samples(response: &Value) -> Samples<'_> {
     for series in response["data"]["result"].as_array().into_iter().flatten() {
         let labels = &series["metric"];
         if let Some(key) = labels["pod"].as_str().zip(labels["__name__"].as_str())
-            && let Some(sample) = last_sample(series)
+            && let Some(sample) = summary(series)
             && samples.get(&key).is_none_or(|latest| latest.0 < sample.0)
         {
             samples.insert(key, sample);
@@ -111,8 +112,19 @@ fn latest_samples(response: &Value) -> Samples<'_> {
     samples
 }
 
-fn last_sample(series: &Value) -> Option<(f64, f64)> {
-    let sample = series["values"].as_array()?.last()?;
+/// Returns the time and the value of the latest sample. The CPU usage is the mean of all samples: background work causes short
+/// peaks, and each one would restart the waiting time of a scale-in.
+fn summary(series: &Value) -> Option<(f64, f64)> {
+    let samples = series["values"].as_array()?;
+    let (time, latest) = parse_sample(samples.last()?)?;
+    if series["metric"]["__name__"] != CPU_USAGE {
+        return Some((time, latest));
+    }
+    let values: Vec<f64> = samples.iter().filter_map(parse_sample).map(|(_, value)| value).collect();
+    Some((time, values.iter().sum::<f64>() / values.len() as f64))
+}
+
+fn parse_sample(sample: &Value) -> Option<(f64, f64)> {
     let value: f64 = sample[1].as_str()?.parse().ok()?;
     (value.is_finite() && value >= 0.0).then_some((sample[0].as_f64()?, value))
 }
@@ -149,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn load_uses_the_latest_sample_and_requires_each_gauge() {
+    fn load_uses_the_mean_cpu_usage_and_the_latest_other_values_and_requires_each_gauge() {
         let mut all: Vec<Value> = GAUGES
             .iter()
             .zip(1..)
@@ -161,7 +173,7 @@ mod tests {
         let samples = latest_samples(&response);
         let expected = v1::ShardLoad {
             ordinal: 0,
-            cpu_used: 1.0,
+            cpu_used: (99.0 + 1.0) / 2.0,
             cpus: 2.0,
             memory_used_bytes: 3,
             memory_limit_bytes: 4,
