@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use flotilla_proto::ids::Epoch;
+use flotilla_proto::limits::NODES_MAX;
 use flotilla_proto::placement::Partition;
+use flotilla_proto::schema::check_max;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::{shard, v1};
 use futures::Stream;
@@ -82,6 +84,10 @@ pub(crate) async fn operate(
     request: v1::OperateRequest,
     deadline: Deadline,
 ) -> Result<v1::StatusResponse, Status> {
+    // Each attempt copies the request.
+    if let Some(v1::operate_request::Metrics::Loads(loads)) = &request.metrics {
+        check_max("loads", "loads", NODES_MAX, loads.loads.len())?;
+    }
     let send = |mut meta: Meta, request| async move { meta.operate(request).await };
     router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
 }

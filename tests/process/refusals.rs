@@ -210,9 +210,21 @@ async fn removed_node_stops_with_one_sentence() {
     let last = returned.stderr.lines().last().unwrap_or_default();
     assert_eq!(
         last,
-        format!(
-            "flotilla: node {removed} has left the cluster and cannot rejoin: start with an empty data folder"
-        )
+        format!("flotilla: the cluster has removed node {removed}; its next start joins as a new node")
     );
     assert!(!returned.stderr.contains("ERROR") && returned.stdout.is_empty(), "{returned:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_read_replica_stops_after_its_removal() {
+    let _lock = lock_cluster().await;
+    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 1, 1)).await.unwrap();
+    let (removed, router) = (cluster.node(1).id().to_string(), cluster.router(0).url());
+    let finished = finish(&["ctl", "remove", &removed, "--to", &router]);
+    assert_eq!(finished.code, Some(0), "{finished:?}");
+    eventually("the read replica exits", NOTICE_TIMEOUT, async || cluster.has_exited(1).then_some(()))
+        .await
+        .unwrap();
+    let log = cluster.node(1).log();
+    assert!(log.contains("its next start joins as a new node"), "{log}");
 }

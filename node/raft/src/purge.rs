@@ -55,7 +55,12 @@ impl Group {
         }
         let Some(upto) = durable.checked_sub(entries_kept) else { return Ok(()) };
         // openraft never purges beyond the last checkpoint.
-        self.raft.trigger().purge_log(upto).await.map_err(|error| self.stopped(&error))
+        self.raft.trigger().purge_log(upto).await.map_err(|error| self.stopped(&error))?;
+        // openraft keeps the entries that wait for a silent node until the next attempt has failed.
+        for node in self.peers.contacts().silent() {
+            self.retry_replication(node).await;
+        }
+        Ok(())
     }
 
     /// Returns the highest purged log index; 0 before the first purge.

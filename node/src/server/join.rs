@@ -12,7 +12,7 @@ use flotilla_proto::ids::NodeId;
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
 use flotilla_proto::peer::peer_server::PeerServer;
-use flotilla_proto::placement::{Node, PlacementMap};
+use flotilla_proto::placement::{Node, NodeKind, PlacementMap};
 use flotilla_proto::ring::HASH_VERSION;
 use flotilla_raft::peers::{Peers, connect, endpoint};
 use flotilla_security::ClusterTrust;
@@ -34,6 +34,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Interval at which a node checks whether it was paused.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a message from the meta group after which a read replica asks whether it is still a member.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Interval at which the only member of a cluster checks the cluster of its seeds.
 const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of different reasons that a joining node logs.
@@ -342,6 +344,8 @@ pub(super) async fn announce(
                     }
                     // A second process can have joined meanwhile. The members then reject this one.
                     () = wait_for_pause() => is_logged = false,
+                    // Healing removes a silent read replica, which then receives no further map.
+                    () = wait_for_silent_leader(&meta), if member.role == NodeKind::Replica => {}
                     () = check_seeds(&meta, &seeds, &member, membership, boot, &peers, &join_rejection) => {}
                 }
             }
@@ -410,6 +414,16 @@ async fn wait_for_pause() {
         let begun = clock::now();
         clock::sleep(PAUSE_CHECK_INTERVAL).await;
         if begun.elapsed() >= PAUSE_CHECK_INTERVAL + FORMER_PROCESS_TIMEOUT {
+            return;
+        }
+    }
+}
+
+/// Waits until no leader of the meta group has reached this node for [`LEADER_SILENCE_MAX`].
+async fn wait_for_silent_leader(meta: &MetaGroup) {
+    loop {
+        clock::sleep(PAUSE_CHECK_INTERVAL).await;
+        if meta.group().time_since_leader().is_none_or(|time| time >= LEADER_SILENCE_MAX) {
             return;
         }
     }

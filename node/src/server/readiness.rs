@@ -22,6 +22,9 @@ impl Node {
         if let reason @ Some(_) = self.old_copy_reason() {
             return reason;
         }
+        if self.rollback.as_ref().is_some_and(|rollback| rollback.is_recovering()) {
+            return Some("the data folder is an old copy: its replicas are catching up".to_owned());
+        }
         if !self.is_reached(&self.meta.group()) {
             return Some("the leader of the meta group has not reached this node recently".to_owned());
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
@@ -71,12 +72,19 @@ pub(super) struct RollbackRecovery {
     caller: ContactCaller,
     folder: PathBuf,
     stored: tokio::sync::Mutex<StoredMarks>,
+    /// The flag in `stored`, for callers that cannot wait for a write.
+    is_recovering: AtomicBool,
 }
 
 impl RollbackRecovery {
     /// Creates the recovery. `stored` is the present content of the file in `folder`.
     pub fn new(caller: ContactCaller, folder: PathBuf, stored: StoredMarks) -> RollbackRecovery {
-        RollbackRecovery { caller, folder, stored: stored.into() }
+        RollbackRecovery { caller, folder, is_recovering: stored.is_recovering.into(), stored: stored.into() }
+    }
+
+    /// Whether a restart of this node would wait for all other shard nodes again.
+    pub fn is_recovering(&self) -> bool {
+        self.is_recovering.load(Ordering::Relaxed)
     }
 
     fn guard(&self) -> &RollbackGuard {
@@ -92,7 +100,7 @@ impl RollbackRecovery {
             }
             // The meta group has no other timer. A Raft snapshot reopens it.
             self.caller.meta.group().follow_guard();
-            if stored_at.elapsed() >= STORE_INTERVAL {
+            if stored_at.elapsed() >= STORE_INTERVAL || self.is_recovering() && self.has_reached_floors() {
                 stored_at = clock::now();
                 self.store_progress().await;
             }
@@ -102,8 +110,7 @@ impl RollbackRecovery {
 
     /// Stores the marks of the other nodes, and the end of a recovery.
     pub async fn store_progress(&self) {
-        let is_recovering = self.stored.lock().await.is_recovering;
-        let has_recovered = is_recovering && self.has_reached_floors();
+        let has_recovered = self.is_recovering() && self.has_reached_floors();
         if self.store(|marks| marks.is_recovering &= !has_recovered).await && has_recovered {
             tracing::info!(
                 "the replicas of this node have received everything that its old data folder lacked"
@@ -140,6 +147,7 @@ impl RollbackRecovery {
             }
             Err(_) => return false,
         }
+        self.is_recovering.store(stored.is_recovering, Ordering::Relaxed);
         true
     }
 

@@ -26,6 +26,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Cluster/Describe", ALL),
     ("flotilla.v1.Cluster/Moves", ALL),
     ("flotilla.v1.Cluster/Nodes", ALL),
+    ("flotilla.v1.Cluster/Operate", ADMIN),
     ("flotilla.v1.Cluster/Plan", ADMIN),
     ("flotilla.v1.Cluster/Scale", ADMIN),
     ("flotilla.v1.Cluster/Status", ALL),
@@ -81,6 +82,7 @@ const CLUSTER_METHODS: &[&str] = &[
     "flotilla.v1.Backups/Stage",
     "flotilla.v1.Cluster/Apply",
     "flotilla.v1.Cluster/Control",
+    "flotilla.v1.Cluster/Operate",
     "flotilla.v1.Cluster/Plan",
     "flotilla.v1.Cluster/Scale",
 ];
