@@ -95,6 +95,11 @@ impl ReplicationHealth {
                 self.add(format!("a collection has {present} of {wanted} replicas"));
                 break;
             }
+            let factor = collection.spec.replication_factor as usize;
+            if factor > 0 && collection.partitions.iter().any(|partition| partition.replicas.len() > factor) {
+                self.add(format!("a collection still has more than {factor} replicas"));
+                break;
+            }
         }
     }
 
@@ -160,6 +165,12 @@ mod tests {
             others.iter().map(|node| (NodeId(*node), &follower)).chain([(NodeId(1), first)]).collect();
         let health = ReplicationHealth::new(&map(partition), &answers);
         (health.problems(), (1..=4).filter(|node| health.stop_blocked_by(NodeId(*node)).is_none()).collect())
+    }
+
+    #[test]
+    fn surplus_replica_is_a_problem() {
+        let (problems, _) = evaluate(partition(4), &leader(), &[2, 3, 4]);
+        assert_eq!(problems, ["a collection still has more than 3 replicas"]);
     }
 
     #[test]

@@ -23,6 +23,9 @@ const COLUMN_WIDTH_MAX: usize = 255;
 const MISSING_WRITES: &str = "\
 Writes that may be missing: in each group, the writes after the highest last log index of its surviving replicas. Only the lost
 nodes had them, even if they were acknowledged. Deleted records can therefore return. Writes that failed or timed out may appear.";
+const OLD_COPY: &str = "\
+This folder is an old copy. The node will no longer wait for the lost nodes. Writes that only this node and the lost nodes had
+acknowledged will be missing.";
 const MISSING_CHANGES: &str = "\
 The same applies to the meta group: the latest changes of collections, aliases and nodes may be missing.";
 
@@ -37,10 +40,13 @@ pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<()> {
             return Err(error);
         }
         let node = recovery.plan().node;
+        let next_step = if recovery.plan().groups.is_empty() {
+            "Start it again"
+        } else {
+            "Run this command on all other surviving nodes, then start all of them"
+        };
         recovery.apply().await.with_context(context)?;
-        eprintln!(
-            "node {node} is recovered. Run this command on all other surviving nodes, then start all of them"
-        );
+        eprintln!("node {node} is recovered. {next_step}");
         Ok(())
     })
 }
@@ -72,13 +78,17 @@ async fn check_stopped(node: &Node) -> anyhow::Result<()> {
 }
 
 fn report(plan: &RecoveryPlan) -> String {
+    let nodes = format!(
+        "Nodes in the placement map of node {} (epoch {}):\n{}",
+        plan.node,
+        plan.map.epoch,
+        nodes_table(plan)
+    );
+    if plan.groups.is_empty() {
+        return format!("{nodes}\n{OLD_COPY}");
+    }
     let mut sections = vec![
-        format!(
-            "Nodes in the placement map of node {} (epoch {}):\n{}",
-            plan.node,
-            plan.map.epoch,
-            nodes_table(plan)
-        ),
+        nodes,
         format!("Groups that have lost their quorum:\n{}", groups_table(&plan.groups)),
         MISSING_WRITES.to_owned(),
     ];

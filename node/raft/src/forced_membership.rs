@@ -43,6 +43,7 @@ pub struct StoppedLog {
     /// The last entry in the log or in the state.
     last: Option<LogId>,
     members: Members,
+    is_joining: bool,
 }
 
 impl StoppedLog {
@@ -83,7 +84,13 @@ impl StoppedLog {
             learners: membership.learner_ids().map(NodeId).collect(),
             ..Members::default()
         };
-        Ok(StoppedLog { store, applied: mark.applied, last, members })
+        let is_joining = last < store.stored_join_floor()?;
+        Ok(StoppedLog { store, applied: mark.applied, last, members, is_joining })
+    }
+
+    /// Whether the replica has received only a part of its group's history. Its last membership is then an earlier one.
+    pub fn is_joining(&self) -> bool {
+        self.is_joining
     }
 
     /// Returns the index of the last entry; `None` if the replica is empty.
@@ -122,9 +129,9 @@ impl StoppedLog {
         }
         // The vote is first, because a log must not contain an entry of a later term than its vote.
         let vote = Vote::from_leader_id(leader, false);
-        if self.store.read_vote().await?.is_none_or(|stored| stored < vote) {
-            self.store.write_vote(&vote).await?;
-        }
+        // A higher vote is written again, which removes the floor of a replica that was joining.
+        let higher = self.store.read_vote().await?.filter(|stored| *stored > vote);
+        self.store.write_vote(&higher.unwrap_or(vote)).await?;
         self.store.blocking_append([entry]).await.map_err(io::Error::other)
     }
 }

@@ -78,15 +78,18 @@ impl RaftHandler for Group {
             .iter()
             .map(|body| decode_entry(body).ok_or_else(decode_error))
             .collect::<Result<_, _>>()?;
+        self.join_floor.record_append(&vote, leader_commit);
         let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
         let response = self.raft.append_entries(request).await;
+        self.follow_guard();
         self.end_hibernation(!matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)));
         encode_response(&response.map_err(|error| self.raft_error(&error))?)
     }
 
     async fn vote(&self, request: Bytes, pre: bool) -> Result<Bytes, ApiError> {
         let request: VoteRequest<Types> = decode(&request)?;
-        let floor = self.peers.guard().floor(self.id)?;
+        let mut floor = self.peers.guard().floor(self.id)?;
+        floor.last = floor.last.max(self.join_floor.get());
         let higher = floor.higher_vote(&request.vote);
         if higher.is_some() || request.last_log_id < floor.last {
             let own_vote = self.raft.metrics().borrow_watched().vote;

@@ -25,6 +25,8 @@
 //!
 //! **Old copies of a data folder.** A node that has lost acknowledged entries in this way must not decide elections ([`rollback`]).
 //!
+//! **New replicas.** A replica that still receives the history of its group must not decide elections either (`join_floor`).
+//!
 //! **Errors after a proposal mean an unknown result.** After a command was proposed, every error except a rejection leaves
 //! open whether it is applied. Callers retry with the same request id.
 
@@ -37,6 +39,7 @@ pub mod handler;
 mod hibernation;
 mod history;
 pub mod invariants;
+mod join_floor;
 mod linearizable_reads;
 pub mod log_filter;
 pub mod log_store;
@@ -73,6 +76,7 @@ use self::boot_gate::BootGate;
 pub use self::hibernation::ElectionNeed;
 use self::hibernation::TimerState;
 pub use self::history::{History, HistoryPosition};
+use self::join_floor::JoinFloor;
 use self::log_store::LogStore;
 pub use self::members::Members;
 use self::network::Network;
@@ -181,7 +185,8 @@ pub struct Group {
     raft: openraft::Raft<Types, StateMachine>,
     log: GroupLog,
     peers: Arc<Peers>,
-    /// False until the replica has reached its floor: see [`rollback`].
+    join_floor: JoinFloor,
+    /// False until the replica has reached its floors: see [`rollback`] and `join_floor`.
     may_campaign: AtomicBool,
     proposals: ProposalQueue,
     proposal_gate: ProposalGate,
@@ -262,6 +267,11 @@ impl Group {
             }
             (None, GroupStart::Join) => {}
         }
+        let join_floor = store.load_join_floor().map_err(|e| io_fault("cannot read the vote", &e))?;
+        if machine.applied().is_some() {
+            // A restored state has no log.
+            join_floor.restore(None);
+        }
         let network = Network {
             peers: context.peers.clone(),
             group: id,
@@ -283,6 +293,7 @@ impl Group {
             raft,
             log,
             peers: context.peers,
+            join_floor,
             may_campaign: AtomicBool::new(false),
             proposals,
             proposal_gate: ProposalGate::default(),

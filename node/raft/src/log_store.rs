@@ -20,6 +20,7 @@ use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{BasicNode, EntryPayload, LogState, Membership};
 
+use super::join_floor::JoinFloor;
 use super::rollback::LogEnd;
 use super::types::{Entry, LogId, Types, Vote, decode_entry, encode_entry};
 use crate::invariants::{committed_stays, purge_behind_state, vote_goes_forward};
@@ -33,12 +34,14 @@ pub struct LogStore {
     log: GroupLog,
     /// The last entry in the machine's state on disk, if known.
     durable: Option<Arc<AtomicU64>>,
+    /// Follows the vote in its record. Earlier versions ignore it.
+    join_floor: JoinFloor,
 }
 
 impl LogStore {
     /// Creates the storage for one group's log.
     pub fn new(log: GroupLog) -> LogStore {
-        LogStore { log, durable: None }
+        LogStore { log, durable: None, join_floor: JoinFloor::default() }
     }
 
     /// Checks that purges do not exceed `durable`.
@@ -97,6 +100,21 @@ impl LogStore {
         Ok(true)
     }
 
+    /// Reads the floor of the replica, and stores it with all further votes.
+    pub(crate) fn load_join_floor(&self) -> io::Result<JoinFloor> {
+        let stored = self.stored_join_floor()?;
+        if stored.is_some() || self.state()?.last_log_id.is_some() {
+            self.join_floor.restore(stored);
+        }
+        Ok(self.join_floor.clone())
+    }
+
+    pub(crate) fn stored_join_floor(&self) -> io::Result<Option<LogId>> {
+        let Some(record) = self.log.vote().map_err(io::Error::other)? else { return Ok(None) };
+        let (_, floor) = postcard::take_from_bytes::<Vote>(&record).map_err(io::Error::other)?;
+        decode_mark((!floor.is_empty()).then(|| record.slice_ref(floor)))
+    }
+
     /// Returns the vote and the last log id, including changes that are not durable yet.
     pub(crate) fn end(&self) -> io::Result<LogEnd> {
         let vote = decode_mark(self.log.vote().map_err(io::Error::other)?)?;
@@ -123,7 +141,11 @@ impl LogStore {
     pub(crate) async fn write_vote(&self, vote: &Vote) -> io::Result<()> {
         let stored: Option<Vote> = decode_mark(self.log.vote().map_err(io::Error::other)?)?;
         vote_goes_forward::check(stored.as_ref(), vote)?;
-        self.log.save_vote(encode_mark(vote)?).await.map_err(io::Error::other)
+        let record = match self.join_floor.get() {
+            Some(floor) => encode_mark(&(vote, floor))?,
+            None => encode_mark(vote)?,
+        };
+        self.log.save_vote(record).await.map_err(io::Error::other)
     }
 
     fn range(&self, range: impl RangeBounds<u64>) -> io::Result<(u64, u64)> {

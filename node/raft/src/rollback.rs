@@ -75,6 +75,7 @@ struct GuardState {
     known: (u64, u64),
     seen: BTreeMap<NodeId, FolderMark>,
     floors: BTreeMap<PartitionId, LogEnd>,
+    is_catching_up: bool,
 }
 
 /// See the module.
@@ -103,6 +104,17 @@ impl RollbackGuard {
     /// Returns whether the node takes part in its groups.
     pub fn folder_state(&self) -> FolderState {
         self.state.lock().folder
+    }
+
+    /// Whether the folder is an old copy, and not all replicas have reached their floors durably.
+    pub fn is_recovering(&self) -> bool {
+        let state = self.state.lock();
+        state.folder == FolderState::OldCopy || state.is_catching_up
+    }
+
+    /// Sets whether a restart of this node would wait for all other shard nodes again.
+    pub fn set_catching_up(&self, is_catching_up: bool) {
+        self.state.lock().is_catching_up = is_catching_up;
     }
 
     /// Returns the mark of this node. `records` is the number of records that its log has synced.
@@ -190,10 +202,17 @@ impl RollbackGuard {
 }
 
 impl super::Group {
-    /// Whether this replica contains everything that it may have acknowledged before its node started from an old copy.
+    /// Whether this replica contains everything that it may have acknowledged before it joined, or before its node started from an
+    /// old copy.
     pub fn has_reached_floor(&self) -> bool {
-        let Ok(floor) = self.peers.guard().floor(self.id) else { return false };
-        floor.last.is_none() || LogStore::new(self.log.clone()).end().is_ok_and(|end| end.last >= floor.last)
+        let Ok(LogEnd { last: mut floor, .. }) = self.peers.guard().floor(self.id) else { return false };
+        if !self.may_campaign.load(Ordering::Relaxed) {
+            if self.join_floor.is_pending() {
+                return false;
+            }
+            floor = floor.max(self.join_floor.get());
+        }
+        floor.is_none() || LogStore::new(self.log.clone()).end().is_ok_and(|end| end.last >= floor)
     }
 
     /// Allows or forbids elections of this replica. The only voter of a group would win them without a call. Call it regularly.

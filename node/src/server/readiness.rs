@@ -22,7 +22,7 @@ impl Node {
         if let reason @ Some(_) = self.old_copy_reason() {
             return reason;
         }
-        if self.rollback.as_ref().is_some_and(|rollback| rollback.is_recovering()) {
+        if self.peers.guard().is_recovering() {
             return Some("the data folder is an old copy: its replicas are catching up".to_owned());
         }
         if !self.is_reached(&self.meta.group()) {

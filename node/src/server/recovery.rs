@@ -22,6 +22,7 @@ use flotilla_raft::forced_membership::StoppedLog;
 use flotilla_storage::Fault;
 
 use super::folder::{DataFolder, belongs_to_cluster};
+use super::rollback::StoredMarks;
 use crate::meta::catalogue::lost_nodes::keeps_quorum;
 use crate::meta::catalogue::{Catalogue, Change};
 use crate::meta::{MetaGroup, stopped};
@@ -153,7 +154,7 @@ impl Recovery {
                 Err(fault) => (None, Some(fault.to_string())),
             };
             let last_index = log.as_ref().and_then(StoppedLog::last_index);
-            let log = log.filter(|log| !log.has_quorum(lost) && !is_outdated(&log.nodes(), partition, lost));
+            let log = log.filter(|log| needs_forced_membership(log, partition, lost));
             if log.is_none() && keeps_quorum(partition, lost) {
                 continue;
             }
@@ -178,7 +179,9 @@ impl Recovery {
                 damage: None,
             });
         }
-        if groups.is_empty() { Err(RecoveryError::QuorumExists) } else { Ok(()) }
+        // A node that has started from an old copy waits for all other nodes, until they are recorded as lost.
+        let is_old_copy = StoredMarks::read(self.folder.path())?.is_recovering;
+        if groups.is_empty() && !is_old_copy { Err(RecoveryError::QuorumExists) } else { Ok(()) }
     }
 
     /// Returns the effects of [`Recovery::apply`].
@@ -215,6 +218,13 @@ impl Recovery {
 fn check_known(catalogue: &Catalogue, lost: &BTreeSet<NodeId>) -> Result<(), RecoveryError> {
     let is_unknown = |node: &&NodeId| catalogue.map.node(**node).is_none() && !catalogue.is_removed(**node);
     lost.iter().find(is_unknown).map_or(Ok(()), |node| Err(RecoveryError::UnknownNode(*node)))
+}
+
+fn needs_forced_membership(log: &StoppedLog, partition: &Partition, lost: &BTreeSet<NodeId>) -> bool {
+    if log.is_joining() {
+        return !keeps_quorum(partition, lost);
+    }
+    !log.has_quorum(lost) && !is_outdated(&log.nodes(), partition, lost)
 }
 
 /// Whether a replica with these `members` has missed changes that gave its group a quorum. A forced entry would then replace the

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
@@ -29,7 +28,7 @@ const STORE_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct StoredMarks {
     generation: u64,
     /// Whether the folder is an old copy, and some replicas have not reached their floor yet.
-    is_recovering: bool,
+    pub is_recovering: bool,
     /// Node, generation, records and process of the latest mark of each other node.
     seen: Vec<(u64, u64, u64, u64)>,
 }
@@ -72,19 +71,12 @@ pub(super) struct RollbackRecovery {
     caller: ContactCaller,
     folder: PathBuf,
     stored: tokio::sync::Mutex<StoredMarks>,
-    /// The flag in `stored`, for callers that cannot wait for a write.
-    is_recovering: AtomicBool,
 }
 
 impl RollbackRecovery {
     /// Creates the recovery. `stored` is the present content of the file in `folder`.
     pub fn new(caller: ContactCaller, folder: PathBuf, stored: StoredMarks) -> RollbackRecovery {
-        RollbackRecovery { caller, folder, is_recovering: stored.is_recovering.into(), stored: stored.into() }
-    }
-
-    /// Whether a restart of this node would wait for all other shard nodes again.
-    pub fn is_recovering(&self) -> bool {
-        self.is_recovering.load(Ordering::Relaxed)
+        RollbackRecovery { caller, folder, stored: stored.into() }
     }
 
     fn guard(&self) -> &RollbackGuard {
@@ -100,7 +92,9 @@ impl RollbackRecovery {
             }
             // The meta group has no other timer. A Raft snapshot reopens it.
             self.caller.meta.group().follow_guard();
-            if stored_at.elapsed() >= STORE_INTERVAL || self.is_recovering() && self.has_reached_floors() {
+            if stored_at.elapsed() >= STORE_INTERVAL
+                || self.guard().is_recovering() && self.has_reached_floors()
+            {
                 stored_at = clock::now();
                 self.store_progress().await;
             }
@@ -110,7 +104,7 @@ impl RollbackRecovery {
 
     /// Stores the marks of the other nodes, and the end of a recovery.
     pub async fn store_progress(&self) {
-        let has_recovered = self.is_recovering() && self.has_reached_floors();
+        let has_recovered = self.guard().is_recovering() && self.has_reached_floors();
         if self.store(|marks| marks.is_recovering &= !has_recovered).await && has_recovered {
             tracing::info!(
                 "the replicas of this node have received everything that its old data folder lacked"
@@ -147,7 +141,7 @@ impl RollbackRecovery {
             }
             Err(_) => return false,
         }
-        self.is_recovering.store(stored.is_recovering, Ordering::Relaxed);
+        self.guard().set_catching_up(stored.is_recovering);
         true
     }
 

@@ -202,6 +202,10 @@ pub fn leaderships(registry: &Registry, meta: &MetaGroup, peers: &Peers) -> shar
             }
         }
     }
+    if peers.guard().is_recovering() {
+        // The leaders still count the entries that this node has acknowledged before.
+        replicas_behind.insert(peers.node(), registry.serving().len().max(1) as u64);
+    }
     let to_wire = |(node, replicas_behind): (NodeId, u64)| shard::Follower { node: node.0, replicas_behind };
     shard::NodeResponse {
         leads,

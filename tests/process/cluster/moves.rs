@@ -27,6 +27,34 @@ async fn replicas_move_under_load() {
     assert_no_failures(&test.finish(load).await);
 }
 
+/// The replica receives its history in several appends, and is the only voter in the first ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_replica_returns_to_its_first_node_with_all_records() {
+    const RECORDS: u64 = 3_000;
+    let test = ClusterTest::start("cluster::moves::returns", ClusterOptions::with_members(3, 0, 1)).await;
+    test.create(v1::CollectionSpec {
+        replication_factor: 1,
+        partitions: 1,
+        ..api::collection("large", 2, vec![])
+    })
+    .await;
+    let client = test.cluster.client().await.unwrap();
+    for first in (0..RECORDS).step_by(100) {
+        let record = |key| {
+            api::record(api::number_key(key), vec![1.0, 2.0], vec![("text", api::text("x".repeat(10_000)))])
+        };
+        client.upsert_records("large", (first..first + 100).map(record).collect()).await.unwrap();
+    }
+    let partition = test.cluster.placement("large").await.unwrap().partitions.remove(0);
+    let first = partition.replicas[0];
+    let second = first % 3 + 1;
+    for (from, to) in [(first, second), (second, first)] {
+        let goal = v1::MoveReplica { partition: partition.id, from, to };
+        test.cluster.apply_and_wait(Goal::MoveReplica(goal)).await.unwrap();
+        assert_eq!(client.count_matching("large", None).await.unwrap(), RECORDS);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_under_load_fails_no_call() {
     let mut test = ClusterTest::start("cluster::moves::drain", ClusterOptions::with_members(4, 0, 2)).await;

@@ -8,6 +8,7 @@ use flotilla_tests::cluster::ClusterOptions;
 use flotilla_tests::load;
 use flotilla_tests::wait::eventually;
 
+use super::recover::recover;
 use super::{COLLECTION, ClusterTest, PROGRESS_TIMEOUT};
 use crate::restart::copy_folder;
 
@@ -104,4 +105,30 @@ async fn one_or_all_nodes_recover_from_old_copies() {
     test.assert_batches(2).await;
     test.write_batch(2).await;
     test.assert_batches(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_copy_continues_without_a_lost_node_after_a_recovery() {
+    let mut test =
+        ClusterTest::start("cluster::old_folder::lost", ClusterOptions::with_members(3, 0, 1)).await;
+    test.write_batch(0).await;
+    test.take_snapshot(0).await;
+    test.cluster.restart(0).await.unwrap();
+    test.write_batch(1).await;
+    test.cluster.wait_until_caught_up(COLLECTION).await.unwrap();
+    test.cluster.kill9(0);
+    test.cluster.kill9(1);
+    test.restore_snapshot(0);
+    test.cluster.spawn_node(0).unwrap();
+    test.wait_for_readiness(0, "old copy").await;
+    test.cluster.terminate(0).await.unwrap();
+
+    let lost = test.cluster.node(1).id();
+    let recovered = recover(&test, 0, &lost.to_string(), &["--yes"]);
+    assert!(recovered.code == Some(0) && recovered.stdout.contains("old copy"), "{recovered:?}");
+    test.cluster.restart(0).await.unwrap();
+    test.wait_for_removal(lost).await;
+    test.write_batch(2).await;
+    let client = test.cluster.client().await.unwrap();
+    assert_eq!(client.count_matching(COLLECTION, None).await.unwrap(), 3 * RECORDS);
 }

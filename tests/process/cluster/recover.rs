@@ -43,7 +43,7 @@ fn ids(test: &ClusterTest, indexes: &[usize]) -> String {
     indexes.iter().map(|index| test.cluster.node(*index).id().to_string()).collect::<Vec<_>>().join(",")
 }
 
-fn recover(test: &ClusterTest, index: usize, lost: &str, options: &[&str]) -> Finished {
+pub(super) fn recover(test: &ClusterTest, index: usize, lost: &str, options: &[&str]) -> Finished {
     let data = test.cluster.node(index).data().to_str().unwrap();
     let args = [&["ctl", "recover", "--data-dir", data, "--lost", lost][..], options].concat();
     process::run(process::command(crate::binary(), &args)).unwrap()
