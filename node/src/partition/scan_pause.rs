@@ -30,14 +30,13 @@ impl<T: PartialEq> ScanPause<T> {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn pause_ends_with_a_change_or_after_its_limit() {
+    #[test]
+    fn pause_ends_with_a_change_or_after_its_limit() {
         let mut pause = ScanPause::default();
         assert!(!pause.continues(&1));
         pause.begin(1);
         assert!(pause.continues(&1) && !pause.continues(&2) && !pause.continues(&1));
-        pause.begin(2);
-        clock::sleep(PAUSE_MAX).await;
+        pause.began = Some((2, clock::now().before(PAUSE_MAX)));
         assert!(!pause.continues(&2));
     }
 }

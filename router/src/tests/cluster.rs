@@ -142,7 +142,10 @@ async fn read_preference_selects_replica() {
 #[tokio::test]
 async fn reads_prefer_the_zone_of_the_router() {
     let mut cluster = Cluster::new(1, 10).await;
-    cluster.nodes[0].change(true, |map| map.nodes[2].zone = ZONE.to_owned());
+    cluster.nodes[0].change(true, |map| {
+        map.nodes[2].zone = ZONE.to_owned();
+        map.epoch.0 += 1;
+    });
     cluster
         .router
         .placement
