@@ -336,7 +336,12 @@ pub(super) async fn announce(
                 is_rejected = false;
                 let mut maps = meta.watch();
                 let id = member.id;
-                let _ = maps.wait_for(|map| map.epoch >= epoch && map.node(id).is_some()).await;
+                // Healing removes a silent read replica, which then receives no further map.
+                let is_read_replica = member.role == NodeKind::Replica;
+                tokio::select! {
+                    _ = maps.wait_for(|map| map.epoch >= epoch && map.node(id).is_some()) => {}
+                    () = wait_for_silent_leader(&meta), if is_read_replica => continue,
+                }
                 registry.mark_map_current();
                 tokio::select! {
                     reason = wait_for_successor(maps, &member) => {
@@ -344,8 +349,7 @@ pub(super) async fn announce(
                     }
                     // A second process can have joined meanwhile. The members then reject this one.
                     () = wait_for_pause() => is_logged = false,
-                    // Healing removes a silent read replica, which then receives no further map.
-                    () = wait_for_silent_leader(&meta), if member.role == NodeKind::Replica => {}
+                    () = wait_for_silent_leader(&meta), if is_read_replica => {}
                     () = check_seeds(&meta, &seeds, &member, membership, boot, &peers, &join_rejection) => {}
                 }
             }
