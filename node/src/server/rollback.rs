@@ -129,6 +129,8 @@ impl RollbackRecovery {
             .map(|mark| (mark.node, mark.generation, mark.records, mark.boot));
         let mut next = StoredMarks { seen: seen.collect(), ..stored.clone() };
         change(&mut next);
+        // A restart must not end the wait, also if the node that has detected the copy is down then.
+        next.is_recovering |= self.guard().folder_state() == FolderState::OldCopy;
         if next == *stored {
             return true;
         }
@@ -169,8 +171,7 @@ impl RollbackRecovery {
                     Err(error) => tracing::warn!(%error, "cannot decode the end of another node's log"),
                 }
             }
-            // A restart must not end the wait, also if the node that has detected the copy is down then.
-            self.store(|marks| marks.is_recovering = true).await;
+            self.store_progress().await;
             clock::sleep(self.caller.heartbeat).await;
         }
     }
