@@ -7,10 +7,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use flotilla_cli::vector_file;
+use flotilla_model::record::Vector;
+use flotilla_model::schema;
+use flotilla_model::schema::{Datatype, IndexKind, VectorForm, VectorSpec};
 use flotilla_node::index::{Neighbor, Rows};
 use flotilla_node::storage::vectors;
-use flotilla_proto::record::Vector;
-use flotilla_proto::schema::{self, Datatype, IndexKind, VectorForm, VectorSpec};
 
 use super::engine::{DatatypeName, DistanceName, EngineArgs, FormName};
 

@@ -10,8 +10,8 @@ use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use flotilla_cli::target::{self, Target};
 use flotilla_client::{Client, Get, RecordParts};
+use flotilla_model::record::{Key, Record};
 use flotilla_node::env::clock;
-use flotilla_proto::record::{Key, Record};
 use serde::Serialize;
 use tokio::task::JoinSet;
 

@@ -17,9 +17,9 @@ use flotilla_cli::filter_arg;
 use flotilla_cli::target::{self, Target};
 use flotilla_cli::vector_file::{self, Matrix};
 use flotilla_client::{Client, Search};
+use flotilla_model::filter::Filter;
+use flotilla_model::record::Key;
 use flotilla_node::env::{clock, fs};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::Key;
 use serde::Serialize;
 use tokio::task::JoinSet;
 

@@ -11,12 +11,13 @@ use anyhow::{Context, Result, anyhow, ensure};
 use flotilla_cli::filter_arg;
 use flotilla_cli::import::field_types::FieldTypeInference;
 use flotilla_cli::import::records::Records;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema;
+use flotilla_model::schema::{CollectionSpec, Hnsw, IndexKind, VectorForm, VectorSpec};
 use flotilla_node::index::{Neighbor, Progress};
 use flotilla_node::query::{self, PartitionSearch};
 use flotilla_node::storage::{Options, SegmentView, Store, StoredRow};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::{self, CollectionSpec, Hnsw, IndexKind, VectorForm, VectorSpec};
 
 use super::engine::{EngineArgs, EngineResult, FormName, IndexName, QuantizationName, run_passes};
 use super::input::{Input, record_vector};

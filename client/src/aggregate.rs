@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 
+use flotilla_model::record::Value;
 use flotilla_proto::convert::{filter_to_wire, value_from_wire, value_to_wire};
-use flotilla_proto::record::Value;
 use flotilla_proto::v1;
 pub use flotilla_proto::v1::aggregation::date_histogram::Unit;
 use flotilla_proto::v1::aggregation::{

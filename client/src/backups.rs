@@ -1,7 +1,7 @@
 //! The calls behind backups and restores: see `flotilla.v1.Backups`. All are idempotent, so the client retries them. The crate
 //! `flotilla-backup` combines them with an object store.
 
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::v1;
 use flotilla_proto::v1::backups_client::BackupsClient;
 

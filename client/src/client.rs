@@ -4,11 +4,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::is_not_sent;
 use flotilla_proto::convert::map_from_wire;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::passed::records_client::RecordsClient as PassingClient;
-use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_client::ClusterClient;
 use flotilla_proto::v1::collections_client::CollectionsClient;

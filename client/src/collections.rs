@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::ids::{CollectionId, Epoch};
+use flotilla_model::placement::AliasChange;
+use flotilla_model::schema::{CollectionChange, CollectionSpec};
 use flotilla_proto::convert::{
     alias_change_to_wire, collection_change_to_wire, collection_from_wire, spec_to_wire,
 };
-use flotilla_proto::ids::{CollectionId, Epoch};
-use flotilla_proto::placement::AliasChange;
-use flotilla_proto::schema::{CollectionChange, CollectionSpec};
 use flotilla_proto::v1;
 
 use crate::{Client, Error, ReadPreference, Result};

@@ -3,7 +3,8 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use flotilla_proto::api_error::{Violation, is_not_sent, is_quorum_lost, status_text, tenant_limit};
+use flotilla_model::Violation;
+use flotilla_proto::api_error::{is_not_sent, is_quorum_lost, status_text, tenant_limit};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -136,7 +137,7 @@ mod tests {
         assert_eq!(kind(ApiError::DataLoss("x".into())), ErrorKind::Internal);
         assert_eq!(kind(ApiError::PermissionDenied("x".into())), ErrorKind::Denied);
         assert_eq!(kind(ApiError::Unauthenticated("x".into())), ErrorKind::Denied);
-        let error = Error::from(Status::from(Violation::range("limit", 1, 10, 11)));
+        let error = Error::from(flotilla_proto::api_error::invalid(Violation::range("limit", 1, 10, 11)));
         assert_eq!(error.kind(), &ErrorKind::FixRequest);
         assert_eq!(error.violations()[0].field, "limit");
     }

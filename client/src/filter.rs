@@ -6,9 +6,9 @@
 //! A field is a dotted path. A condition matches if any value at this path satisfies it. Nulls and missing fields never
 //! match.
 
-pub use flotilla_proto::filter::text::{self, SyntaxError, parse};
-pub use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::record::{Key, Value};
+pub use flotilla_model::filter::text::{SyntaxError, parse};
+pub use flotilla_model::filter::{Bounds, Filter, text};
+use flotilla_model::record::{Key, Value};
 
 /// The field equals `value`.
 pub fn eq(field: &str, value: impl Into<Value>) -> Filter {

@@ -66,6 +66,20 @@ pub use collections::Collection;
 pub use combine::CombinedSearch;
 pub use credentials::Credentials;
 pub use error::{Error, ErrorKind};
+pub use filter::Filter;
+pub use flotilla_model::fulltext::Language;
+pub use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+pub use flotilla_model::patch::{Patch, PayloadEdit};
+pub use flotilla_model::placement::{AliasChange, CollectionPlacement, Node, Partition, PlacementMap};
+pub use flotilla_model::record::{Key, Payload, Record, Value};
+pub use flotilla_model::schema::{
+    CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, Strategy,
+    TargetRecall, VectorSpec,
+};
+pub use flotilla_proto::v1::{
+    CollectionStatus, CompactCollectionResponse, Coverage, PartitionPlan, ReplicaDigest, VerifyResponse,
+};
+pub use flotilla_security::Secret;
 pub use hosts::Hosts;
 pub use read_options::{Consistency, ReadOptions, ReadPreference, Tokens};
 pub use records::{
@@ -74,21 +88,6 @@ pub use records::{
 pub use replace::ReplaceResult;
 pub use search::{Fusion, Group, Highlight, Hit, RecommendQuery, Search, SearchResult, TextQuery};
 pub use write::{Conflict, PatchResult, WriteMode};
-
-pub use filter::Filter;
-pub use flotilla_proto::fulltext::Language;
-pub use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-pub use flotilla_proto::patch::{Patch, PayloadEdit};
-pub use flotilla_proto::placement::{AliasChange, CollectionPlacement, Node, Partition, PlacementMap};
-pub use flotilla_proto::record::{Key, Payload, Record, Value};
-pub use flotilla_proto::schema::{
-    CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, Strategy,
-    TargetRecall, VectorSpec,
-};
-pub use flotilla_proto::v1::{
-    CollectionStatus, CompactCollectionResponse, Coverage, PartitionPlan, ReplicaDigest, VerifyResponse,
-};
-pub use flotilla_security::Secret;
 
 /// Result of all client calls.
 pub type Result<T> = std::result::Result<T, Error>;

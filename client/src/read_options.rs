@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_proto::ids::{LogIndex, PartitionId};
+use flotilla_model::ids::{LogIndex, PartitionId};
 use flotilla_proto::v1;
 
 /// Which replicas a read uses first. It falls back to the others if those do not respond.

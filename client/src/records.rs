@@ -2,17 +2,16 @@
 
 use std::sync::PoisonError;
 
+use flotilla_model::filter::Filter;
+use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::{filter_to_wire, key_to_wire, record_from_wire};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::{Key, Record};
 use flotilla_proto::v1;
 use flotilla_proto::v1::delete_request::Target;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
-use crate::request_id;
 use crate::write::{Conflict, upsert_request};
-use crate::{Client, Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens, WriteMode};
+use crate::{Client, Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens, WriteMode, request_id};
 
 /// The error if a scan cannot continue in the state of its first page.
 const STATE_CHANGED: &str = "the server no longer has the state of the first page, because a node failed, keys moved, or the \

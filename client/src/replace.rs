@@ -2,9 +2,9 @@
 
 use std::sync::PoisonError;
 
+use flotilla_model::filter::Filter;
+use flotilla_model::record::Record;
 use flotilla_proto::convert::{filter_to_wire, record_to_encoded};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::Record;
 use flotilla_proto::{passed, v1};
 use futures::{Stream, StreamExt as _, stream};
 use tonic::Status;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::filter::Filter;
+use flotilla_model::record::{Key, Record, Value, Vector};
 use flotilla_proto::convert::{filter_to_wire, key_to_wire, value_from_wire, vector_to_wire};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::{Key, Record, Value, Vector};
 use flotilla_proto::v1;
 
 use crate::aggregate::{Aggregation, AggregationResult, results_from_response};

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use flotilla_proto::limits::{COLLECTIONS_MAX, TOKENS_MAX};
+use flotilla_model::limits::{COLLECTIONS_MAX, TOKENS_MAX};
 
 use crate::Tokens;
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{record_to_wire, value_to_wire};
 use flotilla_proto::v1;
 use flotilla_proto::v1::pipeline_request::Request as StreamRequest;
@@ -101,7 +102,7 @@ impl Records for FakeServer {
     }
 
     async fn delete(&self, _: Request<v1::DeleteRequest>) -> Result<Response<v1::DeleteResponse>, Status> {
-        Err(Violation::new("keys", "wrong").into())
+        Err(invalid(Violation::new("keys", "wrong")))
     }
 
     async fn patch(&self, r: Request<v1::PatchRequest>) -> Result<Response<v1::PatchResponse>, Status> {
@@ -109,7 +110,7 @@ impl Records for FakeServer {
         self.writes.lock().unwrap().extend(request);
         self.fail_if_overloaded()?;
         let Some(v1::patch_request::Target::Patches(list)) = target else {
-            return Err(Violation::new("matching.filter", "matches too much").into());
+            return Err(invalid(Violation::new("matching.filter", "matches too much")));
         };
         let conflicts = list.patches.iter().skip(1).map(|patch| v1::Conflict {
             key: patch.key.clone(),
@@ -176,7 +177,7 @@ impl Records for FakeServer {
                         .get(Request::new(get))
                         .await
                         .map(|response| StreamResponse::Get(response.into_inner())),
-                    _ => Err(Violation::new("limit", "too many").into()),
+                    _ => Err(invalid(Violation::new("limit", "too many"))),
                 };
                 let failure = |status: Status| {
                     let (code, message) = (status.code().into(), status.message().to_owned());

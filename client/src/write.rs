@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use flotilla_model::filter::Filter;
+use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::{
     edit_to_wire, filter_to_wire, key_from_wire, patch_to_wire, record_to_encoded,
 };
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::{Key, Record};
 pub use flotilla_proto::v1::WriteMode;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{passed, v1};

@@ -7,11 +7,12 @@
 // If the setup of an entry point fails, the test cannot run.
 #![allow(clippy::expect_used)]
 
-pub use crate::machine::fuzz::{log_entry, machine_state};
 pub use flotilla_index::fuzz::graph;
 pub use flotilla_log::fuzz::{log_record, log_recovery};
 pub use flotilla_raft::fuzz::snapshot;
 pub use flotilla_storage::fuzz::{manifest, payload, segment};
+
+pub use crate::machine::fuzz::{log_entry, machine_state};
 
 #[cfg(test)]
 mod tests;

@@ -26,10 +26,12 @@ pub mod server;
 pub mod service;
 pub mod worker;
 
+pub use flotilla_env as env;
 #[cfg(feature = "sim")]
 pub use flotilla_env::planted;
+pub use flotilla_index as index;
+pub use flotilla_log as log;
+pub use flotilla_query as query;
+pub use flotilla_raft as raft;
 pub use flotilla_raft::peers;
-pub use {
-    flotilla_env as env, flotilla_index as index, flotilla_log as log, flotilla_query as query,
-    flotilla_raft as raft, flotilla_storage as storage,
-};
+pub use flotilla_storage as storage;

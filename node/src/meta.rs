@@ -28,12 +28,12 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use flotilla_env::{clock, task};
 use flotilla_log::Lanes;
+use flotilla_model::ids::{Epoch, LogIndex, META_GROUP, NodeId};
+use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
+use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::tenant::{Limits, TenantClass};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{Epoch, LogIndex, META_GROUP, NodeId};
 use flotilla_proto::peer;
-use flotilla_proto::placement::{CollectionPlacement, Node, PlacementMap};
-use flotilla_proto::schema::{CollectionChange, CollectionSpec};
-use flotilla_proto::tenant::{Limits, TenantClass};
 use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
 use flotilla_raft::{Group, GroupStart, NodeContext};
@@ -229,7 +229,7 @@ impl MetaGroup {
     ) -> Result<CollectionPlacement, ApiError> {
         spec.check()?;
         let alive = self.reachable_nodes_for(spec.replication_factor).await;
-        let id = flotilla_proto::ids::KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
+        let id = flotilla_model::ids::KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
         self.change_collection(Change::Create { id, spec, alive, owner }).await
     }
 

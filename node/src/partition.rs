@@ -52,13 +52,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_env::{clock, task};
+use flotilla_log::Lanes;
+use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{CollectionId, LogIndex, NodeId, PartitionId};
-use flotilla_proto::placement::CollectionPlacement;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionSpec, check_max};
+use flotilla_query::KeyRange;
+use flotilla_raft::handler::RaftHandler;
+use flotilla_raft::peers::Peers;
+use flotilla_raft::{self, Group, GroupStart, snapshot_receiver};
+use flotilla_storage::store::{self, Store, StoreStatus};
+use flotilla_storage::{Fault, Quarantine, SegmentView, cancellation};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -82,14 +90,6 @@ use crate::machine::moves::{MoveStep, PublishedState, StepRejection};
 use crate::machine::{DIGEST_VIEW_AGE_MAX, Digests, PartitionMachine, Rejection, Reply, WorkerSignals};
 use crate::resources::ResourceLimits;
 use crate::worker::{self, Worker};
-use flotilla_env::{clock, task};
-use flotilla_log::Lanes;
-use flotilla_query::KeyRange;
-use flotilla_raft::handler::RaftHandler;
-use flotilla_raft::peers::Peers;
-use flotilla_raft::{self, Group, GroupStart, snapshot_receiver};
-use flotilla_storage::store::{self, Store, StoreStatus};
-use flotilla_storage::{Fault, Quarantine, SegmentView, cancellation};
 
 /// Maximum time that opening a replica waits for log replay. Later calls wait on their own.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -360,7 +360,7 @@ impl Replica {
         parts: RecordParts,
         terms: ReadTerms<'_>,
     ) -> Result<(Vec<Bytes>, LogIndex), ApiError> {
-        check_max("keys", "keys", flotilla_proto::limits::LIMIT_MAX as usize, keys.len())?;
+        check_max("keys", "keys", flotilla_model::limits::LIMIT_MAX as usize, keys.len())?;
         let view = self.view_for(terms).await?;
         let log_index = view.at;
         let spec = self.store.spec();

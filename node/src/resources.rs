@@ -15,6 +15,8 @@ pub mod reserve_file;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
+pub use flotilla_env::usage::{self, MemoryPurpose, MemoryUsage};
+use flotilla_env::{clock, memory};
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -22,8 +24,6 @@ use tokio::sync::watch;
 use self::load::NodeLoadStats;
 use self::pressure_step::PRESSURE_STEPS;
 pub use self::pressure_step::PressureStep;
-pub use flotilla_env::usage::{self, MemoryPurpose, MemoryUsage};
-use flotilla_env::{clock, memory};
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The reserve is at most 1/20 of the disk.

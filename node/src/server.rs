@@ -29,18 +29,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_env::{clock, mmap, task};
+use flotilla_log::Lanes;
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::access::{Authenticator, Gate, Rights};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer::peer_server::PeerServer;
 use flotilla_proto::peer::raft_server::RaftServer;
-use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::backups_server::BackupsServer;
 use flotilla_proto::shard::meta_server::MetaServer;
 use flotilla_proto::shard::shard_server::ShardServer;
 use flotilla_proto::shard::writes_server::WritesServer;
+use flotilla_raft::peers::Peers;
+use flotilla_raft::snapshot_sender::Throttle;
+use flotilla_raft::{DurableProgress, GroupStart, NodeContext};
 use flotilla_security::ClusterTrust;
+use flotilla_storage::Fault;
+use flotilla_storage::vector_cache::{self, VectorCache};
 use flotilla_trace::LatencyHistograms;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -49,43 +56,33 @@ use tokio::sync::{Semaphore, watch};
 use tonic::service::Routes;
 use tower::layer::layer_fn;
 
-pub use self::decommission::DecommissionStatus;
-pub use self::folder::{FORMAT, belongs_to_cluster};
-pub use self::join::{Bootstrap, is_join_fault, joining_peer_routes};
-pub use self::options::{ClusterOptions, Options};
-use flotilla_env::{clock, mmap, task};
-use flotilla_log::Lanes;
-use flotilla_raft::peers::Peers;
-use flotilla_raft::snapshot_sender::Throttle;
-use flotilla_raft::{DurableProgress, GroupStart, NodeContext};
-use flotilla_storage::Fault;
-use flotilla_storage::vector_cache::{self, VectorCache};
-
 use self::contacts::ContactCaller;
+pub use self::decommission::DecommissionStatus;
 use self::disk::DiskController;
 use self::folder::{DataFolder, Membership};
+pub use self::folder::{FORMAT, belongs_to_cluster};
+pub use self::join::{Bootstrap, is_join_fault, joining_peer_routes};
 use self::membership::MembershipReconciler;
 use self::meta_controller::MetaController;
+pub use self::options::{ClusterOptions, Options};
 use self::pressure::PressureController;
 use self::rollback::{RollbackRecovery, StoredMarks};
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::moves::Move;
-use crate::partition::ReplicaContext;
 use crate::partition::divergence::{DivergenceChecker, OnDivergent};
 use crate::partition::hibernation::run_hibernation;
-use crate::partition::lag;
 use crate::partition::query_cache::QueryCache;
 use crate::partition::recall::RecallSampling;
 use crate::partition::registry::Registry;
+use crate::partition::{ReplicaContext, lag};
 use crate::resources::ResourceLimits;
 use crate::resources::reserve_file::ReserveFile;
+pub use crate::service::CollectionDefaults;
 use crate::service::{
     BackupService, MetaService, MovePlanner, PeerService, RaftService, ShardService, WriteStreamService,
     relay,
 };
 use crate::worker;
-
-pub use crate::service::CollectionDefaults;
 
 /// A running node. Its methods return boxed futures, so that they are compiled here and not in each crate that awaits them.
 pub struct Node {

@@ -34,8 +34,8 @@ use std::time::Duration;
 
 use flotilla_env::{clock, task};
 use flotilla_index::Progress;
+use flotilla_model::ids::CollectionId;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::CollectionId;
 use flotilla_raft::Group;
 use flotilla_storage::store::{RestOutcome, Store, WorkConditions, Workload, WriteStall};
 use flotilla_storage::{Fault, Quarantine};

@@ -7,8 +7,9 @@ mod write_error;
 use std::error::Error;
 use std::time::Duration;
 
+use flotilla_model::Violation;
+use flotilla_model::tenant::{Tenancy, TenantLimit};
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -20,87 +21,6 @@ const TENANT_LIMIT: &str = "TENANT_LIMIT";
 const QUORUM_LOST: &str = "QUORUM_LOST";
 /// The trailer of a stale-epoch error that contains the current placement of the collection.
 pub const PLACEMENT_TRAILER: &str = "flotilla-placement-bin";
-
-/// An invalid field of a request. The description contains the limit and the value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// Path of the field in the request.
-    pub field: String,
-    /// Why the field is invalid.
-    pub description: String,
-}
-
-impl std::error::Error for Violation {}
-
-impl Violation {
-    /// Creates a violation, which is displayed as `field: description`.
-    pub fn new(field: impl Into<String>, description: impl Into<String>) -> Violation {
-        Violation { field: field.into(), description: description.into() }
-    }
-
-    /// Prepends `prefix` to the path of the field. Checks of nested values can thus build the full path only if they fail.
-    pub fn with_prefix(mut self, prefix: impl Into<String>) -> Violation {
-        let mut path: String = prefix.into();
-        if !self.field.is_empty() {
-            path.push('.');
-            path.push_str(&self.field);
-        }
-        self.field = path;
-        self
-    }
-
-    /// Creates a violation for a number outside `min` to `max`.
-    pub fn range(
-        field: impl Into<String>,
-        min: impl std::fmt::Display,
-        max: impl std::fmt::Display,
-        got: impl std::fmt::Display,
-    ) -> Violation {
-        Violation::new(field, format!("must be {min} to {max}, got {got}"))
-    }
-}
-
-impl std::fmt::Display for Violation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.field, self.description)
-    }
-}
-
-/// Identifies one of the [`Limits`](crate::tenant::Limits) of a tenant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TenantLimit {
-    /// See [`Limits::max_collections`](crate::tenant::Limits::max_collections).
-    Collections,
-    /// See [`Limits::max_vectors_per_collection`](crate::tenant::Limits::max_vectors_per_collection).
-    Vectors,
-    /// See [`Limits::max_storage_bytes`](crate::tenant::Limits::max_storage_bytes).
-    Storage,
-    /// See [`Limits::max_requests_per_minute`](crate::tenant::Limits::max_requests_per_minute).
-    Requests,
-    /// The tenant's share of the concurrent requests of a router.
-    Concurrency,
-}
-
-impl TenantLimit {
-    /// Returns the name of the limit: its configuration key, if it has one.
-    pub fn name(self) -> &'static str {
-        match self {
-            TenantLimit::Collections => "max_collections",
-            TenantLimit::Vectors => "max_vectors_per_collection",
-            TenantLimit::Storage => "max_storage_bytes",
-            TenantLimit::Requests => "max_requests_per_minute",
-            TenantLimit::Concurrency => "concurrent_requests",
-        }
-    }
-
-    /// Returns the default delay before a retry. Storage limits need time, because something must be deleted first.
-    pub fn retry_after(self) -> Duration {
-        match self {
-            TenantLimit::Collections | TenantLimit::Vectors | TenantLimit::Storage => Duration::from_secs(60),
-            TenantLimit::Requests | TenantLimit::Concurrency => Duration::from_millis(250),
-        }
-    }
-}
 
 /// An error that crosses a process boundary.
 #[derive(Clone, Debug, PartialEq)]
@@ -209,6 +129,21 @@ impl From<Violation> for ApiError {
 }
 
 impl ApiError {
+    /// Returns the error for a write beyond `max_storage_bytes`.
+    pub fn storage_exceeded(tenancy: &Tenancy) -> ApiError {
+        ApiError::limit_reached(tenancy, TenantLimit::Storage, tenancy.limits.max_storage_bytes)
+    }
+
+    /// Returns the error for a write beyond a partition's share of `max_vectors_per_collection`.
+    pub fn vectors_exceeded(tenancy: &Tenancy) -> ApiError {
+        ApiError::limit_reached(tenancy, TenantLimit::Vectors, tenancy.limits.max_vectors_per_collection)
+    }
+
+    fn limit_reached(tenancy: &Tenancy, limit: TenantLimit, max: u64) -> ApiError {
+        let tenant = tenancy.tenant.clone();
+        ApiError::TenantLimitReached { tenant, limit, max, retry_after: limit.retry_after() }
+    }
+
     fn code(&self) -> (Code, &'static str) {
         match self {
             ApiError::NotFound(..) => (Code::NotFound, "NOT_FOUND"),
@@ -287,10 +222,9 @@ impl From<ApiError> for Status {
     }
 }
 
-impl From<Violation> for Status {
-    fn from(violation: Violation) -> Status {
-        ApiError::Invalid(violation).into()
-    }
+/// Returns the status `INVALID_ARGUMENT`, with the field in its details.
+pub fn invalid(violation: Violation) -> Status {
+    ApiError::Invalid(violation).into()
 }
 
 /// Returns the message of a status with its original cause, such as a refused connection. Never empty.
@@ -410,7 +344,7 @@ mod tests {
 
     #[test]
     fn violations_contain_their_field() {
-        let status = Status::from(Violation::range("limit", 1, 10_000, 0));
+        let status = invalid(Violation::range("limit", 1, 10_000, 0));
         assert_eq!(status.code(), Code::InvalidArgument);
         let bad = status.get_details_bad_request().unwrap();
         assert_eq!(bad.field_violations[0].field, "limit");

@@ -7,12 +7,12 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::record::{Payload, Record, Value};
+use flotilla_model::schema::CollectionSpec;
 
-use crate::api_error::Violation;
 use crate::convert::record_from_encoded;
-use crate::placement::PlacementMap;
-use crate::record::{Payload, Record, Value};
-use crate::schema::CollectionSpec;
 
 /// Decoded records of one request. Clones share them.
 #[derive(Clone, Debug)]
@@ -127,10 +127,11 @@ impl CheckedRecords {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::ids::{CollectionId, Epoch};
+    use flotilla_model::placement::CollectionPlacement;
+
     use super::*;
     use crate::convert::record_to_encoded;
-    use crate::ids::{CollectionId, Epoch};
-    use crate::placement::CollectionPlacement;
 
     fn map() -> Arc<PlacementMap> {
         let collection = CollectionPlacement {

@@ -6,10 +6,10 @@
 //! entries does not matter.
 
 use bytes::Bytes;
+use flotilla_model::Violation;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::api_error::Violation;
 use crate::convert::record_hash;
 use crate::shard::write_request::Command;
 use crate::v1;
@@ -76,10 +76,11 @@ fn hash_records(records: &[Bytes]) -> Result<u64, Violation> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::filter::Filter;
+    use flotilla_model::record::Record;
+
     use super::*;
     use crate::convert::{filter_to_wire, key_to_wire, record_to_encoded};
-    use crate::filter::Filter;
-    use crate::record::Record;
     use crate::shard;
 
     fn upsert(records: &[Record]) -> Command {

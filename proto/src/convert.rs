@@ -1,5 +1,5 @@
 //! Conversion between wire messages and domain types, one file per kind of object. Conversions from the wire reject malformed
-//! messages. [`crate::schema`] and [`crate::filter`] perform the checks that depend on the collection.
+//! messages. [`flotilla_model::schema`] and [`flotilla_model::filter`] perform the checks that depend on the collection.
 
 mod aggregate;
 mod backup;
@@ -19,7 +19,10 @@ mod search;
 mod tenant;
 
 pub use aggregate::{aggregate_response_to_wire, aggregations_from_wire};
-pub use backup::{columns_to_wire, schema_from_wire, schema_to_wire};
+pub use backup::{
+    base_state_from_wire, base_state_to_wire, blob_file_to_wire, columns_to_wire, content_to_wire,
+    schema_from_wire, schema_to_wire,
+};
 pub use collection::{
     collection_from_wire, collection_to_wire, fields_from_wire, fields_to_wire, spec_from_wire, spec_to_wire,
 };

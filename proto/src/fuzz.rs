@@ -5,16 +5,16 @@
 
 use std::fmt::Debug;
 
+use flotilla_model::Violation;
+use flotilla_model::filter::{CompiledFilter, Filter, text};
+use flotilla_model::fulltext::Language;
+use flotilla_model::limits::FILTER_TEXT_BYTES_MAX;
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::record::{Key, Record, Value};
+use flotilla_model::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKind, VectorSpec};
 use prost::Message;
 
-use crate::api_error::Violation;
 use crate::convert::*;
-use crate::filter::{CompiledFilter, Filter, text};
-use crate::fulltext::Language;
-use crate::limits::FILTER_TEXT_BYTES_MAX;
-use crate::placement::CollectionPlacement;
-use crate::record::{Key, Record, Value};
-use crate::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKind, VectorSpec};
 use crate::{peer, shard, v1};
 
 /// Number of messages that [`wire`] supports. The first byte selects one.
@@ -278,7 +278,11 @@ mod tests {
         seed("record", 0, &|| records[0].encode_to_vec());
         seed("lists", 0, &|| records[1].encode_to_vec());
         let field = |f: &str| f.to_owned();
-        let range = crate::filter::Bounds { gt: Some(1.into()), lte: Some(2.5.into()), ..Default::default() };
+        let range = flotilla_model::filter::Bounds {
+            gt: Some(1.into()),
+            lte: Some(2.5.into()),
+            ..Default::default()
+        };
         let filter = Filter::All(vec![
             Filter::Any(vec![Filter::Equal(field("b"), true.into()), Filter::Exists(field("f.x"))]),
             Filter::Not(Box::new(Filter::In(field("k"), vec!["ab".into(), "c".into()]))),
@@ -299,36 +303,40 @@ mod tests {
         let mut spec = collection();
         seed("spec", 2, &|| spec_to_wire(&spec).encode_to_vec());
         let one = |id: u64| {
-            crate::placement::Partition::new(crate::ids::PartitionId(id), vec![crate::ids::NodeId(1)])
+            flotilla_model::placement::Partition::new(
+                flotilla_model::ids::PartitionId(id),
+                vec![flotilla_model::ids::NodeId(1)],
+            )
         };
-        spec.strategy = crate::schema::Strategy::Range { splits: vec![5.into(), "a".into(), "k".into()] };
+        spec.strategy =
+            flotilla_model::schema::Strategy::Range { splits: vec![5.into(), "a".into(), "k".into()] };
         let ranges = CollectionPlacement {
-            id: crate::ids::CollectionId::from_u128(7),
+            id: flotilla_model::ids::CollectionId::from_u128(7),
             spec,
-            epoch: crate::ids::Epoch(3),
+            epoch: flotilla_model::ids::Epoch(3),
             partitions: (1..=4).map(one).collect(),
             slots: vec![0, 1, 2, 3],
-            slot_move: Some(crate::placement::SlotMove {
+            slot_move: Some(flotilla_model::placement::SlotMove {
                 id: 9,
-                from: crate::ids::PartitionId(1),
-                to: crate::ids::PartitionId(2),
+                from: flotilla_model::ids::PartitionId(1),
+                to: flotilla_model::ids::PartitionId(2),
                 slots: vec![0],
             }),
             replacements: Default::default(),
             tenancy: None,
         };
         seed("placement", 3, &|| placement_to_wire(&ranges).encode_to_vec());
-        let node = crate::placement::Node::new(
-            crate::ids::NodeId(1),
+        let node = flotilla_model::placement::Node::new(
+            flotilla_model::ids::NodeId(1),
             uuid::Uuid::from_u128(5),
             "http://127.0.0.1:1",
         );
-        let map = crate::placement::PlacementMap {
+        let map = flotilla_model::placement::PlacementMap {
             aliases: Default::default(),
-            epoch: crate::ids::Epoch(4),
+            epoch: flotilla_model::ids::Epoch(4),
             nodes: vec![node.clone()],
             collections: vec![ranges.into()],
-            meta: vec![crate::ids::NodeId(1)],
+            meta: vec![flotilla_model::ids::NodeId(1)],
         };
         seed("map", 4, &|| map_to_wire(&map).encode_to_vec());
         seed("node", 5, &|| node_to_wire(&node).encode_to_vec());

@@ -1,54 +1,21 @@
-//! The contract between Flotilla processes: wire messages, ids, the assignment of keys to slots and partitions ([`ring`]), the
-//! placement map, the semantics of filters and of full-text search ([`fulltext`]), limits ([`limits`]), errors ([`api_error`]) and
-//! access rights ([`access`]).
+//! The wire: the messages and services between Flotilla processes, their errors ([`api_error`]) and access rights ([`access`]).
 //!
-//! Pure: no I/O, no async runtime, no clock. Code belongs here only if two processes that disagree on it would lose data or could
-//! not communicate. Two exceptions: [`checked_records`], which a router passes to a node in the same process, and
-//! [`similar_names`], which messages of all processes use.
+//! Pure: no I/O, no async runtime, no clock. [`flotilla_model`] defines the meaning of the data.
 //!
-//! A record has three representations: **wire** ([`v1::Record`]), **domain** ([`record::Record`]) and **stored** (in the node).
-//! [`convert`] converts between wire and domain.
+//! A record has three representations: **wire** ([`v1::Record`]), **domain** ([`flotilla_model::record::Record`]) and **stored** (in
+//! the node). [`convert`] converts between wire and domain.
 
 pub mod access;
-pub mod aggregate;
-mod analyzer;
 pub mod api_error;
 pub mod call_timeout;
-pub mod cancellation;
 pub mod checked_records;
-mod checks;
 pub mod codec;
 pub mod content_hash;
 pub mod convert;
-pub mod copy_on_write;
-pub mod filter;
-pub mod formula;
-pub mod fulltext;
-pub mod fusion;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-pub mod geo;
-pub mod group;
-pub mod ids;
-pub mod json_path;
-pub mod key_set;
-mod language;
-pub mod limits;
-mod nesting;
-pub mod order;
-pub mod parse_memory;
 pub mod passed;
-pub mod patch;
-pub mod payload_change;
-pub mod placement;
-pub mod projection;
-pub mod record;
-pub mod ring;
-mod scalar;
-pub mod schema;
 pub mod server_files;
-pub mod similar_names;
-pub mod tenant;
 mod vector_message;
 
 /// The modules as the generator names them, because the generated code refers to them by relative paths. `tests/generated.rs`

@@ -1,11 +1,11 @@
 //! Aggregations over the records that match a filter. Each partition aggregates its own records, and the router merges the
 //! results.
 
+use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values};
+use flotilla_model::placement::Partition;
 use flotilla_port::budget::RequestAccount;
-use flotilla_proto::aggregate::{NamedAggregation, PartialResult, ignored_values};
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire};
-use flotilla_proto::placement::Partition;
 use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
 use tonic::Status;
@@ -29,13 +29,14 @@ pub async fn aggregate(
     mut request: v1::AggregateRequest,
     deadline: Deadline,
 ) -> Result<v1::AggregateResponse, Status> {
-    let options = ReadOptions::new(request.read.as_ref())?;
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     crate::read::keys::convert_read(router, &mut request, &options, deadline).await?;
     let mut views = router.placement.views(&request.collection, deadline);
     loop {
         let view = views.next().await?;
         check_filter(&view, request.filter.as_ref())?;
-        let aggregations = aggregations_from_wire(request.aggregations.clone(), &view.spec)?;
+        let aggregations =
+            aggregations_from_wire(request.aggregations.clone(), &view.spec).map_err(invalid)?;
         let context = ReadContext { router, view: &view, options: &options, deadline };
         match attempt(context, &request, &aggregations).await {
             Ok(mut response) => {
@@ -85,7 +86,7 @@ async fn attempt(
     }
     let warnings =
         ignored_values(aggregations, &merged.aggregations).into_iter().map(ignored_warning).collect();
-    let mut response = aggregate_response_to_wire(aggregations, merged).map_err(Status::from)?;
+    let mut response = aggregate_response_to_wire(aggregations, merged).map_err(invalid)?;
     response.coverage =
         Some(v1::Coverage { warnings, ..context.router.finish_coverage("aggregate", coverage)? });
     Ok(response)

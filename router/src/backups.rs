@@ -13,13 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::api_error::ApiError;
-use flotilla_proto::call_timeout;
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{map_from_wire, schema_to_wire, tenancy_to_wire};
-use flotilla_proto::ids::{NodeId, PartitionId};
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::shard::meta_client::MetaClient;
-use flotilla_proto::{shard, v1};
+use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::BoxFuture;
 use tonic::{Request, Response, Status};
 
@@ -132,7 +131,7 @@ async fn current_views(
 ) -> Result<Vec<CollectionView>, Status> {
     let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.describe(request).await };
     let described = router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, send).await?;
-    let map = Arc::new(map_from_wire(described.placement.unwrap_or_default())?);
+    let map = Arc::new(map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?);
     let all = || map.collections.iter().map(|collection| collection.spec.name.clone()).collect();
     let mut views = BTreeMap::new();
     for name in if names.is_empty() { all() } else { names.to_vec() } {

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use flotilla_proto::ids::Epoch;
-use flotilla_proto::limits::NODES_MAX;
-use flotilla_proto::placement::Partition;
-use flotilla_proto::schema::check_max;
+use flotilla_model::ids::Epoch;
+use flotilla_model::limits::NODES_MAX;
+use flotilla_model::placement::Partition;
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::invalid;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::{shard, v1};
 use futures::Stream;
@@ -86,7 +87,7 @@ pub(crate) async fn operate(
 ) -> Result<v1::StatusResponse, Status> {
     // Each attempt copies the request.
     if let Some(v1::operate_request::Metrics::Loads(loads)) = &request.metrics {
-        check_max("loads", "loads", NODES_MAX, loads.loads.len())?;
+        check_max("loads", "loads", NODES_MAX, loads.loads.len()).map_err(invalid)?;
     }
     let send = |mut meta: Meta, request| async move { meta.operate(request).await };
     router.fanout.meta(deadline, ResendPolicy::Always, request, send).await

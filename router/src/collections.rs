@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::api_error::Violation;
+use flotilla_model::Violation;
+use flotilla_model::ids::Epoch;
+use flotilla_model::limits::EF_MAX;
+use flotilla_model::schema::{check_name, check_path};
+use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, spec_from_wire,
 };
-use flotilla_proto::ids::Epoch;
-use flotilla_proto::limits::EF_MAX;
-use flotilla_proto::schema::{check_name, check_path};
 use flotilla_proto::v1::alias_change::Action;
 use flotilla_proto::{shard, v1};
 use tonic::{Code, Status};
@@ -26,12 +27,12 @@ pub(crate) async fn create(
     tenancy: Option<v1::Tenancy>,
     deadline: Deadline,
 ) -> Result<v1::CreateCollectionResponse, Status> {
-    let spec = request.spec.clone().ok_or_else(|| Violation::new("spec", "is missing"))?;
+    let spec = request.spec.clone().ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
     if tenancy.is_none() {
         // Only the name of a tenant's collection contains the tenant as a prefix.
-        check_name("spec.name", &spec.name)?;
+        check_name("spec.name", &spec.name).map_err(invalid)?;
     }
-    spec_from_wire(spec)?.check()?;
+    spec_from_wire(spec).map_err(invalid)?.check().map_err(invalid)?;
     let request = shard::CreateRequest { spec: request.spec, tenancy };
     let send = |mut meta: Meta, request| async move { meta.create(request).await };
     let response: v1::CreateCollectionResponse =
@@ -61,14 +62,14 @@ pub(crate) async fn update(
     mut request: v1::UpdateCollectionRequest,
     deadline: Deadline,
 ) -> Result<v1::UpdateCollectionResponse, Status> {
-    request.add_fields.keys().try_for_each(|path| check_path("add_fields", path))?;
-    collection_change_from_wire(request.clone())?;
+    request.add_fields.keys().try_for_each(|path| check_path("add_fields", path)).map_err(invalid)?;
+    collection_change_from_wire(request.clone()).map_err(invalid)?;
     if let Some(collection) = router.placement.wait_for_map(deadline).await?.aliases.get(&request.name) {
         request.name.clone_from(collection);
     }
     for (name, ef) in &request.ef_search {
         if *ef == 0 || *ef > EF_MAX {
-            return Err(Violation::range(format!("ef_search[{name}]"), 1, EF_MAX, ef).into());
+            return Err(invalid(Violation::range(format!("ef_search[{name}]"), 1, EF_MAX, ef)));
         }
     }
     let send = |mut meta: Meta, request| async move { meta.update(request).await };
@@ -85,7 +86,7 @@ pub(crate) async fn update_aliases(
     mut request: v1::UpdateAliasesRequest,
     deadline: Deadline,
 ) -> Result<v1::UpdateAliasesResponse, Status> {
-    alias_changes_from_wire(request.changes.clone())?;
+    alias_changes_from_wire(request.changes.clone()).map_err(invalid)?;
     let mut names = BTreeSet::new();
     for v1::AliasChange { alias, action } in &mut request.changes {
         let other = match action {
@@ -118,7 +119,7 @@ pub(crate) async fn delete(
     let deleted_id = old_map.collection(&name).map(|c| c.id);
     let send = |mut meta: Meta, request| async move { meta.delete(request).await };
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
-    let is_deleted = |map: &flotilla_proto::placement::PlacementMap| match deleted_id {
+    let is_deleted = |map: &flotilla_model::placement::PlacementMap| match deleted_id {
         Some(id) => map.collection_by_id(id).is_none(),
         None => map.epoch > old_map.epoch || map.collection(&name).is_none(),
     };

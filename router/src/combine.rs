@@ -7,20 +7,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::{Violation, rewrite_status};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::formula::{ParsedFormula, ScoredRecord};
+use flotilla_model::fusion::{rank_scores, scaled_scores};
+use flotilla_model::limits::{COMBINED_SEARCHES_MAX, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX};
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, Record};
+use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_model::tenant::split_qualified_name;
+use flotilla_model::{Violation, cancellation, formula};
+use flotilla_proto::api_error::{invalid, rewrite_status};
 use flotilla_proto::convert::{
     decode_key, decode_version, filter_from_wire, record_from_encoded, record_to_encoded, value_from_wire,
 };
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::formula::{self, ParsedFormula, ScoredRecord};
-use flotilla_proto::fusion::{rank_scores, scaled_scores};
-use flotilla_proto::limits::{COMBINED_SEARCHES_MAX, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX};
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Record};
-use flotilla_proto::schema::{CollectionSpec, check_max};
-use flotilla_proto::tenant::split_qualified_name;
 use flotilla_proto::v1::combine_request::Scoring;
-use flotilla_proto::{cancellation, passed, v1};
+use flotilla_proto::{passed, v1};
 use futures::future::join_all;
 use tonic::Status;
 
@@ -56,11 +57,12 @@ pub(crate) async fn combine(
     mut request: v1::CombineRequest,
     deadline: Deadline,
 ) -> Result<passed::SearchResponse, Status> {
-    let limit = check(&request)?;
-    let options = ReadOptions::new(request.read.as_ref())?;
+    let limit = check(&request).map_err(invalid)?;
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     keys::convert_read(router, &mut request, &options, deadline).await?;
     let view = router.placement.view(&request.collection, deadline).await?;
-    let combination = Combination::new(request.scoring.take(), request.searches.len(), &view.spec)?;
+    let combination =
+        Combination::new(request.scoring.take(), request.searches.len(), &view.spec).map_err(invalid)?;
     let needs_payload = matches!(&combination, Combination::Formula(formula, _) if formula.needs_payload);
     let searches = std::mem::take(&mut request.searches).into_iter().map(|search| v1::SearchRequest {
         collection: view.spec.name.clone(),
@@ -74,17 +76,21 @@ pub(crate) async fn combine(
     let coverage = combined_coverage(&responses);
     let is_formula = matches!(combination, Combination::Formula(..));
     let score_hits = move || combination.scored_hits(responses);
-    let mut hits = if is_formula { run_cancellable(score_hits).await?? } else { score_hits()? };
+    let mut hits = if is_formula {
+        run_cancellable(score_hits).await?.map_err(invalid)?
+    } else {
+        score_hits().map_err(invalid)?
+    };
     hits.retain(|hit| request.score_threshold.is_none_or(|threshold| hit.score >= threshold));
     // The sort is stable, so equal scores keep the order of the keys.
     hits.sort_by(|a, b| b.score.total_cmp(&a.score));
     let mut hits: Vec<passed::Hit> = hits.into_iter().skip(request.offset as usize).take(limit).collect();
-    let projection = Projection::new(&request.fields)?;
+    let projection = Projection::new(&request.fields).map_err(invalid)?;
     if needs_payload && (projection.is_some() || !request.with_payload) {
         let mut slice = TimeSlice::start();
         for hit in &mut hits {
             slice.yield_if_over().await;
-            let mut record = decoded(&hit.record)?;
+            let mut record = decoded(&hit.record).map_err(invalid)?;
             record.payload =
                 projection.as_ref().map(|fields| fields.apply(record.payload)).unwrap_or_default();
             hit.record = record_to_encoded(&record).into();

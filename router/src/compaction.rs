@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, status_text};
-use flotilla_proto::call_timeout;
+use flotilla_model::placement::{Node, PlacementMap};
+use flotilla_proto::api_error::{ApiError, invalid, status_text};
 use flotilla_proto::convert::map_from_wire;
-use flotilla_proto::placement::{Node, PlacementMap};
 use flotilla_proto::shard::meta_client::MetaClient;
-use flotilla_proto::{shard, v1};
+use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::join_all;
 use tonic::{Code, Status};
 
@@ -33,7 +32,7 @@ pub(crate) async fn compact(
     // The router's own map may lack an acknowledged deletion of a vector or a collection.
     let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.describe(request).await };
     let described = router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, send).await?;
-    let map = map_from_wire(described.placement.unwrap_or_default())?;
+    let map = map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?;
     // Limits the copies for the nodes.
     let partitions: BTreeSet<u64> = map.partitions().map(|(_, partition)| partition.id.0).collect();
     log_indexes.retain(|partition, _| partitions.contains(partition));

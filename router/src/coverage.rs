@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::v1;
 use tonic::Status;
 

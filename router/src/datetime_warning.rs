@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::payload_change::PayloadChange;
+use flotilla_model::record::{Payload, Record, Value, visit_values};
+use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
 use flotilla_proto::convert::{patch_options_from_wire, value_from_wire};
-use flotilla_proto::payload_change::PayloadChange;
-use flotilla_proto::record::{Payload, Record, Value, visit_values};
-use flotilla_proto::schema::{CollectionSpec, FieldType, implausible_millis};
 use flotilla_proto::v1::aggregation::{self, Metric};
 use flotilla_proto::v1::filter::Kind;
 use flotilla_proto::v1::patch_request::Target;

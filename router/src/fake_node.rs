@@ -11,20 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::ApiError;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::group::GroupBy;
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::order::OrderBy;
+use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, Record};
+use flotilla_model::similar_names::most_similar;
+use flotilla_model::tenant::{Limits, TenantClass, TokenBucket};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::*;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::group::GroupBy;
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::order::OrderBy;
-use flotilla_proto::placement::{CollectionPlacement, Node, PlacementMap};
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Record};
 use flotilla_proto::shard::meta_server::MetaServer;
 use flotilla_proto::shard::shard_server::{Shard, ShardServer};
 use flotilla_proto::shard::writes_server::WritesServer;
-use flotilla_proto::similar_names::most_similar;
-use flotilla_proto::tenant::{Limits, TenantClass, TokenBucket};
 use flotilla_proto::{shard, v1};
 use futures::Stream;
 use parking_lot::Mutex;
@@ -222,7 +222,7 @@ impl FakeNode {
 
     /// Returns the node's services.
     pub(crate) fn routes(&self) -> axum::Router {
-        let max = flotilla_proto::limits::MESSAGE_BYTES_MAX;
+        let max = flotilla_model::limits::MESSAGE_BYTES_MAX;
         let shard = ShardServer::new(self.clone()).max_decoding_message_size(max);
         axum::Router::new()
             .route_service("/flotilla.shard.v1.Shard/{*rest}", shard)
@@ -314,8 +314,9 @@ impl FakeNode {
         partition: PartitionId,
         filter: Option<v1::Filter>,
     ) -> Result<(Vec<Record>, u64), Status> {
-        let filter = filter.map(filter_from_wire).transpose()?;
-        let compiled = filter.map(|f| CompiledFilter::new(&f, &placement.spec)).transpose()?;
+        let filter = filter.map(filter_from_wire).transpose().map_err(invalid)?;
+        let compiled =
+            filter.map(|f| CompiledFilter::new(&f, &placement.spec)).transpose().map_err(invalid)?;
         let mut stores = self.0.common.stores.lock();
         let store = stores.entry(partition).or_default();
         let is_match = |r: &&Record| compiled.as_ref().is_none_or(|c| c.matches(&r.key, &r.payload));
@@ -422,7 +423,7 @@ impl Shard for FakeNode {
             response.hits = hits.take(limit).collect();
             response.records = hit_records(&search, &response.hits, &records);
         } else {
-            let group_by = GroupBy::new(&search.group_by, &placement.spec)?;
+            let group_by = GroupBy::new(&search.group_by, &placement.spec).map_err(invalid)?;
             let size = search.group_size as usize;
             response.groups = groups::naive(&group_by, &records, hits.collect(), size, limit, &wanted_groups);
         }
@@ -464,7 +465,8 @@ impl Shard for FakeNode {
         let key = |record: &Record| record.key.to_bytes();
         let order = (!message.order_by.is_empty())
             .then(|| OrderBy::new(&message.order_by, message.descending, &placement.spec))
-            .transpose()?;
+            .transpose()
+            .map_err(invalid)?;
         let position =
             |r: &Record| order.as_ref().map_or_else(|| key(r), |order| order.position(&r.payload, &r.key));
         let after = message.after.map(|k| key_from_wire("after", Some(k)).unwrap().to_bytes());
@@ -523,7 +525,7 @@ impl Shard for FakeNode {
         let message = r.into_inner();
         let (records, log_index) = self.matching(&placement, partition, message.filter)?;
         let payloads: Vec<_> = records.iter().map(|record| &record.payload).collect();
-        let aggregations = aggregations_from_wire(message.aggregations, &placement.spec)?;
+        let aggregations = aggregations_from_wire(message.aggregations, &placement.spec).map_err(invalid)?;
         let counted =
             flotilla_tests::aggregate::aggregate_naively(&payloads, &aggregations).encode().unwrap();
         Ok(Response::new(shard::AggregateResponse { counted, log_index }))

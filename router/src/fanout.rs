@@ -31,13 +31,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::{ApiError, status_text};
-use flotilla_proto::call_timeout;
-use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
-use flotilla_proto::placement::Partition;
-use flotilla_proto::shard;
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::v1::Consistency;
+use flotilla_proto::{call_timeout, shard};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, select};
 use futures::stream::FuturesUnordered;

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::ids::NodeId;
+use flotilla_model::ids::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -7,8 +7,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use flotilla_proto::group::GroupKey;
-use flotilla_proto::record::Key;
+use flotilla_model::group::GroupKey;
+use flotilla_model::record::Key;
 use flotilla_proto::v1;
 
 /// A hit of one partition, without its payload.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_proto::v1::Coverage;
 use flotilla_trace::{LatencyHistograms, MetricsPage};
@@ -11,7 +12,6 @@ use futures::future::Either;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Opts};
-use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 

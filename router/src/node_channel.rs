@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::PlacementMap;
 use flotilla_port::budget::{RequestAccount, Reservation};
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;

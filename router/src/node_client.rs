@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::budget::Reservation;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::shard;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_proto::shard::shard_server::Shard;

@@ -13,9 +13,9 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::ids::{META_GROUP, NodeId};
+use flotilla_model::placement::{CollectionPlacement, Node, Partition, PlacementMap};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{META_GROUP, NodeId};
-use flotilla_proto::placement::{CollectionPlacement, Node, Partition, PlacementMap};
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::{peer, shard, v1};
 use futures::StreamExt as _;
@@ -368,7 +368,7 @@ fn node_list(nodes: &[NodeId]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::PartitionId;
+    use flotilla_model::ids::PartitionId;
 
     use super::*;
 

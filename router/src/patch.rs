@@ -3,23 +3,23 @@
 //! The router rejects a batch with an invalid patch as a whole. Some errors depend on the patched record; the partition detects
 //! them record by record and returns them as conflicts.
 
-use flotilla_proto::api_error::Violation;
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
     edit_from_wire, filter_from_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
 };
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::limits::{BATCH_MAX, CONFLICTS_MAX};
-use flotilla_proto::schema::check_max;
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{shard, v1};
 use tonic::Status;
 
-use crate::Router;
 use crate::admission::Deadline;
-use crate::datetime_warning;
 use crate::placement::CollectionView;
 use crate::write::{WriteContext, filter_warnings, patch_command};
+use crate::{Router, datetime_warning};
 
 /// Patches the records that the request names, or all that match its filter.
 pub async fn patch(
@@ -30,10 +30,10 @@ pub async fn patch(
     let view = router.placement.view(&request.collection, deadline).await?;
     let mut warnings = Vec::from_iter(datetime_warning::find_in_patch(&view.spec, &request));
     let command = match request.target {
-        None => return Err(Violation::new("target", "is missing: set patches or matching").into()),
-        Some(Target::Patches(list)) => patch_command(check_patches(&view, list)?),
+        None => return Err(invalid(Violation::new("target", "is missing: set patches or matching"))),
+        Some(Target::Patches(list)) => patch_command(check_patches(&view, list).map_err(invalid)?),
         Some(Target::Matching(matching)) => {
-            let matching = check_matching(&view, matching)?;
+            let matching = check_matching(&view, matching).map_err(invalid)?;
             if let Some(filter) = &matching.filter {
                 warnings.extend(filter_warnings(router, &view, deadline, filter).await);
             }

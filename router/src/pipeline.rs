@@ -7,21 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::Violation;
 use flotilla_port::budget::RequestAccount;
-use flotilla_proto::api_error::Violation;
+use flotilla_proto::api_error::invalid;
 use flotilla_proto::passed::{Answer, PipelineResponse};
 use flotilla_proto::v1;
 use flotilla_proto::v1::pipeline_request::Request;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use tonic::{Status, Streaming};
 
-use crate::Router;
 use crate::read::{self, scan};
 use crate::router::Operation;
 use crate::scope::Scope;
 use crate::search_batch::search_batch;
 use crate::task::run_on_task;
-use crate::{aggregate, search};
+use crate::{Router, aggregate, search};
 
 /// Maximum number of reads of one stream that run at once.
 const CONCURRENT_READS_MAX: usize = 16;
@@ -81,11 +81,10 @@ async fn run_read(
         Some(Request::SearchBatch(message)) => {
             search_batch(router, scope, message, deadline).await.map(Answer::SearchBatch)
         }
-        None => Err(Violation::new(
+        None => Err(invalid(Violation::new(
             "request",
             "is missing: set get, scan, count, aggregate, search or search_batch",
-        )
-        .into()),
+        ))),
     }
 }
 

@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::copy_on_write::CopyOnWrite;
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::record::Record;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{map_from_wire, placement_from_wire};
-use flotilla_proto::copy_on_write::CopyOnWrite;
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
-use flotilla_proto::record::Record;
 use flotilla_proto::{shard, v1};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -305,7 +306,7 @@ impl Placement {
     /// # Errors
     /// If the placement is invalid.
     pub fn install_collection(&self, placement: v1::CollectionPlacement) -> Result<(), Status> {
-        let newer = placement_from_wire(placement)?;
+        let newer = placement_from_wire(placement).map_err(invalid)?;
         self.update_map(|current| {
             let mut map = PlacementMap::clone(current.as_ref()?);
             if map.collection(&newer.spec.name).is_some_and(|existing| existing.epoch >= newer.epoch) {
@@ -380,7 +381,7 @@ impl Placement {
         self.cluster.verify(address).await?;
         let response = self.pool.meta(address)?.describe(v1::DescribeRequest {}).await?.into_inner();
         let map = response.placement.ok_or_else(|| Status::internal("the node sent no placement map"))?;
-        Ok(map_from_wire(map)?)
+        map_from_wire(map).map_err(invalid)
     }
 
     /// Follows the placement map of the nodes, unless they turn out to be the wrong cluster. The router aborts this task when it is
@@ -488,7 +489,7 @@ impl Placement {
         let mut maps = deadline.enforce(meta.watch(v1::WatchRequest { after_epoch: 0 })).await?.into_inner();
         let mut next = deadline.enforce(maps.message()).await?;
         while let Some(map) = next {
-            self.install_received(map_from_wire(map)?);
+            self.install_received(map_from_wire(map).map_err(invalid)?);
             *is_connected = true;
             next = maps.message().await?;
         }

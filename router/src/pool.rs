@@ -7,10 +7,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::ids::NodeId;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::{ApiError, status_text};
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
-use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_security::{AuthenticatedChannel, ClusterTrust};

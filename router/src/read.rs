@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::PartitionId;
+use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
+use flotilla_model::placement::Partition;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{CollectionSpec, VectorSpec, check_key, check_max};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{collection_to_wire, decode_key, filter_from_wire, key_from_wire};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
-use flotilla_proto::placement::Partition;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::CollectionSpec;
-use flotilla_proto::schema::{VectorSpec, check_key, check_max};
 use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
 use tonic::Status;
@@ -52,16 +52,21 @@ pub async fn get(
     mut request: v1::GetRequest,
     deadline: Deadline,
 ) -> Result<passed::GetResponse, Status> {
-    check_max("keys", "keys", BATCH_MAX, request.keys.len())?;
-    let options = ReadOptions::new(request.read.as_ref())?;
+    check_max("keys", "keys", BATCH_MAX, request.keys.len()).map_err(invalid)?;
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     let warnings = keys::convert_read(router, &mut request, &options, deadline).await?;
     let checked_key = |(n, key): (usize, &v1::Key)| {
         let key = key_from_wire("", Some(key.clone())).and_then(|key| check_key("", &key).map(|()| key));
         key.map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
     };
-    let keys: Vec<Key> =
-        request.keys.iter().enumerate().map(checked_key).collect::<Result<_, Violation>>()?;
-    Projection::new(&request.fields)?;
+    let keys: Vec<Key> = request
+        .keys
+        .iter()
+        .enumerate()
+        .map(checked_key)
+        .collect::<Result<_, Violation>>()
+        .map_err(invalid)?;
+    Projection::new(&request.fields).map_err(invalid)?;
     let mut views = router.placement.views(&request.collection, deadline);
     loop {
         let view = views.next().await?;
@@ -112,7 +117,7 @@ pub(crate) async fn get_once(
     let records = match <[Vec<Bytes>; 1]>::try_from(found) {
         // A node returns the records in the requested order.
         Ok([records]) => records,
-        Err(found) => in_requested_order(keys, found.into_iter().flatten()).map_err(Status::from)?,
+        Err(found) => in_requested_order(keys, found.into_iter().flatten()).map_err(invalid)?,
     };
     Ok(passed::GetResponse { records, coverage: Some(context.router.finish_coverage("get", coverage)?) })
 }
@@ -154,7 +159,7 @@ pub async fn count(
     mut request: v1::CountRequest,
     deadline: Deadline,
 ) -> Result<v1::CountResponse, Status> {
-    let options = ReadOptions::new(request.read.as_ref())?;
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     keys::convert_read(router, &mut request, &options, deadline).await?;
     let mut views = router.placement.views(&request.collection, deadline);
     loop {
@@ -189,7 +194,8 @@ pub async fn count(
 /// Rejects a filter that does not fit the collection, before any node is called.
 pub(crate) fn check_filter(view: &CollectionView, filter: Option<&v1::Filter>) -> Result<(), Status> {
     if let Some(filter) = filter {
-        CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
+        CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+            .map_err(invalid)?;
     }
     Ok(())
 }

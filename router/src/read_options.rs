@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::ids::{LogIndex, PartitionId};
-use flotilla_proto::limits::{LAG_MS_MAX, TOKENS_MAX};
-use flotilla_proto::schema::check_max;
+use flotilla_model::Violation;
+use flotilla_model::ids::{LogIndex, PartitionId};
+use flotilla_model::limits::{LAG_MS_MAX, TOKENS_MAX};
+use flotilla_model::schema::check_max;
 use flotilla_proto::v1::{Consistency, PartialResults, ReadPreference};
 use flotilla_proto::{shard, v1};
 

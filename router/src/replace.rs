@@ -21,28 +21,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
 use flotilla_proto::convert::{filter_from_wire, record_from_encoded};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::{CollectionId, Epoch, PartitionId};
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::schema::check_max;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::replace_request::Turn;
 use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{passed, shard, v1};
-use futures::FutureExt as _;
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::Router;
 use crate::admission::{Deadline, deadline_exceeded};
 use crate::coverage::{CoverageBuilder, PartitionResponse};
-use crate::datetime_warning;
 use crate::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
 use crate::node_client::NodeClient;
 use crate::placement::CollectionView;
@@ -50,6 +48,7 @@ use crate::read::context::ReadContext;
 use crate::read::keys::{self, ContainsKeys};
 use crate::read_options::ReadOptions;
 use crate::write::filter_warnings;
+use crate::{Router, datetime_warning};
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
 const PART_BYTES: usize = 1 << 20;
@@ -108,15 +107,19 @@ where
     S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
 {
     let first = next(&mut messages).await?;
-    let first = first.ok_or_else(|| Violation::new("collection", "is missing: the stream has no message"))?;
+    let first = first
+        .ok_or_else(|| Violation::new("collection", "is missing: the stream has no message"))
+        .map_err(invalid)?;
     let view = router.run_part(|deadline| router.placement.view(&first.collection, deadline)).await?;
-    let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing"))?;
+    let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing")).map_err(invalid)?;
     let hash = ReplacementHash::new(&filter);
     let filter = with_stored_keys(router, &view, filter).await?;
-    let condition = CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
+    let condition = CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+        .map_err(invalid)?;
     let find_warnings = |deadline| filter_warnings(router, &view, deadline, &filter).map(Ok);
     let warnings = router.run_part(find_warnings).await?;
-    let (request, attempt) = (router.ids.acquire(first.request)?, router.ids.acquire(None)?);
+    let (request, attempt) =
+        (router.ids.acquire(first.request).map_err(invalid)?, router.ids.acquire(None).map_err(invalid)?);
     let registration =
         Registration { router: router.clone(), collection: view.id, id: attempt.id, request: request.id };
     let mut replacement = Replacement { registration, view, filter, hash, epoch: 0, is_over: true };
@@ -210,15 +213,15 @@ impl Replacement {
         S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
     {
         let mut hash = self.hash;
-        hash.add(&first)?;
+        hash.add(&first).map_err(invalid)?;
         while let Some(message) = next(&mut messages).await? {
-            hash.add(&message.records)?;
+            hash.add(&message.records).map_err(invalid)?;
         }
         if hash.value() == committed_hash {
             return Ok(());
         }
         let v1::RequestId { client, serial } = self.registration.request;
-        Err(reused_id_error(client, serial, "The database has changed nothing").into())
+        Err(invalid(reused_id_error(client, serial, "The database has changed nothing")))
     }
 
     /// Starts staging in every partition. Returns the generation that all of them have reached.
@@ -275,7 +278,7 @@ impl Replacement {
             let Some(message) = message else { break };
             if message.filter.is_some() || !message.collection.is_empty() || message.request.is_some() {
                 let reason = "is only allowed in the first message, like `filter` and `request`";
-                return Err(Violation::new("collection", reason).into());
+                return Err(invalid(Violation::new("collection", reason)));
             }
             self.take(condition, message.records, &mut received, &mut buffers).await?;
             if Instant::now() >= next_part_at {
@@ -296,26 +299,27 @@ impl Replacement {
         received: &mut ReceivedSet,
         buffers: &mut BTreeMap<PartitionId, PartitionBuffer>,
     ) -> Result<(), Status> {
-        check_max("records", "records", BATCH_MAX, records.len())?;
+        check_max("records", "records", BATCH_MAX, records.len()).map_err(invalid)?;
         let count = received.count;
         received.count += records.len();
         let stored = with_stored_keys(&self.registration.router, &self.view, records.clone()).await?;
         for (n, encoded) in stored.into_iter().enumerate() {
-            let record = record_from_encoded(|| format!("records[{}]", count + n), &encoded)?;
-            self.view.spec.check_record_at(count + n, &record)?;
+            let record =
+                record_from_encoded(|| format!("records[{}]", count + n), &encoded).map_err(invalid)?;
+            self.view.spec.check_record_at(count + n, &record).map_err(invalid)?;
             if received.warning.is_none() {
                 received.warning = datetime_warning::find_in_record(&self.view.spec, &record);
             }
-            received.hash.add(&records[n..=n])?;
+            received.hash.add(&records[n..=n]).map_err(invalid)?;
             let has_vector = |column: &str| {
-                record.vectors.contains_key(flotilla_proto::schema::VectorSlot::vector_name(column))
+                record.vectors.contains_key(flotilla_model::schema::VectorSlot::vector_name(column))
             };
             if !condition.matches_record(&record.key, &record.payload, &has_vector) {
                 let reason = format!(
                     "record `{}` does not match the filter of the replacement; every new record must match it",
                     record.key
                 );
-                return Err(Violation::new(format!("records[{}]", count + n), reason).into());
+                return Err(invalid(Violation::new(format!("records[{}]", count + n), reason)));
             }
             let partition = self.view.partition_of(&record.key).map(|partition| partition.id);
             let buffer = partition.and_then(|id| buffers.get_mut(&id));

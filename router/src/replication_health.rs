@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::ids::{META_GROUP, NodeId};
-use flotilla_proto::placement::PlacementMap;
+use flotilla_model::ids::{META_GROUP, NodeId};
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::shard;
 
 /// Maximum number of problems in a report.
@@ -121,8 +121,8 @@ impl ReplicationHealth {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::PartitionId;
-    use flotilla_proto::placement::{CollectionPlacement, Node, Partition, ReplicaChange};
+    use flotilla_model::ids::PartitionId;
+    use flotilla_model::placement::{CollectionPlacement, Node, Partition, ReplicaChange};
 
     use super::*;
 
@@ -130,7 +130,7 @@ mod tests {
     fn map(partition: Partition) -> PlacementMap {
         let collection = CollectionPlacement {
             id: uuid::Uuid::nil(),
-            spec: flotilla_proto::schema::CollectionSpec { replication_factor: 3, ..Default::default() },
+            spec: flotilla_model::schema::CollectionSpec { replication_factor: 3, ..Default::default() },
             epoch: Default::default(),
             partitions: vec![partition],
             slots: Vec::new(),

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use flotilla_proto::api_error::Violation;
+use flotilla_model::Violation;
 use flotilla_proto::v1::RequestId;
 use parking_lot::Mutex;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::ids::CollectionId;
 use flotilla_port::{PortLimits, Ports};
-use flotilla_proto::ids::CollectionId;
 #[cfg(not(feature = "sim"))]
 use flotilla_proto::v1::Coverage;
 use flotilla_security::ClusterTrust;

@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_model::Violation;
+use flotilla_model::tenant::{SEPARATOR, qualified_name, split_qualified_name};
 use flotilla_proto::access::{AuthorizedCall, Right};
-use flotilla_proto::api_error::{self, ApiError, Violation};
-use flotilla_proto::tenant::{SEPARATOR, qualified_name, split_qualified_name};
+use flotilla_proto::api_error::{self, ApiError, invalid};
 use flotilla_proto::{passed, v1};
 use tonic::{Code, Request, Status};
 
@@ -331,7 +332,7 @@ impl Scope {
         if name.contains(SEPARATOR) {
             let reason =
                 format!("character {SEPARATOR:?} is not allowed in a name; allowed are A-Z a-z 0-9 _ - .");
-            return Err(Violation::new("collection", reason).into());
+            return Err(invalid(Violation::new("collection", reason)));
         }
         if let Some(tenant) = self.namespace() {
             *name = qualified_name(tenant, name);

@@ -32,13 +32,14 @@ mod text;
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::limits::{MESSAGE_BYTES_MAX, TEXT_WORDS_MAX};
+use flotilla_model::record::Key;
+use flotilla_model::schema::check_max;
 use flotilla_port::budget::RequestAccount;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{decode_record, key_from_wire};
-use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
-use flotilla_proto::limits::{MESSAGE_BYTES_MAX, TEXT_WORDS_MAX};
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::check_max;
 use flotilla_proto::{passed, shard, v1};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -82,7 +83,7 @@ pub(crate) async fn search_with_calls(
     deadline: Deadline,
     shared: Option<&SharedCalls>,
 ) -> Result<passed::SearchResponse, Status> {
-    let options = ReadOptions::new(request.read.as_ref())?;
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     keys::convert_read(router, &mut request, &options, deadline).await?;
     let mut views = router.placement.views(&request.collection, deadline);
     let mut vanished = 0;
@@ -120,7 +121,7 @@ async fn attempt(
     request: &v1::SearchRequest,
     shared: Option<&SharedCalls>,
 ) -> Result<ViewRead<passed::SearchResponse>, CallError> {
-    let mut plan = SearchPlan::new(context.view, request).map_err(Status::from)?;
+    let mut plan = SearchPlan::new(context.view, request).map_err(invalid)?;
     if let Some(examples) = plan.examples.take() {
         let (name, vector) = plan
             .vector_field()
@@ -352,7 +353,8 @@ fn build_response(
                 "bytes of records that belong to several groups",
                 MESSAGE_BYTES_MAX,
                 copied_bytes,
-            )?;
+            )
+            .map_err(invalid)?;
             RequestAccount::reserve_for_response(2 * copied_bytes)?;
             for group in winners {
                 let fetched_hit = |hit: CandidateHit| {
@@ -410,7 +412,7 @@ async fn add_highlights(
             hit.highlights = highlighter.passages(&record.payload);
             let bytes: usize = hit.highlights.iter().map(|passage| size_of::<String>() + passage.len()).sum();
             total_bytes += bytes;
-            check_max("highlight", "bytes of passages", MESSAGE_BYTES_MAX, total_bytes)?;
+            check_max("highlight", "bytes of passages", MESSAGE_BYTES_MAX, total_bytes).map_err(invalid)?;
             // The response contains a copy.
             RequestAccount::reserve_for_response(2 * bytes)?;
             record.payload = plan.visible_payload(record.payload);

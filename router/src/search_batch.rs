@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
-use flotilla_proto::api_error::{Violation, rewrite_status};
-use flotilla_proto::limits::{
+use flotilla_model::Violation;
+use flotilla_model::limits::{
     GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX, SEARCHES_MAX,
 };
+use flotilla_proto::api_error::{invalid, rewrite_status};
 use flotilla_proto::{passed, v1};
 use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -37,7 +38,7 @@ pub(crate) async fn search_batch(
     request: v1::SearchBatchRequest,
     deadline: Deadline,
 ) -> Result<passed::SearchBatchResponse, Status> {
-    check(&request.searches)?;
+    check(&request.searches).map_err(invalid)?;
     let scope = Arc::new(scope.for_steps());
     let count = request.searches.len();
     let mut searches = request.searches.into_iter().enumerate();

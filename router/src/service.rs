@@ -25,7 +25,7 @@ use crate::task::run_cancellable;
 pub struct PublicApi(pub(crate) Arc<Router>);
 
 impl PublicApi {
-    /// Runs a long computation of another API on a thread for blocking work. Requests its [cancellation](flotilla_proto::cancellation)
+    /// Runs a long computation of another API on a thread for blocking work. Requests its [cancellation](flotilla_model::cancellation)
     /// if the returned future is dropped, or at the deadline. Without a `timeout`, the default of the router applies.
     ///
     /// # Errors

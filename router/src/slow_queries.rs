@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use flotilla_model::filter::text;
 use flotilla_proto::convert::filter_from_wire;
-use flotilla_proto::filter::text;
 use flotilla_proto::v1;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -203,8 +203,8 @@ impl LineCounter {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::filter::Filter;
     use flotilla_proto::convert::filter_to_wire;
-    use flotilla_proto::filter::Filter;
     use flotilla_proto::passed;
 
     use super::*;

@@ -6,8 +6,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::placement::PlacementMap;
 use tokio::sync::{Mutex, MutexGuard};
 use tonic::Status;
 

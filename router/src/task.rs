@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::cancellation;
 use flotilla_port::budget::RequestAccount;
-use flotilla_proto::cancellation;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Status;

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit, check_tenant};
 use flotilla_proto::access::{Caller, Right};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit, check_tenant};
 use flotilla_proto::v1;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

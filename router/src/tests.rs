@@ -21,11 +21,11 @@ mod writes;
 
 use std::sync::Arc;
 
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
 use flotilla_proto::convert::{filter_to_wire, key_to_wire, record_to_wire, spec_to_wire};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_client::ClusterClient;
 use flotilla_proto::v1::collections_client::CollectionsClient;

@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use flotilla_proto::ids::CollectionId;
-use flotilla_proto::limits::UNKNOWN_FIELDS_MAX;
-use flotilla_proto::schema::{CollectionSpec, FieldType, check_path};
-use flotilla_proto::similar_names::most_similar;
+use flotilla_model::ids::CollectionId;
+use flotilla_model::limits::UNKNOWN_FIELDS_MAX;
+use flotilla_model::schema::{CollectionSpec, FieldType, check_path};
+use flotilla_model::similar_names::most_similar;
 use flotilla_proto::v1::filter::Kind;
 use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
@@ -309,8 +309,8 @@ fn warning(name: &str, is_negated: bool, similar: Option<&str>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::filter::text;
     use flotilla_proto::convert::filter_to_wire;
-    use flotilla_proto::filter::text;
 
     use super::*;
 

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::tenant::{Isolation, TenantClass};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::tenant::{Isolation, TenantClass};
 use flotilla_proto::v1;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::Status;
 
-use crate::Router;
 use crate::admission::Deadline;
-use crate::read;
 use crate::scope::Scope;
 use crate::tenant::TenantIdentity;
 use crate::tenant::rate_limit::LeaseClient;
+use crate::{Router, read};
 
 /// Collections that are queried at once.
 const CONCURRENT_COLLECTIONS: usize = 8;

@@ -15,31 +15,31 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::{KeyRule, PartitionId};
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::{check_key, check_max, check_ttl};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
 use flotilla_proto::content_hash::content_hash;
 use flotilla_proto::convert::{decode_key, filter_from_wire, key_from_wire, write_mode_from_wire};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::{KeyRule, PartitionId};
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::{check_key, check_max, check_ttl};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _};
 use tonic::Status;
 
-use crate::Router;
 use crate::admission::Deadline;
 use crate::coverage::{CoverageBuilder, PartitionResponse};
-use crate::datetime_warning;
 use crate::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 use crate::placement::CollectionView;
 use crate::read::context::ReadContext;
 use crate::read::{check_filter, keys};
 use crate::read_options::ReadOptions;
 use crate::unknown_fields::RequestFields;
+use crate::{Router, datetime_warning};
 
 /// The part of a write for one partition.
 type PartitionCommand = (PartitionId, Command);
@@ -117,11 +117,12 @@ pub async fn upsert(
     deadline: Deadline,
 ) -> Result<v1::UpsertResponse, Status> {
     let view = router.placement.view(&request.collection, deadline).await?;
-    let mode = write_mode_from_wire(request.mode)?;
+    let mode = write_mode_from_wire(request.mode).map_err(invalid)?;
     let passed::UpsertRequest { records, ttl_ms, condition, .. } = request;
-    check_ttl(ttl_ms)?;
+    check_ttl(ttl_ms).map_err(invalid)?;
     check_filter(&view, condition.as_ref())?;
-    let BatchSummary { has_expiry, has_other_notations, warning, checked } = check(&view, &records)?;
+    let BatchSummary { has_expiry, has_other_notations, warning, checked } =
+        check(&view, &records).map_err(invalid)?;
     let has_stored_keys = !has_other_notations && condition.is_none();
     let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 && condition.is_none() {
         Command::Upsert(shard::Records { records })
@@ -252,17 +253,22 @@ pub async fn delete(
     let view = router.placement.view(&request.collection, deadline).await?;
     let mut warnings = Vec::new();
     let command = match request.target {
-        None => return Err(Violation::new("target", "is missing: set keys or a filter").into()),
+        None => return Err(invalid(Violation::new("target", "is missing: set keys or a filter"))),
         Some(v1::delete_request::Target::Keys(list)) => {
-            check_max("keys", "keys", BATCH_MAX, list.keys.len())?;
-            list.keys.iter().enumerate().try_for_each(|(n, key)| {
-                let path = format!("keys[{n}]");
-                check_key(&path, &key_from_wire(&path, Some(key.clone()))?)
-            })?;
+            check_max("keys", "keys", BATCH_MAX, list.keys.len()).map_err(invalid)?;
+            list.keys
+                .iter()
+                .enumerate()
+                .try_for_each(|(n, key)| {
+                    let path = format!("keys[{n}]");
+                    check_key(&path, &key_from_wire(&path, Some(key.clone()))?)
+                })
+                .map_err(invalid)?;
             Command::Delete(list)
         }
         Some(v1::delete_request::Target::Filter(filter)) => {
-            CompiledFilter::new(&filter_from_wire(filter.clone())?, &view.spec)?;
+            CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+                .map_err(invalid)?;
             warnings = filter_warnings(router, &view, deadline, &filter).await;
             Command::DeleteFilter(filter)
         }
@@ -317,8 +323,9 @@ impl<'a> WriteContext<'a> {
     pub(crate) async fn write(self, mut command: Command) -> Result<WriteResult, Status> {
         let WriteContext { router, view, deadline, .. } = self;
         let collection = &view.spec.name;
-        let request_id = router.ids.acquire(self.id)?;
-        let content_hash = if request_id.is_from_client() { content_hash(&command)? } else { 0 };
+        let request_id = router.ids.acquire(self.id).map_err(invalid)?;
+        let content_hash =
+            if request_id.is_from_client() { content_hash(&command).map_err(invalid)? } else { 0 };
         let context = WriteContext { id: Some(request_id.id), content_hash, ..self };
         let mut result = WriteResult::default();
         // After the hash, because the result of the conversion can change between a write and its retry.
@@ -400,8 +407,8 @@ fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand
         partition
             .ok_or_else(|| Status::internal(format!("the placement map has no partition for key `{key}`")))
     };
-    let owner = |field: &str, key: Option<v1::Key>| owner_of(key_from_wire(field, key)?);
-    let owner_of_record = |record: &Bytes| owner_of(decode_key("records.key", record)?);
+    let owner = |field: &str, key: Option<v1::Key>| owner_of(key_from_wire(field, key).map_err(invalid)?);
+    let owner_of_record = |record: &Bytes| owner_of(decode_key("records.key", record).map_err(invalid)?);
     match command {
         Command::Upsert(batch) => {
             let mut parts: BTreeMap<PartitionId, Vec<Bytes>> = BTreeMap::new();

@@ -12,8 +12,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::shard;
 use flotilla_proto::shard::write_result::Outcome;
 use flotilla_proto::shard::writes_client::WritesClient;

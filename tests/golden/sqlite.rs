@@ -9,13 +9,14 @@
 //! query.
 
 use flotilla_client::{Client, CollectionSpec, FieldType, Filter, Key, Record, Scan, Value};
-use flotilla_proto::filter::{Bounds, Scalar};
+use flotilla_model::filter::{Bounds, Scalar};
 use flotilla_tests::seed;
 use futures::TryStreamExt as _;
 use rand::Rng as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rusqlite::{Connection, params_from_iter, types::Value as Sql};
+use rusqlite::types::Value as Sql;
+use rusqlite::{Connection, params_from_iter};
 
 use super::open;
 

@@ -4,13 +4,12 @@
 use std::time::{Duration, Instant};
 
 use flotilla_proto::v1;
-use flotilla_tests::api;
 use flotilla_tests::cluster::{Cluster, ClusterOptions};
-use flotilla_tests::http;
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
 use flotilla_tests::wait::eventually;
+use flotilla_tests::{api, http};
 use serde_json::Value;
 use tonic::Code;
 

@@ -9,8 +9,7 @@ use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::server::Server;
 use flotilla_tests::wait::eventually;
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use tonic::{Code, Status};
 
 pub(crate) const COLLECTION: &str = "vms";

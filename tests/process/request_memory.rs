@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use axum::http::{Request, Response};
 use bytes::Bytes;
-use flotilla_proto::limits::{DECODING_BYTES, DECODING_FACTOR};
+use flotilla_model::limits::{DECODING_BYTES, DECODING_FACTOR};
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::process::{Service, command};
 use tokio::net::TcpStream;

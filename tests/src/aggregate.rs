@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::aggregate::{
+use flotilla_model::aggregate::{
     Aggregation, AggregationKind, Datum, Group, Groups, NamedAggregation, PartialAggregation, PartialResult,
     truncate_chars,
 };
-use flotilla_proto::limits::GROUP_BYTES_MAX;
-use flotilla_proto::record::{Payload, visit_values};
+use flotilla_model::limits::GROUP_BYTES_MAX;
+use flotilla_model::record::{Payload, visit_values};
 
 /// Returns the result of `aggregations` over `records`.
 pub fn aggregate_naively(records: &[&Payload], aggregations: &[NamedAggregation]) -> PartialResult {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_client::ClusterClient;
 use flotilla_proto::v1::collections_client::CollectionsClient;

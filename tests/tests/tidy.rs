@@ -68,11 +68,15 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// Source folders whose top-level modules have no import cycles.
-const ACYCLIC: &[&str] = &["proto/src", "router/src", "router/qdrant/src", "client/cli/src"];
+const ACYCLIC: &[&str] =
+    &["proto/src", "proto/model/src", "router/src", "router/qdrant/src", "client/cli/src"];
 
 /// Crates that must not depend on each other: (crate, forbidden names).
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &["flotilla_node", "flotilla_router", "flotilla_client", "flotilla_cli", "flotilla_tests"]),
+    ("proto/model", &["flotilla_proto", "tonic", "prost"]),
+    ("node/storage", &["flotilla_proto", "tonic", "prost"]),
+    ("node/query", &["flotilla_proto", "tonic", "prost"]),
     ("node", &["flotilla_router", "flotilla_client", "flotilla_cli"]),
     ("router", &["flotilla_node", "flotilla_client", "flotilla_cli"]),
     ("client", &["flotilla_node", "flotilla_router", "flotilla_cli"]),

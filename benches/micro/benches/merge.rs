@@ -3,9 +3,10 @@
 use std::hint::black_box;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
-use flotilla_proto::record::Key;
+use flotilla_model::record::Key;
 use flotilla_router::merge::{self, CandidateHit, FetchedRecords, PageCapacity};
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
 
 fn lists(partitions: usize, length: usize) -> Vec<Vec<CandidateHit>> {
     let mut rng = SmallRng::seed_from_u64(7);

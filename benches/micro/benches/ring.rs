@@ -3,8 +3,8 @@
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use flotilla_proto::record::Key;
-use flotilla_proto::ring;
+use flotilla_model::record::Key;
+use flotilla_model::ring;
 
 fn slots(c: &mut Criterion) {
     let numbers: Vec<Key> = (0..1_000u64).map(Key::Number).collect();

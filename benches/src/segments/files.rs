@@ -5,9 +5,8 @@
 //! Rows are numbered by file and segment, which is also the order of their keys. This module also computes the correct
 //! answers to queries.
 
-use flotilla_proto::record::{Key, Payload, Record, Value};
-
 use flotilla::demo::inventory::SplitMix64;
+use flotilla_model::record::{Key, Payload, Record, Value};
 
 /// Maximum number of segments per file.
 pub(super) const SEGMENTS_MAX: u64 = 200;

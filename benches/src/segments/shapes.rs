@@ -8,12 +8,12 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use flotilla::demo::inventory::SplitMix64;
 use flotilla_cli::import::send::upsert;
 use flotilla_client::{Client, Get, Record, RecordParts, Scan, Search, TextQuery, Value, WriteMode, filter};
 use flotilla_node::env::clock;
 
 use super::files::{Files, file_id, segment_key};
-use flotilla::demo::inventory::SplitMix64;
 
 /// Page size of scans. It exceeds the number of segments of a file, so that one page contains all of them.
 const PAGE_RECORDS: u32 = 1_000;

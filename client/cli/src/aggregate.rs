@@ -8,9 +8,9 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::Args;
 use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult, Unit};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::limits::LIMIT_MAX;
-use flotilla_proto::record::Value;
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::record::Value;
 
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};

@@ -3,7 +3,7 @@
 //! A column is the dotted path of a field. A cell is the JSON form of the value, with text unquoted and null as `None`.
 //! Lists, and maps if requested, are cells with complete JSON.
 
-use flotilla_proto::record::{Payload, Value, visit_values};
+use flotilla_model::record::{Payload, Value, visit_values};
 
 use crate::json;
 

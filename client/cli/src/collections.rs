@@ -10,7 +10,7 @@ use std::io::Write as _;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_client::{Client, Collection};
-use flotilla_proto::schema::{
+use flotilla_model::schema::{
     CollectionSpec, Datatype, FieldType, IndexKind, Strategy, TargetRecall, VectorForm, VectorSpec,
 };
 use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
@@ -491,9 +491,8 @@ fn indexing(partition: &PartitionIndexing) -> serde_json::Value {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::fulltext::Language;
-
-    use flotilla_proto::schema::Distance;
+    use flotilla_model::fulltext::Language;
+    use flotilla_model::schema::Distance;
 
     use super::*;
 

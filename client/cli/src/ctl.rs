@@ -10,7 +10,7 @@ mod scale;
 
 use clap::{Args, Subcommand};
 use flotilla_client::Client;
-use flotilla_proto::placement::PlacementMap;
+use flotilla_model::placement::PlacementMap;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use serde_json::json;
@@ -297,7 +297,7 @@ fn partitions_table(map: &PlacementMap) -> String {
         let ordinal = collection.partitions.iter().position(|p| p.id == partition.id);
         let slots = collection.slots.iter().filter(|owner| Some(usize::from(**owner)) == ordinal).count();
         let change = partition.change.map_or_else(String::new, |change| {
-            let signed_node = |sign: &str, node: Option<flotilla_proto::ids::NodeId>| {
+            let signed_node = |sign: &str, node: Option<flotilla_model::ids::NodeId>| {
                 node.map(|node| format!("{sign}{node}")).unwrap_or_default()
             };
             format!("{}{}", signed_node("+", change.add), signed_node("-", change.remove))
@@ -316,10 +316,10 @@ fn partitions_table(map: &PlacementMap) -> String {
 
 fn partitions_json(map: &PlacementMap) -> serde_json::Value {
     let partition = |(collection, partition): (
-        &flotilla_proto::placement::CollectionPlacement,
-        &flotilla_proto::placement::Partition,
+        &flotilla_model::placement::CollectionPlacement,
+        &flotilla_model::placement::Partition,
     )| {
-        let ids = |nodes: &[flotilla_proto::ids::NodeId]| nodes.iter().map(|n| n.0).collect::<Vec<u64>>();
+        let ids = |nodes: &[flotilla_model::ids::NodeId]| nodes.iter().map(|n| n.0).collect::<Vec<u64>>();
         json!({
             "partition": partition.id.0, "collection": collection.spec.name,
             "replicas": ids(&partition.replicas), "learners": ids(&partition.learners),

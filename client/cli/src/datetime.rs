@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_proto::limits::TTL_MS_MAX;
+use flotilla_model::limits::TTL_MS_MAX;
 
 const SECOND: i64 = 1_000_000;
 const DAY: i64 = 86_400 * SECOND;
@@ -54,8 +54,8 @@ pub fn span(word: &str) -> Result<Duration, String> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Value;
-    use flotilla_proto::schema::datetime_micros;
+    use flotilla_model::record::Value;
+    use flotilla_model::schema::datetime_micros;
 
     use super::*;
 

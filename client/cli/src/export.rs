@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, Error, ErrorKind, Record, RecordParts, Scan, ScanPage};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::limits::PROJECTION_MAX;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::PROJECTION_MAX;
+use flotilla_model::schema::CollectionSpec;
 use futures::StreamExt as _;
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! Parses field names in arguments. As in filters, they can be in backquotes, but need not.
 
-use flotilla_proto::filter::text::backquoted_name;
+use flotilla_model::filter::text::backquoted_name;
 
 /// Fields of one argument, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

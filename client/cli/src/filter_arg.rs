@@ -1,10 +1,10 @@
 //! Parses a filter argument: JSON if it starts with a brace, otherwise text. See [`filter_json`] and
-//! [`flotilla_proto::filter::text`] for the syntax.
+//! [`flotilla_model::filter::text`] for the syntax.
 
 use std::fmt;
 
-use flotilla_proto::filter::Filter;
-use flotilla_proto::filter::text::{self, SyntaxError};
+use flotilla_model::filter::text::SyntaxError;
+use flotilla_model::filter::{Filter, text};
 
 use crate::filter_json::{self, JsonFilterError};
 

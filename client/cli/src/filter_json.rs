@@ -19,9 +19,9 @@
 //! Errors contain the position inside the filter. The server checks whether the filter matches the collection schema.
 //! Fields with the name of an operator cannot be used in this form.
 
-use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::geo::Region;
-use flotilla_proto::record::Value;
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::geo::Region;
+use flotilla_model::record::Value;
 use serde_json::Value as Json;
 
 use crate::json::{self, UniqueNames};

@@ -6,11 +6,11 @@
 // A fuzz target may panic if it cannot create its temporary folder.
 #![allow(clippy::expect_used)]
 
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::limits::FILTER_DEPTH_MAX;
+use flotilla_model::record::{Key, Payload, Value};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::convert::{filter_from_wire, filter_to_wire};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::limits::FILTER_DEPTH_MAX;
-use flotilla_proto::record::{Key, Payload, Value};
-use flotilla_proto::schema::CollectionSpec;
 
 /// Parses a JSON filter. The entry point for text filters is `flotilla_proto::fuzz::filter_text`.
 ///
@@ -66,7 +66,7 @@ fn import(name: &str, bytes: &[u8]) {
         }
         assert!(rows <= ROWS_MAX, "{rows} rows of {} bytes", bytes.len());
     }
-    assert!(inference.types().len() <= flotilla_proto::limits::FIELDS_MAX);
+    assert!(inference.types().len() <= flotilla_model::limits::FIELDS_MAX);
 }
 
 /// Maximum number of rows to read. A few bytes of Parquet may encode many rows.

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, ErrorKind};
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::schema::CollectionSpec;
 
 use crate::output::SummaryArgs;
 use crate::progress::Progress;

@@ -1,6 +1,6 @@
 //! Converts values, keys, vectors and records from and to JSON.
 
-use flotilla_proto::record::{FLOAT_INTEGERS_END, Key, Payload, Record, Value, Vector};
+use flotilla_model::record::{FLOAT_INTEGERS_END, Key, Payload, Record, Value, Vector};
 use serde_json::{Map, Number};
 
 mod rounding;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write as _};
 
 use clap::{Args, ValueEnum};
-use flotilla_proto::record::{Record, Value};
+use flotilla_model::record::{Record, Value};
 use flotilla_proto::v1::{Coverage, MissingPartition, PartitionPlan, TextPlan};
 use serde_json::json;
 
@@ -279,7 +279,7 @@ pub fn one_line(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Payload;
+    use flotilla_model::record::Payload;
 
     use super::*;
 

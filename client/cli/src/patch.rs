@@ -3,8 +3,8 @@
 use anyhow::bail;
 use clap::{ArgGroup, Args};
 use flotilla_client::{Client, Coverage, Patch, PayloadEdit, Scan};
-use flotilla_proto::limits::PROJECTION_MAX;
-use flotilla_proto::record::Value;
+use flotilla_model::limits::PROJECTION_MAX;
+use flotilla_model::record::Value;
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};

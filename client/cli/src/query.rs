@@ -10,11 +10,10 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use flotilla_client::{Client, Count, Coverage, Record, RecordParts, Scan};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::limits::LIMIT_MAX;
-use flotilla_proto::limits::PROJECTION_MAX;
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::check_path;
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::{LIMIT_MAX, PROJECTION_MAX};
+use flotilla_model::record::Value;
+use flotilla_model::schema::check_path;
 use futures::StreamExt as _;
 use serde_json::json;
 
@@ -22,10 +21,9 @@ use crate::cells::{cell, for_each_leaf, value_at};
 use crate::csv::write_row;
 use crate::field_arg::FieldList;
 use crate::order_args::OrderArgs;
-use crate::output;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
 use crate::target::{self, Target};
-use crate::{field_arg, filter_arg, json};
+use crate::{field_arg, filter_arg, json, output};
 
 /// Maximum number of fields to show.
 const FIELDS_SHOWN_MAX: usize = 256;
@@ -308,7 +306,7 @@ fn field_without_column(record: &Record, columns: &[String]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use flotilla_proto::schema::{CollectionSpec, FieldType};
+    use flotilla_model::schema::{CollectionSpec, FieldType};
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use anyhow::ensure;
 use clap::{ArgGroup, Args};
 use flotilla_client::{Client, CountResult};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::Key;
+use flotilla_model::filter::Filter;
+use flotilla_model::record::Key;
 use flotilla_proto::v1::Coverage;
 
 use crate::{filter_arg, read_args};

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use clap::Args;
 use flotilla_client::{Client, Record, RecordParts, Scan};
-use flotilla_proto::filter::Filter;
+use flotilla_model::filter::Filter;
 use futures::StreamExt as _;
 use serde_json::json;
 

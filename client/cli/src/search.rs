@@ -9,8 +9,8 @@ use clap::{ArgGroup, Args, ValueEnum};
 use flotilla_client::{
     Client, Fusion, Get, Group, Highlight, Hit, RecommendQuery, RecordParts, Search, SearchResult, TextQuery,
 };
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::{Key, Vector};
+use flotilla_model::filter::Filter;
+use flotilla_model::record::{Key, Vector};
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};

@@ -1,4 +1,4 @@
-use flotilla_proto::record::Payload;
+use flotilla_model::record::Payload;
 
 use crate::json;
 

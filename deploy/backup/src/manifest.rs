@@ -5,8 +5,8 @@ use std::io::Read as _;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use flotilla_model::key_set::KeySet;
 use flotilla_proto::convert::schema_from_wire;
-use flotilla_proto::key_set::KeySet;
 use flotilla_proto::server_files::API_KEYS_FILE;
 use flotilla_proto::v1;
 use flotilla_storage::backup::ContentDigest;

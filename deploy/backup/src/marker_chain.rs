@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use flotilla_client::ErrorKind;
 use flotilla_env::clock;
+use flotilla_model::backup::BaseState;
+use flotilla_proto::convert::base_state_to_wire;
 use flotilla_proto::v1;
-use flotilla_storage::backup::BaseState;
 
 use crate::connection::{ATTEMPTS_MAX, Bases, HeldCut, is_transient};
 use crate::create::{upload, uploads, write_backup};
@@ -166,7 +167,8 @@ fn bases(last: &v1::ConsistentCut, next: &v1::ConsistentCut) -> anyhow::Result<B
                 unchanged.extend(unchanged_content(partition, present).map(|content| (id, content)));
             }
             let records = partition.content.as_ref().map_or(0, |content| content.records);
-            states.insert(id, BaseState { history: history.unwrap_or_default(), records, owned }.to_wire()?);
+            let v1::HistoryPosition { id: history_id, log_index } = history.unwrap_or_default();
+            states.insert(id, base_state_to_wire(&BaseState { history_id, log_index, records, owned })?);
         }
     }
     Ok(Bases { cut: last.id, states, unchanged })

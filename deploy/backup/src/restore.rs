@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_env::clock;
+use flotilla_model::ids::KeyRule;
+use flotilla_model::limits::REPLICATION_FACTOR_DEFAULT;
+use flotilla_model::placement::{PlacementMap, initial_slots};
+use flotilla_model::tenant::{qualified_name, split_qualified_name};
 use flotilla_proto::convert::{schema_from_wire, schema_to_wire};
-use flotilla_proto::ids::KeyRule;
-use flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT;
-use flotilla_proto::placement::{PlacementMap, initial_slots};
-use flotilla_proto::tenant::{qualified_name, split_qualified_name};
-use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_proto::v1::blob::Kind;
+use flotilla_proto::v1::{self};
 use flotilla_storage::backup::{ChangePage, KeptKeys};
 use futures::{StreamExt as _, TryStreamExt as _};
 use xxhash_rust::xxh3::xxh3_128;

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use anyhow::ensure;
 use flotilla_env::task;
-use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_proto::v1::blob::Kind;
+use flotilla_proto::v1::{self};
 use flotilla_storage::backup::{ChangePage, ContentDigest};
 use futures::{StreamExt as _, TryStreamExt as _};
 

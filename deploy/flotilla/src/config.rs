@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flotilla_backup::{Retention, Schedule};
+use flotilla_model::tenant;
+use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass};
 use flotilla_node::meta::autoscale;
-use flotilla_proto::tenant::{self, ClassLimits, Isolation, TenantClass};
 use flotilla_router::{ServerFiles, TenantSettings};
 
 use crate::{security, telemetry};

@@ -14,8 +14,8 @@ use flotilla_cli::import::send::upsert;
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target;
 use flotilla_client::{Client, WriteMode};
+use flotilla_model::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
 use flotilla_node::env::clock;
-use flotilla_proto::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::config::Config;
@@ -168,7 +168,7 @@ pub fn collection(name: &str) -> CollectionSpec {
         name: name.to_owned(),
         vectors: [("default".to_owned(), vector)].into(),
         fields: fields.map(|(path, kind)| (path.to_owned(), kind)).collect(),
-        partitions: flotilla_proto::limits::PARTITIONS_DEFAULT,
+        partitions: flotilla_model::limits::PARTITIONS_DEFAULT,
         strict: false,
         ..Default::default()
     }

@@ -10,9 +10,9 @@ use flotilla_cli::ctl::RecoverArgs;
 use flotilla_cli::output::{self, OutputFormat};
 use flotilla_cli::table::{Align, Table};
 use flotilla_cli::target;
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::Node;
 use flotilla_node::server::recovery::{AffectedGroup, Recovery, RecoveryPlan};
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::Node;
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -205,7 +205,7 @@ fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::PartitionId;
+    use flotilla_model::ids::PartitionId;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The calls of the operator to the database.
 
 use flotilla_client::{Client, ErrorKind};
-use flotilla_proto::placement::{Node, NodeKind, PlacementMap};
+use flotilla_model::placement::{Node, NodeKind, PlacementMap};
 use flotilla_proto::v1;
 
 use crate::{DatabaseState, Member, MemberState, Recommendation, ScalingStatus};

@@ -42,17 +42,17 @@ mod workers;
 #[cfg(test)]
 mod tests;
 
-use super::{
-    Backing, Cancelled, Distance, Duplicates, Effort, Neighbor, Progress, Rows, Stats, VectorIndex,
-    VectorQuery,
-};
-
-pub use super::error::IndexError;
 pub(crate) use build::GraphBuilder;
 pub use build::build;
 pub use format::Graph;
 #[cfg(any(test, feature = "fuzz"))]
 pub use format::correct_checksums;
+
+pub use super::error::IndexError;
+use super::{
+    Backing, Cancelled, Distance, Duplicates, Effort, Neighbor, Progress, Rows, Stats, VectorIndex,
+    VectorQuery,
+};
 
 /// Build parameters of a graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,11 +28,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::calibration;
 use super::rotation::Rotation;
 use super::{
     Backing, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, MAX_ROWS, Neighbor, Progress,
-    Rows, Stats, VectorIndex, VectorQuery, duplicates,
+    Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates,
 };
 
 const MAGIC: [u8; 8] = *b"FLLSH\r\n\n";

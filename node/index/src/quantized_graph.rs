@@ -10,12 +10,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::calibration;
 use super::codes::{CodeBuildParams, CodeKind};
-use super::hnsw;
 use super::{
     Backing, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError, IndexSearch,
-    Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery, duplicates,
+    Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates, hnsw,
 };
 
 const MAGIC: [u8; 8] = *b"FLQUANT\n";

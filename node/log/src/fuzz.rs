@@ -5,11 +5,11 @@
 
 mod lane;
 
-use super::record::{self, HEADER_BYTES, RecordFields};
-
 pub use lane::log_recovery;
 #[cfg(any(test, feature = "fuzz"))]
 pub use lane::scripts;
+
+use super::record::{self, HEADER_BYTES, RecordFields};
 
 /// Fuzzes the record decoder. The input contains four bytes of salt and a possible record. It is decoded a second time with a
 /// valid header checksum, which bit rot does not produce but an attacker can.

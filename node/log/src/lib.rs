@@ -55,7 +55,6 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-
 pub use lanes::{GroupLog, Lanes};
 pub use record::BODY_BYTES_MAX;
 

@@ -12,9 +12,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use flotilla_env::fs;
 use flotilla_env::mmap::PageBuffer;
-use flotilla_env::random;
+use flotilla_env::{fs, random};
 
 #[cfg(not(feature = "sim"))]
 use self::has_later_run as runs_past;

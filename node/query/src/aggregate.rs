@@ -19,12 +19,12 @@ mod results;
 #[cfg(test)]
 mod tests;
 
-use flotilla_proto::aggregate::{
+use flotilla_model::aggregate::{
     AggregationKind, Datum, Group, GroupName, Groups, NamedAggregation, PartialAggregation, PartialResult,
     ResultMismatch,
 };
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::limits::{GROUPS_MAX, MESSAGE_BYTES_MAX, PARTIAL_RESULT_BYTES_MAX};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::limits::{GROUPS_MAX, MESSAGE_BYTES_MAX, PARTIAL_RESULT_BYTES_MAX};
 use flotilla_storage::{Fault, SegmentView};
 
 use self::collect::Collector;

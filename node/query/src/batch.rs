@@ -1,6 +1,6 @@
 //! Several searches in one pass over the segments. Each has the same result and plan as alone.
 
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
 
 use super::plan::SegmentPlan;

@@ -8,7 +8,7 @@
 use std::collections::HashSet;
 
 use flotilla_index::{Neighbor, Stats};
-use flotilla_proto::limits::EF_MAX;
+use flotilla_model::limits::EF_MAX;
 use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView};
 
 use super::effort::effort;

@@ -68,9 +68,9 @@ fn bytes(words: &[f32]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::filter::{CompiledFilter, Filter};
-    use flotilla_proto::record::{Key, Value};
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::filter::{CompiledFilter, Filter};
+    use flotilla_model::record::{Key, Value};
+    use flotilla_model::schema::CollectionSpec;
 
     use super::*;
 

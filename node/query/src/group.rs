@@ -15,10 +15,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::group::{GroupBy, GroupKey};
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::group::{GroupBy, GroupKey};
+use flotilla_model::record::Value;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::{Fault, SegmentView, cancellation};
 
 use super::{PartialHit, PartitionSearch, PlanReport, RoundFilter, SearchResult, SearchRound, run_round};

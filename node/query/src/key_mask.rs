@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_index::{Bitset, Calibration, Clusters, Neighbor, Stats};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::fulltext::{MatchMode, TermExpansion};
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Vector};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::fulltext::{MatchMode, TermExpansion};
+use flotilla_model::ids::LogIndex;
+use flotilla_model::key_set::KeySet;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, Vector};
 use flotilla_storage::payload_reader::FieldCallback;
 use flotilla_storage::{
     Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, SegmentView, StoredRow, TermOccurrences,

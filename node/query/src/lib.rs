@@ -44,9 +44,10 @@ mod tests;
 
 use std::time::Duration;
 
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{self, CollectionSpec, VectorForm};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::record::Key;
+use flotilla_model::schema;
+use flotilla_model::schema::{CollectionSpec, VectorForm};
 use flotilla_storage::{Fault, SegmentView, vectors};
 
 pub use self::batch::search_batch;

@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use flotilla_index::Neighbor;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::Key;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::Key;
 use flotilla_storage::{Fault, SegmentView};
 use rustc_hash::FxHashSet;
 

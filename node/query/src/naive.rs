@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_index::{Bitset, Neighbor, Stats};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::{Key, Payload, Vector};
-use flotilla_proto::schema::Distance;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::{Key, Payload, Vector};
+use flotilla_model::schema::Distance;
 use flotilla_storage::row::encode_payload;
 use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView, StoredRow};
 

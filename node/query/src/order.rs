@@ -2,15 +2,15 @@
 //!
 //! Each segment returns its first rows after the end of the previous page, and the first of these form the page. For a declared
 //! field, the values are read from its column and compared as integers, called **ranks**, which sort like the values. Rows
-//! without a column value are decoded. Only the rows of the result get a full sort key ([`flotilla_proto::order`]).
+//! without a column value are decoded. Only the rows of the result get a full sort key ([`flotilla_model::order`]).
 
 use std::collections::BinaryHeap;
 
-use flotilla_proto::aggregate::Datum;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::limits::ORDER_BYTES_MAX;
-use flotilla_proto::order::{NO_VALUE, OrderBy, sortable_number, sortable_time};
-use flotilla_proto::record::Payload;
+use flotilla_model::aggregate::Datum;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::limits::ORDER_BYTES_MAX;
+use flotilla_model::order::{NO_VALUE, OrderBy, sortable_number, sortable_time};
+use flotilla_model::record::Payload;
 use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView, cancellation};
 
 /// Number of rows read at a time.

@@ -5,7 +5,7 @@
 
 use std::cell::OnceCell;
 
-use flotilla_proto::filter::CompiledFilter;
+use flotilla_model::filter::CompiledFilter;
 use flotilla_storage::{Fault, FilterMatches, SegmentView};
 
 /// See the module.

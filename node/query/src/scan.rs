@@ -7,8 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::record::Key;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::record::Key;
 use flotilla_storage::{Fault, FilterMatches, PrefetchPart, SegmentView, cancellation};
 
 /// Number of rows whose payload is decoded to check the filter, before the filter is evaluated for the whole segment. The

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_index::Stats;
-use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::record::{Payload, Value};
-use flotilla_proto::schema::{Distance, IndexKind, VectorSpec};
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::record::{Payload, Value};
+use flotilla_model::schema::{Distance, IndexKind, VectorSpec};
 use flotilla_storage::{Method, NearestQuery};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

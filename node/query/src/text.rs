@@ -10,7 +10,7 @@
 use std::hash::{Hash as _, Hasher};
 
 use flotilla_index::Neighbor;
-use flotilla_proto::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25};
+use flotilla_model::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25};
 use flotilla_storage::{Fault, SegmentView, TermOccurrences, TermQuery, TermStats, TextField, TopWords};
 
 use super::merge::by_distance;

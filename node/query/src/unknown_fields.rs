@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::filter::{CompiledFilter, Filter};
-use flotilla_proto::record::{Payload, Value};
-use flotilla_proto::schema::CollectionSpec;
-use flotilla_proto::similar_names::most_similar;
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::record::{Payload, Value};
+use flotilla_model::schema::CollectionSpec;
+use flotilla_model::similar_names::most_similar;
 use flotilla_storage::{Fault, SegmentView};
 
 /// Maximum number of records in the sample.
@@ -112,7 +112,7 @@ fn add_nested_names(value: &Value, path: &mut String, names: &mut BTreeSet<Strin
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::Distance;
+    use flotilla_model::schema::Distance;
 
     use super::*;
     use crate::naive::{NaiveRow, NaiveSegment};

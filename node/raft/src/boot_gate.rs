@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 /// Delays reads and votes after a start.
 #[derive(Clone, Copy, Debug)]

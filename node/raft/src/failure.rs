@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use flotilla_log::GroupLog;
+use flotilla_model::ids::{META_GROUP, PartitionId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{META_GROUP, PartitionId};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::error::{Fatal, RaftError};
 

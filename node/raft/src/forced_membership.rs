@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use flotilla_log::GroupLog;
-use flotilla_proto::ids::{LogIndex, NodeId};
+use flotilla_model::ids::{LogIndex, NodeId};
 use openraft::alias::LeaderIdOf;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};

@@ -10,11 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{BasicNode, EntryPayload, Membership};
+pub use snapshot_transfer::{samples, snapshot};
 
 use super::handler;
 use super::types::{Entry, LogId, Proposal, Types, decode_entry, encode_entry};
-
-pub use snapshot_transfer::{samples, snapshot};
 
 /// Fuzzes the decoder of log entries. Returns the command of the entry, if any.
 ///

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use flotilla_env::clock;
+use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{LogIndex, NodeId};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,

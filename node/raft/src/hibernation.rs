@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_proto::ids::{LogIndex, NodeId};
+use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_proto::peer;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;

@@ -6,7 +6,7 @@
 //! All commands of a term come from one process, so a history can fork only where a term ends. The hash of a term's first command
 //! identifies the term, because commands contain random request ids. Each replica stores the last terms with its state.
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

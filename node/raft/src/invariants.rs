@@ -18,8 +18,7 @@ pub mod committed_stays;
 pub mod purge_behind_state;
 pub mod vote_goes_forward;
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]

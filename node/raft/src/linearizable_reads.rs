@@ -18,8 +18,8 @@
 
 use std::sync::atomic::Ordering;
 
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::error::{LinearizableReadError, RaftError};

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use flotilla_log::{GroupLog, LogEntry};
-use flotilla_proto::ids::NodeId;
+use flotilla_model::ids::NodeId;
 use futures::StreamExt as _;
 use openraft::alias::LeaderIdOf;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};

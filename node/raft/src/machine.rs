@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use flotilla_env::Fault;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 
 /// The reply to a command. It is the same on every replica.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{LogIndex, NodeId};
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::error::{ClientWriteError, RaftError};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::clock;
-use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::peer;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};

@@ -21,13 +21,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::placement::{Node, PlacementMap};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
 use flotilla_proto::peer::raft_client::RaftClient;
-use flotilla_proto::placement::{Node, PlacementMap};
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_security::{AuthenticatedChannel, ClusterTrust};

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use flotilla_env::planted::{self, Bug};
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 use crate::Group;
 use crate::boot_gate::BootGate;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
 use futures::future::BoxFuture;
 
 use super::Group;

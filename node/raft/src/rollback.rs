@@ -17,8 +17,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use flotilla_log::GroupLog;
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{NodeId, PartitionId};
 use flotilla_proto::peer::{self, FolderMark};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use flotilla_env::fs;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::peer;
 
 use super::snapshot_sender::{FILES_MAX, LINKS_INFIX, PIECE_BYTES, checksum};

@@ -53,7 +53,7 @@ pub struct Mark {
 
 /// Returns the encoded mark of a restored state at `index`, with `node` as the only voter. The state looks like the result of
 /// a log that this node wrote in term 0 and has purged since.
-pub fn restored_mark(node: flotilla_proto::ids::NodeId, index: u64) -> Result<Vec<u8>, postcard::Error> {
+pub fn restored_mark(node: flotilla_model::ids::NodeId, index: u64) -> Result<Vec<u8>, postcard::Error> {
     use openraft::vote::RaftLeaderId as _;
     let log_id =
         |index| LogId::new(openraft::alias::LeaderIdOf::<Types>::new(0, node.0).to_committed(), index);

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::{CollectionId, LogIndex};
-use flotilla_proto::patch::PayloadEdit;
-use flotilla_proto::payload_change::PatchOptions;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{FieldType, VectorSlot};
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::patch::PayloadEdit;
+use flotilla_model::payload_change::PatchOptions;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{FieldType, VectorSlot};
 use flotilla_storage::row::{StoredRow, StoredVector};
 use serde::{Deserialize, Serialize};
 

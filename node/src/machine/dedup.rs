@@ -39,8 +39,8 @@ mod rejections;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::key_set::KeySet;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::key_set::KeySet;
 use flotilla_storage::WriteCount;
 use serde::{Deserialize, Serialize};
 

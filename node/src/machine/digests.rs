@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use flotilla_storage::{Digest, View};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

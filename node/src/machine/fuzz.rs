@@ -39,7 +39,9 @@ pub fn machine_state(bytes: &[u8]) {
 /// Returns a state with content in each part, for the corpus.
 #[cfg(test)]
 pub fn sample_state() -> Vec<u8> {
-    use super::{command::RequestId, dedup::Dedup, moves::SlotMoves, moves::TouchedKeys};
+    use super::command::RequestId;
+    use super::dedup::Dedup;
+    use super::moves::{SlotMoves, TouchedKeys};
     let mut dedup = Dedup::default();
     dedup.own.record(RequestId::new(3, 4), 9, 2.into());
     let moves = SlotMoves { layout: 7, ..SlotMoves::default() };
@@ -67,7 +69,7 @@ fn row(row: &StoredRow) {
 /// Returns log entries and commands, for the corpus.
 #[cfg(test)]
 pub fn sample_entries() -> Vec<Vec<u8>> {
-    use flotilla_proto::ids::CollectionId;
+    use flotilla_model::ids::CollectionId;
     use flotilla_storage::fuzz::{rows, some_filter, spec};
 
     use super::command::RequestId;

@@ -4,8 +4,8 @@
 //! upgrade, or apply it again after a restart, and must change the same records as the replicas that applied it before. So these
 //! words count only in commands with a newer version byte.
 
-use flotilla_proto::filter::Filter;
-use flotilla_proto::fulltext::without_long_words;
+use flotilla_model::filter::Filter;
+use flotilla_model::fulltext::without_long_words;
 
 /// Returns whether a `match` condition contains a word that version 0.1.0 ignored.
 pub(super) fn are_in(filter: &Filter) -> bool {

@@ -25,8 +25,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_proto::ids::{Epoch, LogIndex, PartitionId};
-use flotilla_proto::key_set::KeySet;
+use flotilla_model::ids::{Epoch, LogIndex, PartitionId};
+use flotilla_model::key_set::KeySet;
 pub use flotilla_raft::machine::StepRejection;
 use flotilla_storage::OwnershipDiff;
 use flotilla_storage::row::StoredRow;

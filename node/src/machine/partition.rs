@@ -23,11 +23,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use flotilla_proto::filter::{CompiledFilter, Filter};
-use flotilla_proto::ids::{CollectionId, LogIndex};
-use flotilla_proto::payload_change::PatchOptions;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionSpec, FieldType, VectorSlot};
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::payload_change::PatchOptions;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{CollectionSpec, FieldType, VectorSlot};
 use flotilla_storage::store::{RestoredState, Store};
 use flotilla_storage::{Fault, OwnershipDiff, Quarantine, StoredRow, WriteCount};
 use tokio::sync::Notify;

@@ -20,11 +20,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::{Epoch, LogIndex};
-use flotilla_proto::limits::{REPLACE_BYTES_MAX, REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
-use flotilla_proto::placement::ReplacementId;
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::{Epoch, LogIndex};
+use flotilla_model::limits::{REPLACE_BYTES_MAX, REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
+use flotilla_model::placement::ReplacementId;
+use flotilla_model::schema::FieldType;
 pub use flotilla_raft::machine::ReplaceRejection;
 use flotilla_storage::row::StoredRow;
 use serde::{Deserialize, Serialize};

@@ -9,11 +9,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::CollectionId;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::digest::recount;
 use flotilla_storage::store::{Options, Store};
 use flotilla_storage::{Digest, StoredRow};

@@ -22,7 +22,7 @@ mod tests;
 
 use std::time::Duration;
 
-use flotilla_proto::limits::NODES_MAX;
+use flotilla_model::limits::NODES_MAX;
 use flotilla_proto::v1;
 
 /// Thresholds of the recommendation.

@@ -23,14 +23,15 @@ mod tenants;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::copy_on_write::CopyOnWrite;
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::placement::{
+use flotilla_model::Violation;
+use flotilla_model::copy_on_write::CopyOnWrite;
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::placement::{
     AliasChange, CollectionPlacement, CommittedReplacement, Node, PlacementMap, ReplacementId,
 };
-use flotilla_proto::schema::{CollectionChange, CollectionSpec};
-use flotilla_proto::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
+use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
+use flotilla_proto::api_error::ApiError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -125,7 +126,7 @@ pub enum Change {
         /// Reachable nodes; only these receive replicas.
         alive: Vec<NodeId>,
         /// With strategy `range`: keys at which to split ranges first.
-        splits: Vec<flotilla_proto::record::Key>,
+        splits: Vec<flotilla_model::record::Key>,
     },
     /// Changes nothing; returns the current epoch.
     ReadEpoch,

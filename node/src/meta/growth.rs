@@ -9,9 +9,9 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::limits::PARTITIONS_MAX;
-use flotilla_proto::placement::PlacementMap;
+use flotilla_model::ids::PartitionId;
+use flotilla_model::limits::PARTITIONS_MAX;
+use flotilla_model::placement::PlacementMap;
 
 /// Size thresholds for growth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,9 +73,9 @@ pub fn recommend(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::{Epoch, NodeId};
-    use flotilla_proto::placement::{CollectionPlacement, Node, Partition};
-    use flotilla_proto::schema::{CollectionSpec, Strategy};
+    use flotilla_model::ids::{Epoch, NodeId};
+    use flotilla_model::placement::{CollectionPlacement, Node, Partition};
+    use flotilla_model::schema::{CollectionSpec, Strategy};
 
     use super::*;
 

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::{Node, NodeKind, NodeState, PlacementMap};
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
 
 use super::catalogue::scaling;
 
@@ -107,8 +107,8 @@ fn has_successor(map: &PlacementMap, node: &Node) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::{Epoch, PartitionId};
-    use flotilla_proto::placement::{CollectionPlacement, Partition};
+    use flotilla_model::ids::{Epoch, PartitionId};
+    use flotilla_model::placement::{CollectionPlacement, Partition};
 
     use super::*;
 

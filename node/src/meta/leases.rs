@@ -7,7 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_proto::tenant::TokenBucket;
+use flotilla_model::tenant::TokenBucket;
 use parking_lot::Mutex;
 
 /// Maximum number of tenants; beyond it, the least recently active one is dropped.

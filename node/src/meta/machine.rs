@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_env::fs;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::placement::PlacementMap;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::placement::PlacementMap;
 use flotilla_storage::Fault;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -230,8 +230,8 @@ impl Machine for MetaMachine {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::NodeId;
-    use flotilla_proto::placement::Node;
+    use flotilla_model::ids::NodeId;
+    use flotilla_model::placement::Node;
 
     use super::super::catalogue::Change;
     use super::*;
@@ -287,18 +287,18 @@ mod tests {
 
     #[test]
     fn catalogue_file_contains_the_whole_state() {
-        use flotilla_proto::placement::{CollectionPlacement, Replacements};
-        use flotilla_proto::schema::CollectionSpec;
-        use flotilla_proto::tenant::{Isolation, Limits, Tenancy, TenantClass};
+        use flotilla_model::placement::{CollectionPlacement, Replacements};
+        use flotilla_model::schema::CollectionSpec;
+        use flotilla_model::tenant::{Isolation, Limits, Tenancy, TenantClass};
 
         let folder = tempfile::tempdir().unwrap();
         let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
         let catalogue = &mut machine.state.catalogue;
         for n in 1..3 {
             let placement = CollectionPlacement {
-                id: flotilla_proto::ids::CollectionId::from_u128(n),
+                id: flotilla_model::ids::CollectionId::from_u128(n),
                 spec: CollectionSpec::default(),
-                epoch: flotilla_proto::ids::Epoch(1),
+                epoch: flotilla_model::ids::Epoch(1),
                 partitions: Vec::new(),
                 slots: Vec::new(),
                 slot_move: None,

@@ -7,11 +7,11 @@ mod open_moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::{NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, Node, NodeKind, NodeState, Partition, PlacementMap};
-use flotilla_proto::ring;
-use flotilla_proto::schema::Strategy;
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, Node, NodeKind, NodeState, Partition, PlacementMap};
+use flotilla_model::schema::Strategy;
+use flotilla_model::{Violation, ring};
+use flotilla_proto::api_error::ApiError;
 
 pub use self::open_moves::plan_behind;
 use super::catalogue::moves::{MoveKind, PlannedMove};

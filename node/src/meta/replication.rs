@@ -8,12 +8,12 @@
 //! with two, each write needs both nodes. With enough nodes, an added replica also never takes the last node that a drained one can
 //! move to. The number decreases only for a collection with a fixed replication factor.
 //!
-//! [`REPLICATION_FACTOR_DEFAULT`]: flotilla_proto::limits::REPLICATION_FACTOR_DEFAULT
+//! [`REPLICATION_FACTOR_DEFAULT`]: flotilla_model::limits::REPLICATION_FACTOR_DEFAULT
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::ids::{NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, Node, NodeKind, Partition, PlacementMap};
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, Node, NodeKind, Partition, PlacementMap};
 
 use super::catalogue::moves::{Move, MoveKind, MoveState, PlannedMove};
 use super::catalogue::replica_placement;
@@ -157,9 +157,9 @@ pub fn copy_targets<'a>(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::Epoch;
-    use flotilla_proto::placement::NodeState;
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::ids::Epoch;
+    use flotilla_model::placement::NodeState;
+    use flotilla_model::schema::CollectionSpec;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use flotilla_env::fs;
 use flotilla_log::Lanes;
-use flotilla_proto::ids::META_GROUP;
+use flotilla_model::ids::META_GROUP;
 use flotilla_raft::forced_membership::StoppedLog;
 use flotilla_raft::snapshot_receiver;
 use flotilla_storage::Fault;

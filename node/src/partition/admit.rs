@@ -1,12 +1,13 @@
 //! Validates writes before they are proposed, so that invalid input never reaches the log.
 
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::filter::{CompiledFilter, Filter};
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::patch::Patch;
-use flotilla_proto::payload_change::PatchOptions;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionSpec, check_key, check_max};
+use flotilla_model::Violation;
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::patch::Patch;
+use flotilla_model::payload_change::PatchOptions;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{CollectionSpec, check_key, check_max};
+use flotilla_proto::api_error::ApiError;
 use flotilla_storage::row::stored_vectors;
 
 use super::{Ownership, WriteOperation};
@@ -85,7 +86,7 @@ pub(super) fn apply_tenant_limits(body: Operation, owned: &Ownership) -> Result<
             | Operation::PatchMatching { .. }
     );
     if is_write && tenancy.is_full {
-        return Err(tenancy.storage_exceeded());
+        return Err(ApiError::storage_exceeded(tenancy));
     }
     Ok(match (body, owned.records_max) {
         (Operation::Upsert(rows), Some(records_max)) => {

@@ -1,9 +1,10 @@
 //! Aggregations over the records of a partition.
 
-use flotilla_proto::aggregate::{NamedAggregation, PartialResult};
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::Violation;
+use flotilla_model::aggregate::{NamedAggregation, PartialResult};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::LogIndex;
+use flotilla_proto::api_error::ApiError;
 use flotilla_query::aggregate::{AggregateError, aggregate};
 
 use super::{ReadTerms, Replica};

@@ -14,13 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::{Epoch, LogIndex, PartitionId};
-use flotilla_proto::key_set::KeySet;
+use flotilla_model::Violation;
+use flotilla_model::backup::BaseState;
+use flotilla_model::ids::{Epoch, LogIndex, PartitionId};
+use flotilla_model::key_set::KeySet;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_raft::{History, HistoryPosition};
 use flotilla_storage::Fault;
-use flotilla_storage::backup::{BaseState, Export, OwnedRows};
+use flotilla_storage::backup::{Export, OwnedRows};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, oneshot};
 
@@ -246,8 +248,8 @@ impl Cuts {
         kind: ExportKind,
         base: BaseState,
     ) -> Result<Export, ApiError> {
-        let (partition, log_index) = (pinned.clone(), base.history.log_index);
-        let earlier = HistoryPosition { id: base.history.id, index: log_index };
+        let (partition, log_index) = (pinned.clone(), base.log_index);
+        let earlier = HistoryPosition { id: base.history_id, index: log_index };
         let describe = move || match partition.history.continues(earlier) {
             true => Export::changes_without_view(partition.rows.clone(), &partition.owned, &base),
             false => Ok(None),

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::peer;
 use flotilla_raft::peers::Peers;
 use flotilla_storage::Fault;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_env::clock::Instant;
-use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_model::ids::{NodeId, PartitionId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const WINDOW_MIN: usize = 8;

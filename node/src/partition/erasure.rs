@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use flotilla_env::task;
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
 
 use super::freshness::{Consistency, ReadFreshness};
 use super::{ReadTerms, Replica};

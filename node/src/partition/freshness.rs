@@ -12,8 +12,8 @@
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
 use flotilla_storage::View;
 
 use super::Replica;

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
+use flotilla_model::placement::CommittedReplacement;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::placement::CommittedReplacement;
 use flotilla_storage::View;
 
 use super::freshness::ReadFreshness;

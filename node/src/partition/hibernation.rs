@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::peer;
 use flotilla_raft::ElectionNeed;
 use flotilla_raft::peers::Peers;

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
-use flotilla_proto::limits::LAG_MS_DEFAULT;
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::limits::LAG_MS_DEFAULT;
 use flotilla_proto::peer;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, RetryAction, Violation, retry_action};
-use flotilla_proto::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
-use flotilla_proto::placement::CollectionPlacement;
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_proto::api_error::{ApiError, RetryAction, retry_action};
 use flotilla_proto::shard;
 use flotilla_raft::peers::Peers;
 use flotilla_storage::View;

@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use flotilla_env::clock::{self, Instant};
+use flotilla_model::ids::{Epoch, PartitionId};
+use flotilla_model::key_set::KeySet;
+use flotilla_model::placement::{CollectionPlacement, Replacements};
+use flotilla_model::record::Key;
+use flotilla_model::tenant::Tenancy;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{Epoch, PartitionId};
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::placement::{CollectionPlacement, Replacements};
-use flotilla_proto::record::Key;
-use flotilla_proto::tenant::Tenancy;
 use flotilla_query::KeyMask;
 use flotilla_storage::View;
 

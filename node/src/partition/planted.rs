@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use flotilla_env::planted::{self, Bug};
 use flotilla_env::task;
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
 
 use super::{ReadTerms, Replica};
 use crate::machine::Reply;

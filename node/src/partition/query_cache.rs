@@ -22,9 +22,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::ids::PartitionId;
+use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_query::{KeyMask, PartialHit, PartitionSearch, SearchResult};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, random};
+use flotilla_model::tenant::{Tenancy, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
-use flotilla_proto::tenant::{Tenancy, TenantLimit};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -144,7 +144,7 @@ impl StorageQuotas {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::tenant::{Isolation, Limits, TenantClass};
+    use flotilla_model::tenant::{Isolation, Limits, TenantClass};
     use futures::FutureExt as _;
 
     use super::*;

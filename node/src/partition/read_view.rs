@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
 use flotilla_query::KeyMask;
 use flotilla_storage::{Fault, SegmentView, View, cancellation};
 

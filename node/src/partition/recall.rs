@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_proto::schema::{CollectionSpec, IndexKind};
+use flotilla_model::schema::{CollectionSpec, IndexKind};
 use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -152,8 +152,8 @@ impl RecallSample {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Key;
-    use flotilla_proto::schema::{CollectionChange, Distance, Hnsw, VectorSpec};
+    use flotilla_model::record::Key;
+    use flotilla_model::schema::{CollectionChange, Distance, Hnsw, VectorSpec};
     use flotilla_query::PartialHit;
 
     use super::*;

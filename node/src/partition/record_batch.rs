@@ -1,12 +1,13 @@
 //! The records of a write, between their wire form and their stored form.
 
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::record::Record;
+use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::checked_records::{CheckedRecords, PayloadAllowance};
 use flotilla_proto::convert::record_from_encoded;
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::record::Record;
-use flotilla_proto::schema::{CollectionSpec, check_max};
 use flotilla_storage::StoredRow;
 
 use super::Ownership;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use flotilla_model::record::{Key, Vector};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{FieldEncoder, RecordWithoutPayload, ValueEncoder, encode_record};
-use flotilla_proto::record::{Key, Vector};
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::ROWS_AHEAD;
 use flotilla_storage::payload_reader::{self, FieldCallback, InvalidPayload, ValueHead, for_each_field};
 use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, cancellation, encode_payload};
@@ -198,9 +198,9 @@ fn encode_value(input: &mut &[u8], levels: usize, out: ValueEncoder<'_>) -> Resu
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::limits::PAYLOAD_DEPTH_MAX;
+    use flotilla_model::record::{Payload, Record, Value};
     use flotilla_proto::convert::record_to_wire;
-    use flotilla_proto::limits::PAYLOAD_DEPTH_MAX;
-    use flotilla_proto::record::{Payload, Record, Value};
     use prost::Message as _;
 
     use super::*;

@@ -21,10 +21,10 @@ use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
 use flotilla_log::Lanes;
+use flotilla_model::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_raft::GroupStart;
 use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};

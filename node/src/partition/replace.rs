@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::ids::{Epoch, LogIndex};
+use flotilla_model::limits::REPLACE_BYTES_MAX;
+use flotilla_model::placement::ReplacementId;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::{Epoch, LogIndex};
-use flotilla_proto::limits::REPLACE_BYTES_MAX;
-use flotilla_proto::placement::ReplacementId;
 
 use super::{Ownership, RecordBatch, Replica};
 use crate::machine::command::Operation;
@@ -70,9 +69,9 @@ impl Replica {
     fn check_tenant_limits(&self) -> Result<(), ApiError> {
         let owned = self.ownership();
         match &owned.tenancy {
-            Some(tenancy) if tenancy.is_full => Err(tenancy.storage_exceeded()),
+            Some(tenancy) if tenancy.is_full => Err(ApiError::storage_exceeded(tenancy)),
             Some(tenancy) if owned.records_max.is_some_and(|max| self.store.live() > max) => {
-                Err(tenancy.vectors_exceeded())
+                Err(ApiError::vectors_exceeded(tenancy))
             }
             _ => Ok(()),
         }

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::order::OrderBy;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::order::OrderBy;
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::KeyRange;
 use flotilla_storage::{Fault, View};
 

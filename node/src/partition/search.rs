@@ -16,11 +16,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::task;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_query::{PartitionSearch, RecallGoal, SearchResult, TextStats, TextStatsRequest};
 use flotilla_storage::{Fault, SegmentView, SparseStats, View, cancellation};
 

@@ -14,10 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::{CollectionId, NodeId};
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, NodeId};
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::blob_file_to_wire;
 use flotilla_proto::v1;
 use flotilla_storage::backup::{ChangePage, ContentDigest, KeptKeys, StagedFolder};
 use flotilla_storage::{Fault, Options, Store};
@@ -168,7 +170,9 @@ impl Staging {
                 }
                 staged.spec = Some(spec);
                 match staged.folder.as_ref().map(|folder| (folder, folder.sequence())) {
-                    Some((folder, None)) => response.files = folder.files()?,
+                    Some((folder, None)) => {
+                        response.files = folder.files()?.into_iter().map(blob_file_to_wire).collect()
+                    }
                     Some((_, Some(sequence))) => {
                         (response.has_all_files, response.sequence) = (true, sequence)
                     }
@@ -176,10 +180,9 @@ impl Staging {
                 }
             }
             StagingStep::Write(pieces) => {
-                staged
-                    .folder
-                    .iter()
-                    .try_for_each(|folder| pieces.iter().try_for_each(|piece| folder.write(piece)))?;
+                staged.folder.iter().try_for_each(|folder| {
+                    pieces.iter().try_for_each(|piece| folder.write(&piece.path, piece.offset, &piece.data))
+                })?;
             }
             StagingStep::Apply(changes) => {
                 if let Some(folder) = &mut staged.folder {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use flotilla_log::Lanes;
-use flotilla_proto::ids::PartitionId;
+use flotilla_model::ids::PartitionId;
 use flotilla_raft::forced_membership::StoppedLog;
 use flotilla_raft::snapshot_receiver;
 use flotilla_storage::{Fault, Quarantine};
@@ -61,7 +61,7 @@ fn read_mark(folder: &Path) -> Result<Vec<u8>, Fault> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use flotilla_proto::ids::NodeId;
+    use flotilla_model::ids::NodeId;
 
     use super::*;
 

@@ -5,11 +5,11 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use flotilla_log;
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::placement::{CollectionPlacement, Partition, PlacementMap};
-use flotilla_proto::record::Record;
-use flotilla_proto::schema::{CollectionSpec, Distance, Hnsw, IndexKind, Strategy, VectorSpec};
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::key_set::KeySet;
+use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
+use flotilla_model::record::Record;
+use flotilla_model::schema::{CollectionSpec, Distance, Hnsw, IndexKind, Strategy, VectorSpec};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! Finds fields that no record of a partition has.
 
+use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::LogIndex;
 use flotilla_query::UnknownFields;
 
 use super::{ReadTerms, Replica};

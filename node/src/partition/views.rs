@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use flotilla_storage::View;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -139,7 +139,7 @@ fn drop_expired(views: &mut TimedViews, age_max: Duration) {
 mod tests {
     use std::sync::Arc;
 
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::schema::CollectionSpec;
     use flotilla_storage::store::{self, Store};
 
     use super::*;

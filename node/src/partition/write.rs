@@ -5,13 +5,14 @@ use std::time::Duration;
 #[cfg(not(feature = "sim"))]
 use bytes::Bytes;
 use flotilla_env::clock;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::patch::{Patch, PayloadEdit};
+use flotilla_model::payload_change::PatchOptions;
+use flotilla_model::record::Key;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::content_hash::reused_id_error;
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::patch::{Patch, PayloadEdit};
-use flotilla_proto::payload_change::PatchOptions;
-use flotilla_proto::record::Key;
 use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
@@ -187,7 +188,7 @@ impl Replica {
     /// Returns the error for records beyond the partition's share of the tenant's limit.
     pub(super) fn record_limit_error(&self) -> ApiError {
         match &self.ownership().tenancy {
-            Some(tenancy) => tenancy.vectors_exceeded(),
+            Some(tenancy) => ApiError::vectors_exceeded(tenancy),
             None => ApiError::Unavailable(format!("the tenant of partition {} has changed; retry", self.id)),
         }
     }

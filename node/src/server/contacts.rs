@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_model::ids::{META_GROUP, NodeId};
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::api_error::is_from_server;
-use flotilla_proto::ids::{META_GROUP, NodeId};
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_model::placement::NodeKind;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::placement::NodeKind;
 use flotilla_storage::Fault;
 use futures::future::BoxFuture;
 use prometheus::IntCounter;

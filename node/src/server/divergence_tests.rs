@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_port::{PortKind, PortLimits, Ports};
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::CollectionSpec;
 use tokio::net::TcpListener;
 
 use super::*;

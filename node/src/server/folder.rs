@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use flotilla_env::{fs, random, task};
 use flotilla_log::Lanes;
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::ring::HASH_VERSION;
+use flotilla_model::ids::NodeId;
+use flotilla_model::ring::HASH_VERSION;
 use flotilla_storage::Fault;
 use uuid::Uuid;
 

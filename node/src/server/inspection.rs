@@ -1,6 +1,6 @@
 //! The state of a node that only the simulator's checks read.
 
-use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::peer::FolderMark;
 use flotilla_raft::rollback::FolderState;
 use flotilla_raft::{Group, Members};

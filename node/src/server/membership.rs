@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_model::ids::{Epoch, NodeId, PartitionId};
+use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{Epoch, NodeId, PartitionId};
-use flotilla_proto::placement::Partition;
 use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;

@@ -13,9 +13,9 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::Partition;
 use flotilla_raft::{Group, Members};
 
 /// Maximum log lag, in entries, of a learner that becomes a voter, and of a new leader.

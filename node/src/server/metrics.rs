@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_log::Lanes;
-use flotilla_proto::tenant::{TENANT_OTHER, TENANTS_NAMED_MAX};
+use flotilla_model::tenant::{TENANT_OTHER, TENANTS_NAMED_MAX};
 use flotilla_trace::LatencyHistograms;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;

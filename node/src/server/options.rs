@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::{Node as Member, NodeKind};
-use flotilla_proto::tenant::ClassLimits;
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::{Node as Member, NodeKind};
+use flotilla_model::tenant::ClassLimits;
 use flotilla_security::ClusterTrust;
 use flotilla_storage::vector_cache;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::ids::PartitionId;
+use flotilla_model::ids::PartitionId;
 use flotilla_raft::Group;
 use flotilla_raft::rollback::FolderState;
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use flotilla_env::{clock, fs};
 use flotilla_log::Lanes;
-use flotilla_proto::ids::{LogIndex, META_GROUP, NodeId, PartitionId};
-use flotilla_proto::placement::{Partition, PlacementMap};
+use flotilla_model::ids::{LogIndex, META_GROUP, NodeId, PartitionId};
+use flotilla_model::placement::{Partition, PlacementMap};
 use flotilla_raft::forced_membership::StoppedLog;
 use flotilla_storage::Fault;
 

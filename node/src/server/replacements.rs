@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
+use flotilla_model::placement::{ReplacementId, Replacements};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{CollectionId, Epoch, PartitionId};
-use flotilla_proto::placement::{ReplacementId, Replacements};
 use parking_lot::Mutex;
 
 use crate::machine::replacements::ReplacementSummary;
@@ -138,7 +138,7 @@ impl ReplacementReconciler {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::placement::{CommittedReplacement, OpenReplacement};
+    use flotilla_model::placement::{CommittedReplacement, OpenReplacement};
 
     use super::*;
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::{NodeKind, PlacementMap};
 use flotilla_proto::convert::map_from_wire;
-use flotilla_proto::ids::NodeId;
 use flotilla_proto::peer::{self, FolderMark};
-use flotilla_proto::placement::{NodeKind, PlacementMap};
 use flotilla_raft::rollback::{FolderState, RollbackGuard};
 use flotilla_storage::Fault;
 use futures::future::join_all;

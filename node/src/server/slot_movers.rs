@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_model::ids::PartitionId;
+use flotilla_model::placement::CollectionPlacement;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::placement::CollectionPlacement;
 use flotilla_raft::peers::Peers;
 use parking_lot::Mutex;
 

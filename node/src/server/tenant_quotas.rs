@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::{NodeKind, PlacementMap};
 use flotilla_proto::peer;
-use flotilla_proto::placement::{NodeKind, PlacementMap};
 
 use crate::service::node_status::AcceptedWrites;
 
@@ -132,9 +132,9 @@ pub(super) fn storage_by_tenant<'a>(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::Epoch;
-    use flotilla_proto::placement::{CollectionPlacement, Node, Partition};
-    use flotilla_proto::tenant::{Isolation, Limits, Tenancy, TenantClass};
+    use flotilla_model::ids::Epoch;
+    use flotilla_model::placement::{CollectionPlacement, Node, Partition};
+    use flotilla_model::tenant::{Isolation, Limits, Tenancy, TenantClass};
     use uuid::Uuid;
 
     use super::*;

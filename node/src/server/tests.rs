@@ -4,12 +4,12 @@ mod hibernation;
 
 use std::time::Duration;
 
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_port::{PortKind, PortLimits, Ports};
 use flotilla_proto::api_error::{RetryAction, retry_action};
 use flotilla_proto::convert::{key_to_wire, record_to_wire, spec_to_wire};
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_proto::shard::shard_server::Shard as _;
@@ -453,7 +453,7 @@ async fn shard_id_of_a_running_node_is_rejected() {
     let mut member = first.node.map().node(first.node.id()).unwrap().clone();
     member.ordinal = Some(4);
     first.node.meta.submit(Change::AddNode(member.clone()), TIMEOUT).await.unwrap();
-    let new = flotilla_proto::placement::Node { id: NodeId(0), uuid: uuid::Uuid::from_u128(9), ..member };
+    let new = flotilla_model::placement::Node { id: NodeId(0), uuid: uuid::Uuid::from_u128(9), ..member };
     let joined = join::call_members(&[seed], &new, None, 0, &ClusterTrust::default()).await;
     let error = format!("{:?}", joined.map(|joined| joined.membership).unwrap_err());
     assert!(error.starts_with("Rejected"), "{error}");

@@ -1,8 +1,8 @@
 //! Writes that share a message, on a node that runs alone.
 
+use flotilla_model::record::Record;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::convert::{record_to_wire, spec_to_wire};
-use flotilla_proto::record::Record;
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::shard;
 use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::write_request::Command;

@@ -8,8 +8,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use flotilla_env::task;
+use flotilla_model::ids::PartitionId;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::PartitionId;
 use flotilla_proto::peer;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;

@@ -6,19 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::limits::{ALIASES_MAX, PARTITIONS_MAX};
+use flotilla_model::placement::AliasChange;
+use flotilla_model::schema::check_max;
+use flotilla_model::tenant::Tenancy;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{
-    alias_change_to_wire, alias_changes_from_wire, columns_to_wire, schema_from_wire, tenancy_from_wire,
+    alias_change_to_wire, alias_changes_from_wire, base_state_from_wire, columns_to_wire, content_to_wire,
+    schema_from_wire, tenancy_from_wire,
 };
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::limits::{ALIASES_MAX, PARTITIONS_MAX};
-use flotilla_proto::placement::AliasChange;
-use flotilla_proto::schema::check_max;
 use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE, ROUTERS_FOLDER};
 use flotilla_proto::shard::{self, backups_server};
-use flotilla_proto::tenant::Tenancy;
-use flotilla_proto::v1::{self, stage_request::Step};
-use flotilla_storage::backup::{BaseState, Export};
+use flotilla_proto::v1::stage_request::Step;
+use flotilla_proto::v1::{self};
+use flotilla_storage::backup::Export;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
@@ -82,7 +85,7 @@ impl BackupService {
 
     async fn export(&self, request: &v1::DescribeCutRequest) -> Result<Arc<Export>, ApiError> {
         self.check_node(request.node)?;
-        let state = request.base_state.as_ref().map(BaseState::from_wire).transpose()?;
+        let state = request.base_state.as_ref().map(base_state_from_wire).transpose()?;
         self.registry
             .cuts()
             .export(request.cut, PartitionId(request.partition), export_kind(request), state)
@@ -175,7 +178,7 @@ impl backups_server::Backups for BackupService {
         let timeout = time_left(&request);
         let shard::PinRequest { target, cut, pause_ms } = request.into_inner();
         if pause_ms > PAUSE_MS_MAX {
-            return Err(Violation::range("pause_ms", 0, PAUSE_MS_MAX, pause_ms).into());
+            return Err(invalid(Violation::range("pause_ms", 0, PAUSE_MS_MAX, pause_ms)));
         }
         let (log_index, history, columns) = with_timeout(timeout, async {
             if let Some(columns) = self.columns_of_unused(target.as_ref()) {
@@ -209,7 +212,7 @@ impl backups_server::Backups for BackupService {
                     && placement.spec == *spec
             });
             if is_current
-                && collection_id(&target.collection_id)? == replica.collection()
+                && collection_id(&target.collection_id).map_err(invalid)? == replica.collection()
                 && let Some((log_index, history)) =
                     self.registry.cuts().pin_idle(cut, replica, Epoch(target.epoch))?
             {
@@ -275,9 +278,9 @@ impl backups_server::Backups for BackupService {
         request: Request<v1::DescribeCutRequest>,
     ) -> Result<Response<v1::PartitionContent>, Status> {
         let (timeout, request) = (time_left(&request), request.into_inner());
-        Ok(Response::new(
+        Ok(Response::new(content_to_wire(
             self.read_or_repair(request.partition, timeout, self.export(&request)).await?.content(),
-        ))
+        )))
     }
 
     async fn read(
@@ -286,8 +289,8 @@ impl backups_server::Backups for BackupService {
     ) -> Result<Response<v1::ReadCutResponse>, Status> {
         let timeout = time_left(&request);
         let v1::ReadCutRequest { content, blob, offset, bytes } = request.into_inner();
-        let content = content.ok_or_else(|| Violation::new("content", "is missing"))?;
-        check_max("bytes", "bytes", READ_BYTES_MAX, bytes as usize)?;
+        let content = content.ok_or_else(|| Violation::new("content", "is missing")).map_err(invalid)?;
+        check_max("bytes", "bytes", READ_BYTES_MAX, bytes as usize).map_err(invalid)?;
         let (cuts, kind) = (self.registry.cuts(), export_kind(&content));
         let data = self
             .read_or_repair(content.partition, timeout, async {
@@ -297,18 +300,23 @@ impl backups_server::Backups for BackupService {
             .await?;
         let outside =
             || Violation::new("offset", format!("blob {blob} has no {bytes} bytes at offset {offset}"));
-        Ok(Response::new(v1::ReadCutResponse { data: data.ok_or_else(outside)?.into() }))
+        Ok(Response::new(v1::ReadCutResponse { data: data.ok_or_else(outside).map_err(invalid)?.into() }))
     }
 
     async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::StageResponse>, Status> {
         let (timeout, request) = (time_left(&request), request.into_inner());
-        let id = StagedId { collection: collection_id(&request.collection_id)?, ordinal: request.ordinal };
+        let id = StagedId {
+            collection: collection_id(&request.collection_id).map_err(invalid)?,
+            ordinal: request.ordinal,
+        };
         if id.ordinal >= PARTITIONS_MAX {
-            return Err(Violation::range("ordinal", 0, PARTITIONS_MAX - 1, id.ordinal).into());
+            return Err(invalid(Violation::range("ordinal", 0, PARTITIONS_MAX - 1, id.ordinal)));
         }
         self.check_node(request.node)?;
-        let step = match request.step.ok_or_else(|| Violation::new("step", "is missing"))? {
-            Step::Begin(schema) => StagingStep::Begin(Arc::new(schema_from_wire(&schema)?.0)),
+        let step = match request.step.ok_or_else(|| Violation::new("step", "is missing")).map_err(invalid)? {
+            Step::Begin(schema) => {
+                StagingStep::Begin(Arc::new(schema_from_wire(&schema).map_err(invalid)?.0))
+            }
             Step::Write(files) => StagingStep::Write(files.pieces),
             Step::Apply(changes) => StagingStep::Apply(changes),
             Step::KeptKeys(kept) => StagingStep::KeptKeys(kept),
@@ -346,13 +354,9 @@ impl backups_server::Backups for BackupService {
     ) -> Result<Response<shard::RouterFilesResponse>, Status> {
         let files = request.into_inner();
         self.check_node(files.node)?;
-        check_max("settings", "bytes", ROUTER_FILE_BYTES_MAX, files.settings.len())?;
-        check_max(
-            "api_keys",
-            "bytes",
-            ROUTER_FILE_BYTES_MAX,
-            files.api_keys.as_ref().map_or(0, String::len),
-        )?;
+        check_max("settings", "bytes", ROUTER_FILE_BYTES_MAX, files.settings.len()).map_err(invalid)?;
+        check_max("api_keys", "bytes", ROUTER_FILE_BYTES_MAX, files.api_keys.as_ref().map_or(0, String::len))
+            .map_err(invalid)?;
         let folder = self.routers_folder.clone();
         let written = task::spawn_cpu(move || write_router_files(&folder.lock(), &files)).await;
         written.unwrap_or_else(|lost| Err(std::io::Error::other(lost.to_string()))).map_err(|error| {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::Epoch;
+use flotilla_model::Violation;
+use flotilla_model::ids::Epoch;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::{shard, v1};
 
 use crate::meta::MetaGroup;

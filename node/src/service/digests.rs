@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::{Epoch, PartitionId};
-use flotilla_proto::peer;
-use flotilla_proto::v1;
+use flotilla_model::Violation;
+use flotilla_model::ids::{Epoch, PartitionId};
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::{peer, v1};
 
 use crate::partition::Replica;
 use crate::partition::divergence::DigestReport;
@@ -22,7 +22,7 @@ pub async fn collect(
 ) -> Result<Vec<v1::ReplicaDigest>, ApiError> {
     let mut comparison =
         replica.compare_digests(deep, timeout.saturating_sub(RESPONSE_MARGIN.min(timeout / 4))).await?;
-    let to_wire = |(node, digest): (flotilla_proto::ids::NodeId, Result<String, String>)| {
+    let to_wire = |(node, digest): (flotilla_model::ids::NodeId, Result<String, String>)| {
         let (digest, error) =
             digest.map_or_else(|error| (String::new(), error), |digest| (digest, String::new()));
         let partition = replica.id().0;

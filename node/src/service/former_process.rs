@@ -7,11 +7,12 @@
 
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::Violation;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::placement::{Node, PlacementMap};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
-use flotilla_proto::placement::{Node, PlacementMap};
 use flotilla_raft::peers::{Peers, connect, endpoint};
 
 /// Field of the [`Violation`] that rejects the second process.

@@ -1,11 +1,12 @@
 //! Converts the messages of full-text searches.
 
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::fulltext::{MatchMode, check_text_field};
+use flotilla_model::limits::TEXT_PARTITION_EXPANSIONS_MAX;
+use flotilla_model::record::Vector;
+use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{clauses_from_wire, expansions_from_wire};
-use flotilla_proto::fulltext::{MatchMode, check_text_field};
-use flotilla_proto::limits::TEXT_PARTITION_EXPANSIONS_MAX;
-use flotilla_proto::record::Vector;
-use flotilla_proto::schema::CollectionSpec;
 use flotilla_proto::{shard, v1};
 use flotilla_query::{TextSearch, TextStats, TextStatsRequest};
 

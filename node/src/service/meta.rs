@@ -4,16 +4,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::schema::{Hnsw, IndexKind, Quantization, TargetRecall};
+use flotilla_model::tenant::{Tenancy, TenantClass, check_tenant};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, limits_to_wire, map_to_wire,
     spec_from_wire, tenancy_from_wire,
 };
-use flotilla_proto::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
-use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
-use flotilla_proto::schema::{Hnsw, IndexKind, Quantization, TargetRecall};
 use flotilla_proto::shard::{self, meta_server};
-use flotilla_proto::tenant::{Tenancy, TenantClass, check_tenant};
 use flotilla_proto::v1;
 use flotilla_raft::peers::Peers;
 use futures::{Stream, StreamExt as _};
@@ -220,11 +221,11 @@ impl meta_server::Meta for MetaService {
     ) -> Result<Response<v1::CreateCollectionResponse>, Status> {
         let timeout = time_left(&request);
         let shard::CreateRequest { spec, tenancy } = request.into_inner();
-        let mut spec = spec.ok_or_else(|| Violation::new("spec", "is missing"))?;
+        let mut spec = spec.ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
         let shard_nodes = self.meta.map().nodes.iter().filter(|node| node.accepts_replicas()).count();
         self.defaults.fill(&mut spec, shard_nodes);
-        let spec = spec_from_wire(spec)?;
-        let owner = tenancy.map(tenancy_from_wire).transpose()?;
+        let spec = spec_from_wire(spec).map_err(invalid)?;
+        let owner = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?;
         let owner = owner.map(|Tenancy { tenant, class, isolation, .. }| Owner { tenant, class, isolation });
         let placement = with_timeout(timeout, async {
             let placement = self.meta.create(spec, owner).await?;
@@ -250,7 +251,7 @@ impl meta_server::Meta for MetaService {
             || request.reset_target_recall.iter().any(String::is_empty);
         let target_recall = self.defaults.target_recall.filter(|_| !has_common_target);
         CollectionDefaults { target_recall, ..self.defaults }.fill_vectors(&mut request.add_vectors);
-        let (name, change) = (request.name.clone(), collection_change_from_wire(request)?);
+        let (name, change) = (request.name.clone(), collection_change_from_wire(request).map_err(invalid)?);
         let placement = with_timeout(timeout, async {
             let placement = self.meta.update(name, change).await?;
             self.registry.wait_for_epoch(placement.epoch, timeout).await?;
@@ -265,7 +266,8 @@ impl meta_server::Meta for MetaService {
         request: Request<v1::UpdateAliasesRequest>,
     ) -> Result<Response<v1::UpdateAliasesResponse>, Status> {
         let timeout = time_left(&request);
-        let change = Change::UpdateAliases(alias_changes_from_wire(request.into_inner().changes)?);
+        let change =
+            Change::UpdateAliases(alias_changes_from_wire(request.into_inner().changes).map_err(invalid)?);
         let epoch = with_timeout(timeout, self.meta.change_map(change)).await?;
         Ok(Response::new(v1::UpdateAliasesResponse { epoch: epoch.0 }))
     }
@@ -289,7 +291,7 @@ impl meta_server::Meta for MetaService {
         request: Request<shard::ReplaceRequest>,
     ) -> Result<Response<shard::ReplaceResponse>, Status> {
         let timeout = time_left(&request);
-        let change = change_from_wire(&request.into_inner())?;
+        let change = change_from_wire(&request.into_inner()).map_err(invalid)?;
         let response = with_timeout(timeout, async {
             match self.meta.change(change).await? {
                 Outcome::Replaced { epoch, committed } => Ok(outcome_to_wire(epoch, committed)),
@@ -306,8 +308,8 @@ impl meta_server::Meta for MetaService {
     ) -> Result<Response<shard::LeaseResponse>, Status> {
         let timeout = time_left(&request);
         let shard::LeaseRequest { tenant, class, wanted, overdrawn } = request.into_inner();
-        check_tenant("tenant", &tenant)?;
-        let class = TenantClass::from_name("class", &class)?;
+        check_tenant("tenant", &tenant).map_err(invalid)?;
+        let class = TenantClass::from_name("class", &class).map_err(invalid)?;
         let (granted, limits) =
             with_timeout(timeout, self.meta.lease(&tenant, class, wanted, overdrawn)).await?;
         Ok(Response::new(shard::LeaseResponse {
@@ -326,7 +328,7 @@ impl meta_server::Meta for MetaService {
         if cluster == self.peers.cluster().to_string() {
             marks
                 .into_iter()
-                .take(flotilla_proto::limits::NODES_MAX)
+                .take(flotilla_model::limits::NODES_MAX)
                 .for_each(|mark| self.peers.guard().record(mark));
         }
         Ok(Response::new(node_status::leaderships(&self.registry, &self.meta, &self.peers)))

@@ -9,10 +9,11 @@ mod automatic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, Partition, PlacementMap};
-use flotilla_proto::schema::Strategy;
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
+use flotilla_model::schema::Strategy;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal as WireGoal;
 use flotilla_raft::peers::Peers;
@@ -373,7 +374,7 @@ fn epoch_after_abort(requested: u64, outcome: &Outcome) -> u64 {
 }
 
 fn check_growth(placement: &CollectionPlacement, partitions: u32) -> Result<(), ApiError> {
-    let (current, max) = (placement.partitions.len() as u32, flotilla_proto::limits::PARTITIONS_MAX);
+    let (current, max) = (placement.partitions.len() as u32, flotilla_model::limits::PARTITIONS_MAX);
     if partitions < current || partitions > max {
         return Err(Violation::range("grow.partitions", current, max, partitions).into());
     }
@@ -397,7 +398,7 @@ fn range_warnings(placement: &CollectionPlacement) -> Vec<String> {
 fn with_partitions(placement: &CollectionPlacement, partitions: u32) -> CollectionPlacement {
     let mut grown = placement.clone();
     let missing = (partitions as usize).saturating_sub(grown.partitions.len());
-    let new_partition = flotilla_proto::placement::Partition::new(PartitionId(0), Vec::new());
+    let new_partition = flotilla_model::placement::Partition::new(PartitionId(0), Vec::new());
     grown.partitions.extend(std::iter::repeat_n(new_partition, missing));
     grown
 }
@@ -465,8 +466,8 @@ fn move_to_wire(m: &Move, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::placement::Node;
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::placement::Node;
+    use flotilla_model::schema::CollectionSpec;
 
     use super::*;
     use crate::meta::catalogue::{Catalogue, decode_outcome};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_env::{fs, memory};
-use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::{peer, shard, v1};
 use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;

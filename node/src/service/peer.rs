@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::placement::{NodeState, PlacementMap};
+use flotilla_model::ring::HASH_VERSION;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{map_to_wire, node_from_wire};
-use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::peer::{self, peer_server};
-use flotilla_proto::placement::{NodeState, PlacementMap};
-use flotilla_proto::ring::HASH_VERSION;
 use flotilla_raft::peers::Peers;
 use tonic::{Request, Response, Status};
 
@@ -85,7 +86,7 @@ impl peer_server::Peer for PeerService {
         let timeout = time_left(&request);
         let peer::Envelope { to, body } = request.into_inner();
         if check_target(&self.peers, to.as_ref())? != META_GROUP {
-            return Err(Violation::new("to.group", "only the meta group accepts changes").into());
+            return Err(invalid(Violation::new("to.group", "only the meta group accepts changes")));
         }
         let body = with_timeout(timeout, self.meta.propose(body)).await?;
         Ok(Response::new(peer::Envelope { to: None, body: body.into() }))

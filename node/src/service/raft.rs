@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::task;
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::peer::{self, raft_server};
 use flotilla_raft::handler::{self, OfferDecision, RaftHandler};
 use flotilla_raft::peers::Peers;
@@ -27,7 +27,7 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the group of a call. Returns an error if the call is for another node or cluster, or from a lost node.
 pub(super) fn check_target(peers: &Peers, to: Option<&peer::To>) -> Result<PartitionId, ApiError> {
-    let to = to.ok_or_else(|| flotilla_proto::api_error::Violation::new("to", "is missing"))?;
+    let to = to.ok_or_else(|| flotilla_model::Violation::new("to", "is missing"))?;
     let is_foreign = to.cluster != peers.cluster().to_string();
     if is_foreign {
         peers.log_foreign_call(&to.cluster);

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::group::{GroupBy, group_size};
+use flotilla_model::limits::{EXAMPLES_MAX, LIMIT_DEFAULT, LIMIT_MAX};
+use flotilla_model::projection::Projection;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{CollectionSpec, Hnsw, check_max};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{
     check_search_effort, filter_from_wire, key_from_wire, value_from_wire, vector_from_wire,
 };
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::group::{GroupBy, group_size};
-use flotilla_proto::limits::{EXAMPLES_MAX, LIMIT_DEFAULT, LIMIT_MAX};
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionSpec, Hnsw, check_max};
 use flotilla_proto::{shard, v1};
 use flotilla_query::{Grouping, PartitionSearch, RecallGoal};
 use flotilla_storage::vectors;

@@ -1,12 +1,14 @@
 //! Converts the steps of an atomic replacement of records.
 
 use flotilla_env::clock;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::ids::Epoch;
+use flotilla_model::placement::{CommittedReplacement, ReplacementId};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::filter_from_wire;
-use flotilla_proto::ids::Epoch;
-use flotilla_proto::placement::{CommittedReplacement, ReplacementId};
 use flotilla_proto::shard::replace_request::Turn as WireTurn;
-use flotilla_proto::shard::{self, replace_step::Step};
+use flotilla_proto::shard::replace_step::Step;
+use flotilla_proto::shard::{self};
 use flotilla_proto::v1;
 
 use crate::machine::command::RequestId;

@@ -1,11 +1,12 @@
 //! Status of the shard nodes: their present, recommended and minimum number.
 
 use flotilla_env::clock;
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::limits::NODES_MAX;
-use flotilla_proto::placement::{Node, NodeKind, NodeState, PlacementMap};
-use flotilla_proto::schema::check_max;
+use flotilla_model::Violation;
+use flotilla_model::ids::NodeId;
+use flotilla_model::limits::NODES_MAX;
+use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::operate_request::Metrics;
 

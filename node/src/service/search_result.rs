@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_model::ids::PartitionId;
 use flotilla_proto::convert::{key_to_wire, value_to_wire};
-use flotilla_proto::ids::PartitionId;
 use flotilla_proto::{shard, v1};
 use flotilla_query::{Group, PartialHit, PlanReport};
 

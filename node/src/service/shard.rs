@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
+use flotilla_model::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
+use flotilla_model::order::OrderBy;
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::schema::{CollectionSpec, check_key_prefix, check_max, check_path};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{aggregations_from_wire, key_from_wire, placement_to_wire, value_from_wire};
-use flotilla_proto::ids::{CollectionId, Epoch, PartitionId};
-use flotilla_proto::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
-use flotilla_proto::order::OrderBy;
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::schema::{CollectionSpec, check_key_prefix, check_max, check_path};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::shard::{self, shard_server};
 use flotilla_proto::v1;
@@ -257,9 +258,9 @@ impl shard_server::Shard for ShardService {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
         let target = request.target.take();
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
-        let (view, output) = (request.view, SearchOutput::of(&request)?);
+        let (view, output) = (request.view, SearchOutput::of(&request).map_err(invalid)?);
         let response = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
             let (search, key) = search_with_cache_key(request, &replica)?;
@@ -278,10 +279,11 @@ impl shard_server::Shard for ShardService {
     ) -> Result<Response<shard::SearchBatchResponse>, Status> {
         let timeout = time_left(&request);
         let shard::SearchBatchRequest { target, searches } = request.into_inner();
-        check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len())?;
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len()).map_err(invalid)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timers: Vec<_> = searches.iter().map(|_| self.start_timer("read", target.as_ref())).collect();
-        let outputs: Vec<SearchOutput> = searches.iter().map(SearchOutput::of).collect::<Result<_, _>>()?;
+        let outputs: Vec<SearchOutput> =
+            searches.iter().map(SearchOutput::of).collect::<Result<_, _>>().map_err(invalid)?;
         let responses = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
             let searches = searches.into_iter().map(|request| search_with_cache_key(request, &replica));
@@ -305,7 +307,7 @@ impl shard_server::Shard for ShardService {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
         let (target, view) = (request.target.take(), request.view);
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let response = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
@@ -320,7 +322,7 @@ impl shard_server::Shard for ShardService {
         let timeout = time_left(&request);
         let shard::GetRequest { target, keys, with_payload, with_vectors, view, fields } =
             request.into_inner();
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let (records, log_index) = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
@@ -340,12 +342,13 @@ impl shard_server::Shard for ShardService {
         let mut request = request.into_inner();
         let (target, filter) = (request.target.take(), request.filter.take());
         let (limit, view, keep) = (request.limit, request.view, request.keep);
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         if limit == 0 || limit > LIMIT_MAX {
-            return Err(Violation::range("limit", 1, LIMIT_MAX, limit).into());
+            return Err(invalid(Violation::range("limit", 1, LIMIT_MAX, limit)));
         }
-        let parts = parts_from_wire(request.with_payload, &request.fields, request.with_vectors)?;
+        let parts =
+            parts_from_wire(request.with_payload, &request.fields, request.with_vectors).map_err(invalid)?;
         let page = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
             let spec = replica.spec();
@@ -370,7 +373,7 @@ impl shard_server::Shard for ShardService {
     ) -> Result<Response<shard::CountResponse>, Status> {
         let timeout = time_left(&request);
         let shard::CountRequest { target, filter } = request.into_inner();
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let (count, log_index) = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
@@ -388,9 +391,9 @@ impl shard_server::Shard for ShardService {
     ) -> Result<Response<shard::UnknownFieldsResponse>, Status> {
         let timeout = time_left(&request);
         let shard::UnknownFieldsRequest { target, fields } = request.into_inner();
-        check_max("fields", "paths", UNKNOWN_FIELDS_MAX, fields.len())?;
-        fields.iter().try_for_each(|path| check_path("fields", path))?;
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        check_max("fields", "paths", UNKNOWN_FIELDS_MAX, fields.len()).map_err(invalid)?;
+        fields.iter().try_for_each(|path| check_path("fields", path)).map_err(invalid)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let (unknown, log_index) = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
             replica.unknown_fields(fields, ReadTerms { at: 0, fresh, owned: &owned }).await
@@ -405,7 +408,7 @@ impl shard_server::Shard for ShardService {
     ) -> Result<Response<shard::AggregateResponse>, Status> {
         let timeout = time_left(&request);
         let shard::AggregateRequest { target, filter, aggregations, view } = request.into_inner();
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let (counted, log_index) = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;

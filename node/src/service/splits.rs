@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_model::ids::Epoch;
+use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::placement::{CollectionPlacement, Partition};
+use flotilla_model::record::Key;
+use flotilla_model::schema::Strategy;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{decode_key, key_to_wire};
-use flotilla_proto::ids::Epoch;
-use flotilla_proto::limits::LIMIT_MAX;
-use flotilla_proto::placement::{CollectionPlacement, Partition};
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::Strategy;
 use flotilla_proto::shard;
 use flotilla_raft::peers::Peers;
 
@@ -133,7 +133,7 @@ async fn sample_remote(
     peers: &Peers,
     placement: &CollectionPlacement,
     partition: &Partition,
-    node: flotilla_proto::ids::NodeId,
+    node: flotilla_model::ids::NodeId,
 ) -> Result<KeySample, ApiError> {
     let mut client = peers.shard(node)?;
     let (mut sample, mut after) = (KeySample::default(), None);
@@ -167,8 +167,8 @@ async fn sample_remote(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::{Epoch, NodeId, PartitionId};
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::ids::{Epoch, NodeId, PartitionId};
+    use flotilla_model::schema::CollectionSpec;
 
     use super::*;
 

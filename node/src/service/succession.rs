@@ -3,8 +3,8 @@
 //! The former node is drained, so [`healing`](crate::meta::healing) rebuilds its replicas and removes it. Each step can be repeated,
 //! and nodes of all versions can apply them.
 
+use flotilla_model::placement::{Node, NodeState};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::placement::{Node, NodeState};
 
 use crate::meta::MetaGroup;
 use crate::meta::catalogue::Change;

@@ -1,16 +1,17 @@
 //! Converts write requests and their results.
 
 use flotilla_env::clock;
-use flotilla_proto::api_error::Violation;
+use flotilla_model::Violation;
+use flotilla_model::limits::{BATCH_MAX, EXPIRES_AT_MS_MAX};
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::{check_max, check_ttl};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{
     edit_from_wire, filter_from_wire, key_to_wire, patch_from_wire, patch_options_from_wire,
     write_mode_from_wire,
 };
-use flotilla_proto::limits::{BATCH_MAX, EXPIRES_AT_MS_MAX};
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::{check_max, check_ttl};
-use flotilla_proto::shard::{self, write_request::Command};
+use flotilla_proto::shard::write_request::Command;
+use flotilla_proto::shard::{self};
 use flotilla_proto::v1::{self, WriteMode};
 
 use super::read_request::keys_from_wire;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use flotilla_env::{random, task};
 use flotilla_index::Progress;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use flotilla_storage::Fault;
 use flotilla_storage::store::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 use parking_lot::Mutex;

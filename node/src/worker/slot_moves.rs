@@ -25,10 +25,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
+use flotilla_model::ids::{LogIndex, PartitionId};
+use flotilla_model::key_set::KeySet;
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{LogIndex, PartitionId};
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
 use flotilla_storage::View;
 use parking_lot::Mutex;
 use tokio::sync::watch;

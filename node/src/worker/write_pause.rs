@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use parking_lot::Mutex;
 
 /// The time since the last write.

@@ -16,6 +16,6 @@ mod staged_folder;
 mod tests;
 
 pub use content_digest::ContentDigest;
-pub use export::{BaseState, Export, OwnedRows, PendingDigest, SealedFiles};
+pub use export::{Export, OwnedRows, PendingDigest, SealedFiles};
 pub use page::{ChangePage, KeptKeys, PAGE_BYTES};
 pub use staged_folder::StagedFolder;

@@ -1,6 +1,6 @@
-//! The [cancellation](flotilla_proto::cancellation) of a read as a [`Fault`].
+//! The [cancellation](flotilla_model::cancellation) of a read as a [`Fault`].
 
-pub use flotilla_proto::cancellation::{is_requested, while_awaited};
+pub use flotilla_model::cancellation::{is_requested, while_awaited};
 
 use crate::Fault;
 

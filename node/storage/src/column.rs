@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 
 use flotilla_index::{Bitset, Distance, Neighbor, RowFilter, RowLists, Rows, Stats, TopK, VectorQuery};
-use flotilla_proto::record::Vector;
-use flotilla_proto::schema::VectorForm;
+use flotilla_model::record::Vector;
+use flotilla_model::schema::VectorForm;
 
 use super::lazy_codes::{CODED_ROWS, LazyCodes};
 use super::row::StoredVector;

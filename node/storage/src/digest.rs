@@ -13,7 +13,7 @@
 //!
 //! A digest is not a signature: an attacker could choose keys that collide. It detects faults, not manipulation.
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128, xxh3_128_with_seed};
 

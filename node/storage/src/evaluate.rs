@@ -1,8 +1,8 @@
 //! Evaluates a filter on a segment or a chunk: combines the results of the indexes, then tests the undecided rows one by one.
 
 use flotilla_index::Bitset;
-use flotilla_proto::filter::{CompiledFilter, FieldCondition, StructureCondition};
-use flotilla_proto::record::{Key, Payload};
+use flotilla_model::filter::{CompiledFilter, FieldCondition, StructureCondition};
+use flotilla_model::record::{Key, Payload};
 
 use super::Fault;
 use crate::cancellation;

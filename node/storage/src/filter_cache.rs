@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{Bitset, PackedCodes};
-use flotilla_proto::filter::CompiledFilter;
+use flotilla_model::filter::CompiledFilter;
 use parking_lot::Mutex;
 
 use super::Fault;
@@ -210,9 +210,9 @@ fn is_worth_caching(filter: &CompiledFilter) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::filter::Filter;
-    use flotilla_proto::record::Value;
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::filter::Filter;
+    use flotilla_model::record::Value;
+    use flotilla_model::schema::CollectionSpec;
 
     use super::*;
 

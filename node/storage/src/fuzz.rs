@@ -9,21 +9,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_env::fuzz::Input;
-use flotilla_proto::filter::CompiledFilter;
+use flotilla_model::filter::CompiledFilter;
 #[cfg(any(test, feature = "fuzz"))]
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::filter::Filter;
+use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
+#[cfg(any(test, feature = "fuzz"))]
+pub use folder::samples;
+pub use folder::segment;
 
 use super::manifest::{self, MANIFEST, Manifest};
 use super::payload_filter::PayloadFilter;
 use super::row::{StoredRow, decode_payload, encode_payload};
 use super::store::{Options, Store};
 use super::test_data::{self, TestRandom};
-
-#[cfg(any(test, feature = "fuzz"))]
-pub use folder::samples;
-pub use folder::segment;
 
 /// Dimensions of the larger sample vector.
 const DIMS: usize = 8;

@@ -17,14 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Vector};
-
 pub(super) use chunk::Chunk;
-
 use flotilla_index::{Bitset, Neighbor, RowFilter, Stats, TopK};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, Vector};
 
 use super::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use super::evaluate::{FilterNode, RowLookup};
@@ -449,7 +447,7 @@ impl Iterator for KeyOrderIter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Record;
+    use flotilla_model::record::Record;
 
     use super::*;
     use crate::test_data;

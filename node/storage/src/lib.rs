@@ -50,17 +50,16 @@ pub mod vector_cache;
 pub mod vectors;
 mod view;
 
-use flotilla_index::{Calibration, Clusters, Neighbor, Stats};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::fulltext::{MatchMode, TermExpansion};
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Vector};
-
 pub use compression::Compression;
 pub use digest::Digest;
 pub use filter_cache::FilterMatches;
 pub use flotilla_env::Fault;
+use flotilla_index::{Calibration, Clusters, Neighbor, Stats};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::fulltext::{MatchMode, TermExpansion};
+use flotilla_model::ids::LogIndex;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, Vector};
 pub use manifest::read_machine_state;
 pub use ownership::{OwnedKeysMissing, OwnershipDiff};
 pub use payload_index::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
@@ -112,7 +111,7 @@ pub enum Method {
 /// A nearest-neighbour query for one segment.
 #[derive(Clone, Copy, Debug)]
 pub struct NearestQuery<'a> {
-    /// The [column name](flotilla_proto::schema::CollectionSpec::column_name) of the vector.
+    /// The [column name](flotilla_model::schema::CollectionSpec::column_name) of the vector.
     pub vector: &'a str,
     /// The query vector, packed by [`vectors`]; normalized if the stored vectors are.
     pub query: &'a [f32],

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 

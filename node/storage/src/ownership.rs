@@ -4,7 +4,7 @@
 //! partition, and remain for a while after it assigned them elsewhere. The state machine publishes the differences with every
 //! state; each read compares them with the ownership in its caller's placement map.
 
-use flotilla_proto::key_set::KeySet;
+use flotilla_model::key_set::KeySet;
 
 /// Key areas that differ from ownership at the log index of a view.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

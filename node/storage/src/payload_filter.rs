@@ -3,9 +3,9 @@
 //! Each condition uses few top-level fields, so the others are skipped without allocation or copies. Only [`CompiledFilter::matches`]
 //! defines the meaning of a filter; this module gives it a payload that contains only the necessary fields.
 
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Payload, Value, names_on_path};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Payload, Value, names_on_path};
 
 use super::payload_reader::{self, InvalidPayload};
 use super::row::split_expiry;
@@ -72,8 +72,8 @@ pub(super) fn decode_into(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::filter::Filter;
-    use flotilla_proto::record::Key;
+    use flotilla_model::filter::Filter;
+    use flotilla_model::record::Key;
 
     use super::*;
     use crate::row::encode_payload;

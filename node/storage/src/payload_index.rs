@@ -42,31 +42,30 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flotilla_index::Bitset;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::fulltext::Analyzer;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::fulltext::Analyzer;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload};
+use flotilla_model::schema::FieldType;
 use tantivy::directory::error::OpenReadError;
 use tantivy::{Index, SegmentReader, TantivyError};
 
 use self::block_checksums::{BlockChecksums, BlockDamage};
 use self::columns::Columns;
+pub use self::columns::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
 use self::directory::TantivyFolder;
 use self::fields::IndexLayout;
 use self::leaf::FieldIndexes;
 use self::payload_file::PayloadFile;
+pub(super) use self::payload_file::ROWS as PAYLOADS_FILE;
+pub(super) use self::text_index::{AcceptedRows, TextIndex};
+pub(super) use self::tokenizer::TermCache;
+pub use self::write::write;
 use super::evaluate::{self, FilterIndex as _};
 use super::payload_filter::{self, PayloadFilter};
 use super::payload_reader::FieldCallback;
 use super::row::decode_payload;
 use super::{Fault, TermCounts};
-
-pub use self::columns::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
-pub(super) use self::payload_file::ROWS as PAYLOADS_FILE;
-pub(super) use self::text_index::{AcceptedRows, TextIndex};
-pub(super) use self::tokenizer::TermCache;
-pub use self::write::write;
 
 /// When the files of a folder are verified against their checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! Reads stored payloads in place: skips, copies or passes on values without decoding them. The format is postcard, as serde
-//! derives it for [`Value`](flotilla_proto::record::Value).
+//! derives it for [`Value`](flotilla_model::record::Value).
 //!
 //! A payload contains its number of fields, then the name and value of each field. A value contains its type number, then its
 //! content: integers in zigzag encoding, text after its length, lists and maps after their number of elements.
 
-use flotilla_proto::limits::NESTING_MAX;
+use flotilla_model::limits::NESTING_MAX;
 
 /// Maximum nesting depth of values.
 pub const DEPTH_MAX: usize = NESTING_MAX + 1;

@@ -10,11 +10,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Record, Vector};
-use flotilla_proto::schema::{CollectionSpec, VectorSlot};
+use flotilla_model::Violation;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, Record, Vector};
+use flotilla_model::schema::{CollectionSpec, VectorSlot};
 use serde::{Deserialize, Serialize};
 
 use super::payload_reader::{self, FieldCallback, InvalidPayload};
@@ -257,8 +257,8 @@ mod as_floats {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::filter::Filter;
-    use flotilla_proto::limits::NESTING_MAX;
+    use flotilla_model::filter::Filter;
+    use flotilla_model::limits::NESTING_MAX;
 
     use super::*;
     use crate::test_data;

@@ -48,30 +48,28 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::schema::FieldType;
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-
+use column::MappedColumn;
 pub(super) use column::PART_BYTES_MIN;
+use damage::CheckProgress;
 pub(super) use damage::SegmentDamage;
 pub(super) use draft::{Draft, DraftOptions, Source};
-pub(super) use file::FileEntry;
-pub(super) use graphs::IndexBuild;
-#[cfg(any(test, feature = "fuzz"))]
-pub(super) use header::FORMAT as HEADER_KIND;
-pub(super) use header::{HEADER, SegmentHeader};
-pub use index_size::IndexSize;
-
-use column::MappedColumn;
-use damage::CheckProgress;
 use expiry_times::{EXPIRIES, ExpiryTimes};
+pub(super) use file::FileEntry;
 use flotilla_env::fs;
 use flotilla_env::mmap::{Advice, Mmap};
 use flotilla_index::distance::prefetch::prefetch;
 use flotilla_index::{AnyIndex, InvertedIndex, VectorIndex};
+use flotilla_model::ids::LogIndex;
+use flotilla_model::schema::FieldType;
+pub(super) use graphs::IndexBuild;
+#[cfg(any(test, feature = "fuzz"))]
+pub(super) use header::FORMAT as HEADER_KIND;
+pub(super) use header::{HEADER, SegmentHeader};
 use index_pages::IndexPages;
+pub use index_size::IndexSize;
 use keys::Keys;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use view::SealedView;
 
 use super::backup::ContentDigest;

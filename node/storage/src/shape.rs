@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use flotilla_index::{Clusters, Distance, Quantization, any_index, hnsw, lsh, quantized_graph};
-use flotilla_proto::schema::{self, Hnsw, IndexKind, VectorSlot, VectorSpec};
+use flotilla_model::schema;
+use flotilla_model::schema::{Hnsw, IndexKind, VectorSlot, VectorSpec};
 use serde::{Deserialize, Serialize};
 
 use super::{StoredRow, vectors};

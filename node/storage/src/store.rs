@@ -38,8 +38,8 @@ use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use flotilla_env::fs;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::schema::CollectionSpec;
 use parking_lot::Mutex;
 
 pub use self::apply::WriteCount;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::record::{Key, Payload, Record, Value};
-use flotilla_proto::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKind, VectorSpec};
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::record::{Key, Payload, Record, Value};
+use flotilla_model::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKind, VectorSpec};
 
 /// A seeded random generator (splitmix64). It must never change, because stored fixtures were created with it.
 pub struct TestRandom(u64);

@@ -6,16 +6,16 @@
 //! implementation.
 //!
 //! **Forms.** In a field with a language, prefixes match the forms of words, which differ from their terms
-//! ([`flotilla_proto::fulltext::QueryWord`]). The forms are like the words of another field with the same texts.
+//! ([`flotilla_model::fulltext::QueryWord`]). The forms are like the words of another field with the same texts.
 //!
 //! This module does not compute scores (the query layer does), and covers only one segment.
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::fulltext::{
+use flotilla_model::fulltext::{
     Analyzer, Clause, MatchMode, PhrasePositions, TermExpansion, bm25, count_phrases,
 };
-use flotilla_proto::record::{Payload, Value, is_on_path, visit_values};
+use flotilla_model::record::{Payload, Value, is_on_path, visit_values};
 use rustc_hash::FxHashMap;
 
 use super::{Fault, FilterMatches, SegmentView};

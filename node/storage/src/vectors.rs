@@ -16,8 +16,9 @@
 
 use flotilla_index::row_lists::pairs;
 use flotilla_index::{Distance, PackedMetric};
-use flotilla_proto::record::Vector;
-use flotilla_proto::schema::{self, Datatype, VectorForm, VectorSpec};
+use flotilla_model::record::Vector;
+use flotilla_model::schema;
+use flotilla_model::schema::{Datatype, VectorForm, VectorSpec};
 use half::f16;
 
 /// Maximum deviation from length 1 at which a cosine vector is stored unchanged.
@@ -183,7 +184,7 @@ pub fn normalized(values: &[f32]) -> (Vec<f32>, f32) {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::IndexKind;
+    use flotilla_model::schema::IndexKind;
 
     use super::*;
 

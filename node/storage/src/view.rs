@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::Key;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::Key;
 
 use super::shape::{Shapes, remove_dropped};
 use super::{Digest, Fault, OwnershipDiff, SegmentView, StoredRow};

@@ -20,8 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use flotilla_model::Violation;
 use flotilla_proto::access::Caller;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 

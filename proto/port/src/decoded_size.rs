@@ -11,8 +11,8 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::limits::decoded_bytes_max;
+use flotilla_model::Violation;
+use flotilla_model::limits::decoded_bytes_max;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use self::layout::{Content, FieldLayout, LIST_COUNTERS, MessageLayout, Storage};

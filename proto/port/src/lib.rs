@@ -43,8 +43,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::http::{Request, Response};
+use flotilla_model::Violation;
 use flotilla_proto::access::is_grpc_call;
-use flotilla_proto::api_error::{ApiError, Violation, limit_trailers};
+use flotilla_proto::api_error::{ApiError, limit_trailers};
 use flotilla_security::tls;
 use flotilla_trace::Hop;
 use futures::future::BoxFuture;

@@ -6,8 +6,9 @@
 use axum::body::Body;
 use axum::http::Request;
 use bytes::{Buf as _, Bytes};
-use flotilla_proto::api_error::{ApiError, Violation};
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::Violation;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_proto::api_error::{self, ApiError};
 use futures::stream;
 use tonic::Status;
 
@@ -198,5 +199,5 @@ fn decompress(compression: Compression, message: &[u8], bytes_max: usize) -> Res
 }
 
 fn invalid(reason: String) -> Status {
-    Violation::new("message", reason).into()
+    api_error::invalid(Violation::new("message", reason))
 }

@@ -13,7 +13,8 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::HeaderValue;
 use bytes::Bytes;
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_proto::api_error::{ApiError, invalid};
 use tokio::time::Sleep;
 use tonic::Status;
 
@@ -184,7 +185,7 @@ impl Compression {
                 Ok(len) => append(&part[..len])?,
                 Err(error) => {
                     let reason = format!("cannot be decompressed: {error}");
-                    return Err(Status::from(Violation::new("request", reason)).into());
+                    return Err(invalid(Violation::new("request", reason)).into());
                 }
             }
         }

@@ -12,8 +12,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use flotilla_model::tenant::{TenantClass, check_collection, check_tenant};
 use flotilla_proto::access::{Caller, Collections, Grant, Role};
-use flotilla_proto::tenant::{TenantClass, check_collection, check_tenant};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 

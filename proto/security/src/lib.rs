@@ -24,6 +24,8 @@ pub mod reload;
 pub mod secret;
 pub mod tls;
 
+use std::path::PathBuf;
+
 pub use authenticated_channel::{AuthenticatedChannel, RELAY_HEADER};
 pub use client_auth::ClientAuthenticator;
 pub use cluster_trust::ClusterTrust;
@@ -31,8 +33,6 @@ pub use connection_probe::ConnectionProbe;
 pub use metrics::SecurityMetrics;
 pub use reload::Reloaded;
 pub use secret::Secret;
-
-use std::path::PathBuf;
 
 /// An invalid file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -85,10 +85,11 @@ fn shorten(text: &str, bytes_max: usize) -> String {
 mod tests {
     use std::time::Duration;
 
+    use flotilla_model::Violation;
     use tonic::Code;
 
     use super::*;
-    use crate::api_error::{ApiError, RetryAction, Violation, retry_action};
+    use crate::api_error::{ApiError, RetryAction, retry_action};
     use crate::v1;
 
     /// Returns the error as a client receives it, and the size of its trailers.
@@ -134,7 +135,7 @@ mod tests {
 
     #[test]
     fn short_errors_are_unchanged() {
-        let sent = Status::from(Violation::new("limit", "é".repeat(500)));
+        let sent = crate::api_error::invalid(Violation::new("limit", "é".repeat(500)));
         let (status, _) = received(&sent);
         assert_eq!((status.message(), status.details()), (sent.message(), sent.details()));
     }

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::group_selection::with_group_selection;
-use super::record::{value_from_wire, value_to_wire};
-
-use crate::aggregate::{
+use flotilla_model::Violation;
+use flotilla_model::aggregate::{
     Aggregation, AggregationKind, DateIntervals, EmptyGroupBudget, Field, Group, GroupName, Groups, Metric,
     Moments, NamedAggregation, NumberIntervals, Order, PartialAggregation, PartialResult, Unit, ValueRange,
 };
-use crate::api_error::Violation;
-use crate::filter::Scalar;
-use crate::limits::*;
-use crate::record::Value;
-use crate::schema::{CollectionSpec, FieldType, check_max};
+use flotilla_model::filter::Scalar;
+use flotilla_model::limits::*;
+use flotilla_model::record::Value;
+use flotilla_model::schema::{CollectionSpec, FieldType, check_max};
+
+use super::group_selection::with_group_selection;
+use super::record::{value_from_wire, value_to_wire};
 use crate::v1;
 use crate::v1::aggregation::{DateHistogram, Histogram, Ranges, Terms, date_histogram, terms};
 use crate::v1::aggregation_result as result;

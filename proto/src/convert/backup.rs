@@ -1,8 +1,10 @@
 //! Converts the schema of a collection in a backup.
 
+use flotilla_model::Violation;
+use flotilla_model::backup::{BaseState, Blob, BlobFile, BlobKind, PartitionContent};
+use flotilla_model::schema::{CollectionSpec, VectorSlot};
+
 use super::collection::{spec_from_wire, spec_to_wire, vector_from_wire, vector_to_wire};
-use crate::api_error::Violation;
-use crate::schema::{CollectionSpec, VectorSlot};
 use crate::v1;
 
 /// Converts the vectors that a collection has or had.
@@ -35,7 +37,7 @@ pub fn schema_from_wire(schema: &v1::CollectionSchema) -> Result<(CollectionSpec
     }
     spec.check()?;
     let stored = spec.stored_vectors();
-    let has_column = |(name, vector): (&String, &crate::schema::VectorSpec)| {
+    let has_column = |(name, vector): (&String, &flotilla_model::schema::VectorSpec)| {
         let slot = spec.vector_ordinal(name).and_then(|ordinal| stored.get(ordinal));
         slot.is_some_and(|slot| (slot.spec.dims, slot.spec.form) == (vector.dims, vector.form))
     };
@@ -53,4 +55,45 @@ pub fn schema_from_wire(schema: &v1::CollectionSchema) -> Result<(CollectionSpec
     };
     let slots = schema.slots.iter().map(owner).collect::<Result<_, _>>()?;
     Ok((spec, slots))
+}
+
+/// Converts the base of an incremental backup. Fails if `owned_keys` is not a set of keys.
+pub fn base_state_from_wire(state: &v1::BaseState) -> Result<BaseState, Violation> {
+    let owned = postcard::from_bytes(&state.owned_keys)
+        .map_err(|error| Violation::new("base_state.owned_keys", error.to_string()))?;
+    let history = state.history.unwrap_or_default();
+    Ok(BaseState { history_id: history.id, log_index: history.log_index, records: state.records, owned })
+}
+
+/// Converts the base of an incremental backup.
+pub fn base_state_to_wire(state: &BaseState) -> Result<v1::BaseState, postcard::Error> {
+    let history = v1::HistoryPosition { id: state.history_id, log_index: state.log_index };
+    let owned_keys = postcard::to_stdvec(&state.owned)?;
+    Ok(v1::BaseState { history: Some(history), records: state.records, owned_keys })
+}
+
+/// Converts the description of a partition's data.
+pub fn content_to_wire(content: PartitionContent) -> v1::PartitionContent {
+    v1::PartitionContent {
+        blobs: content.blobs.into_iter().map(blob_to_wire).collect(),
+        records: content.records,
+        lacks_digests: content.digests.is_none(),
+        digests: content.digests.unwrap_or_default(),
+    }
+}
+
+fn blob_to_wire(blob: Blob) -> v1::Blob {
+    let kind = match blob.kind {
+        BlobKind::Files => v1::blob::Kind::Files,
+        BlobKind::DeletedKeys => v1::blob::Kind::DeletedKeys,
+        BlobKind::WrittenRows => v1::blob::Kind::WrittenRows,
+        BlobKind::KeptKeys => v1::blob::Kind::KeptKeys,
+    };
+    let files = blob.files.into_iter().map(blob_file_to_wire).collect();
+    v1::Blob { kind: kind.into(), fingerprint: blob.fingerprint, bytes: blob.bytes, files }
+}
+
+/// Converts the name and the length of a file.
+pub fn blob_file_to_wire(file: BlobFile) -> v1::BlobFile {
+    v1::BlobFile { path: file.path, bytes: file.bytes }
 }

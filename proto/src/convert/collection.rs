@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{key_from_wire, key_to_wire};
-use crate::api_error::Violation;
-use crate::checks::check_delimiter;
-use crate::fulltext::{Analyzer, Language};
-use crate::limits::PARTITIONS_DEFAULT;
-use crate::placement::CollectionPlacement;
-use crate::record::Key;
-use crate::schema::{
+use flotilla_model::Violation;
+use flotilla_model::fulltext::{Analyzer, Language};
+use flotilla_model::limits::PARTITIONS_DEFAULT;
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, Hnsw, IndexKind, Lsh, PRESETS, Quantization, Strategy,
-    TargetRecall, VectorForm, VectorSpec,
+    TargetRecall, VectorForm, VectorSpec, check_delimiter,
 };
+
+use super::record::{key_from_wire, key_to_wire};
 use crate::v1;
 
 /// Converts a description and fills in all defaults. Call [`CollectionSpec::check`] to validate the result.
@@ -416,13 +416,13 @@ pub fn collection_to_wire(placement: &CollectionPlacement) -> v1::Collection {
 /// Returns the description, the id and the epoch of a collection.
 pub fn collection_from_wire(
     collection: v1::Collection,
-) -> Result<(CollectionSpec, crate::ids::CollectionId, crate::ids::Epoch), Violation> {
+) -> Result<(CollectionSpec, flotilla_model::ids::CollectionId, flotilla_model::ids::Epoch), Violation> {
     let spec = collection.spec.ok_or_else(|| Violation::new("collection.spec", "is missing"))?;
     let id = collection
         .id
         .parse()
         .map_err(|_| Violation::new("collection.id", format!("`{}` is not an id", collection.id)))?;
-    Ok((spec_from_wire(spec)?, id, crate::ids::Epoch(collection.epoch)))
+    Ok((spec_from_wire(spec)?, id, flotilla_model::ids::Epoch(collection.epoch)))
 }
 
 #[cfg(test)]

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::Violation;
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::placement::AliasChange;
+use flotilla_model::schema::{CollectionChange, TargetRecall, check_max};
+use flotilla_model::tenant::check_collection;
+
 use super::collection::{
     fields_from_wire, fields_to_wire, target_recalls_from_wire, vector_from_wire, vector_to_wire,
 };
-use crate::api_error::Violation;
-use crate::limits::BATCH_MAX;
-use crate::placement::AliasChange;
-use crate::schema::{CollectionChange, TargetRecall, check_max};
-use crate::tenant::check_collection;
 use crate::v1;
 use crate::v1::alias_change::Action;
 

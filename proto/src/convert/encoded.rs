@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::Violation;
+use flotilla_model::record::{Key, Record, Value, Vector};
 use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Message as _};
 
@@ -10,8 +12,6 @@ use super::encoder::{
 };
 use super::fast_decoder;
 use super::record::{record_from_wire, vector_to_wire};
-use crate::api_error::Violation;
-use crate::record::{Key, Record, Value, Vector};
 use crate::v1;
 
 /// Initial capacity of an encoded record, in bytes.
@@ -182,9 +182,10 @@ fn find_field(number: u32, mut record: &[u8]) -> Result<Option<(WireType, &[u8])
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::record::Payload;
+
     use super::*;
     use crate::convert::{key_to_wire, record_to_wire};
-    use crate::record::Payload;
 
     /// Encodes the record after some other bytes, and uses the shortcut for short texts.
     fn encoded(record: &Record) -> Vec<u8> {
@@ -234,7 +235,7 @@ mod tests {
             "ü".repeat(20_000).as_str().into(),
             Value::List(vec![]),
             Value::Map(Payload::new()),
-            deep(crate::limits::PAYLOAD_DEPTH_MAX),
+            deep(flotilla_model::limits::PAYLOAD_DEPTH_MAX),
         ];
         let all: Payload =
             values.iter().enumerate().map(|(n, value)| (n.to_string(), value.clone())).collect();

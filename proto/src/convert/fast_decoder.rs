@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::limits::PAYLOAD_DEPTH_MAX;
+use flotilla_model::record::{Key, Record, Value};
 use prost::Message as _;
 use prost::encoding::decode_varint;
 
 use super::record::vector_from_wire;
-use crate::limits::PAYLOAD_DEPTH_MAX;
-use crate::record::{Key, Record, Value};
 use crate::v1;
 
 /// The first byte of each field: field number and wire type.

@@ -1,10 +1,11 @@
 //! Filters.
 
+use flotilla_model::Violation;
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::limits::FILTER_DEPTH_MAX;
+use flotilla_model::schema::check_max;
+
 use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
-use crate::api_error::Violation;
-use crate::filter::{Bounds, Filter};
-use crate::limits::FILTER_DEPTH_MAX;
-use crate::schema::check_max;
 use crate::v1;
 use crate::v1::filter::Kind;
 
@@ -86,7 +87,7 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
 /// Converts a filter to a message.
 pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
     let list = |parts: &[Filter]| v1::filter::List { filters: parts.iter().map(filter_to_wire).collect() };
-    let bound = |value: &Option<crate::record::Value>| value.as_ref().map(value_to_wire);
+    let bound = |value: &Option<flotilla_model::record::Value>| value.as_ref().map(value_to_wire);
     let range = |field: &str, b: &Bounds| v1::filter::Range {
         field: field.to_owned(),
         gt: bound(&b.gt),

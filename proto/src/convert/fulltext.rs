@@ -1,9 +1,10 @@
 //! Full-text queries.
 
-use crate::api_error::Violation;
-use crate::fulltext::{Clause, MatchMode, TermExpansion, TextQuery};
-use crate::limits::{FUZZY_EDITS_MAX, TEXT_EXPANSIONS_MAX, TEXT_QUERY_BYTES_MAX, TEXT_WORDS_MAX};
-use crate::schema::{CollectionSpec, check_max};
+use flotilla_model::Violation;
+use flotilla_model::fulltext::{Clause, MatchMode, TermExpansion, TextQuery};
+use flotilla_model::limits::{FUZZY_EDITS_MAX, TEXT_EXPANSIONS_MAX, TEXT_QUERY_BYTES_MAX, TEXT_WORDS_MAX};
+use flotilla_model::schema::{CollectionSpec, check_max};
+
 use crate::{shard, v1};
 
 /// Converts and checks a query.
@@ -87,9 +88,10 @@ fn checked_edits(location: &str, edits: u32) -> Result<u32, Violation> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::fulltext::{Analyzer, Language, QueryWord};
+    use flotilla_model::schema::FieldType;
+
     use super::*;
-    use crate::fulltext::{Analyzer, Language, QueryWord};
-    use crate::schema::FieldType;
 
     fn spec() -> CollectionSpec {
         let about = ("about", FieldType::TextIn(Language::English));

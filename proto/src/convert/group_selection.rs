@@ -2,13 +2,15 @@
 
 use std::ops::Bound;
 
+use flotilla_model::Violation;
+use flotilla_model::aggregate::{
+    Aggregation, AggregationKind, GroupCondition, GroupMetric, GroupOrder, Order,
+};
+use flotilla_model::filter::{Scalar, range_bound};
+use flotilla_model::limits::HAVING_MAX;
+use flotilla_model::schema::{FieldType, check_max};
+
 use super::record::value_from_wire;
-use crate::aggregate::{Aggregation, AggregationKind, GroupCondition, GroupMetric, GroupOrder, Order};
-use crate::api_error::Violation;
-use crate::filter::Scalar;
-use crate::limits::HAVING_MAX;
-use crate::scalar::range_bound;
-use crate::schema::{FieldType, check_max};
 use crate::v1;
 use crate::v1::aggregation::{Having, OrderBy};
 

@@ -1,15 +1,17 @@
 //! Patches.
 
+use flotilla_model::Violation;
+use flotilla_model::json_path::JsonPath;
+use flotilla_model::limits::REMOVED_PATHS_MAX;
+use flotilla_model::patch::{Patch, PayloadEdit};
+use flotilla_model::payload_change::{PatchOptions, PayloadChange};
+use flotilla_model::record::Payload;
+use flotilla_model::schema::check_max;
+
 use super::filter::filter_from_wire;
-use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
-use super::record::{vector_from_wire, vector_to_wire};
-use crate::api_error::Violation;
-use crate::checks::check_max;
-use crate::json_path::JsonPath;
-use crate::limits::REMOVED_PATHS_MAX;
-use crate::patch::{Patch, PayloadEdit};
-use crate::payload_change::{PatchOptions, PayloadChange};
-use crate::record::Payload;
+use super::record::{
+    key_from_wire, key_to_wire, value_from_wire, value_to_wire, vector_from_wire, vector_to_wire,
+};
 use crate::v1;
 use crate::v1::payload_change::Kind;
 

@@ -1,14 +1,15 @@
 //! The placement map.
 
-use super::collection::{collection_from_wire, collection_to_wire};
-use super::tenant::{tenancy_from_wire, tenancy_to_wire};
-use crate::api_error::Violation;
-use crate::copy_on_write::CopyOnWrite;
-use crate::ids::{Epoch, NodeId, PartitionId};
-use crate::placement::{
+use flotilla_model::Violation;
+use flotilla_model::copy_on_write::CopyOnWrite;
+use flotilla_model::ids::{Epoch, NodeId, PartitionId};
+use flotilla_model::placement::{
     CollectionPlacement, Node, NodeKind, NodeState, Partition, PlacementMap, Replacements, ReplicaChange,
     SlotMove,
 };
+
+use super::collection::{collection_from_wire, collection_to_wire};
+use super::tenant::{tenancy_from_wire, tenancy_to_wire};
 use crate::v1;
 
 /// Converts the placement of a collection to a message.
@@ -162,4 +163,35 @@ pub fn map_from_wire(map: v1::PlacementMap) -> Result<PlacementMap, Violation> {
         aliases: map.aliases,
         meta: map.meta.into_iter().map(NodeId).collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::schema::{CollectionSpec, Strategy};
+
+    use super::*;
+
+    #[test]
+    fn collections_of_a_received_map_are_sorted() {
+        let collection = |name: &str| CollectionPlacement {
+            id: uuid::Uuid::nil(),
+            spec: CollectionSpec {
+                name: name.into(),
+                partitions: 1,
+                strategy: Strategy::Range { splits: Vec::new() },
+                ..Default::default()
+            },
+            epoch: Epoch(1),
+            partitions: vec![Partition::new(PartitionId(1), Vec::new())],
+            slots: vec![0],
+            slot_move: None,
+            replacements: Default::default(),
+            tenancy: None,
+        };
+        let map = |names: [&str; 3]| PlacementMap {
+            collections: names.map(|name| collection(name).into()).into(),
+            ..Default::default()
+        };
+        assert_eq!(map_from_wire(map_to_wire(&map(["ba", "b", "a"]))), Ok(map(["a", "b", "ba"])));
+    }
 }

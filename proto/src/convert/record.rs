@@ -1,9 +1,10 @@
 //! Keys, values and records.
 
-use crate::api_error::Violation;
-use crate::limits::{MULTI_VECTORS_MAX, PAYLOAD_DEPTH_MAX, SPARSE_PAIRS_MAX};
-use crate::record::{Key, Payload, Record, Value, Vector};
-use crate::schema::check_max;
+use flotilla_model::Violation;
+use flotilla_model::limits::{MULTI_VECTORS_MAX, PAYLOAD_DEPTH_MAX, SPARSE_PAIRS_MAX};
+use flotilla_model::record::{Key, Payload, Record, Value, Vector};
+use flotilla_model::schema::check_max;
+
 use crate::v1;
 
 /// Converts a key. Rejects a missing one. `field` is its path in the request.
@@ -76,7 +77,7 @@ fn value_into_wire(value: Value) -> v1::Value {
     v1::Value { kind: Some(kind) }
 }
 
-/// Converts a vector. Rejects a missing one, and one with the fields of several kinds. [`crate::schema`] checks whether it fits
+/// Converts a vector. Rejects a missing one, and one with the fields of several kinds. [`flotilla_model::schema`] checks whether it fits
 /// the collection.
 pub fn vector_from_wire(field: &str, vector: Option<v1::Vector>) -> Result<Vector, Violation> {
     let vector = vector.ok_or_else(|| Violation::new(field, "a vector is needed"))?;

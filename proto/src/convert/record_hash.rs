@@ -2,13 +2,13 @@
 //!
 //! Encoders write the entries of a map in any order. Therefore the hash of a map is the sum of the hashes of its entries.
 
+use flotilla_model::Violation;
+use flotilla_model::limits::PAYLOAD_DEPTH_MAX;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoded::decode_record;
 use super::fast_decoder::{next, read_bytes, tag, varint};
-use crate::api_error::Violation;
-use crate::limits::PAYLOAD_DEPTH_MAX;
 
 /// Returns a hash of the whole record. It is the same in every process, and does not depend on the order of map entries.
 /// `field` is the path of the record in error messages.
@@ -76,9 +76,10 @@ fn hash_value(value: &[u8], depth: usize) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::record::{Payload, Record, Value};
+
     use super::*;
     use crate::convert::record_to_encoded;
-    use crate::record::{Payload, Record, Value};
 
     fn hash(record: &Record) -> u64 {
         record_hash("record", &record_to_encoded(record)).unwrap()

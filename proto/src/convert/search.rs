@@ -1,8 +1,9 @@
 //! Checks the options of a search that control its effort.
 
-use crate::api_error::Violation;
-use crate::limits::{EF_MAX, OVERSAMPLING_MAX};
-use crate::schema::TargetRecall;
+use flotilla_model::Violation;
+use flotilla_model::limits::{EF_MAX, OVERSAMPLING_MAX};
+use flotilla_model::schema::TargetRecall;
+
 use crate::v1;
 
 /// Checks the ranges of `ef`, `target_recall` and `oversampling`, and rejects invalid combinations.

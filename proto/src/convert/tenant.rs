@@ -1,7 +1,8 @@
 //! Tenancies and tenant limits.
 
-use crate::api_error::Violation;
-use crate::tenant::{Isolation, Limits, Tenancy, TenantClass, check_tenant};
+use flotilla_model::Violation;
+use flotilla_model::tenant::{Isolation, Limits, Tenancy, TenantClass, check_tenant};
+
 use crate::v1;
 
 /// Converts limits to a message.

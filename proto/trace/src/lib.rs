@@ -20,14 +20,13 @@ mod page;
 #[cfg(test)]
 mod tests;
 
-pub use latency::{Exemplar, LatencyHistograms};
-pub use page::MetricsPage;
-
 use std::pin::Pin;
 use std::task::{Context as Poller, Poll};
 
+pub use latency::{Exemplar, LatencyHistograms};
 use opentelemetry::Context;
 use opentelemetry::trace::TraceContextExt as _;
+pub use page::MetricsPage;
 use pin_project_lite::pin_project;
 use tonic::Code;
 use tonic::codegen::http::{Request, Response};

@@ -5,10 +5,10 @@ use std::sync::{Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
+use flotilla_model::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::CATALOGUE_CHANGE_COPIES;
 use flotilla_proto::access::Right;
-use flotilla_proto::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
 use flotilla_proto::passed;
 use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};

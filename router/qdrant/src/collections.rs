@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_model::limits::{EF_MAX, M_RANGE};
+use flotilla_model::schema::{Datatype, Distance, FieldType, VectorForm, VectorSpec};
 use flotilla_proto::convert::spec_to_wire;
-use flotilla_proto::limits::{EF_MAX, M_RANGE};
-use flotilla_proto::schema::{Datatype, Distance, FieldType, VectorForm, VectorSpec};
 use flotilla_proto::v1;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -274,11 +274,11 @@ impl VectorConfig {
         default_quantization: Option<&Value>,
     ) -> Result<v1::VectorParams, Failure> {
         let member = if name.is_empty() { "vectors.size".to_owned() } else { format!("vectors.{name}.size") };
-        if self.size == 0 || self.size > flotilla_proto::limits::DIMS_MAX {
+        if self.size == 0 || self.size > flotilla_model::limits::DIMS_MAX {
             let reason = format!(
                 "value {} invalid, must be from 1 to {}",
                 self.size,
-                flotilla_proto::limits::DIMS_MAX
+                flotilla_model::limits::DIMS_MAX
             );
             return Err(Failure::invalid(&member, reason));
         }

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use Right::{Admin, Open, Read, Write};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -26,8 +27,6 @@ use crate::body::BodyReader;
 use crate::call::{CallBody, Parameters, RestCall};
 use crate::failure::Failure;
 use crate::{aliases, cluster, collections, facet, payload_index, points_read, points_write, query, scroll};
-
-use Right::{Admin, Open, Read, Write};
 
 /// Longest timeout that a client can set. The router has a lower limit for each call.
 const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);

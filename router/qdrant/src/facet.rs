@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::limits::TERMS_MAX;
+use flotilla_model::limits::TERMS_MAX;
 use flotilla_proto::v1;
 use flotilla_proto::v1::{aggregation, aggregation_result, value};
 use serde::Deserialize;

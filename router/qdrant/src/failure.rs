@@ -143,7 +143,8 @@ impl From<Failure> for Status {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::api_error::{ApiError, Violation};
+    use flotilla_model::Violation;
+    use flotilla_proto::api_error::ApiError;
 
     use super::*;
 

@@ -11,9 +11,9 @@ mod field_condition;
 use std::fmt;
 use std::marker::PhantomData;
 
-use flotilla_proto::limits::FILTER_VALUES_MAX;
-use flotilla_proto::parse_memory;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::limits::FILTER_VALUES_MAX;
+use flotilla_model::parse_memory;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};

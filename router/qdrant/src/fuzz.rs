@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use flotilla_proto::ids::{CollectionId, Epoch};
-use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
-use flotilla_proto::schema::{
+use flotilla_model::ids::{CollectionId, Epoch};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, VectorForm, VectorSpec,
 };
 use flotilla_router::placement::CollectionView;

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use flotilla_model::record::Key;
+use flotilla_model::schema::check_key;
 use flotilla_proto::convert::key_to_wire;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::check_key;
 use flotilla_proto::v1;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

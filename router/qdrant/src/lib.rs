@@ -65,8 +65,8 @@ mod write;
 
 use std::sync::Arc;
 
+use flotilla_model::json_path;
 use flotilla_proto::access::Authenticator;
-use flotilla_proto::json_path;
 use flotilla_router::PublicApi;
 use flotilla_router::server::HttpApi;
 

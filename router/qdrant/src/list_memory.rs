@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use flotilla_proto::parse_memory;
+use flotilla_model::parse_memory;
 use serde::Deserialize;
 use serde::de::{Error, SeqAccess};
 

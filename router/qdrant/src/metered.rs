@@ -5,9 +5,11 @@
 
 use std::fmt;
 
+use flotilla_model::parse_memory;
+use flotilla_model::parse_memory::take_memory;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::{list_capacity, map_entry_bytes, text_bytes};
-use flotilla_proto::parse_memory::{self, take_memory};
+use flotilla_proto::api_error::invalid;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor};
 use tonic::Status;
@@ -22,8 +24,11 @@ pub(crate) fn limit_memory<T>(
     limit: usize,
     parse: impl FnOnce() -> serde_json::Result<T>,
 ) -> Result<T, Failure> {
-    let parsed = parse_memory::limit_memory(limit, RequestAccount::reserve_for_request, parse);
-    Ok(parsed.map_err(Status::from)??)
+    let reserve = |bytes| Ok(RequestAccount::reserve_for_request(bytes).map_err(Status::from)?);
+    let parsed = parse_memory::limit_memory(limit, reserve, parse);
+    Ok(parsed.map_err(|refusal| {
+        refusal.downcast().map_or_else(Status::from_error, |violation| invalid(*violation))
+    })??)
 }
 
 /// Wraps a deserializer, or one of the values that it exchanges with a visitor.

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use flotilla_proto::schema::check_name;
+use flotilla_model::schema::check_name;
 
 /// Start of the stored form of escaped names.
 const PREFIX: &str = "q--";

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::fmt;
 
-use flotilla_proto::limits::PAYLOAD_BYTES_MAX;
-use flotilla_proto::record::{Payload, Value};
+use flotilla_model::limits::PAYLOAD_BYTES_MAX;
+use flotilla_model::record::{Payload, Value};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::schema::FieldType;
 use flotilla_proto::convert::fields_to_wire;
-use flotilla_proto::schema::FieldType;
 use flotilla_proto::v1;
 use serde::Deserialize;
 
@@ -123,7 +123,7 @@ impl IndexSchema {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::fulltext::Language;
+    use flotilla_model::fulltext::Language;
     use serde_json::json;
 
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::limits::BATCH_MAX;
 use flotilla_proto::convert::decode_key;
-use flotilla_proto::limits::BATCH_MAX;
 use flotilla_proto::v1;
 use serde::Deserialize;
 use serde_json::json;

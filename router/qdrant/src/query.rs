@@ -19,18 +19,17 @@ mod vector_search;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use flotilla_model::limits::{EF_MAX, LIMIT_MAX, OVERSAMPLING_MAX, SEARCHES_MAX};
 use flotilla_port::budget::RequestAccount;
-use flotilla_proto::limits::{EF_MAX, LIMIT_MAX, OVERSAMPLING_MAX, SEARCHES_MAX};
 use flotilla_proto::{passed, v1};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-pub(crate) use self::matrix::{matrix_offsets, matrix_pairs};
-
 use self::groups::WithLookup;
 use self::input::{DiscoverInput, QueryInput, RecommendInput, SearchedVector};
+pub(crate) use self::matrix::{matrix_offsets, matrix_pairs};
 use self::stage::Stage;
 use self::vector_search::LookupLocation;
 use crate::answer::{Answer, ResultWriter};

@@ -1,9 +1,9 @@
 //! Scrolls: points by id, or by the value of a field.
 
-use flotilla_proto::aggregate::time_value;
+use flotilla_model::aggregate::time_value;
+use flotilla_model::record::Value;
+use flotilla_model::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::convert::value_to_wire;
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};

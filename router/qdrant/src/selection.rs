@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use flotilla_model::filter::Scalar;
+use flotilla_model::limits::PROJECTION_MAX;
+use flotilla_model::record::{Record, Value, Vector, visit_values};
+use flotilla_model::schema::{FieldType, datetime_text_micros};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::record_from_encoded;
-use flotilla_proto::filter::Scalar;
-use flotilla_proto::limits::PROJECTION_MAX;
-use flotilla_proto::record::{Record, Value, Vector, visit_values};
-use flotilla_proto::schema::{FieldType, datetime_text_micros};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap as _;
@@ -314,8 +314,8 @@ impl Serialize for ShownPoint<'_> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::record::Payload;
     use flotilla_proto::convert::record_to_encoded;
-    use flotilla_proto::record::Payload;
     use serde_json::json;
 
     use super::*;

@@ -2,10 +2,10 @@
 
 use std::ops::Deref;
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::placement::CollectionPlacement;
-use flotilla_proto::record::Vector;
-use flotilla_proto::schema::{CollectionSpec, Distance, VectorForm, VectorSpec};
+use flotilla_model::Violation;
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::record::Vector;
+use flotilla_model::schema::{CollectionSpec, Distance, VectorForm, VectorSpec};
 use flotilla_router::placement::CollectionView;
 
 use crate::backend::Backend;
@@ -137,7 +137,7 @@ impl VectorField<'_> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use flotilla_proto::schema::IndexKind;
+    use flotilla_model::schema::IndexKind;
 
     use super::*;
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use flotilla_model::limits::MULTI_VALUES_MAX;
+use flotilla_model::parse_memory::take_memory;
+use flotilla_model::record::Vector;
 use flotilla_port::decoded_size::map_entry_bytes;
-use flotilla_proto::limits::MULTI_VALUES_MAX;
-use flotilla_proto::parse_memory::take_memory;
-use flotilla_proto::record::Vector;
 use flotilla_proto::v1;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};

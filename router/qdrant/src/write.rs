@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
 use flotilla_proto::convert::{change_to_wire, decode_key, key_from_wire, key_to_wire};
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::payload_change::{CONDITION_FAILED, PayloadChange};
 use flotilla_proto::v1::{delete_request, patch_request};
 use flotilla_proto::{passed, v1};
 

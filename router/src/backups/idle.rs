@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::shard;
 use futures::future::BoxFuture;
 

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::NodeKind;
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::NodeKind;
 use flotilla_proto::shard::RouterFilesRequest;
 use flotilla_security::credentials::Keys;
 use flotilla_security::reload::{RELOAD_INTERVAL, read_bounded};

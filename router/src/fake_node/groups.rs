@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::group::{GroupBy, GroupKey};
+use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::{key_from_wire, value_from_wire, value_to_wire};
-use flotilla_proto::group::{GroupBy, GroupKey};
-use flotilla_proto::record::{Key, Record};
 use flotilla_proto::{shard, v1};
 
 /// Returns the nearest groups of the sorted `hits`: at most `limit` groups with at most `size` hits each. If `only` is not

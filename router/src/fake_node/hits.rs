@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::fulltext::{Analyzer, Clause, bm25, words};
+use flotilla_model::record::{Key, Record, Value, visit_values};
+use flotilla_model::schema::{CollectionSpec, Distance, IndexKind};
 use flotilla_proto::convert::{clauses_from_wire, expansions_from_wire};
-use flotilla_proto::fulltext::{Analyzer, Clause, bm25, words};
-use flotilla_proto::record::{Key, Record, Value, visit_values};
-use flotilla_proto::schema::{CollectionSpec, Distance, IndexKind};
 use flotilla_proto::{shard, v1};
 
 /// An approximate search for fewer hits misses some records.

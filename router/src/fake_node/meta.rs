@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use flotilla_proto::api_error::ApiError;
+use flotilla_model::ids::{Epoch, NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, Partition};
+use flotilla_model::ring;
+use flotilla_model::tenant::TokenBucket;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::*;
-use flotilla_proto::ids::{Epoch, NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, Partition};
 use flotilla_proto::shard::meta_server::Meta;
-use flotilla_proto::tenant::TokenBucket;
-use flotilla_proto::{ring, shard, v1};
+use flotilla_proto::{shard, v1};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
@@ -75,8 +76,8 @@ impl Meta for FakeNode {
     ) -> Result<Response<v1::CreateCollectionResponse>, Status> {
         self.apply_fault("create").await?;
         let shard::CreateRequest { spec, tenancy } = r.into_inner();
-        let spec = spec_from_wire(spec.unwrap())?;
-        let tenancy = tenancy.map(tenancy_from_wire).transpose()?;
+        let spec = spec_from_wire(spec.unwrap()).map_err(invalid)?;
+        let tenancy = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?;
         let old_map = self.map();
         if old_map.collection(&spec.name).is_some() {
             return Err(ApiError::AlreadyExists("collection", spec.name).into());

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_model::ids::PartitionId;
+use flotilla_model::patch::PayloadEdit;
+use flotilla_model::record::{Key, Record};
+use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
     edit_from_wire, key_from_wire, key_to_wire, patch_from_wire, record_from_encoded,
 };
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::patch::PayloadEdit;
-use flotilla_proto::record::{Key, Record};
 use flotilla_proto::shard::shard_server::Shard as _;
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::shard::write_result::Outcome;
@@ -107,7 +108,7 @@ impl FakeNode {
             Command::Patch(list) => {
                 let requested = list.patches.len();
                 for (n, patch) in list.patches.into_iter().enumerate() {
-                    let patch = patch_from_wire("p", patch)?;
+                    let patch = patch_from_wire("p", patch).map_err(invalid)?;
                     let (key, place) = (Some(key_to_wire(&patch.key)), list.indexes[n]);
                     if !store.edit(&patch.key, &patch.edit) {
                         conflicts.push(v1::Conflict { key, index: place, ..Default::default() });
@@ -116,7 +117,7 @@ impl FakeNode {
                 requested - conflicts.len()
             }
             Command::PatchMatching(matching) => {
-                let edit = edit_from_wire("m", matching.set, matching.unset)?;
+                let edit = edit_from_wire("m", matching.set, matching.unset).map_err(invalid)?;
                 matching_records.iter().filter(|record| store.edit(&record.key, &edit)).count()
             }
             Command::Replace(_) | Command::UpsertMatching(_) | Command::Change(_) => {
@@ -138,7 +139,7 @@ impl FakeNode {
 
 impl Store {
     fn put(&mut self, record: &[u8]) -> Result<(), Status> {
-        let mut record = record_from_encoded(|| "r".to_owned(), record)?;
+        let mut record = record_from_encoded(|| "r".to_owned(), record).map_err(invalid)?;
         record.version = self.log_index;
         self.records.insert(record.key.clone(), record);
         Ok(())

@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use flotilla_model::ids::NodeId;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
-use flotilla_proto::ids::NodeId;
 use flotilla_proto::shard::meta_client::MetaClient;
 use tonic::{Response, Status};
 

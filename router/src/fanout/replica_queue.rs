@@ -3,7 +3,7 @@
 //! Each replica is called once per round, healthy ones first, and never while an earlier call to it is still running. If a
 //! replica names another one as the leader, that one is next.
 
-use flotilla_proto::ids::NodeId;
+use flotilla_model::ids::NodeId;
 
 /// The replicas of one call.
 #[derive(Debug)]

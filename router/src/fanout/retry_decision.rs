@@ -5,8 +5,8 @@ use std::error::Error;
 use std::io;
 use std::iter::successors;
 
+use flotilla_model::ids::NodeId;
 use flotilla_proto::api_error::{self, ApiError, RetryAction};
-use flotilla_proto::ids::NodeId;
 use flotilla_proto::v1;
 use tonic::{Code, Status};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_proto::ids::NodeId;
+use flotilla_model::ids::NodeId;
 use flotilla_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;

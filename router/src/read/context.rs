@@ -1,6 +1,6 @@
 //! The common parameters of all calls of one read.
 
-use flotilla_proto::ids::PartitionId;
+use flotilla_model::ids::PartitionId;
 use flotilla_proto::v1;
 use futures::future::BoxFuture;
 use tonic::{Response, Status};

@@ -1,7 +1,7 @@
 //! Fuzz target for the page token of a scan.
 
-use flotilla_proto::ids::CollectionId;
-use flotilla_proto::record::Key;
+use flotilla_model::ids::CollectionId;
+use flotilla_model::record::Key;
 
 use super::token;
 
@@ -29,7 +29,7 @@ pub fn scan_token(bytes: &[u8]) {
         return;
     }
     // Records have no longer keys, and the length check would reject the token.
-    let end = text.floor_char_boundary(flotilla_proto::limits::KEY_BYTES_MAX);
+    let end = text.floor_char_boundary(flotilla_model::limits::KEY_BYTES_MAX);
     let key = Key::Text(text[..end].to_owned());
     let position = token::ScanPosition { last: key.to_bytes(), ..Default::default() };
     let token = token::encode(COLLECTION, BY_KEY, &position);

@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use flotilla_model::ids::KeyRule;
+use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
+use flotilla_model::record::Key;
+use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{decode_key, key_to_wire, with_key};
-use flotilla_proto::ids::KeyRule;
-use flotilla_proto::limits::{BATCH_MAX, CONFLICTS_MAX};
-use flotilla_proto::record::Key;
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
@@ -114,7 +115,7 @@ impl StoredNotations {
                 }
             };
             for record in response.records {
-                let key = decode_key("record", &record)?;
+                let key = decode_key("record", &record).map_err(invalid)?;
                 found.entry(key.canonical()).or_default().insert(key);
             }
         }
@@ -168,7 +169,7 @@ pub(crate) async fn find_duplicates(
     loop {
         let page = scan::scan(router, request.clone(), deadline).await?;
         let keys = page.records.iter().map(|record| decode_key("record", record));
-        let mut keys: Vec<Key> = keys.collect::<Result<_, _>>()?;
+        let mut keys: Vec<Key> = keys.collect::<Result<_, _>>().map_err(invalid)?;
         keys.retain(|key| !key.is_canonical());
         let records = StoredNotations::read(context, keys.clone()).await?;
         // Counts each UUID once: in the page with the first of its other notations.
@@ -193,7 +194,7 @@ pub(crate) async fn find_duplicates(
 
 fn visit_key(key: &mut v1::Key, role: KeyRole, visit: &mut KeyVisitor<'_>) {
     if let Some(v1::key::Kind::Text(text)) = &key.kind
-        && flotilla_proto::record::parse_uuid(text).is_some()
+        && flotilla_model::record::parse_uuid(text).is_some()
         && let Some(stored) = visit(Key::Text(text.clone()), role)
     {
         *key = key_to_wire(&stored);

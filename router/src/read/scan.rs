@@ -23,15 +23,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
+use flotilla_model::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
+use flotilla_model::order::OrderBy;
+use flotilla_model::placement::Partition;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{check_key, check_key_prefix};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{decode_key, key_from_wire, key_to_wire, value_from_wire};
-use flotilla_proto::ids::{CollectionId, LogIndex, NodeId, PartitionId};
-use flotilla_proto::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
-use flotilla_proto::order::OrderBy;
-use flotilla_proto::placement::Partition;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{check_key, check_key_prefix};
 use flotilla_proto::{passed, shard, v1};
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -63,9 +64,9 @@ pub async fn scan(
 ) -> Result<passed::ScanResponse, Status> {
     let limit = if request.limit == 0 { PAGE_DEFAULT } else { request.limit };
     if limit > LIMIT_MAX {
-        return Err(Violation::range("limit", 1, LIMIT_MAX, limit).into());
+        return Err(invalid(Violation::range("limit", 1, LIMIT_MAX, limit)));
     }
-    Scan::new(request)?.page(router, limit as usize, deadline).await
+    Scan::new(request).map_err(invalid)?.page(router, limit as usize, deadline).await
 }
 
 /// Returns a stream of pages. Each page is fetched when the caller reads it, except the first one, so that an invalid request
@@ -75,7 +76,7 @@ pub async fn scan_stream(
     request: v1::ScanRequest,
 ) -> Result<impl Stream<Item = Result<passed::ScanResponse, Status>> + Send + 'static, Status> {
     let remaining = if request.limit == 0 { u64::MAX } else { u64::from(request.limit) };
-    let mut pages = PageStream { router, scan: Scan::new(request)?, remaining };
+    let mut pages = PageStream { router, scan: Scan::new(request).map_err(invalid)?, remaining };
     let first = pages.next().await?;
     let rest = if pages.is_over(&first) { None } else { Some(pages) };
     let rest = futures::stream::try_unfold(rest, |pages| async move {
@@ -295,15 +296,22 @@ impl Scan {
     fn open(&mut self, view: CollectionView) -> Result<Cursors, Status> {
         check_filter(&view, self.request.filter.as_ref())?;
         let v1::ScanRequest { order_by, descending, order_from, .. } = &self.request;
-        let order_from = order_from.clone().map(|value| value_from_wire("order_from", value)).transpose()?;
-        OrderBy::of_scan(order_by, *descending, order_from.as_ref(), &view.spec)?;
+        let order_from = order_from
+            .clone()
+            .map(|value| value_from_wire("order_from", value))
+            .transpose()
+            .map_err(invalid)?;
+        OrderBy::of_scan(order_by, *descending, order_from.as_ref(), &view.spec).map_err(invalid)?;
         match self.collection {
             None if !self.request.next.is_empty() => {
-                let position = token::decode(&self.request.next, view.id, (&self.request).into())?;
+                let position =
+                    token::decode(&self.request.next, view.id, (&self.request).into()).map_err(invalid)?;
                 self.last = Some(if has_positions(&self.request) {
                     RecordPosition::Opaque(position.last)
                 } else {
-                    RecordPosition::Key(Key::from_bytes(&position.last).ok_or_else(token::invalid_token)?)
+                    RecordPosition::Key(
+                        Key::from_bytes(&position.last).ok_or_else(token::invalid_token).map_err(invalid)?,
+                    )
                 });
                 (self.shown, self.shown_layout) = (position.shown, position.layout);
                 self.has_changed = position.has_changed;
@@ -312,8 +320,8 @@ impl Scan {
                 return Err(ApiError::NotFound("collection", view.spec.name.clone()).into());
             }
             None if self.request.from_key.is_some() => {
-                let first = key_from_wire("from_key", self.request.from_key.clone())?;
-                check_key("from_key", &first)?;
+                let first = key_from_wire("from_key", self.request.from_key.clone()).map_err(invalid)?;
+                check_key("from_key", &first).map_err(invalid)?;
                 self.last = token::predecessor(&first).map(RecordPosition::Key);
             }
             _ => {}

@@ -5,10 +5,10 @@
 //! of another collection, filter, order, prefix or program is rejected. The router stores no state for a token, so any router can
 //! continue the scan. Encoding: URL-safe base64 without padding.
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
-use flotilla_proto::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, PARTITIONS_MAX};
-use flotilla_proto::record::Key;
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
+use flotilla_model::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, PARTITIONS_MAX};
+use flotilla_model::record::Key;
 use flotilla_proto::v1;
 use prost::Message as _;
 use prost::encoding::{decode_varint, encode_varint};
@@ -257,7 +257,7 @@ mod tests {
     const ID: CollectionId = CollectionId::from_u128(7);
 
     fn exists(field: &str) -> v1::Filter {
-        flotilla_proto::convert::filter_to_wire(&flotilla_proto::filter::Filter::Exists(field.into()))
+        flotilla_proto::convert::filter_to_wire(&flotilla_model::filter::Filter::Exists(field.into()))
     }
 
     proptest! {

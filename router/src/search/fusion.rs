@@ -11,9 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::limits::{FUSION_WEIGHT_MAX, LIMIT_MAX};
-use flotilla_proto::record::Key;
+use flotilla_model::Violation;
+use flotilla_model::limits::{FUSION_WEIGHT_MAX, LIMIT_MAX};
+use flotilla_model::record::Key;
 use flotilla_proto::v1;
 
 use crate::merge::CandidateHit;

@@ -1,6 +1,6 @@
 //! Highlights: passages of a hit's text with the matching words marked.
 //!
-//! Words, expansions and phrases are matched as in the search itself ([`flotilla_proto::fulltext`]). A passage starts and ends
+//! Words, expansions and phrases are matched as in the search itself ([`flotilla_model::fulltext`]). A passage starts and ends
 //! between characters, at white space if possible, and is at most as long as requested, without the marks. Passages are ranked
 //! by the number of different query words, then by the number of marked words, then by position. Their marked parts do not
 //! overlap. The text between the marks is that of the record, without escaping.
@@ -9,14 +9,14 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::ops::Range;
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::convert::value_from_wire;
-use flotilla_proto::fulltext::{Analyzer, MatchMode, TextQuery, phrase_ends, words};
-use flotilla_proto::limits::{
+use flotilla_model::Violation;
+use flotilla_model::fulltext::{Analyzer, MatchMode, TextQuery, phrase_ends, words};
+use flotilla_model::limits::{
     HIGHLIGHT_CHARS_DEFAULT, HIGHLIGHT_CHARS_MAX, HIGHLIGHT_FRAGMENTS_MAX, HIGHLIGHT_MARK_BYTES_MAX,
 };
-use flotilla_proto::record::{Payload, Value, is_on_path, visit_values};
-use flotilla_proto::schema::check_max;
+use flotilla_model::record::{Payload, Value, is_on_path, visit_values};
+use flotilla_model::schema::check_max;
+use flotilla_proto::convert::value_from_wire;
 use flotilla_proto::{shard, v1};
 
 /// The checked highlight options.
@@ -292,7 +292,7 @@ fn expand_right(text: &str, anchor: usize, chars: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::fulltext::{Language, QueryWord, TermExpansion};
+    use flotilla_model::fulltext::{Language, QueryWord, TermExpansion};
 
     use super::*;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::aggregate::PartialResult;
-use flotilla_proto::api_error::ApiError;
+use flotilla_model::aggregate::PartialResult;
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::{LogIndex, NodeId};
+use flotilla_model::record::Key;
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire, filter_to_wire};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::{LogIndex, NodeId};
-use flotilla_proto::record::Key;
 use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
 use tonic::{Code, Status};
@@ -50,8 +50,7 @@ pub(super) async fn aggregate(
         return Ok(ViewRead::Complete(BTreeMap::new()));
     }
     let view = context.view;
-    let aggregations =
-        aggregations_from_wire(request.aggregations.clone(), &view.spec).map_err(Status::from)?;
+    let aggregations = aggregations_from_wire(request.aggregations.clone(), &view.spec).map_err(invalid)?;
     let winners_by_partition = by_partition(winners, &state.views);
     let call_partition =
         |winners: &PartitionWinners| -> BoxFuture<'_, Result<PartitionResponse<_>, CallError>> {
@@ -96,5 +95,5 @@ pub(super) async fn aggregate(
             .merge(PartialResult::decode(&response.counted, &aggregations).map_err(invalid_result)?)
             .map_err(invalid_result)?;
     }
-    Ok(ViewRead::Complete(aggregate_response_to_wire(&aggregations, merged).map_err(Status::from)?.results))
+    Ok(ViewRead::Complete(aggregate_response_to_wire(&aggregations, merged).map_err(invalid)?.results))
 }

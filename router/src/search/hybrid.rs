@@ -8,10 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::record::Key;
 use flotilla_proto::convert::filter_to_wire;
-use flotilla_proto::filter::Filter;
-use flotilla_proto::limits::LIMIT_MAX;
-use flotilla_proto::record::Key;
 use flotilla_proto::{shard, v1};
 
 use super::fusion::{Candidates, ScoredHit};

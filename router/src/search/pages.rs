@@ -4,7 +4,7 @@
 //! and ranks them among the first ones. A page that skips the first hits of a longer search would then repeat hits of the previous
 //! page and omit others. So all pages of the same size are parts of one [`Ranking`], which begins with the hits of the first page.
 
-use flotilla_proto::limits::LIMIT_MAX;
+use flotilla_model::limits::LIMIT_MAX;
 
 use super::plan::SearchPlan;
 use super::ranking::{Ranking, next_count};

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::api_error::Violation;
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::fulltext::{TextQuery, has_too_long_word, words};
+use flotilla_model::group::{GroupBy, GroupKey, group_size};
+use flotilla_model::limits::{LIMIT_DEFAULT, LIMIT_MAX, TEXT_WORD_BYTES_MAX};
+use flotilla_model::projection::Projection;
+use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
 use flotilla_proto::convert::{
     aggregations_from_wire, check_search_effort, filter_from_wire, text_query_from_wire, value_from_wire,
     value_to_wire, vector_from_wire, vector_to_wire,
 };
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::fulltext::{TextQuery, has_too_long_word, words};
-use flotilla_proto::group::{GroupBy, GroupKey, group_size};
-use flotilla_proto::limits::{LIMIT_DEFAULT, LIMIT_MAX, TEXT_WORD_BYTES_MAX};
-use flotilla_proto::projection::Projection;
-use flotilla_proto::schema::{IndexKind, VectorForm, VectorSpec};
 use flotilla_proto::{shard, v1};
 
 use super::fusion::Fusion;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::limits::LIMIT_MAX;
-use flotilla_proto::record::Key;
+use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::record::Key;
 
 use crate::merge::CandidateHit;
 

@@ -10,11 +10,12 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::api_error::{ApiError, Violation};
+use flotilla_model::Violation;
+use flotilla_model::limits::EXAMPLES_MAX;
+use flotilla_model::record::{Key, Vector};
+use flotilla_model::schema::{Datatype, Distance, VectorForm, VectorSpec, check_key, check_max};
+use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{decode_record, key_from_wire, key_to_wire, vector_from_wire};
-use flotilla_proto::limits::EXAMPLES_MAX;
-use flotilla_proto::record::{Key, Vector};
-use flotilla_proto::schema::{Datatype, Distance, VectorForm, VectorSpec, check_key, check_max};
 use flotilla_proto::v1;
 use tonic::Status;
 
@@ -140,8 +141,8 @@ pub(super) async fn target(
         let request = v1::GetRequest { keys: excluded.clone(), with_vectors: true, ..Default::default() };
         let context = ReadContext { options: &context.options.require_all_partitions(), ..context };
         for record in get_once(context, &request, &keys).await?.records {
-            let record = decode_record("record", &record).map_err(Status::from)?;
-            records.insert(key_from_wire("record.key", record.key.clone()).map_err(Status::from)?, record);
+            let record = decode_record("record", &record).map_err(invalid)?;
+            records.insert(key_from_wire("record.key", record.key.clone()).map_err(invalid)?, record);
         }
     }
     let vectors = |list: Vec<Example>| {
@@ -149,7 +150,7 @@ pub(super) async fn target(
     };
     let positive = vectors(examples.positive).map_err(Status::from)?;
     let negative = vectors(examples.negative).map_err(Status::from)?;
-    let vector = average(spec, &positive, &negative).map_err(Status::from)?;
+    let vector = average(spec, &positive, &negative).map_err(invalid)?;
     Ok(RecommendTarget { vector, excluded })
 }
 
@@ -226,7 +227,7 @@ fn length(values: impl Iterator<Item = f64>) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::IndexKind;
+    use flotilla_model::schema::IndexKind;
 
     use super::*;
 

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use flotilla_model::record::Key;
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::{RecordWithoutPayload, decode_key, decode_version, encode_record, key_to_wire};
-use flotilla_proto::record::Key;
 use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
 use tonic::Status;

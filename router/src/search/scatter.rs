@@ -1,6 +1,6 @@
 //! Sends a search to each partition, optionally in the views of an earlier call.
 
-use flotilla_proto::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::shard;
 use futures::future::BoxFuture;
 use tonic::Status;

@@ -5,8 +5,8 @@
 //! leadership once, and searches one view in one pass. If that call fails or is canceled, each search sends its own request, so that
 //! it receives its own error.
 
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::limits::PARTITION_SEARCHES_MAX;
+use flotilla_model::ids::NodeId;
+use flotilla_model::limits::PARTITION_SEARCHES_MAX;
 use flotilla_proto::shard;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

@@ -5,15 +5,15 @@
 //! matching words. The router keeps those with the most records, ties sorted by word, and then counts their records in the same
 //! views. In a field with a language, a word can have two lists: matching terms and matching forms.
 //!
-//! A partition lists at most [`TEXT_PARTITION_EXPANSIONS_MAX`](flotilla_proto::limits::TEXT_PARTITION_EXPANSIONS_MAX) words.
+//! A partition lists at most [`TEXT_PARTITION_EXPANSIONS_MAX`](flotilla_model::limits::TEXT_PARTITION_EXPANSIONS_MAX) words.
 //! Only if it has more expansions of a word, the selection depends on the distribution of the records. The plan then reports
 //! the list as cut, like any other shortened list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_model::fulltext::{Analyzer, Clause, QueryWord, TermExpansion, TextQuery, bm25};
+use flotilla_model::limits::TEXT_EXPANSIONS_MAX;
 use flotilla_proto::convert::{clause_to_wire, expansion_to_wire};
-use flotilla_proto::fulltext::{Analyzer, Clause, QueryWord, TermExpansion, TextQuery, bm25};
-use flotilla_proto::limits::TEXT_EXPANSIONS_MAX;
 use flotilla_proto::{shard, v1};
 use tonic::Status;
 
@@ -186,7 +186,7 @@ async fn call_partitions(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::fulltext::Language;
+    use flotilla_model::fulltext::Language;
 
     use super::*;
 

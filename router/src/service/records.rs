@@ -7,13 +7,11 @@ use futures::stream::{BoxStream, Stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::PublicApi;
-use crate::Router;
 use crate::admission::Arrival;
 use crate::read::{self, scan};
 use crate::router::Operation;
 use crate::scope::{Scope, ScopedRequest};
-use crate::{aggregate, write};
-use crate::{patch, pipeline, replace};
+use crate::{Router, aggregate, patch, pipeline, replace, write};
 
 #[tonic::async_trait]
 impl Records for PublicApi {

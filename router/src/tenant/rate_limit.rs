@@ -12,10 +12,10 @@
 
 use std::time::Duration;
 
+use flotilla_model::tenant::{TenantLimit, TokenBucket, reservation_size};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard;
 use flotilla_proto::shard::meta_client::MetaClient;
-use flotilla_proto::tenant::{TenantLimit, TokenBucket, reservation_size};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
@@ -209,8 +209,8 @@ impl RequestBudget {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::tenant::{Limits, TenantClass};
     use flotilla_proto::convert::limits_to_wire;
-    use flotilla_proto::tenant::{Limits, TenantClass};
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use flotilla_model::tenant::{TENANT_OTHER, TENANTS_NAMED_MAX};
 use flotilla_proto::api_error::tenant_limit;
-use flotilla_proto::tenant::{TENANT_OTHER, TENANTS_NAMED_MAX};
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
 use tonic::{Code, Status};
@@ -62,8 +62,8 @@ impl TenantMetrics {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::tenant::TenantLimit;
     use flotilla_proto::api_error::ApiError;
-    use flotilla_proto::tenant::TenantLimit;
 
     use super::*;
 

@@ -69,7 +69,7 @@ async fn another_node_at_the_same_address_counts_as_down() {
     // The first node has taken over the address of node 7.
     nodes.iter().for_each(|node| {
         node.change(true, |map| {
-            map.nodes[1].id = flotilla_proto::ids::NodeId(7);
+            map.nodes[1].id = flotilla_model::ids::NodeId(7);
             map.nodes[1].address = addresses[0].clone();
         });
     });

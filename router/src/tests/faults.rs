@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use flotilla_model::ids::Epoch;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{decode_key, placement_to_wire};
-use flotilla_proto::ids::Epoch;
 use futures::StreamExt as _;
 use tonic::Code;
 
@@ -319,7 +319,7 @@ async fn map_epoch_never_decreases() {
     let harness = TestRouter::with_collection().await;
     let placement = harness.router.placement();
     let current = placement.map().unwrap();
-    placement.install(flotilla_proto::placement::PlacementMap { epoch: Epoch(1), ..(*current).clone() });
+    placement.install(flotilla_model::placement::PlacementMap { epoch: Epoch(1), ..(*current).clone() });
     assert_eq!(placement.map().unwrap().epoch, current.epoch);
     let mut newer = current.collections[0].clone();
     newer.epoch = Epoch(50);

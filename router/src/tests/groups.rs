@@ -1,7 +1,7 @@
 //! Grouped searches over three partitions.
 
+use flotilla_model::record::Value;
 use flotilla_proto::convert::value_from_wire;
-use flotilla_proto::record::Value;
 use tonic::{Code, Status};
 
 use super::*;

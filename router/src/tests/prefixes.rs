@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::schema::Strategy;
+use flotilla_model::schema::Strategy;
 
 use super::*;
 

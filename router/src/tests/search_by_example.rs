@@ -62,7 +62,7 @@ async fn all_examples_are_required_in_partial_search() {
 #[tokio::test]
 async fn invalid_examples_are_rejected() {
     let mut harness = TestRouter::with_records(10).await;
-    let without_vector = flotilla_proto::record::Record::new(77);
+    let without_vector = flotilla_model::record::Record::new(77);
     harness.records.upsert(upsert([without_vector].into_iter())).await.unwrap();
     let empty_example = v1::Example { kind: None };
     let empty = v1::Key { kind: Some(v1::key::Kind::Text(String::new())) };

@@ -1,6 +1,6 @@
 //! Pages of an approximate search, which finds more of the nearest records if it searches for more.
 
-use flotilla_proto::schema::Hnsw;
+use flotilla_model::schema::Hnsw;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Tenants at the public API: their own namespaces, access rights, rate limits, and usage.
 
+use flotilla_model::tenant::{Isolation, Limits, TenantClass};
 use flotilla_proto::access::{AuditRecord, Authenticator, Caller, Collections, Grant, Rights, Role};
 use flotilla_proto::api_error::{ApiError, tenant_limit};
-use flotilla_proto::tenant::{Isolation, Limits, TenantClass};
 use tonic::codegen::http::{Extensions, HeaderMap};
 use tonic::{Code, Request, Status};
 

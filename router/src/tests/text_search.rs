@@ -1,7 +1,7 @@
 //! Full-text search, hybrid search and highlights, with one partition and with several.
 
+use flotilla_model::record::Value;
 use flotilla_proto::convert::value_to_wire;
-use flotilla_proto::record::Value;
 use tonic::{Code, Status};
 
 use super::*;
@@ -74,7 +74,7 @@ async fn scores_are_independent_of_partitioning() {
         let mut request = search_text(query.clone(), 50);
         request.filter = Some(filter_to_wire(&Filter::Range(
             "cpu".into(),
-            flotilla_proto::filter::Bounds { lt: Some(3.into()), ..Default::default() },
+            flotilla_model::filter::Bounds { lt: Some(3.into()), ..Default::default() },
         )));
         let single = one.search.search(request.clone()).await.unwrap().into_inner();
         let partitioned = four.search.search(request.clone()).await.unwrap().into_inner();

@@ -1,7 +1,7 @@
 //! Warnings about fields that neither the schema nor any record has.
 
+use flotilla_model::filter::text;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::filter::text;
 use flotilla_proto::v1::aggregation::{Kind, Metric};
 
 use super::*;

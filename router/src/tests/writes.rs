@@ -1,7 +1,7 @@
 //! Conditional writes and patches: how the router splits them by partition and merges the responses.
 
+use flotilla_model::patch::{Patch, PayloadEdit};
 use flotilla_proto::convert::{edit_to_wire, patch_to_wire};
-use flotilla_proto::patch::{Patch, PayloadEdit};
 use flotilla_proto::v1::WriteMode;
 use flotilla_proto::v1::patch_request::Target;
 use tonic::Code;

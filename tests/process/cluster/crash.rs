@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_proto::ids::META_GROUP;
+use flotilla_model::ids::META_GROUP;
 use flotilla_proto::v1;
 use flotilla_tests::cluster::ClusterOptions;
 use flotilla_tests::load::{self, WorkloadOptions};

@@ -1,11 +1,10 @@
 //! Scale-in: the shard node with the highest ordinal is drained under load, reported as safe to stop, and may rejoin.
 
 use flotilla_proto::v1;
-use flotilla_tests::api;
 use flotilla_tests::cluster::{Cluster, ClusterOptions};
-use flotilla_tests::http;
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::wait::eventually;
+use flotilla_tests::{api, http};
 
 use super::{PROGRESS_TIMEOUT, lock_cluster};
 

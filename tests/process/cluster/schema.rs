@@ -4,7 +4,7 @@ use flotilla_client::{
     AliasChange, Client, CollectionChange, CollectionSpec, CombinedSearch, Count, Distance, FieldType, Get,
     IndexKind, Key, Patch, Record, RecordParts, Scan, Search, VectorSpec, filter,
 };
-use flotilla_proto::schema::VectorForm;
+use flotilla_model::schema::VectorForm;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use flotilla_tests::cluster::{Cluster, ClusterOptions};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::v1::{self, patch_request::Target};
+use flotilla_proto::v1::patch_request::Target;
+use flotilla_proto::v1::{self};
 use flotilla_tests::api;
 use tonic::Code;
 

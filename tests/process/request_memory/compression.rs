@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use flate2::Compression;
 use flate2::write::{GzEncoder, ZlibEncoder};
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::v1;
 use flotilla_qdrant::messages::{CountPoints, CountResponse};
 use flotilla_tests::api;

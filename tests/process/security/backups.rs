@@ -1,7 +1,6 @@
 //! The role `backup`, and the keys and tenants in a backup.
 
 use flotilla_client::{CollectionSpec, Record};
-
 use flotilla_tests::wait::eventually;
 
 use super::*;

@@ -18,11 +18,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
+use flotilla_model::placement::PlacementMap;
 use flotilla_node::env::sim::{Disk, PowerCut};
 use flotilla_node::meta::plan::slot_moves;
 use flotilla_node::server::Node;
-use flotilla_proto::ids::{META_GROUP, NodeId, PartitionId};
-use flotilla_proto::placement::PlacementMap;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
 use flotilla_tests::checker;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_node::raft::DurableProgress;
-use flotilla_proto::ids::{NodeId, PartitionId};
 
 use crate::host::NodeRegistry;
 

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::PlacementMap;
 use flotilla_node::env::sim::Disk;
 use flotilla_node::server::Node;
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::PlacementMap;
 use parking_lot::Mutex;
 use turmoil::Sim;
 

@@ -15,11 +15,10 @@ use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use crate::aliases;
 use crate::backups::{self, BackupHistory, BackupOperator};
 use crate::host::DATA;
-use crate::net;
 use crate::plan::Plan;
+use crate::{aliases, net};
 
 /// The collection that all clients use.
 pub const COLLECTION: &str = "sim";

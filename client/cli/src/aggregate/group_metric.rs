@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_client::Aggregation;
-use flotilla_proto::record::Value;
+use flotilla_model::record::Value;
 
 use crate::field_arg;
 

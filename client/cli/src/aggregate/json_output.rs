@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_client::{AggregateResult, AggregationResult, Bucket};
-use flotilla_proto::record::Value;
+use flotilla_model::record::Value;
 use serde_json::json;
 
 use crate::{json, output};

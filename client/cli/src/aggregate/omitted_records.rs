@@ -1,7 +1,7 @@
 //! The notes below a table of groups: the records that its rows do not count.
 
 use flotilla_client::AggregationResult;
-use flotilla_proto::limits::GROUP_BYTES_MAX;
+use flotilla_model::limits::GROUP_BYTES_MAX;
 
 use super::{Grouping, GroupingKind, format_group};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use flotilla_client::{Client, Error, ErrorKind};
-use flotilla_proto::schema::FieldType;
-use flotilla_proto::similar_names::most_similar;
+use flotilla_model::schema::FieldType;
+use flotilla_model::similar_names::most_similar;
 
 use super::{Grouping, GroupingKind};
 
@@ -40,7 +40,7 @@ fn similar_field(groupings: &[Grouping], fields: &BTreeMap<String, FieldType>) -
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::schema::CollectionSpec;
 
     use super::*;
 

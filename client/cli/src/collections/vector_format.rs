@@ -1,6 +1,6 @@
 //! Formats the declaration of a vector for `flotilla collections list` and `describe`.
 
-use flotilla_proto::schema::{Distance, IndexKind, Quantization, VectorForm, VectorSpec};
+use flotilla_model::schema::{Distance, IndexKind, Quantization, VectorForm, VectorSpec};
 
 pub(super) fn format_dims(vector: &VectorSpec) -> String {
     match vector.form {

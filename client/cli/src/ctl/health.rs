@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flotilla_client::Client;
-use flotilla_proto::placement::NodeKind;
+use flotilla_model::placement::NodeKind;
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 
 use anyhow::{bail, ensure};
-use flotilla_proto::record::{Key, Payload, Record, Value};
-use flotilla_proto::schema::check_path;
+use flotilla_model::record::{Key, Payload, Record, Value};
+use flotilla_model::schema::check_path;
 
 use super::export_output::ExportOutput;
 use crate::cells::{cell, for_each_leaf, value_at};

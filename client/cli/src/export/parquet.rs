@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use flotilla_proto::record::{Record, Vector};
-use flotilla_proto::schema::{CollectionSpec, VectorForm};
+use flotilla_model::record::{Record, Vector};
+use flotilla_model::schema::{CollectionSpec, VectorForm};
 use parquet::basic::{Compression, LogicalType, Repetition, TimeUnit, Type as Physical, ZstdLevel};
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, DoubleType, FloatType, Int64Type};
 use parquet::errors::Result as ParquetResult;
@@ -335,7 +335,7 @@ fn write_field_column(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::{Distance, FieldType, IndexKind, VectorSpec};
+    use flotilla_model::schema::{Distance, FieldType, IndexKind, VectorSpec};
 
     use super::*;
     use crate::import::records::Records;

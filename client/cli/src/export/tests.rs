@@ -4,9 +4,9 @@ use std::path::Path;
 
 use clap::Parser;
 use flotilla_client::{Distance, FieldType, IndexKind, Value, VectorSpec};
-use flotilla_proto::fulltext::Language;
-use flotilla_proto::record::{Key, Payload};
-use flotilla_proto::schema::{Datatype, Hnsw, Lsh, Quantization, Strategy, VectorForm};
+use flotilla_model::fulltext::Language;
+use flotilla_model::record::{Key, Payload};
+use flotilla_model::schema::{Datatype, Hnsw, Lsh, Quantization, Strategy, VectorForm};
 use futures::TryStreamExt as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

@@ -7,9 +7,9 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::record::{Key, Payload, Record, Value, Vector};
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::record::{Key, Payload, Record, Value, Vector};
+use flotilla_model::schema::CollectionSpec;
 
 use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use super::key_field::KeyField;

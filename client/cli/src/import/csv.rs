@@ -32,8 +32,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::ensure;
-use flotilla_proto::record::{Key, Payload, Value};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::record::{Key, Payload, Value};
+use flotilla_model::schema::FieldType;
 
 use super::records::{InvalidRow, RowResult, column_path, insert_at_path, without_final_dots};
 use super::source::Input;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::sync::atomic::Ordering;
 
 use anyhow::Context as _;
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_model::schema::{CollectionSpec, FieldType};
 use serde_json::json;
 
 use super::PreparedImport;

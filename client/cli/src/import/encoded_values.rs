@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::bail;
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::Datatype;
+use flotilla_model::record::Value;
+use flotilla_model::schema::Datatype;
 use serde::de::IgnoredAny;
 
 use super::batches::Batch;

@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::geo::Point;
-use flotilla_proto::limits::FIELDS_MAX;
-use flotilla_proto::record::{Payload, Value, names_on_path};
-use flotilla_proto::schema::{FieldType, check_path, datetime_text_micros, uuid_of};
+use flotilla_model::geo::Point;
+use flotilla_model::limits::FIELDS_MAX;
+use flotilla_model::record::{Payload, Value, names_on_path};
+use flotilla_model::schema::{FieldType, check_path, datetime_text_micros, uuid_of};
 
 /// Maximum number of distinct paths to track. Maps with data as field names would otherwise use unbounded memory.
 const PATHS_MAX: usize = 4_096;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_proto::record::{Payload, Value};
+use flotilla_model::record::{Payload, Value};
 use percent_encoding::percent_decode_str;
 
 use super::source::Format;

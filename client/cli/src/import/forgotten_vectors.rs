@@ -5,8 +5,8 @@
 use std::ops::ControlFlow;
 
 use anyhow::{bail, ensure};
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::{CollectionSpec, VectorForm};
+use flotilla_model::record::Value;
+use flotilla_model::schema::{CollectionSpec, VectorForm};
 
 use super::batches::{Batch, Batches};
 use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
@@ -127,8 +127,8 @@ fn vector_options(field: &str, vector: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Record;
-    use flotilla_proto::schema::{Distance, FieldType, IndexKind, VectorSpec};
+    use flotilla_model::record::Record;
+    use flotilla_model::schema::{Distance, FieldType, IndexKind, VectorSpec};
 
     use super::*;
 

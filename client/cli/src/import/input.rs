@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::schema::FieldType;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::csv::ColumnTypes;

@@ -6,7 +6,7 @@
 
 use anyhow::bail;
 use clap::ValueEnum;
-use flotilla_proto::record::Vector;
+use flotilla_model::record::Vector;
 use serde_json::{Map, Value as Json};
 
 use super::read_options::ReadOptions;

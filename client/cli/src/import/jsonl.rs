@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use anyhow::bail;
-use flotilla_proto::record::Record;
+use flotilla_model::record::Record;
 use serde_json::{Map, Value as Json};
 
 use super::json_layout::{self, Layout, wrapped_rows};
@@ -224,7 +224,7 @@ fn is_exported(fields: &Map<String, Json>) -> bool {
 mod tests {
     use std::io::{BufReader, Cursor, Read as _};
 
-    use flotilla_proto::record::{Payload, Value};
+    use flotilla_model::record::{Payload, Value};
 
     use super::*;
 

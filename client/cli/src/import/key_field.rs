@@ -3,8 +3,8 @@
 //! A key is a number or a text, whatever the other keys are. The field that repeats the key in the payload has only one type, which
 //! the first file has usually determined. This type must not prevent the import of a file with other keys.
 
-use flotilla_proto::record::{Key, Record, Value};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_model::record::{Key, Record, Value};
+use flotilla_model::schema::{CollectionSpec, FieldType};
 
 use crate::table::truncate;
 

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
-use flotilla_proto::record::Record;
+use flotilla_model::record::Record;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The hashes of the keys in all batches that are being written.

@@ -6,8 +6,8 @@
 //! batch, the next attempt patches the inserted record.
 
 use flotilla_client::{Client, Conflict, Error, Patch, PayloadEdit};
-use flotilla_proto::record::{Payload, Record, Value};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_model::record::{Payload, Record, Value};
+use flotilla_model::schema::{CollectionSpec, FieldType};
 
 use super::batches::{Batch, RejectedRow, RowContent};
 use super::send;

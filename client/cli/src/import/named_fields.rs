@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use anyhow::bail;
-use flotilla_proto::record::{Payload, Value};
-use flotilla_proto::similar_names::most_similar;
+use flotilla_model::record::{Payload, Value};
+use flotilla_model::similar_names::most_similar;
 
 use super::batches::{Batch, Batches, RowContent};
 use super::csv::{delimiter_beside, delimiter_name};
@@ -124,7 +124,7 @@ impl NamedFields {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Record;
+    use flotilla_model::record::Record;
 
     use super::*;
 

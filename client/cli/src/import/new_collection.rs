@@ -5,18 +5,17 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use flotilla_client::{Client, Error};
-use flotilla_proto::record::Vector;
-use flotilla_proto::schema::{
+use flotilla_model::record::Vector;
+use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, Lsh, PRESETS, Quantization, VectorForm,
     VectorSpec,
 };
 
 use super::batches::Batch;
-use super::dry_run;
 use super::field_types::FieldTypeInference;
 use super::records::RowPosition;
-use super::send;
 use super::vector_encoding::VectorEncoding;
+use super::{dry_run, send};
 use crate::output;
 
 /// Options for the vectors of a new collection.
@@ -242,7 +241,7 @@ pub async fn create(client: &Client, mut spec: CollectionSpec) -> anyhow::Result
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Record;
+    use flotilla_model::record::Record;
 
     use super::*;
 

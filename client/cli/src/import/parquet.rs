@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use flotilla_proto::record::{Payload, Record, Value};
-use flotilla_proto::schema::check_path;
+use flotilla_model::record::{Payload, Record, Value};
+use flotilla_model::schema::check_path;
 use parquet::basic::Compression;
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::ParquetMetaData;
@@ -43,8 +43,7 @@ use super::records::{InvalidRow, RowResult, column_path, insert_at_path, without
 use super::vector_encoding::byte_list;
 use crate::cells::value_at;
 use crate::datetime::rfc3339;
-use crate::files;
-use crate::json;
+use crate::{files, json};
 
 mod edited_export;
 mod export_layout;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use anyhow::{Context as _, ensure};
-use flotilla_proto::schema::{CollectionSpec, FieldType, Strategy};
+use flotilla_model::schema::{CollectionSpec, FieldType, Strategy};
 
 use super::batches::{Batch, Batches, Vectors};
 use super::encoded_values::{self, TargetVector};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use flotilla_proto::record::{Key, Payload, Record, Value, names_on_path};
+use flotilla_model::record::{Key, Payload, Record, Value, names_on_path};
 
 use super::csv::{CsvRecordReader, field_name};
 use super::input::ImportInput;

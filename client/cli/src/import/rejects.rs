@@ -10,8 +10,7 @@ use anyhow::{Context as _, bail};
 use serde_json::Value as Json;
 
 use super::batches::{RejectedRow, RowContent};
-use crate::files;
-use crate::json;
+use crate::{files, json};
 
 /// A JSON Lines file with the rejected rows of an import, up to a maximum number of rows.
 pub struct RejectsFile {
@@ -68,7 +67,7 @@ impl RejectsFile {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::{Payload, Record};
+    use flotilla_model::record::{Payload, Record};
 
     use super::super::records::RowPosition;
     use super::*;

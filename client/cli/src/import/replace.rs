@@ -7,8 +7,8 @@ use std::io::Write as _;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, Filter, ReplaceResult};
-use flotilla_proto::record::Record;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::record::Record;
+use flotilla_model::schema::CollectionSpec;
 use futures::stream;
 use tokio::sync::mpsc;
 

@@ -3,8 +3,8 @@
 //! A collection keeps the values that were written before their field was declared, or before it became strict. A new collection with
 //! the same schema would reject these records.
 
-use flotilla_proto::record::Record;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::record::Record;
+use flotilla_model::schema::CollectionSpec;
 
 /// Changes the schema so that it accepts the payload of a record. Returns a note for each change. Other errors remain.
 pub fn admit(spec: &mut CollectionSpec, record: &Record) -> Vec<String> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_proto::record::{Payload, Value};
+use flotilla_model::record::{Payload, Value};
 
 use super::read_options::ReadOptions;
 use super::records::without_final_dots;

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
+use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::record_to_encoded;
-use flotilla_proto::record::{Key, Record};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::records::RowPosition;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use flotilla_client::{Client, Error, UpsertResult, WriteMode};
-use flotilla_proto::api_error::TenantLimit;
-use flotilla_proto::record::{Record, Value, visit_values};
-use flotilla_proto::schema::{CollectionSpec, FieldType, implausible_millis};
+use flotilla_model::record::{Record, Value, visit_values};
+use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
+use flotilla_model::tenant::TenantLimit;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -395,7 +395,7 @@ async fn run_worker(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::FieldType;
+    use flotilla_model::schema::FieldType;
 
     use super::*;
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::ValueEnum;
-use flotilla_proto::record::Payload;
-use flotilla_proto::schema::FieldType;
+use flotilla_model::record::Payload;
+use flotilla_model::schema::FieldType;
 
 use super::compression::{decompressed, is_compressed, uncompressed_name};
 use super::csv::{ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, delimiter_name, detect_delimiter};

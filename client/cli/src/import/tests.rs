@@ -2,8 +2,8 @@
 
 use clap::Parser;
 use flotilla_client::{Get, RecordParts};
-use flotilla_proto::record::{Key, Record};
-use flotilla_proto::schema::{FieldType, IndexKind, Lsh, PRESETS, Quantization};
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::{FieldType, IndexKind, Lsh, PRESETS, Quantization};
 
 use super::*;
 
@@ -120,7 +120,7 @@ async fn interrupted_import_is_resumed() {
     let rows = state["rows"].as_u64().unwrap();
     assert!(rows <= 2_500 && rows.is_multiple_of(100), "{state}");
     // Acknowledged rows are not written again: deleted records stay deleted.
-    client.delete_filter("c", &flotilla_proto::filter::Filter::All(Vec::new())).await.unwrap();
+    client.delete_filter("c", &flotilla_model::filter::Filter::All(Vec::new())).await.unwrap();
     let rejects = dir.path().join("bad.jsonl");
     let resumed = [&base[..], &["--rejects", rejects.to_str().unwrap()]].concat();
     import(&client, &resumed).await.unwrap();

@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use flotilla_client::{Aggregate, Aggregation, AggregationResult, Client};
-use flotilla_proto::limits::{AGGREGATIONS_MAX, FIELDS_MAX};
-use flotilla_proto::record::{Value, names_on_path};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_model::limits::{AGGREGATIONS_MAX, FIELDS_MAX};
+use flotilla_model::record::{Value, names_on_path};
+use flotilla_model::schema::{CollectionSpec, FieldType};
 
 use super::batches::{Batch, Batches};
 use super::field_types::FieldTypeInference;
@@ -132,7 +132,7 @@ fn is_number(kind: FieldType) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Record;
+    use flotilla_model::record::Record;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 //! floats or 32 bits. So the import never guesses.
 
 use clap::ValueEnum;
-use flotilla_proto::record::{Value, Vector};
+use flotilla_model::record::{Value, Vector};
 use half::{bf16, f16};
 
 /// The option and its values, for error messages.

@@ -5,7 +5,7 @@
 //! two values: the rule of thumb of 100 queries per second per CPU, and a measured value at a load that meets the target
 //! latency. The number of nodes uses the larger one.
 
-use flotilla_proto::limits::PARTITIONS_MAX;
+use flotilla_model::limits::PARTITIONS_MAX;
 
 use super::index_costs::{GRAPH_VECTORS_MAX, IndexCosts};
 use super::measurements::{self, CLUSTER_RUNS};

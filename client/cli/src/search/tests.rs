@@ -3,10 +3,10 @@
 use clap::Parser as _;
 use flotilla_client::Collection;
 use flotilla_client::filter::{self, Combine as _};
-use flotilla_proto::fulltext::Language;
-use flotilla_proto::limits::TEXT_EXPANSIONS_MAX;
-use flotilla_proto::record::{Record, Value};
-use flotilla_proto::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
+use flotilla_model::fulltext::Language;
+use flotilla_model::limits::TEXT_EXPANSIONS_MAX;
+use flotilla_model::record::{Record, Value};
+use flotilla_model::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
 
 use super::*;
 

@@ -7,7 +7,8 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use flotilla_env::{fs, task};
 use flotilla_proto::convert::schema_from_wire;
-use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_proto::v1::blob::Kind;
+use flotilla_proto::v1::{self};
 use flotilla_storage::backup::{ChangePage, PAGE_BYTES, StagedFolder};
 use flotilla_storage::{Fault, View};
 use futures::stream::BoxStream;
@@ -109,7 +110,12 @@ impl LocalPartition {
         let mut chunks = repository.read_chunks(stored.chunks(repository, |blob| blob.kind() == Kind::Files));
         while let Some((chunk, data)) = chunks.try_next().await? {
             let pieces = file_pieces(stored, &chunk, &data);
-            let write = move || pieces.iter().try_for_each(|piece| folder.write(piece)).map(|()| folder);
+            let write = move || {
+                pieces
+                    .iter()
+                    .try_for_each(|piece| folder.write(&piece.path, piece.offset, &piece.data))
+                    .map(|()| folder)
+            };
             folder = task::spawn_cpu(write).await??;
             progress.advance(chunk.bytes);
         }

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use flotilla_client::ErrorKind;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::CollectionSpec;
-use flotilla_proto::v1::{self, blob::Kind, stage_request::Step};
+use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::v1::blob::Kind;
+use flotilla_proto::v1::stage_request::Step;
+use flotilla_proto::v1::{self};
 use flotilla_storage::backup::{ChangePage, KeptKeys, PAGE_BYTES};
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;

@@ -12,7 +12,7 @@ use flotilla_cli::output::counted;
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target::{self, Target};
 use flotilla_client::Client;
-use flotilla_proto::schema::datetime_text_micros;
+use flotilla_model::schema::datetime_text_micros;
 use flotilla_proto::server_files::API_KEYS_FILE;
 use flotilla_proto::v1::ConsistentCut;
 use serde_json::json;

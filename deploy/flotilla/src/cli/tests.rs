@@ -2,7 +2,7 @@
 //! limits must be correct.
 
 use clap::CommandFactory as _;
-use flotilla_proto::limits::*;
+use flotilla_model::limits::*;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 
 mod table;
 
-use flotilla_proto::similar_names::most_similar;
+use flotilla_model::similar_names::most_similar;
 pub use table::KEYS;
 
 /// The type of a key's value.

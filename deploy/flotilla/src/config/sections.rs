@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::schema::{Hnsw, IndexKind, Lsh, Quantization, TargetRecall};
 use flotilla_node::meta::autoscale;
 use flotilla_node::storage::Compression;
 use flotilla_node::storage::vector_cache::Eviction;
-use flotilla_proto::schema::{Hnsw, IndexKind, Lsh, Quantization, TargetRecall};
 use flotilla_qdrant::QdrantApi;
 use flotilla_router::TenantSettings;
 use flotilla_router::admission::Limits;

@@ -1,6 +1,6 @@
 mod certificates;
 
-use flotilla_proto::schema::IndexKind;
+use flotilla_model::schema::IndexKind;
 
 use super::*;
 

@@ -4,7 +4,7 @@
 //! produce the same records on every computer (a golden test verifies this).
 
 use flotilla_cli::datetime::rfc3339;
-use flotilla_proto::record::{Payload, Record, Value};
+use flotilla_model::record::{Payload, Record, Value};
 
 use super::text_vector::text_vector;
 

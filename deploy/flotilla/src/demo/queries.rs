@@ -7,9 +7,9 @@
 use anyhow::{Context as _, ensure};
 use flotilla_cli::output;
 use flotilla_client::{Client, CountResult, RecordParts, Scan, ScanPage, Search, SearchResult};
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::record::{Key, Record};
 use flotilla_node::env::clock;
-use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::record::{Key, Record};
 use flotilla_proto::v1::Coverage;
 
 use super::COLLECTION;
@@ -108,7 +108,7 @@ impl QueryResults {
     }
 }
 
-fn unversioned(items: &[Record]) -> Vec<(&Key, &flotilla_proto::record::Payload)> {
+fn unversioned(items: &[Record]) -> Vec<(&Key, &flotilla_model::record::Payload)> {
     items.iter().map(|record| (&record.key, &record.payload)).collect()
 }
 
@@ -182,7 +182,7 @@ mod tests {
     fn queries_fit_collection() {
         let spec = super::super::collection(COLLECTION);
         for filter in [on_and_large(), owned_and_huge()] {
-            flotilla_proto::filter::CompiledFilter::new(&filter, &spec).unwrap();
+            flotilla_model::filter::CompiledFilter::new(&filter, &spec).unwrap();
         }
     }
 }

@@ -20,8 +20,7 @@ use crate::codes::{link_sketches, sketch};
 use crate::distance::code_kernels::SLOTS;
 use crate::duplicates::DuplicateFinder;
 use crate::hnsw::HnswBuildParams;
-use crate::parallel;
-use crate::{Calibration, Cancelled, Distance, Progress, Rows, duplicates};
+use crate::{Calibration, Cancelled, Distance, Progress, Rows, duplicates, parallel};
 
 /// Number of values that one task of a thread encodes.
 const TASK_VALUES: usize = 1 << 21;

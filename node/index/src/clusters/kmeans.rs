@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 
+use super::space::squared_length;
 use crate::distance::matrix::PackedMatrix;
 use crate::distance::vectorized::vectorized;
 use crate::rotation::next;
 use crate::{Cancelled, Progress};
-
-use super::space::squared_length;
 
 /// Number of points in one matrix product.
 pub(super) const BATCH: usize = 64;

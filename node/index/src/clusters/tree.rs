@@ -11,9 +11,8 @@ use std::ops::Range;
 use super::format::LINKS;
 use super::kmeans::{BytePoints, Centroids, KMeans, Lowest, Means, lowest};
 use super::space::Space;
-use crate::parallel;
 use crate::rotation::next;
-use crate::{Cancelled, Progress, Rows};
+use crate::{Cancelled, Progress, Rows, parallel};
 
 const CELLS_MAX: usize = 1_024;
 const LISTS_PER_CELL_MIN: usize = 4;

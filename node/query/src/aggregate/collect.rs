@@ -6,10 +6,10 @@
 
 use std::collections::hash_map::Entry;
 
-use flotilla_proto::aggregate::{
+use flotilla_model::aggregate::{
     Aggregation, AggregationKind, Datum, DistinctCounter, GroupName, Moments, NamedAggregation, Quantiles,
 };
-use flotilla_proto::limits::GROUPS_MAX;
+use flotilla_model::limits::GROUPS_MAX;
 use flotilla_storage::{ColumnValue, Fault, cancellation};
 use rustc_hash::{FxHashMap, FxHashSet};
 

@@ -1,8 +1,8 @@
 //! Reads the values (cells) of each field used in an aggregation, for one block of rows at a time.
 
-use flotilla_proto::aggregate::{Datum, Field, NamedAggregation};
-use flotilla_proto::record::{Payload, visit_values};
-use flotilla_proto::schema::uuid_text;
+use flotilla_model::aggregate::{Datum, Field, NamedAggregation};
+use flotilla_model::record::{Payload, visit_values};
+use flotilla_model::schema::uuid_text;
 use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView, TermPrefixes};
 use rustc_hash::FxHashMap;
 

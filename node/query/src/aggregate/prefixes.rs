@@ -4,7 +4,7 @@
 //! its ordinal, in random order. A small table with the start of each search fits into the L1 cache; a table with an entry for
 //! each term would not. For 400,000 terms with 40 prefixes, it takes 8 KB instead of 1.6 MB.
 
-use flotilla_proto::aggregate::truncate_chars;
+use flotilla_model::aggregate::truncate_chars;
 use flotilla_storage::Fault;
 use rustc_hash::FxHashMap;
 

@@ -1,7 +1,7 @@
 //! Converts the intermediate results of collectors to results that can be merged with those of other segments.
 
-use flotilla_proto::aggregate::{DistinctCounter, Group, GroupName, Groups, PartialAggregation};
-use flotilla_proto::limits::GROUP_BYTES_MAX;
+use flotilla_model::aggregate::{DistinctCounter, Group, GroupName, Groups, PartialAggregation};
+use flotilla_model::limits::GROUP_BYTES_MAX;
 use flotilla_storage::Fault;
 
 use super::AggregateError;

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use flotilla_index::{Bitset, Neighbor, Stats};
-use flotilla_proto::aggregate::{NamedAggregation, Order};
+use flotilla_model::aggregate::{NamedAggregation, Order};
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::limits::GROUP_BYTES_MAX;
+use flotilla_model::record::{Key, Payload, Value, Vector};
+use flotilla_model::schema::{CollectionSpec, FieldType};
 use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire};
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::limits::GROUP_BYTES_MAX;
-use flotilla_proto::record::Vector;
-use flotilla_proto::record::{Key, Payload, Value};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
 use flotilla_proto::v1;
 use flotilla_proto::v1::aggregation::{
     Cardinality, DateHistogram, Having, Histogram, Kind as Wire, Metric, OrderBy, Percentiles, Range, Ranges,
@@ -516,7 +515,7 @@ proptest! {
         is_filtered in any::<bool>(),
         limit in 1usize..8,
     ) {
-        use flotilla_proto::order::OrderBy;
+        use flotilla_model::order::OrderBy;
         let order = OrderBy::new(field, is_descending, &spec()).unwrap();
         let filter = is_filtered.then(|| CompiledFilter::new(&Filter::Exists("whole".into()), &spec()).unwrap());
         let segments: Vec<TestSegment> = (0..3).map(|number| {

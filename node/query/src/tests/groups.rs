@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::group::{GroupBy, GroupKey};
+use flotilla_model::group::{GroupBy, GroupKey};
 
 use super::*;
 

@@ -5,15 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_index::Progress;
-use flotilla_proto::filter::{Bounds, CompiledFilter, Filter};
-use flotilla_proto::record::{Key, Record, Value, Vector};
-use flotilla_proto::schema::{
+use flotilla_model::filter::{Bounds, CompiledFilter, Filter};
+use flotilla_model::record::{Key, Record, Value, Vector};
+use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, Hnsw, IndexKind, Quantization, VectorForm, VectorSpec,
 };
-use flotilla_storage::SegmentView;
 use flotilla_storage::store::{Options, Store};
 use flotilla_storage::test_data::TestRandom;
-use flotilla_storage::{StoredRow, View};
+use flotilla_storage::{SegmentView, StoredRow, View};
 
 use crate::{PartialHit, PartitionSearch, RecallGoal, SearchResult, search};
 

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_index::Progress;
-use flotilla_proto::filter::{Bounds, CompiledFilter, Filter};
-use flotilla_proto::fulltext::{
+use flotilla_model::filter::{Bounds, CompiledFilter, Filter};
+use flotilla_model::fulltext::{
     Analyzer, Clause, Language, MatchMode, QueryWord, TermExpansion, TextQuery, WordSpan, bm25, words,
 };
-use flotilla_proto::record::{Key, Record, Value};
-use flotilla_proto::schema::{CollectionSpec, FieldType};
+use flotilla_model::record::{Key, Record, Value};
+use flotilla_model::schema::{CollectionSpec, FieldType};
 use flotilla_storage::store::{Options, Store};
 use flotilla_storage::test_data::TestRandom;
 use flotilla_storage::{SegmentView, StoredRow, View};
@@ -462,7 +462,7 @@ fn scores_do_not_depend_on_partitions() {
 
 #[test]
 fn hidden_records_do_not_affect_scores() {
-    use flotilla_proto::key_set::KeySet;
+    use flotilla_model::key_set::KeySet;
 
     use crate::KeyMask;
     for seed in 0..4 {

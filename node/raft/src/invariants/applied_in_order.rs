@@ -1,7 +1,7 @@
 //! `applied-in-order`: a replica applies entry n directly after entry n - 1. A gap loses writes and a repetition applies them
 //! twice; in both cases the replicas diverge.
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 use super::InvariantViolation;
 

@@ -1,7 +1,7 @@
 //! `committed-stays`: a committed entry is never truncated from the log. Otherwise the replica loses an acknowledged write or
 //! replaces it with another one.
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 use super::InvariantViolation;
 

@@ -1,7 +1,7 @@
 //! `purge-behind-state`: an entry is purged from the log only after its effect is durable in the state machine. Otherwise the
 //! write is lost after a restart.
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 use super::InvariantViolation;
 

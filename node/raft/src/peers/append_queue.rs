@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::{clock, task};
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::ids::PartitionId;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::peer;
 use flotilla_proto::peer::raft_client::RaftClient;
 use flotilla_security::AuthenticatedChannel;
@@ -330,7 +330,7 @@ mod tests {
         task::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
         let trust = flotilla_security::ClusterTrust::default();
         let channel = trust.connect_lazy(&crate::peers::endpoint(&address, &trust).unwrap());
-        let guard = Arc::new(RollbackGuard::new(flotilla_proto::ids::NodeId(1)));
+        let guard = Arc::new(RollbackGuard::new(flotilla_model::ids::NodeId(1)));
         (AppendQueue::new(channel, peer::To::default(), guard), echo)
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::NodeId;
+use flotilla_model::ids::NodeId;
 use parking_lot::Mutex;
 
 /// Number of failed calls in a row after which a node is silent.

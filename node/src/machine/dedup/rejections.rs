@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use flotilla_raft::machine::RejectedRecord;
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::Strategy;
+use flotilla_model::record::Key;
+use flotilla_model::schema::Strategy;
 
 use super::*;
 

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::LogIndex;
 #[cfg(not(feature = "sim"))]
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::record::Key;
+use flotilla_model::key_set::KeySet;
+use flotilla_model::record::Key;
 use flotilla_storage::{Fault, SegmentView, WriteCount};
 
 use super::PartitionMachine;

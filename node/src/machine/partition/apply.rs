@@ -1,7 +1,7 @@
 //! The last step of every write: changes the rows, and stores the result of the request for deduplication.
 
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::Key;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::Key;
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
 use super::PartitionMachine;

@@ -24,8 +24,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::payload_change::CONDITION_FAILED;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
 use super::PartitionMachine;

@@ -4,8 +4,8 @@
 //! delete: those that still exist at the command's position, and expire at or before the time in the command. If a record was
 //! rewritten in the meantime, its new expiry time counts. The target of a slot move deletes the records that are moving.
 
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::Key;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::Key;
 use flotilla_storage::Fault;
 
 use super::PartitionMachine;

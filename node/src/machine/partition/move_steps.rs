@@ -1,8 +1,8 @@
 //! Applies the steps of slot moves to the rows, the touched keys and the deduplication windows.
 //! [`SlotMoves`](crate::machine::moves::SlotMoves) manages the state of the moves.
 
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::Key;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::Key;
 use flotilla_storage::Fault;
 
 use super::PartitionMachine;

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::filter::{CompiledFilter, Filter};
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::limits::{CONFLICTS_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
-use flotilla_proto::patch::PayloadEdit;
-use flotilla_proto::payload_change::{CONDITION_FAILED, PatchOptions, PayloadChange};
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::ids::LogIndex;
+use flotilla_model::limits::{CONFLICTS_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
+use flotilla_model::patch::PayloadEdit;
+use flotilla_model::payload_change::{CONDITION_FAILED, PatchOptions, PayloadChange};
+use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::row::StoredVector;
 use flotilla_storage::{Fault, StoredRow, View};
 

@@ -1,9 +1,9 @@
 //! Artificial bugs for the simulator to detect: see `flotilla_env::planted`. Each function replaces its namesake.
 
 use flotilla_env::planted::{self, Bug};
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::record::Key;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::key_set::KeySet;
+use flotilla_model::record::Key;
 use flotilla_storage::Fault;
 
 use super::PartitionMachine;

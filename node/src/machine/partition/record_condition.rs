@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::filter::{CompiledFilter, Filter};
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{FieldType, VectorSlot};
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::record::Key;
+use flotilla_model::schema::{FieldType, VectorSlot};
 use flotilla_storage::StoredRow;
 
 use super::PartitionMachine;

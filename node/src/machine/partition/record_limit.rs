@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 use flotilla_storage::{Fault, StoredRow};
 
 use super::PartitionMachine;

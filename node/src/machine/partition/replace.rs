@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::placement::ReplacementId;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::placement::ReplacementId;
 use flotilla_query;
 use flotilla_storage::{Fault, SegmentView, StoredRow, WriteCount};
 

@@ -1,6 +1,6 @@
 //! Replies to repeated requests that were decided record by record.
 
-use flotilla_proto::patch::Patch;
+use flotilla_model::patch::Patch;
 
 use super::*;
 use crate::machine::command::{PatchRow, PayloadRules, RequestId, WriteCondition};

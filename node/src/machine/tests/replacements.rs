@@ -1,8 +1,8 @@
 //! Replacements: which records stay, which are removed, and the state after a restart.
 
-use flotilla_proto::ids::Epoch;
-use flotilla_proto::limits::REPLACE_BYTES_MAX;
-use flotilla_proto::placement::ReplacementId;
+use flotilla_model::ids::Epoch;
+use flotilla_model::limits::REPLACE_BYTES_MAX;
+use flotilla_model::placement::ReplacementId;
 
 use super::*;
 use crate::machine::replacements::{AppliedReplacement, ReplaceRejection, ReplacementStep};
@@ -42,7 +42,7 @@ fn stored_records(replica: &TestMachine) -> Vec<(u64, i64, i64)> {
             let Key::Number(key) = segment.key(row).unwrap() else { panic!("unexpected text key") };
             let payload = segment.payload(row).unwrap();
             let number = |field: &str| match payload[field] {
-                flotilla_proto::record::Value::Int(number) => number,
+                flotilla_model::record::Value::Int(number) => number,
                 ref other => panic!("{other:?}"),
             };
             found.push((key, number("of"), number("n")));

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_index::Progress;
-use flotilla_proto::patch::{Patch, PayloadEdit};
-use flotilla_proto::record::{Payload, Value};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::patch::{Patch, PayloadEdit};
+use flotilla_model::record::{Payload, Value};
+use flotilla_model::schema::FieldType;
 use flotilla_storage::test_data::TestRandom;
 
 use super::*;

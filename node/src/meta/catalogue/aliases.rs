@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::limits::ALIASES_MAX;
-use flotilla_proto::placement::AliasChange;
+use flotilla_model::limits::ALIASES_MAX;
+use flotilla_model::placement::AliasChange;
 
 use super::{Catalogue, ChangeError, Outcome};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
-use flotilla_proto::limits::{COLLECTIONS_MAX, PARTITIONS_MAX};
-use flotilla_proto::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::{CollectionChange, CollectionSpec, Strategy};
+use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
+use flotilla_model::limits::{COLLECTIONS_MAX, PARTITIONS_MAX};
+use flotilla_model::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
+use flotilla_model::record::Key;
+use flotilla_model::schema::{CollectionChange, CollectionSpec, Strategy};
 
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::CollectionId;
-use flotilla_proto::schema::TargetRecall;
+use flotilla_model::ids::CollectionId;
+use flotilla_model::schema::TargetRecall;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -106,9 +106,9 @@ impl Extended for Catalogue {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::NodeId;
-    use flotilla_proto::placement::Node;
-    use flotilla_proto::schema::{CollectionChange, CollectionSpec, Distance, IndexKind, VectorSpec};
+    use flotilla_model::ids::NodeId;
+    use flotilla_model::placement::Node;
+    use flotilla_model::schema::{CollectionChange, CollectionSpec, Distance, IndexKind, VectorSpec};
     use uuid::Uuid;
 
     use super::super::decode_outcome;

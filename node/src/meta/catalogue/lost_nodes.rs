@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::ids::{NodeId, PartitionId};
-use flotilla_proto::placement::{Node, NodeKind, Partition, PlacementMap};
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::{Node, NodeKind, Partition, PlacementMap};
 use flotilla_raft::forced_membership::has_quorum;
 
 use super::moves::MoveControl;
@@ -109,7 +109,7 @@ fn make_shard_node(map: &mut PlacementMap, id: NodeId) {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::schema::CollectionSpec;
     use uuid::Uuid;
 
     use super::super::moves::{MoveKind, PlannedMove};

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_proto::placement::{NodeKind, NodeState, ReplicaChange, SlotMove};
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::placement::{NodeKind, NodeState, ReplicaChange, SlotMove};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::ids::{META_GROUP, NodeId};
-use flotilla_proto::limits::NODES_MAX;
-use flotilla_proto::placement::{Node, NodeKind, NodeState, Partition};
+use flotilla_model::ids::{META_GROUP, NodeId};
+use flotilla_model::limits::NODES_MAX;
+use flotilla_model::placement::{Node, NodeKind, NodeState, Partition};
 
 use super::{Catalogue, ChangeError, Outcome, scaling};
 

@@ -16,9 +16,9 @@
 //! Only the newest replacements are stored. A commit contains the generation that all partitions have reached, so that a
 //! replacement is kept until every partition has applied it.
 
-use flotilla_proto::ids::CollectionId;
-use flotilla_proto::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
-use flotilla_proto::placement::{CommittedReplacement, OpenReplacement, ReplacementId};
+use flotilla_model::ids::CollectionId;
+use flotilla_model::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
+use flotilla_model::placement::{CommittedReplacement, OpenReplacement, ReplacementId};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome};

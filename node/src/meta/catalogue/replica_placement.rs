@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::limits::{REPLICATION_FACTOR_DEFAULT, REPLICATION_FACTORS};
-use flotilla_proto::placement::{Node, PlacementMap};
+use flotilla_model::Violation;
+use flotilla_model::ids::NodeId;
+use flotilla_model::limits::{REPLICATION_FACTOR_DEFAULT, REPLICATION_FACTORS};
+use flotilla_model::placement::{Node, PlacementMap};
 
 /// Load of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -1,8 +1,8 @@
 //! Creates a collection from partitions that a restore has staged on nodes.
 
-use flotilla_proto::ids::{CollectionId, NodeId};
-use flotilla_proto::placement::AliasChange;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::ids::{CollectionId, NodeId};
+use flotilla_model::placement::AliasChange;
+use flotilla_model::schema::CollectionSpec;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, ChangeError, Outcome, Owner};

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::{Node, NodeKind, NodeState, PlacementMap};
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
 use serde::{Deserialize, Serialize};
 
 use super::moves::MoveKind;
@@ -56,7 +56,7 @@ pub fn replicas_per_partition_max(map: &PlacementMap) -> u32 {
 
 /// Number of partitions with a voting replica on the node, including replicas that are being added or removed.
 pub fn voting_replicas(map: &PlacementMap, node: NodeId) -> usize {
-    let has_replica = |partition: &flotilla_proto::placement::Partition| {
+    let has_replica = |partition: &flotilla_model::placement::Partition| {
         partition.replicas.contains(&node)
             || partition.change.is_some_and(|change| change.add == Some(node) || change.remove == Some(node))
     };
@@ -170,9 +170,9 @@ impl Catalogue {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::{Epoch, PartitionId};
-    use flotilla_proto::placement::{CollectionPlacement, Partition};
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::ids::{Epoch, PartitionId};
+    use flotilla_model::placement::{CollectionPlacement, Partition};
+    use flotilla_model::schema::CollectionSpec;
     use uuid::Uuid;
 
     use super::super::Change;

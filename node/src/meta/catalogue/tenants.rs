@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::ids::Epoch;
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::tenant::{ClassLimits, Tenancy, TenantClass, TenantLimit, split_qualified_name};
+use flotilla_model::ids::Epoch;
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::tenant::{ClassLimits, Tenancy, TenantClass, TenantLimit, split_qualified_name};
 
 use super::{Catalogue, ChangeError, Outcome, Owner};
 
@@ -80,10 +80,10 @@ impl Catalogue {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::ids::NodeId;
-    use flotilla_proto::placement::Node;
-    use flotilla_proto::schema::CollectionSpec;
-    use flotilla_proto::tenant::{Isolation, Limits};
+    use flotilla_model::ids::NodeId;
+    use flotilla_model::placement::Node;
+    use flotilla_model::schema::CollectionSpec;
+    use flotilla_model::tenant::{Isolation, Limits};
     use uuid::Uuid;
 
     use super::super::Change;

@@ -1,6 +1,6 @@
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::placement::{NodeKind, NodeState};
-use flotilla_proto::schema::{FieldType, Strategy};
+use flotilla_model::ids::PartitionId;
+use flotilla_model::placement::{NodeKind, NodeState};
+use flotilla_model::schema::{FieldType, Strategy};
 
 use super::moves::{MoveKind, MoveState};
 use super::replacements::ReplacementPhase;
@@ -126,7 +126,7 @@ fn replica_nodes_hold_a_learner_of_each_partition() {
     catalogue.add_node(Node { role: NodeKind::Replica, ..node(8) }).unwrap();
     let placement = create(&mut catalogue, spec("b"));
     let has_learner =
-        |p: &flotilla_proto::placement::Partition| p.learners == [NodeId(2)] && p.replicas == [NodeId(1)];
+        |p: &flotilla_model::placement::Partition| p.learners == [NodeId(2)] && p.replicas == [NodeId(1)];
     assert!(placement.partitions.iter().all(has_learner));
     assert!(catalogue.map.partitions().all(|(_, p)| has_learner(p)));
     catalogue.remove_node(NodeId(2)).unwrap();
@@ -330,7 +330,7 @@ fn growth_keeps_keys_of_a_shard_key_together() {
             assert_eq!(placement.partitions[ordinals[0]].id, owner(format!("file-{file}")));
             for key in [format!("file-{file}/000000"), format!("file-{file}/000001/x")] {
                 assert_eq!(owner(key.clone()), owner(format!("file-{file}")));
-                assert!(area.contains(&flotilla_proto::record::Key::Text(key).to_bytes()));
+                assert!(area.contains(&flotilla_model::record::Key::Text(key).to_bytes()));
             }
         }
     };
@@ -354,7 +354,7 @@ fn growth_keeps_keys_of_a_shard_key_together() {
         check_colocated(catalogue.map.collection("a").unwrap());
     }
     let grown = catalogue.map.collection("a").unwrap();
-    assert_eq!(grown.slots, flotilla_proto::placement::ring_slots(5));
+    assert_eq!(grown.slots, flotilla_model::placement::ring_slots(5));
 }
 
 #[test]
@@ -460,7 +460,7 @@ fn only_the_newest_attempt_of_a_request_is_committed() {
 
 #[test]
 fn unapplied_replacements_are_kept() {
-    use flotilla_proto::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
+    use flotilla_model::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
     let mut catalogue = with_nodes(1);
     let collection = create(&mut catalogue, spec("a")).id;
     let kept = REPLACES_KEPT_MAX as u64;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::ids::{NodeId, PartitionId};
-use flotilla_proto::placement::{Node, PlacementMap};
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::{Node, PlacementMap};
 
 use super::{MOVES_MAX, PlanInput, Planner};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
+use flotilla_model::placement::{NodeKind, PlacementMap, ReplicaChange};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{CollectionId, NodeId, PartitionId};
-use flotilla_proto::placement::{NodeKind, PlacementMap, ReplicaChange};
 
 use super::{Goal, Plan, PlanInput, plan_from};
 use crate::meta::catalogue::moves::{Move, MoveKind, MoveState};

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
-use flotilla_proto::ids::Epoch;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::ids::Epoch;
+use flotilla_model::schema::CollectionSpec;
 
 use super::*;
 use crate::meta::catalogue::moves::{Move, MoveState};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::record::Key;
+use flotilla_model::record::Key;
 use flotilla_storage::quarantine::QUARANTINE_FILE;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_proto::ids::PartitionId;
+use flotilla_model::ids::PartitionId;
 use flotilla_query::SearchResult;
 use tokio::sync::oneshot;
 

@@ -1,4 +1,4 @@
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::schema::CollectionSpec;
 
 use super::*;
 

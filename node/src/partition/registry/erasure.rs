@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
+use flotilla_model::ids::{CollectionId, Epoch, LogIndex, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{CollectionId, Epoch, LogIndex, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, PlacementMap};
 use flotilla_raft::snapshot_receiver::staging_folder;
 use futures::{StreamExt as _, TryStreamExt as _};
 

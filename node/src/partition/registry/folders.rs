@@ -8,14 +8,14 @@
 //!
 //! The collection's tenant determines where a new folder is created. An existing folder stays where it is, even if the
 //! configuration changes later. The name of a tenant becomes a folder name, so it is validated first
-//! ([`check_tenant`](flotilla_proto::tenant::check_tenant)).
+//! ([`check_tenant`](flotilla_model::tenant::check_tenant)).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use flotilla_env::fs;
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::tenant::{Isolation, Tenancy, check_tenant};
+use flotilla_model::ids::PartitionId;
+use flotilla_model::tenant::{Isolation, Tenancy, check_tenant};
 use parking_lot::RwLock;
 
 /// Suffix of a folder that is being removed.
@@ -124,7 +124,7 @@ impl ReplicaFolders {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::tenant::TenantClass;
+    use flotilla_model::tenant::TenantClass;
 
     use super::*;
 

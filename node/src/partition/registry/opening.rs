@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::placement::{CollectionPlacement, PlacementMap, Replacements};
+use flotilla_model::ids::PartitionId;
+use flotilla_model::placement::{CollectionPlacement, PlacementMap, Replacements};
 use futures::StreamExt as _;
 use tokio::sync::{oneshot, watch};
 

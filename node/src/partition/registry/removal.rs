@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::fs;
-use flotilla_proto::ids::{NodeId, PartitionId};
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_proto::peer;
-use flotilla_proto::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_raft::GroupStart;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;

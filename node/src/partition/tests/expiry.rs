@@ -1,8 +1,8 @@
 //! Expired records are deleted through the log, and stay deleted after a restart.
 
+use flotilla_model::limits::EXPIRES_AT_MS_MAX;
+use flotilla_model::record::Record;
 use flotilla_proto::convert::{decode_record, key_from_wire};
-use flotilla_proto::limits::EXPIRES_AT_MS_MAX;
-use flotilla_proto::record::Record;
 use flotilla_tests::wait::eventually;
 
 use super::super::test_node::*;

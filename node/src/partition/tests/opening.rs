@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::placement::{Node, PlacementMap, SlotMove};
+use flotilla_model::ids::PartitionId;
+use flotilla_model::placement::{Node, PlacementMap, SlotMove};
 use tokio::sync::watch;
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! Reads return the requested parts of the written records, from sealed and growing segments.
 
+use flotilla_model::record::{Payload, Record, Value};
 use flotilla_proto::convert::{decode_record, record_to_wire};
-use flotilla_proto::record::{Payload, Record, Value};
 use flotilla_query::PartitionSearch;
 
 use super::super::record_encoder::encode_rows;
@@ -19,7 +19,7 @@ fn record(key: u64) -> Record {
     let record = Record::new(key).vector("default", vec![0.6, 0.8]).field("name", format!("vm-{key}"));
     let record = record.field("disks", Value::List(disks.collect())).field("on", key.is_multiple_of(2));
     match key % 3 {
-        0 => record.field("note", Value::Null).expires_at(flotilla_proto::limits::EXPIRES_AT_MS_MAX),
+        0 => record.field("note", Value::Null).expires_at(flotilla_model::limits::EXPIRES_AT_MS_MAX),
         1 => record.field("load", -0.5),
         _ => record,
     }

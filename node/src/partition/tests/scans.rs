@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::filter::Filter;
-use flotilla_proto::ids::{Epoch, LogIndex};
-use flotilla_proto::placement::{CommittedReplacement, Replacements};
-use flotilla_proto::record::{Key, Record};
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::{Epoch, LogIndex};
+use flotilla_model::placement::{CommittedReplacement, Replacements};
+use flotilla_model::record::{Key, Record};
 use flotilla_query::KeyRange;
 
 use crate::partition::test_node::{FRESH, ReplicaTestNode, all_keys, upsert};

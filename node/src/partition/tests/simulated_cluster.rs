@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use clients::PendingWrite;
 use flotilla_index::Progress;
+use flotilla_model::filter::{Bounds, CompiledFilter, Filter};
+use flotilla_model::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap, SlotMove};
+use flotilla_model::record::{Key, Record, Value};
+use flotilla_model::schema::{CollectionSpec, Distance, FieldType, IndexKind, Strategy as Slots, VectorSpec};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::filter::{Bounds, CompiledFilter, Filter};
-use flotilla_proto::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, Partition, PlacementMap, SlotMove};
-use flotilla_proto::record::{Key, Record, Value};
-use flotilla_proto::schema::{CollectionSpec, Distance, FieldType, IndexKind, Strategy as Slots, VectorSpec};
 use flotilla_query::{KeyMask, PartitionSearch};
 use flotilla_storage::store::{Options, Store};
 use flotilla_storage::{SegmentView, View};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use flotilla_proto::placement::OpenReplacement;
+use flotilla_model::placement::OpenReplacement;
 
 use super::simulated_cluster::{SimulatedCluster, SimulatedEndpoint, SimulatedMoveContext};
 use crate::machine::moves::SlotMoves;
@@ -27,7 +27,7 @@ async fn run_moves(cluster: &Arc<SimulatedCluster>, limits: MoveLimits, abort_on
             }
             partitions[index].published_state().moves()
         };
-        if let Some(task) = next_task(&map, flotilla_proto::ids::PartitionId(index as u64 + 1), &moves) {
+        if let Some(task) = next_task(&map, flotilla_model::ids::PartitionId(index as u64 + 1), &moves) {
             let _ = mover.run_task(&map, &moves, task).await;
         }
         if abort_one_in > 0

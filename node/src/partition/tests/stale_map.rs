@@ -2,9 +2,9 @@
 
 use flotilla_env::fs;
 use flotilla_env::sim::{Disk, PowerCut};
-use flotilla_proto::ids::PartitionId;
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::tenant::{Isolation, Tenancy, TenantClass};
+use flotilla_model::ids::PartitionId;
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::tenant::{Isolation, Tenancy, TenantClass};
 
 use crate::partition::test_node::{ReplicaTestNode, TEST_TIMEOUT, linearizable_terms, placement, upsert};
 use crate::worker;

@@ -1,6 +1,6 @@
-use flotilla_proto::ids::{Epoch, PartitionId};
-use flotilla_proto::placement::{CollectionPlacement, Node, NodeState, ReplicaChange};
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::ids::{Epoch, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, Node, NodeState, ReplicaChange};
+use flotilla_model::schema::CollectionSpec;
 
 use super::*;
 use crate::meta::catalogue::Catalogue;

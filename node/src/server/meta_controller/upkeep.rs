@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
+use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{NodeId, PartitionId};
 
 use super::{LeaderState, MetaController};
 use crate::meta::catalogue::{Change, scaling};

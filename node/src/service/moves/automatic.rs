@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::ids::{Epoch, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{Epoch, NodeId, PartitionId};
 
 use super::MovePlanner;
 use crate::meta::catalogue::Change;

@@ -3,10 +3,10 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use flotilla_model::ids::{Epoch, LogIndex};
+use flotilla_model::key_set::KeySet;
+use flotilla_model::placement::CollectionPlacement;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::ids::{Epoch, LogIndex};
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::placement::CollectionPlacement;
 use flotilla_storage::row::StoredRow;
 
 use super::{MoveContext, MoveSource, MoveTarget, SlotMover, StepResult, rows};

@@ -1,9 +1,9 @@
 //! Reads the rows of an area from a view, in batches and in key order.
 
 use flotilla_env::task;
+use flotilla_model::key_set::KeySet;
+use flotilla_model::record::Key;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::record::Key;
 use flotilla_query::KeyRange;
 use flotilla_storage::{Fault, SegmentView, StoredRow, View};
 

@@ -4,7 +4,7 @@
 //! own sum, because a dropped vector leaves the rows only with a later merge. The definition never changes: backups store it. It
 //! detects faults, not manipulation.
 
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::schema::CollectionSpec;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use crate::{Fault, StoredRow, View};

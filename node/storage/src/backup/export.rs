@@ -16,13 +16,13 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_env::fs;
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_model::backup::{Blob, BlobFile, BlobKind, PartitionContent};
+use flotilla_model::key_set::KeySet;
 use roaring::{RoaringBitmap, RoaringTreemap};
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128;
 
-pub use self::lost_base::{BaseState, PendingDigest};
+pub use self::lost_base::PendingDigest;
 use super::{ChangePage, ContentDigest, KeptKeys, PAGE_BYTES};
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::sealed::{FileEntry, HEADER, SealedSegment, SegmentHeader};
@@ -108,7 +108,7 @@ enum BlobSource {
 pub struct Export {
     rows: OwnedRows,
     base: Option<OwnedRows>,
-    blobs: Vec<(v1::Blob, BlobSource)>,
+    blobs: Vec<(Blob, BlobSource)>,
     records: u64,
     /// The digest of all records. With `pending_digest`, only the difference to that one.
     digest: ContentDigest,
@@ -142,10 +142,10 @@ impl Export {
             let (applied, shapes) = (rows.view.at, rows.view.shapes().to_vec());
             let manifest = Manifest { applied, machine: Vec::new(), next_number: last + 1, segments, shapes };
             let bytes = manifest.encode()?;
-            let files = vec![v1::BlobFile { path: MANIFEST.to_owned(), bytes: bytes.len() as u64 }];
+            let files = vec![BlobFile { path: MANIFEST.to_owned(), bytes: bytes.len() as u64 }];
             export
                 .blobs
-                .push((v1::Blob { files, ..blob_of(Kind::Files, &bytes) }, BlobSource::Manifest(bytes)));
+                .push((Blob { files, ..blob_of(BlobKind::Files, &bytes) }, BlobSource::Manifest(bytes)));
         }
         export.add_written(&in_pages)?;
         Ok(export)
@@ -213,14 +213,13 @@ impl Export {
 
     /// Adds a blob of files. Equal values of `identity` must imply equal content.
     fn add_files(&mut self, sealed: &Arc<SealedSegment>, files: Vec<FileEntry>, identity: &[u8]) {
-        let listed = files.iter().map(|file| v1::BlobFile {
-            path: format!("seg-{}/{}", sealed.number(), file.name),
-            bytes: file.len,
-        });
-        let blob = v1::Blob {
+        let listed = files
+            .iter()
+            .map(|file| BlobFile { path: format!("seg-{}/{}", sealed.number(), file.name), bytes: file.len });
+        let blob = Blob {
             bytes: files.iter().map(|file| file.len).sum(),
             files: listed.collect(),
-            ..blob_of(Kind::Files, identity)
+            ..blob_of(BlobKind::Files, identity)
         };
         self.blobs.push((blob, BlobSource::Files(sealed.clone(), files, OnceLock::new())));
     }
@@ -238,11 +237,11 @@ impl Export {
                 bytes += stored.key.len() + size_of::<Vec<u8>>();
             }
             if bytes >= PAGE_BYTES {
-                self.add_page(Kind::DeletedKeys, BlobSource::Deleted(std::mem::take(&mut page)))?;
+                self.add_page(BlobKind::DeletedKeys, BlobSource::Deleted(std::mem::take(&mut page)))?;
                 bytes = 0;
             }
         }
-        if page.is_empty() { Ok(()) } else { self.add_page(Kind::DeletedKeys, BlobSource::Deleted(page)) }
+        if page.is_empty() { Ok(()) } else { self.add_page(BlobKind::DeletedKeys, BlobSource::Deleted(page)) }
     }
 
     fn add_written(&mut self, positions: &[RowPosition]) -> Result<(), Fault> {
@@ -253,14 +252,14 @@ impl Export {
             self.records += 1;
             bytes += stored.size();
             if bytes >= PAGE_BYTES || n + 1 == positions.len() {
-                self.add_page(Kind::WrittenRows, BlobSource::Written(positions[start..=n].to_vec()))?;
+                self.add_page(BlobKind::WrittenRows, BlobSource::Written(positions[start..=n].to_vec()))?;
                 (start, bytes) = (n + 1, 0);
             }
         }
         Ok(())
     }
 
-    fn add_page(&mut self, kind: Kind, source: BlobSource) -> Result<(), Fault> {
+    fn add_page(&mut self, kind: BlobKind, source: BlobSource) -> Result<(), Fault> {
         let mut blob = blob_of(kind, &self.encode_page(&source)?);
         if let BlobSource::Written(positions) = &source {
             // XXH3 does not resist chosen collisions. Writers cannot choose the versions, which identify the rows as well.
@@ -296,29 +295,23 @@ impl Export {
     }
 
     /// Returns the blobs, and the number and the digest of all records of the view.
-    pub fn content(&self) -> v1::PartitionContent {
+    pub fn content(&self) -> PartitionContent {
         let blobs = self.blobs.iter().map(|(blob, _)| blob.clone()).collect();
         let known = self
             .pending_digest
             .as_ref()
             .map_or(Some(ContentDigest::default()), |pending| pending.borrow().clone());
-        let lacks_digests = known.is_none();
         let digests = known.map(|mut digest| {
             digest.merge(&self.digest);
             digest.to_wire()
         });
-        v1::PartitionContent {
-            blobs,
-            records: self.records,
-            digests: digests.unwrap_or_default(),
-            lacks_digests,
-        }
+        PartitionContent { blobs, records: self.records, digests }
     }
 
     /// Returns `len` bytes of a blob from `offset` on; `None` if the blob or the range does not exist. The first read of a
     /// segment verifies all its files, and each read compares its bytes with those, so that damage never reaches a backup.
     pub fn read(&self, blob: usize, offset: u64, len: usize) -> Result<Option<Vec<u8>>, Fault> {
-        let is_inside = |(blob, _): &&(v1::Blob, BlobSource)| offset.saturating_add(len as u64) <= blob.bytes;
+        let is_inside = |(blob, _): &&(Blob, BlobSource)| offset.saturating_add(len as u64) <= blob.bytes;
         let Some((_, source)) = self.blobs.get(blob).filter(is_inside) else { return Ok(None) };
         let part = |bytes: &[u8]| bytes.get(offset as usize..offset as usize + len).map(<[u8]>::to_vec);
         let (sealed, files, verified) = match source {
@@ -390,9 +383,9 @@ fn block_checksums(dir: &Path, files: &[FileEntry]) -> Result<Vec<u32>, Fault> {
     Ok(checksums)
 }
 
-fn blob_of(kind: Kind, content: &[u8]) -> v1::Blob {
+fn blob_of(kind: BlobKind, content: &[u8]) -> Blob {
     let fingerprint = xxh3_128(content).to_le_bytes().to_vec();
-    v1::Blob { kind: kind.into(), fingerprint, bytes: content.len() as u64, files: Vec::new() }
+    Blob { kind, fingerprint, bytes: content.len() as u64, files: Vec::new() }
 }
 
 fn describe(files: &[FileEntry]) -> String {

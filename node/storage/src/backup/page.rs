@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use flotilla_proto::key_set::KeySet;
+use flotilla_model::key_set::KeySet;
 use serde::{Deserialize, Serialize};
 
 use crate::{Fault, StoredRow};

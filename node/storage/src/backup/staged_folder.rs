@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use flotilla_env::fs;
 use flotilla_index::Progress;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::CollectionSpec;
-use flotilla_proto::v1;
+use flotilla_model::backup::BlobFile;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
 use roaring::RoaringBitmap;
 
 use super::page::{self, ChangePage, KeptKeys};
@@ -54,14 +54,11 @@ impl StagedFolder {
     }
 
     /// Returns the files with their present lengths.
-    pub fn files(&self) -> Result<Vec<v1::BlobFile>, Fault> {
+    pub fn files(&self) -> Result<Vec<BlobFile>, Fault> {
         let mut files = Vec::new();
         self.visit("", &mut |path, is_folder| {
             if !is_folder {
-                files.push(v1::BlobFile {
-                    path: path.to_owned(),
-                    bytes: fs::open(&self.dir.join(path))?.len()?,
-                });
+                files.push(BlobFile { path: path.to_owned(), bytes: fs::open(&self.dir.join(path))?.len()? });
             }
             Ok(())
         })
@@ -90,25 +87,21 @@ impl StagedFolder {
     ///
     /// # Errors
     /// [`Fault::Damaged`] if no partition's folder contains such a path, or if the piece would leave a gap.
-    pub fn write(&self, piece: &v1::FilePiece) -> Result<(), Fault> {
-        if !is_partition_file(&piece.path) {
-            return Err(Fault::damaged(
-                &self.dir,
-                0,
-                format!("{:?} is not a file of a partition", piece.path),
-            ));
+    pub fn write(&self, file: &str, offset: u64, data: &[u8]) -> Result<(), Fault> {
+        if !is_partition_file(file) {
+            return Err(Fault::damaged(&self.dir, 0, format!("{file:?} is not a file of a partition")));
         }
         if self.opened.is_some() {
             return Ok(());
         }
-        let path = self.dir.join(&piece.path);
+        let path = self.dir.join(file);
         let io = |error: std::io::Error| Fault::io(&path, &error);
         path.parent().into_iter().try_for_each(fs::create_dir_all).map_err(io)?;
         let file = if fs::exists(&path).map_err(io)? { fs::open_write(&path) } else { fs::create(&path) };
         let file = file.map_err(io)?;
         match file.len().map_err(io)? {
-            len if len < piece.offset => Err(Fault::damaged(&path, len, "a piece of the file is missing")),
-            _ => file.write_at(&piece.data, piece.offset).map_err(io),
+            len if len < offset => Err(Fault::damaged(&path, len, "a piece of the file is missing")),
+            _ => file.write_at(data, offset).map_err(io),
         }
     }
 

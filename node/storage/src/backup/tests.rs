@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_index::Progress;
-use flotilla_proto::key_set::{KeyRange, KeySet};
-use flotilla_proto::limits::SLOTS;
-use flotilla_proto::record::{Key, Record, Vector};
-use flotilla_proto::schema::{CollectionSpec, Distance, IndexKind, Strategy, VectorSpec};
-use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_model::backup::{BaseState, BlobKind};
+use flotilla_model::key_set::{KeyRange, KeySet};
+use flotilla_model::limits::SLOTS;
+use flotilla_model::record::{Key, Record, Vector};
+use flotilla_model::schema::{CollectionSpec, Distance, IndexKind, Strategy, VectorSpec};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -46,15 +46,15 @@ fn restore(export: &Export, folder: &mut StagedFolder) {
         let read = |offset, len| export.read(n, offset, len as usize).unwrap().unwrap();
         let mut start = 0;
         for file in &blob.files {
-            let piece =
-                v1::FilePiece { path: file.path.clone(), offset: 0, data: read(start, file.bytes).into() };
-            folder.write(&piece).unwrap();
+            folder.write(&file.path, 0, &read(start, file.bytes)).unwrap();
             start += file.bytes;
         }
-        if blob.kind() != Kind::Files {
+        if blob.kind != BlobKind::Files {
             let sequence = folder.sequence().unwrap_or(0) + 1;
-            match (blob.kind(), read(0, blob.bytes)) {
-                (Kind::KeptKeys, page) => folder.keep(sequence, &KeptKeys::decode(&page).unwrap()).unwrap(),
+            match (blob.kind, read(0, blob.bytes)) {
+                (BlobKind::KeptKeys, page) => {
+                    folder.keep(sequence, &KeptKeys::decode(&page).unwrap()).unwrap()
+                }
                 (_, page) => folder.apply(sequence, ChangePage::decode(&page).unwrap()).unwrap(),
             }
         }
@@ -110,8 +110,8 @@ fn backup_and_changes_restore_the_owned_records() {
             let export = base.insert(export);
             restore(export, &mut folder);
             let (log_index, live) = (store.view().at, export.content().records);
-            state = BaseState { history: v1::HistoryPosition { id: 1, log_index }, records: live, owned };
-            assert_eq!(export.content().lacks_digests, pending.is_some());
+            state = BaseState { history_id: 1, log_index, records: live, owned };
+            assert_eq!(export.content().digests.is_none(), pending.is_some());
             // The digest arrives when the next export exists.
             if round % 3 == 1 {
                 continue;
@@ -120,7 +120,7 @@ fn backup_and_changes_restore_the_owned_records() {
             let (restored, content) = (folder.view().unwrap(), export.content());
             assert_eq!(records(&restored, &KeySet::Empty), records(&store.view(), &hidden), "seed {seed}");
             assert_eq!(restored.live(), content.records);
-            let digest = ContentDigest::from_wire(&content.digests).total(&spec());
+            let digest = ContentDigest::from_wire(&content.digests.unwrap()).total(&spec());
             assert_eq!(ContentDigest::of(&restored).unwrap().total(&spec()), digest);
         }
     }
@@ -133,15 +133,14 @@ fn export_without_a_view_lists_keys_only_if_records_are_gone() {
     let kinds = |index, key, (log_index, records)| {
         store.upsert(index, vec![row(key, 1.0)]).unwrap();
         store.publish(index);
-        let base =
-            BaseState { history: v1::HistoryPosition { id: 1, log_index }, records, owned: slots(0..SLOTS) };
+        let base = BaseState { history_id: 1, log_index, records, owned: slots(0..SLOTS) };
         let rows = OwnedRows { view: store.view(), hidden: KeySet::Empty };
         let (export, _) = Export::changes_without_view(rows, &base.owned, &base).unwrap()?;
-        Some(export.content().blobs.iter().map(v1::Blob::kind).collect::<Vec<_>>())
+        Some(export.content().blobs.iter().map(|blob| blob.kind).collect::<Vec<_>>())
     };
     assert_eq!(kinds(1, 1, (1, 1)).unwrap(), []);
-    assert_eq!(kinds(2, 2, (1, 1)).unwrap(), [Kind::WrittenRows]);
-    assert_eq!(kinds(3, 2, (2, 2)).unwrap(), [Kind::KeptKeys, Kind::WrittenRows]);
+    assert_eq!(kinds(2, 2, (1, 1)).unwrap(), [BlobKind::WrittenRows]);
+    assert_eq!(kinds(3, 2, (2, 2)).unwrap(), [BlobKind::KeptKeys, BlobKind::WrittenRows]);
     assert_eq!(kinds(4, 3, (5, 3)), None, "the base is newer");
     assert_eq!(kinds(5, 4, (4, 2)), None, "the base has fewer records");
 }
@@ -211,8 +210,7 @@ fn damaged_segment_is_not_exported() {
 fn staged_files_stay_inside_the_folder() {
     let dir = tempfile::tempdir().unwrap();
     let mut folder = StagedFolder::open(dir.path(), spec(), options()).unwrap();
-    let write =
-        |path: &str, offset| folder.write(&v1::FilePiece { path: path.into(), offset, ..Default::default() });
+    let write = |path: &str, offset| folder.write(path, offset, &[]);
     for path in
         ["", "..", "/etc/x", "seg-1/..", "seg-1/../../x", "seg-1/payload/..", "seg-1/", "seg-x/a", "STAGED"]
     {

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use flotilla_env::fuzz::Input;
 use flotilla_index::{Progress, Stats};
-use flotilla_proto::filter::CompiledFilter;
+use flotilla_model::filter::CompiledFilter;
 
 use super::{DIMS, open, rows, spec};
 use crate::manifest::Manifest;

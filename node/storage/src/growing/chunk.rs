@@ -4,7 +4,7 @@ use std::cmp::Ordering as Order;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_index::Rows;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 use super::lazy_index::LazyIndexes;
 use crate::byte_strings::{ByteStrings, SharedByteStrings};

@@ -12,20 +12,18 @@ use std::ops::{BitOr, Range};
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
-use flotilla_proto::filter::{CompiledFilter, FieldCondition, Predicate, Scalar};
-use flotilla_proto::fulltext::count_phrases;
-use flotilla_proto::record::{is_on_path, visit_values};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate, Scalar};
+use flotilla_model::fulltext::count_phrases;
+use flotilla_model::record::{is_on_path, visit_values};
+use flotilla_model::schema::FieldType;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::Chunk;
-use crate::Fault;
-use crate::cancellation;
 use crate::evaluate::{FilterIndex, PartialMatch};
-use crate::payload_filter;
 use crate::payload_index::TermCache;
 use crate::text::{MarkedWordsCallback, TextField, WordMarks};
+use crate::{Fault, cancellation, payload_filter};
 
 /// Maximum number of fields with stored values, and of fields with stored words. Other fields are read each time.
 const FIELDS_MAX: usize = 16;

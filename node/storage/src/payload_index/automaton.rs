@@ -1,6 +1,6 @@
 //! Searches a term dictionary for similar words, and skips branches that cannot contain a match.
 
-use flotilla_proto::fulltext::{EditDistances, TermExpansion};
+use flotilla_model::fulltext::{EditDistances, TermExpansion};
 use tantivy_fst::Automaton;
 
 /// An automaton that accepts the words matching a [`TermExpansion`].

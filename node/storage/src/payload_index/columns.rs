@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_index::Bitset;
-use flotilla_proto::schema::FieldType;
+use flotilla_model::schema::FieldType;
 use parking_lot::Mutex;
 use tantivy::SegmentReader;
 use tantivy::columnar::{Cardinality, StrColumn};
@@ -241,7 +241,7 @@ impl FieldColumn {
         true
     }
 
-    /// Returns the class of the values, as numbered by [`flotilla_proto::order`]; `None` for an empty column.
+    /// Returns the class of the values, as numbered by [`flotilla_model::order`]; `None` for an empty column.
     pub fn class(&self) -> Option<u8> {
         match &self.values {
             TypedColumn::Bool(column) => column.as_ref().map(|_| 1),
@@ -320,7 +320,7 @@ impl FieldColumn {
         let mut ordinal = 0;
         let mut text = String::new();
         while ordinal < self.terms() && column.ord_to_str(ordinal, &mut text).map_err(io)? {
-            let prefix = flotilla_proto::aggregate::truncate_chars(&text, chars).to_owned();
+            let prefix = flotilla_model::aggregate::truncate_chars(&text, chars).to_owned();
             // The smallest byte string above all terms with this prefix: text never contains the byte 0xff. A prefix shorter than
             // `chars` is a whole term, and the next term follows directly.
             let mut upper = prefix.clone().into_bytes();

@@ -15,11 +15,11 @@
 //! `odd` marks *unindexed* rows, in which it reaches a value that the index above cannot represent. It does not mark invalid
 //! points, because no region contains them.
 //!
-//! [`flotilla_proto::fulltext`] defines terms and forms. Forms find the beginnings and parts of words. Their index takes about as
+//! [`flotilla_model::fulltext`] defines terms and forms. Forms find the beginnings and parts of words. Their index takes about as
 //! much space as that of the terms, and only exists if they differ.
 //!
 //! `hidden` marks rows in which a text field contains a run of letters and digits that is not a part of a form, so that a search
-//! for a part of it cannot use the forms: see [`hides_parts`](flotilla_proto::fulltext::hides_parts). `several` marks rows in which
+//! for a part of it cannot use the forms: see [`hides_parts`](flotilla_model::fulltext::hides_parts). `several` marks rows in which
 //! a text field reaches more than one text; in other rows, words that all occur also occur in the same text.
 //!
 //! tantivy field names contain the ordinal (to be unique and valid) and a hash of the path (to detect a segment that is opened
@@ -27,8 +27,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::{FieldType, datetime_micros, uuid_of, uuid_text};
+use flotilla_model::record::Value;
+use flotilla_model::schema::{FieldType, datetime_micros, uuid_of, uuid_text};
 use tantivy::schema::{Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions};
 
 use super::tokenizer::tokenizer_name;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_index::Bitset;
-use flotilla_proto::filter::{FieldCondition, Predicate};
-use flotilla_proto::fulltext::Analyzer;
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::{FieldCondition, Predicate};
+use flotilla_model::fulltext::Analyzer;
+use flotilla_model::schema::FieldType;
 use tantivy::fastfield::Column;
 use tantivy::index::InvertedIndexReader;
 use tantivy::postings::{BlockSegmentPostings, TermInfo};

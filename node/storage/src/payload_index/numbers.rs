@@ -9,10 +9,10 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 use flotilla_index::Bitset;
-use flotilla_proto::filter::{Predicate, Scalar};
-use flotilla_proto::group::GroupKey;
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::{Predicate, Scalar};
+use flotilla_model::group::GroupKey;
+use flotilla_model::record::Value;
+use flotilla_model::schema::FieldType;
 use tantivy::fastfield::Column;
 
 use super::fields::exact_float;

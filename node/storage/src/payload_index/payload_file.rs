@@ -28,8 +28,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use flotilla_index::distance::prefetch::prefetch;
-use flotilla_proto::limits::PAYLOAD_BYTES_MAX;
-use flotilla_proto::projection::Projection;
+use flotilla_model::limits::PAYLOAD_BYTES_MAX;
+use flotilla_model::projection::Projection;
 use tantivy::directory::{TerminatingWrite as _, WritePtr};
 use tantivy::{Directory as _, HasLen as _};
 

@@ -5,7 +5,7 @@
 //! longitudes, so its payload decides.
 
 use flotilla_index::Bitset;
-use flotilla_proto::geo::{Point, Region};
+use flotilla_model::geo::{Point, Region};
 use tantivy::fastfield::Column;
 
 use super::numbers::{AcceptedValues, scan};

@@ -9,9 +9,9 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use flotilla_index::Bitset;
-use flotilla_proto::filter::{Predicate, Scalar};
-use flotilla_proto::group::GroupKey;
-use flotilla_proto::limits::GROUP_BYTES_MAX;
+use flotilla_model::filter::{Predicate, Scalar};
+use flotilla_model::group::GroupKey;
+use flotilla_model::limits::GROUP_BYTES_MAX;
 use tantivy::columnar::StrColumn;
 use tantivy::index::InvertedIndexReader;
 use tantivy::schema::Field;

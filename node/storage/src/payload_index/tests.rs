@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use flotilla_env::fs;
-use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::fulltext::{Language, WordSpan, words};
-use flotilla_proto::group::{GroupBy, GroupKey};
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::fulltext::{Language, WordSpan, words};
+use flotilla_model::group::{GroupBy, GroupKey};
+use flotilla_model::record::Value;
+use flotilla_model::schema::CollectionSpec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;

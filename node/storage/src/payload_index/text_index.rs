@@ -1,6 +1,6 @@
 //! Full-text index of one field: its words, their frequencies and positions.
 //!
-//! [`flotilla_proto::fulltext`] splits texts into words when the segment is written ([`super::tokenizer`]), and also filters and
+//! [`flotilla_model::fulltext`] splits texts into words when the segment is written ([`super::tokenizer`]), and also filters and
 //! queries.
 //!
 //! **Several values.** The index does not separate the values of a row, except for phrases: one unused position lies between the
@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
-use flotilla_proto::filter::Predicate;
-use flotilla_proto::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25, count_phrases, fold_part};
+use flotilla_model::filter::Predicate;
+use flotilla_model::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25, count_phrases, fold_part};
 use tantivy::error::DataCorruption;
 use tantivy::fieldnorm::{FieldNormReader, FieldNormReaders};
 use tantivy::index::InvertedIndexReader;
@@ -31,9 +31,8 @@ use tantivy::{DocSet as _, SegmentReader, TERMINATED, TantivyError, Term};
 use super::automaton::ExpansionAutomaton;
 use super::fields::DeclaredField;
 use super::leaf::{Postings, add_term};
-use crate::Fault;
-use crate::cancellation;
 use crate::text::{TermOccurrences, TermQuery, TermStats, TopWords};
+use crate::{Fault, cancellation};
 
 /// Number of rows per window.
 const WINDOW: u32 = 4_096;

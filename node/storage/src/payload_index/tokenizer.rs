@@ -1,10 +1,10 @@
-//! tantivy tokenizers for text fields. They split texts with [`flotilla_proto::fulltext`], so that the index contains exactly the
+//! tantivy tokenizers for text fields. They split texts with [`flotilla_model::fulltext`], so that the index contains exactly the
 //! terms that filters and queries look up.
 //!
 //! Most words occur repeatedly, and a cached stem takes 10 % of the time of computing it.
 
-use flotilla_proto::fulltext::{Analyzer, WordSpan, words};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::fulltext::{Analyzer, WordSpan, words};
+use flotilla_model::schema::FieldType;
 use rustc_hash::FxHashMap;
 use tantivy::tokenizer::{TextAnalyzer, Token, TokenStream, Tokenizer, TokenizerManager};
 
@@ -94,7 +94,7 @@ impl TokenStream for WordTokenStream<'_> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::fulltext::Language;
+    use flotilla_model::fulltext::Language;
 
     use super::*;
 

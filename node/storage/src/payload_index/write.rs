@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flotilla_env::fs;
-use flotilla_proto::fulltext::hides_parts;
-use flotilla_proto::geo::visit_points;
-use flotilla_proto::record::{Payload, visit_values};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::fulltext::hides_parts;
+use flotilla_model::geo::visit_points;
+use flotilla_model::record::{Payload, visit_values};
+use flotilla_model::schema::FieldType;
 use tantivy::index::{IndexBuilder, IndexSettings};
 use tantivy::indexer::merge_indices;
 use tantivy::schema::Field;

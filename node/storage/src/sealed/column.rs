@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 
 use flotilla_env::mmap::Mmap;
 use flotilla_index::{IndexError, InvertedIndex, RowLists};
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::schema::VectorForm;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::schema::VectorForm;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::SealedSegment;

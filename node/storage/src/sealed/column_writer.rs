@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use flotilla_env::fs;
 use flotilla_index::{RowLists, inverted};
-use flotilla_proto::schema::VectorForm;
+use flotilla_model::schema::VectorForm;
 
 use super::SealedSegment;
 use super::draft::DraftOptions;

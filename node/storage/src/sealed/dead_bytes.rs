@@ -3,7 +3,7 @@
 //! The number of deleted rows is not sufficient, because few large records can fill most of a segment. So the estimate uses the
 //! sizes of their keys, payloads and vectors, and assumes that the indexes shrink by the same share.
 
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 use super::SealedSegment;
 use crate::Fault;

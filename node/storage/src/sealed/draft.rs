@@ -15,8 +15,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use flotilla_env::fs;
 use flotilla_index::Progress;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::schema::FieldType;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::schema::FieldType;
 
 use super::column_writer::ColumnWriter;
 use super::expiry_times::EXPIRIES;

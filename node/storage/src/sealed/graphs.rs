@@ -2,7 +2,7 @@
 
 use flotilla_env::fs;
 use flotilla_index::{AnyIndex, Progress, VectorIndex as _};
-use flotilla_proto::schema::VectorForm;
+use flotilla_model::schema::VectorForm;
 
 use super::file::{FileEntry, FileWriter};
 use super::header::{HEADER, graph_name};

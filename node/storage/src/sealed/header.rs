@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use flotilla_proto::schema::FieldType;
+use flotilla_model::schema::FieldType;
 use serde::{Deserialize, Serialize};
 
 use super::file::FileEntry;

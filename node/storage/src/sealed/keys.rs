@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use flotilla_env::mmap::{Advice, Mmap};
 use flotilla_index::distance::prefetch::prefetch;
-use flotilla_proto::limits::KEY_BYTES_MAX;
+use flotilla_model::limits::KEY_BYTES_MAX;
 
 use super::bloom;
 use super::file::{FileEntry, FileWriter, cast};

@@ -7,23 +7,23 @@ use flotilla_index::{
     AnyIndex, Bitset, Calibration, Clusters, Effort, IndexSearch, InvertedIndex, Neighbor, RowFilter,
     RowLists, Rows, Stats, TopK, VectorIndex as _, VectorQuery,
 };
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::fulltext::{MatchMode, TermExpansion};
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::projection::Projection;
-use flotilla_proto::record::{Key, Payload, Vector};
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::fulltext::{MatchMode, TermExpansion};
+use flotilla_model::ids::LogIndex;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Payload, Vector};
 use rustc_hash::FxHashMap;
 
 use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
-use crate::cancellation;
 use crate::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use crate::evaluate::RowLookup;
 use crate::payload_index::{AcceptedRows, TextIndex};
 use crate::shape::ordinal;
 use crate::{
     Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, SegmentView, SparseStats,
-    StoredRow, TermCounts, TermOccurrences, TermQuery, TermStats, TextField, TopWords, text, vectors,
+    StoredRow, TermCounts, TermOccurrences, TermQuery, TermStats, TextField, TopWords, cancellation, text,
+    vectors,
 };
 
 /// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list size, whichever is

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::VectorSlot;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::Key;
+use flotilla_model::schema::VectorSlot;
 use serde::{Deserialize, Serialize};
 
 use super::{Fault, FrozenState, State, Store};
-use crate::OwnershipDiff;
-use crate::digest;
 use crate::growing::{GrowingSegment, fits};
 use crate::row::StoredRow;
+use crate::{OwnershipDiff, digest};
 
 /// Maximum number of frozen states that wait for the background. When it is reached, the growing segment keeps growing, and
 /// [`Store::needs_seal`] makes the caller slow the writers down.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use flotilla_env::{fs, task};
 use flotilla_index::Progress;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 #[cfg(not(feature = "sim"))]
 use self::copy_deletions as copy_deletions_unless_planted;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use flotilla_env::fs;
 use flotilla_index::Progress;
-use flotilla_proto::ids::LogIndex;
+use flotilla_model::ids::LogIndex;
 
 use super::background::MergeKind;
 use super::{RetiredSegment, Store};

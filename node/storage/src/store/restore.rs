@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use flotilla_env::fs;
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::schema::CollectionSpec;
 use parking_lot::Mutex;
 
 use super::{DurableMachine, Options, RestoredState, State, Store, segment_dir};

@@ -26,10 +26,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_index::{Distance, Progress, Stats};
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::ids::LogIndex;
-use flotilla_proto::record::{Key, Record, Vector};
-use flotilla_proto::schema::CollectionSpec;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::record::{Key, Record, Vector};
+use flotilla_model::schema::CollectionSpec;
 
 use super::*;
 use crate::test_data::{self, TestRandom};

@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use flotilla_proto::aggregate::time_value;
+use flotilla_model::aggregate::time_value;
+use flotilla_model::filter::Scalar;
+use flotilla_model::limits::FILTER_VALUES_MAX;
+use flotilla_model::record::Value;
+use flotilla_model::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::convert::value_to_wire;
-use flotilla_proto::filter::Scalar;
-use flotilla_proto::limits::FILTER_VALUES_MAX;
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 use serde::de::value::MapAccessDeserializer;
@@ -436,7 +436,7 @@ impl ValuesCount {
 impl<'de> Deserialize<'de> for Literal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Literal, D::Error> {
         // Each partition also converts and compiles the value.
-        flotilla_proto::parse_memory::take_memory::<D::Error>(2 * size_of::<Value>())?;
+        flotilla_model::parse_memory::take_memory::<D::Error>(2 * size_of::<Value>())?;
         match read_scalar(deserializer, true)? {
             Value::Float(_) => {
                 Err(D::Error::custom("`match` needs a text, an integer or a boolean, not a float"))

@@ -1,9 +1,9 @@
 //! Compares converted filters with the results of Qdrant's engine.
 
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::record::{Key, Payload};
+use flotilla_model::schema::FieldType;
 use flotilla_proto::convert::filter_from_wire;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::record::{Key, Payload};
-use flotilla_proto::schema::FieldType;
 use serde_json::{Value, json};
 
 use super::*;

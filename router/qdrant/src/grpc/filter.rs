@@ -128,7 +128,7 @@ fn match_value(message: messages::Match) -> BodyValue {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::CollectionSpec;
+    use flotilla_model::schema::CollectionSpec;
     use flotilla_proto::v1;
     use messages::{
         DatetimeRange, GeoBoundingBox, GeoRadius, HasIdCondition, IsEmptyCondition, NestedCondition, PointId,

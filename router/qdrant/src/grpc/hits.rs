@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_model::record::{Key, Payload, Value};
 use flotilla_proto::passed;
-use flotilla_proto::record::{Key, Payload, Value};
 use prost::Message;
 
 use super::results::vectors_message;
@@ -101,8 +101,8 @@ fn payload_value(value: Value) -> messages::Value {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::record::Record;
     use flotilla_proto::convert::record_to_encoded;
-    use flotilla_proto::record::Record;
     use serde_json::json;
 
     use super::super::response::ResponseMessage as _;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::record::{Key, Vector};
+use flotilla_model::record::{Key, Vector};
 use serde::Deserialize;
 use serde_json::{Map, Number, Value};
 

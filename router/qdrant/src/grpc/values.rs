@@ -94,7 +94,7 @@ pub(super) fn sparse_vector(indices: Vec<u32>, values: Vec<f32>) -> BodyValue {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::record::Vector;
+    use flotilla_model::record::Vector;
     use messages::{DenseVector, MultiDenseVector, NamedVectors, SparseIndices, SparseVector};
     use serde::Deserialize as _;
     use serde_json::json;

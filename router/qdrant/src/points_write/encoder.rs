@@ -3,10 +3,10 @@
 
 use std::fmt;
 
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::parse_memory::{take_memory, with_temporary_memory};
+use flotilla_model::record::Record;
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::parse_memory::{take_memory, with_temporary_memory};
-use flotilla_proto::record::Record;
 use flotilla_proto::v1;
 use flotilla_proto::v1::WriteMode;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};

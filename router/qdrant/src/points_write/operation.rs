@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use flotilla_model::parse_memory::with_temporary_copies;
+use flotilla_model::payload_change::PayloadChange;
+use flotilla_model::record::{Payload, Value};
+use flotilla_model::schema::FieldType;
 use flotilla_port::decoded_size::PATCH_COPIES;
 use flotilla_proto::convert::vector_to_wire;
-use flotilla_proto::parse_memory::with_temporary_copies;
-use flotilla_proto::payload_change::PayloadChange;
-use flotilla_proto::record::{Payload, Value};
-use flotilla_proto::schema::FieldType;
 use flotilla_proto::v1;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};

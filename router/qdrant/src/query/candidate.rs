@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use bytes::Bytes;
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::record::{Key, Record, Vector};
+use flotilla_model::schema::VectorSpec;
 use flotilla_proto::convert::{
     decode_key, decode_version, key_to_wire, record_from_encoded, record_to_encoded,
 };
-use flotilla_proto::limits::BATCH_MAX;
-use flotilla_proto::record::{Key, Record, Vector};
-use flotilla_proto::schema::VectorSpec;
 use flotilla_proto::{passed, v1};
 
 use crate::backend::Backend;

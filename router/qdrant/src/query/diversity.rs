@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::cancellation;
-use flotilla_proto::record::{Key, Vector};
-use flotilla_proto::schema::Distance;
+use flotilla_model::cancellation;
+use flotilla_model::record::{Key, Vector};
+use flotilla_model::schema::Distance;
 use serde::Deserialize;
 
 use super::candidate::Candidate;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::record::{Key, Vector};
-use flotilla_proto::schema::{Datatype, Distance, VectorForm, VectorSpec};
+use flotilla_model::record::{Key, Vector};
+use flotilla_model::schema::{Datatype, Distance, VectorForm, VectorSpec};
 
 use super::candidate::Candidate;
 use super::input::Example;
@@ -137,7 +137,7 @@ fn difference(spec: &VectorSpec, vectors: &[Vector], positive: usize) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::schema::IndexKind;
+    use flotilla_model::schema::IndexKind;
 
     use super::*;
 

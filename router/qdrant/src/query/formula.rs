@@ -5,12 +5,13 @@ mod expression;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_model::cancellation;
+use flotilla_model::formula::{Expression, ScoredRecord};
+use flotilla_model::limits::{BATCH_MAX, PROJECTION_MAX};
+use flotilla_model::record::{Key, Payload, Record};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::convert::record_from_encoded;
-use flotilla_proto::formula::{Expression, ScoredRecord};
-use flotilla_proto::limits::{BATCH_MAX, PROJECTION_MAX};
-use flotilla_proto::record::{Key, Payload, Record};
-use flotilla_proto::schema::CollectionSpec;
-use flotilla_proto::{cancellation, v1};
+use flotilla_proto::v1;
 use serde_json::Value;
 
 use self::expression::ExpressionParser;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use flotilla_proto::fusion::{rank_scores, scaled_scores};
-use flotilla_proto::record::Key;
+use flotilla_model::fusion::{rank_scores, scaled_scores};
+use flotilla_model::record::Key;
 
 use super::candidate::Candidate;
 use crate::failure::Failure;

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use flotilla_model::group::{GroupBy, GroupKey, group_size};
+use flotilla_model::limits::{BATCH_MAX, GROUP_SIZE_DEFAULT};
+use flotilla_model::record::{Key, Value};
 use flotilla_proto::convert::{decode_key, record_from_encoded, value_from_wire};
-use flotilla_proto::group::{GroupBy, GroupKey, group_size};
-use flotilla_proto::limits::{BATCH_MAX, GROUP_SIZE_DEFAULT};
-use flotilla_proto::record::{Key, Value};
 use flotilla_proto::{passed, v1};
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use flotilla_model::record::{Key, Vector};
 use flotilla_proto::convert::vector_to_wire;
-use flotilla_proto::record::{Key, Vector};
 use flotilla_proto::v1;
 use flotilla_proto::v1::example::Kind;
 use serde::de::value::MapAccessDeserializer;

@@ -1,6 +1,6 @@
 //! Distance matrices: the nearest points of each point in a random sample. All of them belong to the sample.
 
-use flotilla_proto::record::{Key, Vector};
+use flotilla_model::record::{Key, Vector};
 use flotilla_proto::v1;
 use serde::{Deserialize, Serialize};
 

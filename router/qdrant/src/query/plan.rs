@@ -1,8 +1,8 @@
 //! Converts a query to its parts, and checks it as far as possible without a search.
 
+use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::record::Vector;
 use flotilla_proto::convert::key_to_wire;
-use flotilla_proto::limits::LIMIT_MAX;
-use flotilla_proto::record::Vector;
 use flotilla_proto::v1;
 use prost::Message;
 

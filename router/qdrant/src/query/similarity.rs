@@ -2,8 +2,8 @@
 //!
 //! The similarity for Euclidean distances is the negative square. Responses contain the distance itself.
 
-use flotilla_proto::record::Vector;
-use flotilla_proto::schema::Distance;
+use flotilla_model::record::Vector;
+use flotilla_model::schema::Distance;
 
 /// Number of partial sums of a product. Several additions can then run at the same time.
 const LANES: usize = 8;

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use flotilla_model::limits::{FILTER_VALUES_MAX, LIMIT_MAX};
+use flotilla_model::record::Key;
+use flotilla_model::schema::VectorForm;
 use flotilla_proto::convert::key_to_wire;
-use flotilla_proto::limits::{FILTER_VALUES_MAX, LIMIT_MAX};
-use flotilla_proto::record::Key;
-use flotilla_proto::schema::VectorForm;
 use flotilla_proto::{passed, v1};
 use futures::future::{BoxFuture, try_join_all};
 

@@ -1,6 +1,6 @@
 //! Tests how queries are read and divided into calls.
 
-use flotilla_proto::schema::{Distance, IndexKind, VectorSpec};
+use flotilla_model::schema::{Distance, IndexKind, VectorSpec};
 
 use super::examples::Objective;
 use super::fusion::Fusion;

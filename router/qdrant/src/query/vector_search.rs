@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_model::limits::EXAMPLES_MAX;
+use flotilla_model::record::{Key, Vector};
+use flotilla_model::schema::{Datatype, Distance, VectorForm};
 use flotilla_proto::convert::{key_to_wire, vector_to_wire};
-use flotilla_proto::limits::EXAMPLES_MAX;
-use flotilla_proto::record::{Key, Vector};
-use flotilla_proto::schema::{Datatype, Distance, VectorForm};
 use flotilla_proto::v1;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use flotilla_proto::ids::PartitionId;
+use flotilla_model::ids::PartitionId;
 use flotilla_proto::shard;
 use futures::future::BoxFuture;
 use tokio::time::Instant;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::{NodeKind, NodeState, PlacementMap};
 use flotilla_node::meta::catalogue::scaling;
-use flotilla_proto::ids::NodeId;
-use flotilla_proto::placement::{NodeKind, NodeState, PlacementMap};
 
 use super::SelfRunning;
 use crate::fault_injector::FaultInjector;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use flotilla_model::ids::NodeId;
 use flotilla_node::env::sim::{DiskImage, PowerCut};
-use flotilla_proto::ids::NodeId;
 
 use super::plan::{Operation, OperationKind};
 use super::{Hosts, Members};

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flotilla_model::ids::NodeId;
 use flotilla_node::env::sim::{DiskImage, PowerCut};
-use flotilla_proto::ids::NodeId;
 
 use super::old_copy::{OldCopy, OldCopyProgress};
 use super::plan::{HEAL_AFTER, Operation, OperationKind};

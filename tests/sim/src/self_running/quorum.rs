@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::placement::PlacementMap;
 use flotilla_node::meta::catalogue::moves::Move;
 use flotilla_node::meta::catalogue::scaling;
 use flotilla_node::meta::replication::{BALANCE_REASON, HEAL_REASON};
 use flotilla_node::server::Node;
 use flotilla_node::server::inspection::LedGroup;
-use flotilla_proto::ids::{NodeId, PartitionId};
-use flotilla_proto::placement::PlacementMap;
 
 use super::DecisionKind;
 use super::plan::HEAL_AFTER;

@@ -3,8 +3,7 @@
 use rand::Rng as _;
 use rand::rngs::SmallRng;
 
-use super::Register;
-use super::{done, unknown};
+use super::{Register, done, unknown};
 use crate::checker::{interval, linear};
 use crate::history::{Freshness, Operation, OperationKind, Outcome, Precondition};
 use crate::seed::generator;

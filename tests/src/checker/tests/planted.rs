@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use rand::Rng as _;
+use rand::rngs::SmallRng;
+
 use super::{Register, at_index, delete, done, read, unknown, upsert};
 use crate::checker::{check, durable, indexes, linear, sessions};
 use crate::history::{Call, Freshness, History, Operation, OperationKind, Outcome, Position, Precondition};
 use crate::seed::generator;
-use rand::Rng as _;
-use rand::rngs::SmallRng;
 
 fn history(operations: Vec<Operation>) -> History {
     History { operations, ..History::default() }

@@ -4,8 +4,8 @@
 //! written before its declaration. A column has one type, and null must only mean that a record has no value. So a first pass over
 //! the records selects the narrowest form that contains all values: single values, lists, or JSON.
 
-use flotilla_proto::record::{FLOAT_INTEGERS_END, Payload, Value};
-use flotilla_proto::schema::{FieldType, datetime_micros};
+use flotilla_model::record::{FLOAT_INTEGERS_END, Payload, Value};
+use flotilla_model::schema::{FieldType, datetime_micros};
 
 use crate::cells::value_at;
 use crate::datetime::rfc3339;

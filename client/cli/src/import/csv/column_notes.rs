@@ -1,6 +1,6 @@
 //! Notes about columns with a type that the user probably does not expect.
 
-use flotilla_proto::schema::datetime_micros;
+use flotilla_model::schema::datetime_micros;
 
 use super::column_type::ColumnType;
 use super::notation::DecimalMark;

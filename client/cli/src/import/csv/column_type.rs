@@ -1,7 +1,7 @@
 //! Types of CSV columns, and the conversion of cells to values.
 
-use flotilla_proto::record::{FLOAT_INTEGERS_END, Value};
-use flotilla_proto::schema::datetime_text_micros;
+use flotilla_model::record::{FLOAT_INTEGERS_END, Value};
+use flotilla_model::schema::datetime_text_micros;
 
 use super::notation::DecimalMark;
 use crate::csv::Cell;

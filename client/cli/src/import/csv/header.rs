@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_proto::schema::check_path;
+use flotilla_model::schema::check_path;
 
 use super::delimiter::separator_line;
 use crate::csv::{CsvReader, CsvRowError};

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use flotilla_proto::schema::datetime_text_micros;
+use flotilla_model::schema::datetime_text_micros;
 use serde::de::IgnoredAny;
 
 use super::SHOWN_CHARS_MAX;

@@ -5,7 +5,7 @@
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use flotilla_proto::record::{Payload, Value};
+use flotilla_model::record::{Payload, Value};
 use parquet::schema::types::Type;
 
 use crate::import::batches::remove_field;

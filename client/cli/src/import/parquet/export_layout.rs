@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_proto::record::{Key, Payload, Record, Vector};
+use flotilla_model::record::{Key, Payload, Record, Vector};
 use parquet::file::metadata::{FileMetaData, KeyValue};
 use parquet::record::{Field, Row};
 use serde::{Deserialize, Serialize};

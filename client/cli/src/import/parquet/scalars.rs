@@ -1,6 +1,6 @@
 //! Converts decimals, UUIDs and times of day, which records store as numbers or text.
 
-use flotilla_proto::record::Value;
+use flotilla_model::record::Value;
 use parquet::data_type::Decimal;
 
 use crate::json;

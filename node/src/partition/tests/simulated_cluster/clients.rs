@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::placement::PlacementMap;
-use flotilla_proto::record::{Key, Record, Value};
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::record::{Key, Record, Value};
 
 use super::super::super::WriteOperation;
 use super::super::super::admit::{admit, pending_import_end};

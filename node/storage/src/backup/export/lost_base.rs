@@ -5,41 +5,14 @@
 //!
 //! The content digest requires a read of all records. The export does not wait for it: see [`PendingDigest`].
 
-use flotilla_proto::api_error::Violation;
-use flotilla_proto::key_set::KeySet;
-use flotilla_proto::v1::{self, blob::Kind};
+use flotilla_model::backup::{BaseState, BlobKind};
+use flotilla_model::key_set::KeySet;
 use roaring::RoaringTreemap;
 use tokio::sync::watch;
 
 use super::{BlobSource, Export, OwnedRows, blob_of};
 use crate::Fault;
 use crate::backup::{ContentDigest, KeptKeys, PAGE_BYTES};
-
-/// The facts about a partition at an earlier cut.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BaseState {
-    /// Rows with a version above `history.log_index` were written after the cut.
-    pub history: v1::HistoryPosition,
-    /// Number of records.
-    pub records: u64,
-    /// The keys that the partition owned.
-    pub owned: KeySet,
-}
-
-impl BaseState {
-    /// Converts the state for a request.
-    pub fn to_wire(&self) -> Result<v1::BaseState, postcard::Error> {
-        let owned_keys = postcard::to_stdvec(&self.owned)?;
-        Ok(v1::BaseState { history: Some(self.history), records: self.records, owned_keys })
-    }
-
-    /// Reads the state of a request. Fails if `owned_keys` is not a set of keys.
-    pub fn from_wire(state: &v1::BaseState) -> Result<BaseState, Violation> {
-        let owned = postcard::from_bytes(&state.owned_keys)
-            .map_err(|error| Violation::new("base_state.owned_keys", error.to_string()))?;
-        Ok(BaseState { history: state.history.unwrap_or_default(), records: state.records, owned })
-    }
-}
 
 /// The work that gives an export its content digest, and also all exports that follow it.
 #[derive(Debug)]
@@ -77,7 +50,7 @@ impl Export {
                 if !rows.contains(segment, row)? {
                     continue;
                 }
-                if segment.version(row) > base.history.log_index
+                if segment.version(row) > base.log_index
                     || !gained.is_empty() && gained.contains(&segment.key(row)?.to_bytes())
                 {
                     written.push((ordinal, row));
@@ -86,7 +59,7 @@ impl Export {
                 }
             }
         }
-        if rows.view.at < base.history.log_index || kept.len() > base.records {
+        if rows.view.at < base.log_index || kept.len() > base.records {
             return Ok(None);
         }
         let mut export = Export { records: kept.len(), ..Export::new(rows.clone()) };
@@ -111,8 +84,10 @@ impl Export {
             }
             page.covered = rest.peek().is_none().then(|| covered.clone());
             positions.optimize();
-            self.blobs
-                .push((blob_of(Kind::KeptKeys, &page.encode()?), BlobSource::Kept(positions, page.covered)));
+            self.blobs.push((
+                blob_of(BlobKind::KeptKeys, &page.encode()?),
+                BlobSource::Kept(positions, page.covered),
+            ));
             if rest.peek().is_none() {
                 return Ok(());
             }

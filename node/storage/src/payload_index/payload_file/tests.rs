@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use flotilla_proto::record::{Payload, Value};
+use flotilla_model::record::{Payload, Value};
 
 use super::super::VerifyMode;
 use super::super::block_checksums::BlockChecksums;

@@ -1,6 +1,6 @@
 //! Tests for the forms of words: sealed rows and rows in memory return the same, and patterns find parts of words.
 
-use flotilla_proto::fulltext::{Clause, MatchMode, TermExpansion};
+use flotilla_model::fulltext::{Clause, MatchMode, TermExpansion};
 
 use super::growing::rows;
 use super::*;

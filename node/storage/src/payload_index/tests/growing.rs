@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_proto::fulltext::{Analyzer, Language};
+use flotilla_model::fulltext::{Analyzer, Language};
 use rustc_hash::FxHashMap;
 
 use super::*;

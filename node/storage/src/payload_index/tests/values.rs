@@ -1,9 +1,9 @@
 //! Test values of types with several spellings, and similar invalid values.
 
-use flotilla_proto::filter::Filter;
-use flotilla_proto::fulltext::Language;
-use flotilla_proto::record::{Payload, Value};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::Filter;
+use flotilla_model::fulltext::Language;
+use flotilla_model::record::{Payload, Value};
+use flotilla_model::schema::FieldType;
 use proptest::prelude::*;
 use proptest::sample::select;
 

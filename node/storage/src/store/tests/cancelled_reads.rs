@@ -2,8 +2,8 @@
 
 use std::sync::Weak;
 
-use flotilla_proto::filter::text;
-use flotilla_proto::fulltext::{Analyzer, Clause};
+use flotilla_model::filter::text;
+use flotilla_model::fulltext::{Analyzer, Clause};
 
 use super::*;
 use crate::{SegmentView, TermQuery, TextField, cancellation};

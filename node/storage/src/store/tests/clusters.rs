@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use flotilla_env::fault_injection::{Failure, inject};
 use flotilla_env::fs::FileOp;
-use flotilla_proto::schema::{self, Datatype, Hnsw, IndexKind, Quantization, VectorForm, VectorSpec};
+use flotilla_model::schema;
+use flotilla_model::schema::{Datatype, Hnsw, IndexKind, Quantization, VectorForm, VectorSpec};
 
 use super::*;
 

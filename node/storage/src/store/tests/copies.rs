@@ -1,6 +1,6 @@
 //! Tests that many records with equal vectors do not hide other records from a search.
 
-use flotilla_proto::schema::{
+use flotilla_model::schema::{
     Datatype, Distance, Hnsw, IndexKind, Lsh, Quantization, VectorForm, VectorSpec,
 };
 

@@ -1,8 +1,8 @@
 //! Tests for small and unusual data.
 
-use flotilla_proto::filter::Filter;
-use flotilla_proto::record::Payload;
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::Filter;
+use flotilla_model::record::Payload;
+use flotilla_model::schema::FieldType;
 
 use super::*;
 

@@ -1,10 +1,10 @@
 //! Tests for uuid, geo and language text fields that are declared after some rows were sealed: filters return the same rows
 //! before and after the segments are rewritten, and after a restart.
 
-use flotilla_proto::filter::Filter;
-use flotilla_proto::fulltext::Language;
-use flotilla_proto::record::{Payload, Value};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::Filter;
+use flotilla_model::fulltext::Language;
+use flotilla_model::record::{Payload, Value};
+use flotilla_model::schema::FieldType;
 
 use super::*;
 

@@ -4,11 +4,12 @@
 //! written, rows in memory, vectors that wait for a graph, segments and resident memory. At the end it prints the time until
 //! everything was indexed, and the time to build one graph over the same vectors.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use flotilla_index::{Graph, Rows, VectorIndex};
-use flotilla_proto::schema::{Distance, Hnsw, IndexKind, VectorSpec};
+use flotilla_model::schema::{Distance, Hnsw, IndexKind, VectorSpec};
 
 use super::*;
 

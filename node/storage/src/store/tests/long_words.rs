@@ -4,9 +4,9 @@
 //! `revert HASH today` with the hash in upper case, `commit` with another hash, `東京 commit`, and `commit` with a word of 256 bytes.
 //! The other 94 rows contain `other`.
 
-use flotilla_proto::filter::text;
-use flotilla_proto::fulltext::{Analyzer, Clause, MatchMode, TermExpansion};
-use flotilla_proto::schema::FieldType;
+use flotilla_model::filter::text;
+use flotilla_model::fulltext::{Analyzer, Clause, MatchMode, TermExpansion};
+use flotilla_model::schema::FieldType;
 
 use super::*;
 use crate::{TermQuery, TermStats, TextField, TopWords};

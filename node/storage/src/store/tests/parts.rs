@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use flotilla_env::sim::{Disk, PowerCut};
 use flotilla_index::{Bitset, RowFilter, Rows, VectorQuery};
-use flotilla_proto::schema::{self, Hnsw, IndexKind, VectorSpec};
+use flotilla_model::schema;
+use flotilla_model::schema::{Hnsw, IndexKind, VectorSpec};
 
 use super::*;
 use crate::sealed::HEADER;

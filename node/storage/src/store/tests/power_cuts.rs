@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use flotilla_env::sim::{Disk, PowerCut};
-
-use flotilla_proto::schema::{IndexKind, Quantization};
+use flotilla_model::schema::{IndexKind, Quantization};
 
 use super::*;
 

@@ -1,9 +1,9 @@
 //! Tests for sealed segments with quantized codes: a search by codes returns the same rows as a scan.
 
 use flotilla_index::Neighbor;
-use flotilla_proto::filter::{Bounds, Filter};
-use flotilla_proto::record::Value;
-use flotilla_proto::schema::{Distance, Hnsw, IndexKind, Quantization, VectorSpec};
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::record::Value;
+use flotilla_model::schema::{Distance, Hnsw, IndexKind, Quantization, VectorSpec};
 
 use super::*;
 use crate::SegmentView;
@@ -192,7 +192,7 @@ fn progress_is_complete_only_without_waiting_vectors() {
 #[test]
 fn lsh_search_matches_scan() {
     let dir = tempfile::tempdir().unwrap();
-    let index = IndexKind::Lsh(flotilla_proto::schema::Lsh::default());
+    let index = IndexKind::Lsh(flotilla_model::schema::Lsh::default());
     let vector = VectorSpec::new(8, Distance::Euclidean, index);
     let spec = Arc::new(CollectionSpec { vectors: [("a".to_owned(), vector)].into(), ..test_data::spec(4) });
     let record =

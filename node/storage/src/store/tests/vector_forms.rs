@@ -1,7 +1,7 @@
 //! Tests for vectors of every form and distance: compares growing, sealed, merged and reopened segments with a simple
 //! implementation.
 
-use flotilla_proto::schema::{Datatype, Distance, FieldType, Hnsw, IndexKind, VectorForm, VectorSpec};
+use flotilla_model::schema::{Datatype, Distance, FieldType, Hnsw, IndexKind, VectorForm, VectorSpec};
 
 use super::*;
 use crate::vectors;
@@ -135,7 +135,7 @@ pub(super) fn check(view: &View, oracle: &Oracle, spec: &CollectionSpec, rng: &m
             assert_eq!(segment.vector(name, row).unwrap(), expected_vector, "{name} of {key}");
         }
     }
-    let filter = flotilla_proto::filter::Filter::Equal("n".into(), (rng.below(10) as i64).into());
+    let filter = flotilla_model::filter::Filter::Equal("n".into(), (rng.below(10) as i64).into());
     let filter = CompiledFilter::new(&filter, spec).unwrap();
     for (name, shape) in &spec.vectors {
         for filter in [None, Some(&filter)] {

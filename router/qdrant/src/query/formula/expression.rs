@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::formula::{DecayKind, Expression, FieldPath};
+use flotilla_model::geo::Point;
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::convert::filter_from_wire;
-use flotilla_proto::filter::CompiledFilter;
-use flotilla_proto::formula::{DecayKind, Expression, FieldPath};
-use flotilla_proto::geo::Point;
-use flotilla_proto::schema::CollectionSpec;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

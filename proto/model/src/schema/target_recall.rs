@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{CollectionSpec, IndexKind};
-use crate::api_error::Violation;
+use crate::Violation;
 
 /// Largest number of records for which the default is [`SMALL_COLLECTION_TARGET`].
 const SMALL_COLLECTION_RECORDS_MAX: u64 = 200_000;

@@ -11,25 +11,22 @@ mod vector;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
-use crate::api_error::Violation;
-use crate::checks::{check_delimiter, check_shape};
-use crate::geo;
-use crate::limits::*;
-use crate::record::{Key, Payload, Record, Value, Vector};
-use crate::ring::slot_of_shard_key;
-use crate::similar_names;
-use crate::tenant::check_collection;
-
-pub use crate::checks::{
-    check_key, check_key_prefix, check_max, check_name, check_path, check_ttl, check_values,
-};
 pub use change::{CollectionChange, VectorSlot};
 pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
 pub use field::{FieldType, uuid_of, uuid_text};
+use serde::{Deserialize, Serialize};
 pub use target_recall::TargetRecall;
 pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
+
+use crate::checks::check_shape;
+pub use crate::checks::{
+    check_delimiter, check_key, check_key_prefix, check_max, check_name, check_path, check_ttl, check_values,
+};
+use crate::limits::*;
+use crate::record::{Key, Payload, Record, Value, Vector};
+use crate::ring::slot_of_shard_key;
+use crate::tenant::check_collection;
+use crate::{Violation, geo, similar_names};
 
 /// A distance function. Indexes use distances (smaller is nearer), the API uses scores (larger is better).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Checks of names, paths, keys and payload values that do not depend on a collection. [`crate::schema`] re-exports them.
 
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::limits::*;
 use crate::record::{Key, Payload, Value};
 
@@ -33,7 +33,7 @@ pub fn check_path(field: &str, path: &str) -> Result<(), Violation> {
 }
 
 /// Rejects a shard delimiter that is not a printable ASCII character.
-pub(crate) fn check_delimiter(delimiter: char) -> Result<(), Violation> {
+pub fn check_delimiter(delimiter: char) -> Result<(), Violation> {
     if delimiter.is_ascii() && !delimiter.is_ascii_control() {
         return Ok(());
     }

@@ -19,8 +19,8 @@
 
 use std::borrow::Cow;
 
+use crate::Violation;
 use crate::aggregate::Datum;
-use crate::api_error::Violation;
 use crate::limits::ORDER_BYTES_MAX;
 use crate::record::{Key, Payload, Value, visit_values};
 use crate::schema::{CollectionSpec, FieldType, uuid_text};

@@ -17,7 +17,7 @@
 //! In a lenient field, a condition that does not fit the declared type applies as in an undeclared field. Conditions on nulls, on
 //! the number of values and on the elements of lists test the structure of a payload ([`StructureCondition`]).
 //!
-//! A filter has three notations: the protobuf message ([`crate::convert`]), JSON on the command line, and [`text`]. All are
+//! A filter has three notations: the protobuf message, JSON on the command line, and [`text`]. All are
 //! converted to a [`Filter`].
 
 mod fingerprint;
@@ -30,20 +30,17 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::glob::{Glob, LoneBackslash};
 use self::predicate::analyzer_of;
-use crate::api_error::Violation;
+pub use self::predicate::{FieldCondition, Predicate};
+pub use self::structure::{StructureCondition, StructureTest};
 use crate::fulltext::{MatchMode, query_runs, query_words};
 use crate::geo::{BadArgument, Region, Ring};
 use crate::limits::*;
 use crate::record::{Key, Payload, Value};
-use crate::scalar::range_bound;
+pub use crate::scalar::{Scalar, range_bound};
 use crate::schema::{CollectionSpec, FieldType, check_key, check_max, check_path};
-use crate::similar_names;
-
-pub use self::glob::{Glob, LoneBackslash};
-pub use self::predicate::{FieldCondition, Predicate};
-pub use self::structure::{StructureCondition, StructureTest};
-pub use crate::scalar::Scalar;
+use crate::{Violation, similar_names};
 
 /// A condition on records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -25,10 +25,9 @@ pub use self::phrase::{PhrasePositions, count_phrases, phrase_ends};
 pub use self::query::{Clause, MatchMode, QueryWord, TextQuery, check_text_field};
 pub use self::term_expansion::{EditDistances, TermExpansion};
 pub use self::words::{RunPart, WordSpan, fold_part, hides_parts, without_long_words, words};
+use crate::Violation;
 pub use crate::analyzer::Analyzer;
 pub use crate::language::Language;
-
-use crate::api_error::Violation;
 use crate::limits::{TEXT_QUERY_BYTES_MAX, TEXT_WORD_BYTES_MAX, TEXT_WORDS_MAX};
 use crate::schema::check_max;
 

@@ -1,7 +1,7 @@
 //! Groups without records: between the first and the last group of a histogram, and ranges.
 
 use super::{Aggregation, AggregationKind, Group, GroupName, Groups, PartialAggregation};
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::limits::EMPTY_GROUPS_MAX;
 
 /// The number of empty groups that can still be added to a response.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::limits::PROJECTION_MAX;
 use crate::record::{Payload, Value, names_on_path};
 use crate::schema::{check_max, check_path};

@@ -7,7 +7,7 @@
 use std::ops::RangeInclusive;
 
 use super::{CompiledFilter, Filter};
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::record::{Key, Payload, Value, visit_fields};
 
 /// A test of the whole value of a field. If the path leads through lists, one of the values at its end must pass.
@@ -176,10 +176,6 @@ mod tests {
     fn matching(filter: &str, spec: &CollectionSpec, values: &[Value]) -> Vec<usize> {
         let parsed = text::parse(filter).unwrap();
         assert_eq!(text::parse(&text::print(&parsed)).as_ref(), Ok(&parsed));
-        assert_eq!(
-            crate::convert::filter_from_wire(crate::convert::filter_to_wire(&parsed)).as_ref(),
-            Ok(&parsed)
-        );
         let filter = CompiledFilter::new(&parsed, spec).unwrap();
         let payloads =
             values.iter().map(|value| [("f".to_owned(), value.clone())].into()).chain([Payload::new()]);

@@ -2,7 +2,7 @@
 
 use super::words::is_run_part;
 use super::{Analyzer, TermExpansion, query_words};
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::limits::{FUZZY_EDITS_MAX, TEXT_WORDS_MAX};
 use crate::schema::{CollectionSpec, check_path};
 

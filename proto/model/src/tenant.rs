@@ -15,10 +15,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api_error::{ApiError, Violation};
+use crate::Violation;
 use crate::checks::{check_max, check_name};
-
-pub use crate::api_error::TenantLimit;
 
 /// Maximum size of a tenant name, in bytes. The name is also the name of a folder.
 pub const TENANT_BYTES_MAX: usize = 63;
@@ -208,23 +206,40 @@ impl Tenancy {
         }
         Err(Violation::new("spec.name", format!("`{collection}` is not a name of tenant `{}`", self.tenant)))
     }
+}
 
-    /// Returns the error for a write beyond `max_storage_bytes`.
-    pub fn storage_exceeded(&self) -> ApiError {
-        self.limit_reached(TenantLimit::Storage, self.limits.max_storage_bytes)
+/// Identifies one of the [`Limits`] of a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TenantLimit {
+    /// See [`Limits::max_collections`].
+    Collections,
+    /// See [`Limits::max_vectors_per_collection`].
+    Vectors,
+    /// See [`Limits::max_storage_bytes`].
+    Storage,
+    /// See [`Limits::max_requests_per_minute`].
+    Requests,
+    /// The tenant's share of the concurrent requests of a router.
+    Concurrency,
+}
+
+impl TenantLimit {
+    /// Returns the name of the limit: its configuration key, if it has one.
+    pub fn name(self) -> &'static str {
+        match self {
+            TenantLimit::Collections => "max_collections",
+            TenantLimit::Vectors => "max_vectors_per_collection",
+            TenantLimit::Storage => "max_storage_bytes",
+            TenantLimit::Requests => "max_requests_per_minute",
+            TenantLimit::Concurrency => "concurrent_requests",
+        }
     }
 
-    /// Returns the error for a write beyond a partition's share of `max_vectors_per_collection`.
-    pub fn vectors_exceeded(&self) -> ApiError {
-        self.limit_reached(TenantLimit::Vectors, self.limits.max_vectors_per_collection)
-    }
-
-    fn limit_reached(&self, limit: TenantLimit, max: u64) -> ApiError {
-        ApiError::TenantLimitReached {
-            tenant: self.tenant.clone(),
-            limit,
-            max,
-            retry_after: limit.retry_after(),
+    /// Returns the default delay before a retry. Storage limits need time, because something must be deleted first.
+    pub fn retry_after(self) -> Duration {
+        match self {
+            TenantLimit::Collections | TenantLimit::Vectors | TenantLimit::Storage => Duration::from_secs(60),
+            TenantLimit::Requests | TenantLimit::Concurrency => Duration::from_millis(250),
         }
     }
 }

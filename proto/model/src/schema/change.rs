@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{CollectionSpec, FieldType, TargetRecall, VectorSpec};
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::limits::VECTOR_SLOTS_MAX;
 
 /// Separates the name of an added vector from its ordinal, in its column name. Names cannot contain it.

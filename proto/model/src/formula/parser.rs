@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{DecayKind, Expression, FieldPath};
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::filter::CompiledFilter;
 use crate::geo::Point;
 use crate::limits::{FORMULA_BYTES_MAX, NESTING_MAX};

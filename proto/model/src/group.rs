@@ -9,14 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Violation;
 use crate::aggregate::time_value;
-use crate::api_error::Violation;
 use crate::filter::{CompiledFilter, FieldCondition, Predicate};
 use crate::limits::{GROUP_SIZE_DEFAULT, GROUP_SIZE_MAX, LIMIT_MAX};
 use crate::record::{Payload, Value, visit_values};
-use crate::schema::{CollectionSpec, FieldType, datetime_period};
-
 pub use crate::scalar::GroupKey;
+use crate::schema::{CollectionSpec, FieldType, datetime_period};
 
 /// A checked `group_by`.
 #[derive(Clone, Debug, PartialEq)]

@@ -70,7 +70,7 @@ impl Scalar {
 
 /// Returns the bound of a range from the scalars that its value covers: `> 2025` starts after the year, and `<= 2025` includes all
 /// of it. `operator` is `gt`, `gte`, `lt` or `lte`.
-pub(crate) fn range_bound(covered: RangeInclusive<Scalar>, operator: &str) -> Scalar {
+pub fn range_bound(covered: RangeInclusive<Scalar>, operator: &str) -> Scalar {
     let (first, last) = covered.into_inner();
     if matches!(operator, "gt" | "lte") { last } else { first }
 }

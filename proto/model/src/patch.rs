@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::limits::{PATCH_PATHS_MAX, PAYLOAD_BYTES_MAX, VECTORS_MAX};
 use crate::payload_change::PatchOptions;
 use crate::record::{Key, Payload, Value, Vector};

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::checks::{check_max, check_values};
 use crate::filter::{CompiledFilter, Filter};
 use crate::json_path::{JsonPath, merge};

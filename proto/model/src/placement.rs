@@ -188,7 +188,7 @@ pub struct CommittedReplacement {
     pub id: ReplacementId,
     /// Id of the client's request.
     pub request: ReplacementId,
-    /// The [`ReplacementHash`](crate::content_hash::ReplacementHash) of its filter and records.
+    /// The hash of its filter and records.
     pub content_hash: u64,
 }
 
@@ -391,7 +391,6 @@ pub fn ring_slots(partitions: u32) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::convert::{map_from_wire, map_to_wire};
     use crate::schema::{Distance, IndexKind, Strategy, VectorSpec};
     use crate::tenant::{Isolation, Limits, TenantClass};
 
@@ -416,10 +415,9 @@ mod tests {
             collections: names.map(|name| collection(name).into()).into(),
             ..Default::default()
         };
-        let (sorted, unsorted) = (map(["a", "b", "ba"]), map(["ba", "b", "a"]));
+        let sorted = map(["a", "b", "ba"]);
         let positions = ["a", "b", "ba", "", "bb"].map(|name| sorted.position(name));
         assert_eq!(positions, [Some(0), Some(1), Some(2), None, None]);
-        assert_eq!(map_from_wire(map_to_wire(&unsorted)), Ok(sorted), "a received map is sorted");
     }
 
     #[test]

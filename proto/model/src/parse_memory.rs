@@ -7,14 +7,17 @@ use std::cell::{Cell, RefCell};
 
 use serde::de::Error;
 
-use crate::api_error::{ApiError, Violation};
+use crate::Violation;
 
 /// Minimum and maximum size of one further reservation, in bytes.
 const STEP_BYTES_MIN: usize = 8 << 10;
 const STEP_BYTES_MAX: usize = 1 << 20;
 
+/// Why a request gets no further memory: a [`Violation`] if it exceeds its limit, or the error of the memory budget.
+pub type MemoryRefusal = Box<dyn std::error::Error + Send + Sync>;
+
 /// Reserves a further number of bytes in the memory budget of the server.
-type Reserve = fn(usize) -> Result<(), ApiError>;
+type Reserve = fn(usize) -> Result<(), MemoryRefusal>;
 
 /// All numbers are in bytes.
 #[derive(Clone, Copy)]
@@ -32,7 +35,7 @@ const UNLIMITED: ParseMemory =
 thread_local! {
     static MEMORY: Cell<ParseMemory> = const { Cell::new(UNLIMITED) };
     /// The reason for the last refusal. The errors of the parser can only contain a text.
-    static REFUSAL: RefCell<Option<ApiError>> = const { RefCell::new(None) };
+    static REFUSAL: RefCell<Option<MemoryRefusal>> = const { RefCell::new(None) };
 }
 
 /// Removes the limit of the thread, also after a panic.
@@ -48,7 +51,11 @@ impl Drop for ParseScope {
 ///
 /// # Errors
 /// If `parse` has exceeded the limit, or the error of `reserve`.
-pub fn limit_memory<T>(limit: usize, reserve: Reserve, parse: impl FnOnce() -> T) -> Result<T, ApiError> {
+pub fn limit_memory<T>(
+    limit: usize,
+    reserve: Reserve,
+    parse: impl FnOnce() -> T,
+) -> Result<T, MemoryRefusal> {
     MEMORY.set(ParseMemory { used: 0, reserved: 0, limit, reserve });
     let _scope = ParseScope;
     let result = parse();
@@ -101,7 +108,7 @@ pub fn with_temporary_copies<T, E: Error>(
 
 impl ParseMemory {
     #[cold]
-    fn grow(&mut self) -> Result<(), ApiError> {
+    fn grow(&mut self) -> Result<(), MemoryRefusal> {
         if self.used > self.limit {
             let reason = format!(
                 "has too many elements: it may take {} bytes of memory when it is parsed, and takes more; send fewer elements in \

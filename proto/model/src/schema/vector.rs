@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Distance, IndexKind, check_max};
-use crate::api_error::Violation;
+use crate::Violation;
 use crate::limits::*;
 use crate::record::Vector;
 

@@ -1,0 +1,39 @@
+//! The data model: records, schemas, filters, full-text search ([`fulltext`]), aggregations, the assignment of keys to slots and
+//! partitions ([`ring`]), the placement map, and limits ([`limits`]).
+//!
+//! Pure: no I/O, no async runtime, no clock, and no wire format. Code belongs here if two processes that disagree on it would lose
+//! data or return different results.
+
+pub mod aggregate;
+mod analyzer;
+pub mod backup;
+pub mod cancellation;
+mod checks;
+pub mod copy_on_write;
+pub mod filter;
+pub mod formula;
+pub mod fulltext;
+pub mod fusion;
+pub mod geo;
+pub mod group;
+pub mod ids;
+pub mod json_path;
+pub mod key_set;
+mod language;
+pub mod limits;
+mod nesting;
+pub mod order;
+pub mod parse_memory;
+pub mod patch;
+pub mod payload_change;
+pub mod placement;
+pub mod projection;
+pub mod record;
+pub mod ring;
+mod scalar;
+pub mod schema;
+pub mod similar_names;
+pub mod tenant;
+mod violation;
+
+pub use violation::Violation;
