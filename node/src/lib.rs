@@ -3,9 +3,9 @@
 //! Layers only call downwards. The lower half are separate crates, so that Cargo enforces the order:
 //!
 //! ```text
-//! server -> service -> { partition, meta } -> worker -> machine -> resources         modules of this crate
+//! server -> service -> partition -> worker -> machine -> resources                              modules of this crate
 //!
-//! query -> storage -> index     raft -> log     env (clock, files, randomness, tasks)   crates in this folder
+//! query -> storage -> index     meta -> raft -> log     env (clock, files, randomness, tasks)   crates in this folder
 //! ```
 //!
 //! An **upsert** follows one path: `service` (gRPC, epoch check) -> `partition` (admission, propose) -> `raft` (append,
@@ -19,7 +19,6 @@
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod machine;
-pub mod meta;
 pub mod partition;
 pub mod resources;
 pub mod server;
@@ -31,6 +30,7 @@ pub use flotilla_env as env;
 pub use flotilla_env::planted;
 pub use flotilla_index as index;
 pub use flotilla_log as log;
+pub use flotilla_meta as meta;
 pub use flotilla_query as query;
 pub use flotilla_raft as raft;
 pub use flotilla_raft::peers;

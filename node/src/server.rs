@@ -31,6 +31,8 @@ use std::time::Duration;
 
 use flotilla_env::{clock, mmap, task};
 use flotilla_log::Lanes;
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::moves::Move;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::placement::PlacementMap;
@@ -67,8 +69,6 @@ use self::meta_controller::MetaController;
 pub use self::options::{ClusterOptions, Options};
 use self::pressure::PressureController;
 use self::rollback::{RollbackRecovery, StoredMarks};
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::moves::Move;
 use crate::partition::divergence::{DivergenceChecker, OnDivergent};
 use crate::partition::hibernation::run_hibernation;
 use crate::partition::query_cache::QueryCache;

@@ -55,17 +55,10 @@ const LONG_FILES: &[(&str, usize)] = &[];
 const PAGE_LINES_MAX: usize = 300;
 
 /// The modules of `node/src` by layer, lowest first. A layer may use only lower layers, not its neighbors or higher layers.
-/// Cargo enforces the order of the crates below them: env, index, log, storage, query, raft. `fuzz` is not part of the
+/// Cargo enforces the order of the crates below them: env, index, log, storage, query, raft, meta. `fuzz` is not part of the
 /// product.
-const LAYERS: &[&[&str]] = &[
-    &["resources"],
-    &["machine"],
-    &["worker"],
-    &["partition", "meta"],
-    &["service"],
-    &["server"],
-    &["fuzz"],
-];
+const LAYERS: &[&[&str]] =
+    &[&["resources"], &["machine"], &["worker"], &["partition"], &["service"], &["server"], &["fuzz"]];
 
 /// Source folders whose top-level modules have no import cycles.
 const ACYCLIC: &[&str] =

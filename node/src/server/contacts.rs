@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_meta::MetaGroup;
 use flotilla_model::ids::{META_GROUP, NodeId};
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::api_error::is_from_server;
@@ -16,7 +17,6 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tonic::{Code, Status};
 
-use crate::meta::MetaGroup;
 use crate::partition::registry::Registry;
 
 /// A node that answers is called every second heartbeat interval, per this number of nodes. That limits the calls in large clusters.

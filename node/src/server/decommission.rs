@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_meta::catalogue::{Change, Outcome, scaling};
 use flotilla_model::placement::NodeKind;
 use flotilla_proto::api_error::ApiError;
 use flotilla_storage::Fault;
@@ -10,7 +11,6 @@ use futures::future::BoxFuture;
 use prometheus::IntCounter;
 
 use super::Node;
-use crate::meta::catalogue::{Change, Outcome, scaling};
 
 /// Progress of the decommissioning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

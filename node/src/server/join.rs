@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::Change;
 use flotilla_model::Violation;
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{Node, NodeKind, PlacementMap};
@@ -24,8 +26,6 @@ use tonic::{Code, Status};
 
 use super::folder::Membership;
 use super::{ClusterOptions, guarded};
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::Change;
 use crate::partition::registry::Registry;
 use crate::service::JoiningPeerService;
 use crate::service::former_process::{FORMER_PROCESS_FIELD, FORMER_PROCESS_TIMEOUT, check_former_process};

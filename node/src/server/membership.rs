@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::Change;
 use flotilla_model::ids::{Epoch, NodeId, PartitionId};
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
@@ -18,8 +20,6 @@ use parking_lot::Mutex;
 use super::membership_step::{LAG_MAX, MembershipStep};
 use super::replacements::ReplacementReconciler;
 use super::slot_movers::SlotMovers;
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::Change;
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
 use crate::partition::scan_pause::ScanPause;

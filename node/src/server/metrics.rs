@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_log::Lanes;
+use flotilla_meta::MetaGroup;
 use flotilla_model::tenant::{TENANT_OTHER, TENANTS_NAMED_MAX};
 use flotilla_trace::LatencyHistograms;
 use prometheus::core::{Collector, Desc};
@@ -19,7 +20,6 @@ use self::recall::RecallMetrics;
 use self::resources::ResourceMetrics;
 use self::scaling::ScalingMetrics;
 pub(super) use self::scaling::policy_failures;
-use crate::meta::MetaGroup;
 use crate::partition::registry::Registry;
 
 /// Prometheus collector for the replicas and the log of this node. Replica metrics have the partition id as label.

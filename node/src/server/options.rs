@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use flotilla_meta::growth::GrowthThresholds;
+use flotilla_meta::{autoscale, healing};
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{Node as Member, NodeKind};
 use flotilla_model::tenant::ClassLimits;
@@ -10,8 +12,6 @@ use flotilla_security::ClusterTrust;
 use flotilla_storage::vector_cache;
 
 use super::join::Bootstrap;
-use crate::meta::growth::GrowthThresholds;
-use crate::meta::{autoscale, healing};
 use crate::partition::{divergence, lag, query_cache};
 use crate::service::CollectionDefaults;
 use crate::{resources, worker};

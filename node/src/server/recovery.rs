@@ -16,6 +16,9 @@ use std::time::Duration;
 
 use flotilla_env::{clock, fs};
 use flotilla_log::Lanes;
+use flotilla_meta::catalogue::lost_nodes::keeps_quorum;
+use flotilla_meta::catalogue::{Catalogue, Change};
+use flotilla_meta::{MetaGroup, stopped};
 use flotilla_model::ids::{LogIndex, META_GROUP, NodeId, PartitionId};
 use flotilla_model::placement::{Partition, PlacementMap};
 use flotilla_raft::forced_membership::StoppedLog;
@@ -23,9 +26,6 @@ use flotilla_storage::Fault;
 
 use super::folder::{DataFolder, belongs_to_cluster};
 use super::rollback::StoredMarks;
-use crate::meta::catalogue::lost_nodes::keeps_quorum;
-use crate::meta::catalogue::{Catalogue, Change};
-use crate::meta::{MetaGroup, stopped};
 use crate::partition::stopped::StoppedReplicas;
 
 /// File in the data folder with the ids of the lost nodes, one per line.

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::Change;
+use flotilla_meta::catalogue::replacements::ReplacementPhase;
 use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_model::placement::{ReplacementId, Replacements};
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 
 use crate::machine::replacements::ReplacementSummary;
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::Change;
-use crate::meta::catalogue::replacements::ReplacementPhase;
 use crate::partition::{Ownership, Replica};
 
 /// A replacement is closed if a partition receives no part for this time. Routers send a part more often than that, if necessary

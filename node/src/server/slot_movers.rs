@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::Change;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::peers::Peers;
 use parking_lot::Mutex;
 
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::Change;
 use crate::partition::Replica;
 use crate::partition::move_endpoints::MoveTargetClient;
 use crate::partition::registry::Registry;

@@ -4,6 +4,8 @@ mod hibernation;
 
 use std::time::Duration;
 
+use flotilla_meta::catalogue::Change;
+use flotilla_meta::catalogue::moves::{MoveKind, PlannedMove};
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::record::{Key, Record};
 use flotilla_model::schema::CollectionSpec;
@@ -20,8 +22,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::*;
-use crate::meta::catalogue::Change;
-use crate::meta::catalogue::moves::{MoveKind, PlannedMove};
 use crate::service::former_process::check_former_process;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::restore::RestoredCollection;
+use flotilla_meta::catalogue::{Change, Owner};
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::limits::{ALIASES_MAX, PARTITIONS_MAX};
@@ -26,9 +29,6 @@ use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::{ShardService, time_left, with_timeout};
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::restore::RestoredCollection;
-use crate::meta::catalogue::{Change, Owner};
 use crate::partition::cuts::ExportKind;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::registry::Registry;

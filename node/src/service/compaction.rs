@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use flotilla_meta::MetaGroup;
 use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::{shard, v1};
 
-use crate::meta::MetaGroup;
 use crate::partition::registry::{ErasureProgress, Registry};
 
 /// Maximum number of descriptions of remaining work in a response.

@@ -4,6 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::{Change, Outcome, Owner};
 use flotilla_model::Violation;
 use flotilla_model::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
@@ -24,8 +26,6 @@ use tonic::{Request, Response, Status};
 use super::moves::MovePlanner;
 use super::replace::{change_from_wire, outcome_to_wire};
 use super::{compaction, node_status, scaling, time_left, with_timeout};
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::{Change, Outcome, Owner};
 use crate::partition::registry::Registry;
 
 /// How long a watch waits for the first current map of this node. A router waits twice as long for the response.

@@ -9,6 +9,10 @@ mod automatic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
+use flotilla_meta::catalogue::{Change, Outcome};
+use flotilla_meta::plan::{Goal, Plan, PlanInput};
+use flotilla_meta::{MetaGroup, plan};
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
@@ -19,10 +23,6 @@ use flotilla_proto::v1::plan_request::Goal as WireGoal;
 use flotilla_raft::peers::Peers;
 
 use super::node_status;
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
-use crate::meta::catalogue::{Change, Outcome};
-use crate::meta::plan::{self, Goal, Plan, PlanInput};
 use crate::partition::registry::Registry;
 
 /// Maximum number of attempts to queue moves while the map changes.
@@ -466,11 +466,11 @@ fn move_to_wire(m: &Move, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1
 
 #[cfg(test)]
 mod tests {
+    use flotilla_meta::catalogue::{Catalogue, decode_outcome};
     use flotilla_model::placement::Node;
     use flotilla_model::schema::CollectionSpec;
 
     use super::*;
-    use crate::meta::catalogue::{Catalogue, decode_outcome};
 
     fn apply(catalogue: &mut Catalogue, change: &Change) -> Outcome {
         let reply = catalogue.apply(&change.encode().unwrap()).unwrap();

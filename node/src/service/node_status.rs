@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_env::{fs, memory};
+use flotilla_meta::MetaGroup;
+use flotilla_meta::plan::PlanInput;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::{peer, shard, v1};
 use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;
 
-use crate::meta::MetaGroup;
-use crate::meta::plan::PlanInput;
 use crate::partition::registry::Registry;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

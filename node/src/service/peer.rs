@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::{Change, Outcome};
 use flotilla_model::Violation;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::placement::{NodeState, PlacementMap};
@@ -16,8 +18,6 @@ use tonic::{Request, Response, Status};
 use super::former_process::{check_former_process, check_ordinal};
 use super::raft::check_target;
 use super::{digests, node_status, succession, time_left, with_timeout};
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::{Change, Outcome};
 use crate::partition::registry::Registry;
 
 /// Maximum time to reach the leader on behalf of a joining node.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::task;
+use flotilla_meta::MetaGroup;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, raft_server};
@@ -17,7 +18,6 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::appends::{self, AppendResults};
-use crate::meta::MetaGroup;
 use crate::partition::registry::Registry;
 
 /// Maximum number of snapshots received at the same time.

@@ -1,6 +1,8 @@
 //! Converts the steps of an atomic replacement of records.
 
 use flotilla_env::clock;
+use flotilla_meta::catalogue::Change;
+use flotilla_meta::catalogue::replacements::ReplacementPhase;
 use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_model::placement::{CommittedReplacement, ReplacementId};
@@ -12,8 +14,6 @@ use flotilla_proto::shard::{self};
 use flotilla_proto::v1;
 
 use crate::machine::command::RequestId;
-use crate::meta::catalogue::Change;
-use crate::meta::catalogue::replacements::ReplacementPhase;
 use crate::partition::{Ownership, RecordBatch, Replica};
 
 /// Performs a step of a replacement in this partition, which this node leads.

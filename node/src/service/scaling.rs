@@ -1,6 +1,9 @@
 //! Status of the shard nodes: their present, recommended and minimum number.
 
 use flotilla_env::clock;
+use flotilla_meta::MetaGroup;
+use flotilla_meta::autoscale::ScaleInBlocker;
+use flotilla_meta::catalogue::scaling;
 use flotilla_model::Violation;
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::NODES_MAX;
@@ -9,10 +12,6 @@ use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::operate_request::Metrics;
-
-use crate::meta::MetaGroup;
-use crate::meta::autoscale::ScaleInBlocker;
-use crate::meta::catalogue::scaling;
 
 /// Maximum size of a text in the request of an operator.
 const NOTE_BYTES_MAX: usize = 1_024;

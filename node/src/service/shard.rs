@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
+use flotilla_meta::MetaGroup;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_model::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
@@ -26,7 +27,6 @@ use super::read_request::{SearchOutput, compiled, keys_from_wire, parts_from_wir
 use super::write::{write_from_wire, written_to_wire};
 use super::{replace, time_left, with_timeout};
 use crate::machine::command::RequestId;
-use crate::meta::MetaGroup;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::registry::Registry;
 use crate::partition::{AggregateQuery, Ownership, ReadTerms, Replica, ScanQuery, ScanStart};

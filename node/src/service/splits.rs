@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_meta::plan::PlanInput;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::placement::{CollectionPlacement, Partition};
@@ -17,7 +18,6 @@ use flotilla_proto::convert::{decode_key, key_to_wire};
 use flotilla_proto::shard;
 use flotilla_raft::peers::Peers;
 
-use crate::meta::plan::PlanInput;
 use crate::partition::registry::Registry;
 
 /// Maximum number of sampled keys per partition.

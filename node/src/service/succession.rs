@@ -1,13 +1,12 @@
 //! Lets a node with an empty data folder replace its former self: the member with the same ordinal or the same address.
 //!
-//! The former node is drained, so [`healing`](crate::meta::healing) rebuilds its replicas and removes it. Each step can be repeated,
+//! The former node is drained, so [`healing`](flotilla_meta::healing) rebuilds its replicas and removes it. Each step can be repeated,
 //! and nodes of all versions can apply them.
 
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::Change;
 use flotilla_model::placement::{Node, NodeState};
 use flotilla_proto::api_error::ApiError;
-
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::Change;
 
 /// Drains the members that `new` replaces, and frees their ordinal. None of them may be running.
 pub async fn retire_former_nodes(

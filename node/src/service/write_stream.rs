@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::task;
+use flotilla_meta::MetaGroup;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
 use flotilla_proto::shard::shard_server::Shard;
@@ -25,7 +26,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::DEADLINE_MAX;
-use crate::meta::MetaGroup;
 
 /// Maximum number of running writes per stream. Beyond it, new writes are refused.
 const RUNNING_MAX: usize = 16_384;

@@ -1,9 +1,9 @@
+use flotilla_meta::catalogue::Catalogue;
 use flotilla_model::ids::{Epoch, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, Node, NodeState, ReplicaChange};
 use flotilla_model::schema::CollectionSpec;
 
 use super::*;
-use crate::meta::catalogue::Catalogue;
 
 fn nodes<C: FromIterator<NodeId>>(ids: &[u64]) -> C {
     ids.iter().copied().map(NodeId).collect()

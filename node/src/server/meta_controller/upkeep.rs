@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
+use flotilla_meta::catalogue::{Change, scaling};
+use flotilla_meta::healing;
+use flotilla_meta::plan::{PlanInput, balance};
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 
 use super::{LeaderState, MetaController};
-use crate::meta::catalogue::{Change, scaling};
-use crate::meta::healing;
-use crate::meta::plan::{PlanInput, balance};
 
 /// Time constant of the smoothed request rates. A short burst does not move replicas.
 const RATE_SMOOTHING: Duration = Duration::from_secs(120);

@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
+use flotilla_meta::MetaGroup;
+use flotilla_meta::catalogue::scaling;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts};
-
-use crate::meta::MetaGroup;
-use crate::meta::catalogue::scaling;
 
 /// Collector: see the module.
 pub(super) struct ScalingMetrics {

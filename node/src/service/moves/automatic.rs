@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_meta::catalogue::Change;
+use flotilla_meta::catalogue::moves::{Move, MoveKind, PlannedMove};
+use flotilla_meta::plan::{Goal, PlanInput};
+use flotilla_meta::replication::{BALANCE_REASON, HEAL_REASON};
+use flotilla_meta::{plan, replication};
 use flotilla_model::ids::{Epoch, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 
 use super::MovePlanner;
-use crate::meta::catalogue::Change;
-use crate::meta::catalogue::moves::{Move, MoveKind, PlannedMove};
-use crate::meta::plan::{self, Goal, PlanInput};
-use crate::meta::replication::{self, BALANCE_REASON, HEAL_REASON};
 
 /// Reason of the moves that a scale-in request creates.
 const SCALE_REASON: &str = "scale";

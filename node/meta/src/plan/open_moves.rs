@@ -8,8 +8,8 @@ use flotilla_model::placement::{NodeKind, PlacementMap, ReplicaChange};
 use flotilla_proto::api_error::ApiError;
 
 use super::{Goal, Plan, PlanInput, plan_from};
-use crate::meta::catalogue::moves::{Move, MoveKind, MoveState};
-use crate::meta::catalogue::replica_placement;
+use crate::catalogue::moves::{Move, MoveKind, MoveState};
+use crate::catalogue::replica_placement;
 
 /// Returns the moves that `goal` still requires after the open moves, without queuing them. The plan also contains the open moves that
 /// serve the same goal, and those that have become impossible.
@@ -72,7 +72,7 @@ fn is_addition(kind: &MoveKind) -> bool {
 }
 
 /// Whether the cluster adds the missing replicas of a collection again, without `node`. As in
-/// [`crate::meta::replication::missing_replicas`], this requires enough nodes for all replicas.
+/// [`crate::replication::missing_replicas`], this requires enough nodes for all replicas.
 fn can_add_elsewhere(collection: CollectionId, node: NodeId, map: &PlacementMap, input: &PlanInput) -> bool {
     let others = input.available_nodes(map).into_iter().filter(|other| other.id != node).count();
     let placement = map.collection_by_id(collection);

@@ -2,16 +2,15 @@
 
 use std::path::Path;
 
-use flotilla_env::fs;
+use flotilla_env::{Fault, fs};
 use flotilla_log::Lanes;
 use flotilla_model::ids::META_GROUP;
 use flotilla_raft::forced_membership::StoppedLog;
+use flotilla_raft::machine::Machine as _;
 use flotilla_raft::snapshot_receiver;
-use flotilla_storage::Fault;
 
 use super::catalogue::Catalogue;
 use super::machine::{MetaMachine, PublishedCatalogue};
-use crate::machine::Machine as _;
 
 /// Returns the log of the group in `folder`, and the catalogue after all its entries. This includes entries that are not committed
 /// yet, because a recovery commits them.

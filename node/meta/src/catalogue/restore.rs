@@ -25,7 +25,7 @@ pub struct RestoredCollection {
 }
 
 impl Catalogue {
-    /// Each partition gets one replica; [`replication`](crate::meta::replication) adds the others. Idempotent.
+    /// Each partition gets one replica; [`replication`](crate::replication) adds the others. Idempotent.
     pub(super) fn restore(&mut self, restored: RestoredCollection) -> Result<Outcome, ChangeError> {
         let RestoredCollection { id, spec, slots, nodes, owner, aliases } = restored;
         if let Some(existing) = self.map.collection_by_id(id) {

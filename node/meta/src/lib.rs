@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use flotilla_env::{clock, task};
+use flotilla_env::{Fault, clock, task};
 use flotilla_log::Lanes;
 use flotilla_model::ids::{Epoch, LogIndex, META_GROUP, NodeId};
 use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
@@ -35,9 +35,9 @@ use flotilla_model::tenant::{Limits, TenantClass};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
 use flotilla_raft::handler::RaftHandler;
+use flotilla_raft::machine::Reply;
 use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
 use flotilla_raft::{Group, GroupStart, NodeContext};
-use flotilla_storage::Fault;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -45,7 +45,6 @@ use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RequestLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
-use crate::machine::Reply;
 
 /// Number of applied entries after which the node writes a checkpoint and purges the log behind it.
 const CHECKPOINT_EVERY: u64 = 1_000;

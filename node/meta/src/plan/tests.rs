@@ -4,7 +4,7 @@ use flotilla_model::ids::Epoch;
 use flotilla_model::schema::CollectionSpec;
 
 use super::*;
-use crate::meta::catalogue::moves::{Move, MoveState};
+use crate::catalogue::moves::{Move, MoveState};
 
 fn map(nodes: u64, partitions: &[&[u64]]) -> PlacementMap {
     let nodes: Vec<Node> =

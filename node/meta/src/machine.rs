@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_env::fs;
+use flotilla_env::{Fault, fs};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::placement::PlacementMap;
-use flotilla_storage::Fault;
+use flotilla_raft::machine::{Machine, Reply};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -20,7 +20,6 @@ use tokio::sync::watch;
 use super::catalogue::Catalogue;
 use super::catalogue::encoding::{self, Extended};
 use super::derived::{self, DerivedStore};
-use crate::machine::{Machine, Reply};
 
 /// Format of the file `CATALOGUE`. Files with another format are rejected.
 const FORMAT: u32 = 8;

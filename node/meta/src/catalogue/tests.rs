@@ -5,7 +5,7 @@ use flotilla_model::schema::{FieldType, Strategy};
 use super::moves::{MoveKind, MoveState};
 use super::replacements::ReplacementPhase;
 use super::*;
-use crate::meta::plan;
+use crate::plan;
 
 fn node(n: u128) -> Node {
     Node::new(NodeId(0), Uuid::from_u128(n), format!("h{n}:1"))

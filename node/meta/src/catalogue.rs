@@ -285,7 +285,7 @@ impl Change {
         encoding::encode(self, vec![VERSION]).map(Bytes::from)
     }
 
-    /// Returns the first [`COMMAND_SET`](crate::machine::command::COMMAND_SET) that applies the whole change.
+    /// Returns the first command set that applies the whole change.
     pub fn command_set(&self) -> u32 {
         match self {
             Change::SetReplicationFactor { .. } | Change::SetPreferredLeaders(_) => 3,
