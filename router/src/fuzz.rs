@@ -2,7 +2,7 @@
 //!
 //! Compiled only for tests and with the feature `fuzz`.
 
-pub use crate::read::fuzz::scan_token;
+pub use crate::records::read::fuzz::scan_token;
 
 #[cfg(test)]
 mod tests {
@@ -23,7 +23,7 @@ mod tests {
             store_input(
                 "scan_token",
                 &format!("seed-token-{name}"),
-                format!("t{}", crate::read::fuzz::sample(key)).as_bytes(),
+                format!("t{}", crate::records::read::fuzz::sample(key)).as_bytes(),
             );
         }
     }

@@ -6,7 +6,7 @@ use flotilla_proto::v1::Coverage;
 use tonic::Status;
 
 use crate::Router;
-use crate::coverage::CoverageBuilder;
+use crate::nodes::coverage::CoverageBuilder;
 
 static HIDES_MISSING: AtomicBool = AtomicBool::new(false);
 static UNBINDS_ALIASES: AtomicBool = AtomicBool::new(false);

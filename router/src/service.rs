@@ -3,8 +3,10 @@
 mod backups;
 mod cluster;
 mod collections;
+mod pipeline;
 mod records;
 mod search;
+pub mod server;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +15,8 @@ use flotilla_proto::v1;
 use tonic::{Request, Status};
 
 use crate::Router;
-use crate::placement::CollectionView;
-use crate::task::run_cancellable;
+use crate::nodes::placement::CollectionView;
+use crate::nodes::task::run_cancellable;
 
 /// Implements the public services.
 ///

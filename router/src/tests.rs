@@ -3,6 +3,7 @@
 mod aggregate;
 mod cluster;
 mod cluster_identity;
+pub(crate) mod fake_node;
 mod faults;
 mod groups;
 mod happy_path;
@@ -34,9 +35,11 @@ use flotilla_proto::v1::search_client::SearchClient;
 use prometheus::Registry;
 use tonic::transport::Channel;
 
-use crate::fake_node::{FakeNode, SOON};
-use crate::node_channel::NodeChannel;
-use crate::{Options, Router, inproc, server};
+use crate::nodes::inproc;
+use crate::nodes::node_channel::NodeChannel;
+use crate::service::server;
+use crate::tests::fake_node::{FakeNode, SOON};
+use crate::{Options, Router};
 
 /// A router with one fake node, and its clients.
 struct TestRouter {

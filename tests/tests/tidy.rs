@@ -54,15 +54,16 @@ const LONG_FILES: &[(&str, usize)] = &[];
 /// Maximum number of lines of a documentation page.
 const PAGE_LINES_MAX: usize = 300;
 
-/// The modules of `node/src` by layer, lowest first. A layer may use only lower layers, not its neighbors or higher layers.
-/// Cargo enforces the order of the crates below them: env, index, log, storage, query, raft, meta. `fuzz` is not part of the
-/// product.
-const LAYERS: &[&[&str]] =
-    &[&["resources"], &["machine"], &["worker"], &["partition"], &["service"], &["server"], &["fuzz"]];
+/// The top-level modules of a source folder, lowest first. A module may use only lower ones. Cargo enforces the order of the crates.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("node/src/", &["resources", "machine", "worker", "partition", "service", "server"]),
+    ("router/src/", &["nodes", "request", "admin", "records", "query", "service"]),
+];
+/// Modules beside the layers. Except for `lib`, they are not part of the product.
+const WITHOUT_LAYER: &[&str] = &["lib", "fuzz", "planted_bug", "tests"];
 
 /// Source folders whose top-level modules have no import cycles.
-const ACYCLIC: &[&str] =
-    &["proto/src", "proto/model/src", "router/src", "router/qdrant/src", "client/cli/src"];
+const ACYCLIC: &[&str] = &["proto/src", "proto/model/src", "router/qdrant/src", "client/cli/src"];
 
 /// Crates that must not depend on each other: (crate, forbidden names).
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -205,13 +206,15 @@ fn node_uses_env_for_files_time_and_randomness() {
 }
 
 #[test]
-fn node_layers_only_use_lower_layers() {
-    let rank = |name: &str| LAYERS.iter().position(|layer| layer.contains(&name));
+fn layers_only_use_lower_layers() {
     let mut findings = Vec::new();
     for file in tree().rust() {
-        let Some(relative) = file.path.strip_prefix("node/src/") else { continue };
-        let layer = relative.split(['/', '.']).next().unwrap_or_default();
-        if layer == "lib" {
+        let Some((folder, layers)) = LAYERS.iter().find(|(folder, _)| file.path.starts_with(folder)) else {
+            continue;
+        };
+        let rank = |name: &str| layers.iter().position(|layer| *layer == name);
+        let layer = file.path[folder.len()..].split(['/', '.']).next().unwrap_or_default();
+        if WITHOUT_LAYER.contains(&layer) {
             continue;
         }
         let Some(own_rank) = rank(layer) else {

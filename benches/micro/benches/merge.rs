@@ -4,7 +4,8 @@ use std::hint::black_box;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
 use flotilla_model::record::Key;
-use flotilla_router::merge::{self, CandidateHit, FetchedRecords, PageCapacity};
+use flotilla_router::nodes::merge;
+use flotilla_router::nodes::merge::{CandidateHit, FetchedRecords, PageCapacity};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 

@@ -11,7 +11,7 @@ use flotilla_client::Client;
 use flotilla_node::partition::query_cache;
 use flotilla_node::server::{CollectionDefaults, Node};
 use flotilla_node::storage::vector_cache;
-use flotilla_router::node_channel::NodeChannel;
+use flotilla_router::nodes::node_channel::NodeChannel;
 use flotilla_router::{Router, server as front};
 use flotilla_trace::MetricsPage;
 use futures::future::try_join_all;

@@ -13,7 +13,7 @@ use flotilla_proto::passed::search_server::Search;
 use flotilla_proto::v1::cluster_server::Cluster;
 use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
-use flotilla_router::placement::CollectionView;
+use flotilla_router::nodes::placement::CollectionView;
 use flotilla_router::{PublicApi, RequestSteps};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::time::Instant;

@@ -15,7 +15,7 @@ use flotilla_port::budget::{Owner, RequestAccount};
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Right};
 use flotilla_proto::api_error::ApiError;
 use flotilla_router::PublicApi;
-use flotilla_router::admission::{deadline_exceeded, with_unknown_outcome};
+use flotilla_router::nodes::deadline::{deadline_exceeded, with_unknown_outcome};
 use futures::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;

@@ -7,7 +7,7 @@ use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, VectorForm, VectorSpec,
 };
-use flotilla_router::placement::CollectionView;
+use flotilla_router::nodes::placement::CollectionView;
 
 use crate::failure::Failure;
 use crate::target::TargetCollection;

@@ -6,7 +6,7 @@ use flotilla_model::Violation;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{CollectionSpec, Distance, VectorForm, VectorSpec};
-use flotilla_router::placement::CollectionView;
+use flotilla_router::nodes::placement::CollectionView;
 
 use crate::backend::Backend;
 use crate::failure::Failure;

@@ -5,8 +5,9 @@ use flotilla_proto::v1::backups_server::Backups;
 use tonic::{Request, Response, Status};
 
 use super::PublicApi;
-use crate::backups::{self, NodeBackups};
-use crate::router::Operation;
+use crate::admin::backups;
+use crate::admin::backups::NodeBackups;
+use crate::request::router::Operation;
 
 /// Forwards a request to the method of the same name of a node.
 macro_rules! forward {

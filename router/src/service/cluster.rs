@@ -10,8 +10,8 @@ use tonic::{Code, Request, Response, Status};
 
 use super::PublicApi;
 use crate::Router;
-use crate::router::Operation;
-use crate::scope::Scope;
+use crate::request::router::Operation;
+use crate::request::scope::Scope;
 
 #[tonic::async_trait]
 impl Cluster for PublicApi {
@@ -31,7 +31,7 @@ impl Cluster for PublicApi {
     async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanResponse>, Status> {
         self.0
             .run(Operation::system("plan"), request, |plan, deadline| {
-                crate::cluster::plan(&self.0, plan, deadline)
+                crate::admin::cluster::plan(&self.0, plan, deadline)
             })
             .await
     }
@@ -39,7 +39,7 @@ impl Cluster for PublicApi {
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
         self.0
             .run(Operation::change("apply"), request, |apply, deadline| {
-                crate::cluster::apply(&self.0, apply, deadline)
+                crate::admin::cluster::apply(&self.0, apply, deadline)
             })
             .await
     }
@@ -47,7 +47,7 @@ impl Cluster for PublicApi {
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesResponse>, Status> {
         let scope = self.0.scope(&request)?;
         let work = |moves, deadline| async move {
-            let mut response = crate::cluster::moves(&self.0, moves, deadline).await?;
+            let mut response = crate::admin::cluster::moves(&self.0, moves, deadline).await?;
             response.moves.retain(|moved| scope.can_see(&moved.collection));
             Ok(response)
         };
@@ -60,7 +60,7 @@ impl Cluster for PublicApi {
     ) -> Result<Response<v1::ControlResponse>, Status> {
         self.0
             .run(Operation::change("control"), request, |control, deadline| {
-                crate::cluster::control(&self.0, control, deadline)
+                crate::admin::cluster::control(&self.0, control, deadline)
             })
             .await
     }
@@ -69,19 +69,19 @@ impl Cluster for PublicApi {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        let work = |status, deadline| crate::cluster::status(&self.0, status, deadline);
+        let work = |status, deadline| crate::admin::cluster::status(&self.0, status, deadline);
         self.0.run(Operation::system("status"), request, work).await
     }
 
     async fn nodes(&self, request: Request<v1::NodesRequest>) -> Result<Response<v1::NodesResponse>, Status> {
-        let work = |_, deadline| crate::cluster::nodes(&self.0, deadline);
+        let work = |_, deadline| crate::admin::cluster::nodes(&self.0, deadline);
         self.0.run(Operation::system("nodes"), request, work).await
     }
 
     async fn scale(&self, request: Request<v1::ScaleRequest>) -> Result<Response<v1::ScaleResponse>, Status> {
         self.0
             .run(Operation::change("scale"), request, |scale, deadline| {
-                crate::cluster::scale(&self.0, scale, deadline)
+                crate::admin::cluster::scale(&self.0, scale, deadline)
             })
             .await
     }
@@ -90,7 +90,7 @@ impl Cluster for PublicApi {
         &self,
         request: Request<v1::OperateRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        let work = |operate, deadline| crate::cluster::operate(&self.0, operate, deadline);
+        let work = |operate, deadline| crate::admin::cluster::operate(&self.0, operate, deadline);
         self.0.run(Operation::system("operate"), request, work).await
     }
 
@@ -110,7 +110,7 @@ impl Cluster for PublicApi {
             .enter_tenant(&scope, deadline)
             .await
             .map_err(|status| self.0.status_for_caller(&scope, status))?;
-        let result = crate::cluster::verify(self.0.clone(), message, deadline).await;
+        let result = crate::records::verify::verify(self.0.clone(), message, deadline).await;
         scope.audit_outcome(
             audited_collection.as_deref(),
             result.as_ref().err().map_or(Code::Ok, Status::code),
@@ -126,8 +126,9 @@ impl Cluster for PublicApi {
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageResponse>, Status> {
         let scope = self.0.scope(&request)?;
-        let work =
-            |usage, deadline| async move { crate::usage::usage(&self.0, usage, &scope, deadline).await };
+        let work = |usage, deadline| async move {
+            crate::admin::usage::usage(&self.0, usage, &scope, deadline).await
+        };
         self.0.run(Operation::system("usage"), request, work).await
     }
 

@@ -5,9 +5,9 @@ use flotilla_proto::v1::collections_server::Collections;
 use tonic::{Request, Response, Status};
 
 use super::PublicApi;
-use crate::router::Operation;
-use crate::tenant::TenantIdentity;
-use crate::{collections, compaction, read};
+use crate::admin::{collections, compaction};
+use crate::request::router::Operation;
+use crate::request::tenant::TenantIdentity;
 
 #[tonic::async_trait]
 impl Collections for PublicApi {
@@ -26,7 +26,7 @@ impl Collections for PublicApi {
         request: Request<v1::GetCollectionRequest>,
     ) -> Result<Response<v1::GetCollectionResponse>, Status> {
         let work = |message: v1::GetCollectionRequest, deadline| async move {
-            read::collection_status(&self.0, &message.name, deadline).await
+            crate::admin::status::collection_status(&self.0, &message.name, deadline).await
         };
         self.0.run(Operation::system("get_collection"), request, work).await
     }

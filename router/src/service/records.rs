@@ -7,11 +7,14 @@ use futures::stream::{BoxStream, Stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::PublicApi;
-use crate::admission::Arrival;
-use crate::read::{self, scan};
-use crate::router::Operation;
-use crate::scope::{Scope, ScopedRequest};
-use crate::{Router, aggregate, patch, pipeline, replace, write};
+use crate::Router;
+use crate::query::aggregate;
+use crate::records::read::scan;
+use crate::records::{patch, read, replace, write};
+use crate::request::admission::Arrival;
+use crate::request::router::Operation;
+use crate::request::scope::{Scope, ScopedRequest};
+use crate::service::pipeline;
 
 #[tonic::async_trait]
 impl Records for PublicApi {

@@ -5,7 +5,7 @@ use flotilla_proto::{passed, v1};
 use tonic::{Request, Response, Status};
 
 use super::PublicApi;
-use crate::router::Operation;
+use crate::request::router::Operation;
 
 #[tonic::async_trait]
 impl Search for PublicApi {
@@ -15,7 +15,7 @@ impl Search for PublicApi {
     ) -> Result<Response<passed::SearchResponse>, Status> {
         self.0
             .run(Operation::read("search"), request, |message, deadline| {
-                crate::search::search(&self.0, message, deadline)
+                crate::query::search::search(&self.0, message, deadline)
             })
             .await
     }
@@ -24,7 +24,7 @@ impl Search for PublicApi {
         &self,
         request: Request<v1::CombineRequest>,
     ) -> Result<Response<passed::SearchResponse>, Status> {
-        let work = |message, deadline| crate::combine::combine(&self.0, message, deadline);
+        let work = |message, deadline| crate::query::combine::combine(&self.0, message, deadline);
         self.0.run(Operation::read("combine"), request, work).await
     }
 
@@ -33,7 +33,7 @@ impl Search for PublicApi {
         request: Request<v1::SearchBatchRequest>,
     ) -> Result<Response<passed::SearchBatchResponse>, Status> {
         let (scope, deadline) = (self.0.scope(&request)?, self.0.deadline(request.metadata()));
-        crate::search_batch::search_batch(&self.0, &scope, request.into_inner(), deadline)
+        crate::query::search_batch::search_batch(&self.0, &scope, request.into_inner(), deadline)
             .await
             .map(Response::new)
     }

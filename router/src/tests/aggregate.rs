@@ -7,7 +7,7 @@ use flotilla_proto::v1::aggregation::{
 use tonic::Code;
 
 use super::*;
-use crate::fake_node::Fault;
+use crate::tests::fake_node::Fault;
 
 fn wire(field: &str, kind: Kind) -> v1::Aggregation {
     v1::Aggregation { field: field.to_owned(), kind: Some(kind), ..Default::default() }

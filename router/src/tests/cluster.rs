@@ -7,7 +7,7 @@ use flotilla_proto::v1::{Consistency, PartialResults, ReadPreference};
 use tonic::{Code, Request};
 
 use super::*;
-use crate::fake_node::{Fault, HIT_RECORDS_MAX};
+use crate::tests::fake_node::{Fault, HIT_RECORDS_MAX};
 
 /// A router and three nodes with a shared store, connected over TCP. Node 1 is the leader.
 struct Cluster {
@@ -149,7 +149,7 @@ async fn reads_prefer_the_zone_of_the_router() {
     cluster
         .router
         .placement
-        .wait_for(cluster.nodes[0].map().epoch, crate::admission::Deadline::after(SOON))
+        .wait_for(cluster.nodes[0].map().epoch, crate::nodes::deadline::Deadline::after(SOON))
         .await
         .unwrap();
     for preference in [ReadPreference::Replica, ReadPreference::Nearest] {
@@ -372,7 +372,7 @@ async fn without_third_node() -> (Cluster, v1::ReadOptions) {
     });
     cluster.nodes[0].let_every_replica_lead();
     let epoch = cluster.nodes[0].map().epoch;
-    cluster.router.placement().wait_for(epoch, crate::admission::Deadline::after(SOON)).await.unwrap();
+    cluster.router.placement().wait_for(epoch, crate::nodes::deadline::Deadline::after(SOON)).await.unwrap();
     cluster.nodes[2].pause(true);
     let allow_partial = v1::ReadOptions { partial: PartialResults::Allow.into(), ..Default::default() };
     (cluster, allow_partial)

@@ -7,7 +7,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Code;
 
 use super::*;
-use crate::admission::Deadline;
+use crate::nodes::deadline::Deadline;
 
 /// Starts two nodes with these cluster ids over TCP. Returns them with their addresses.
 async fn start_nodes(clusters: [&str; 2]) -> ([FakeNode; 2], Vec<String>) {

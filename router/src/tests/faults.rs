@@ -9,8 +9,8 @@ use futures::StreamExt as _;
 use tonic::Code;
 
 use super::*;
-use crate::fake_node::Fault;
-use crate::read::scan::scan_stream;
+use crate::records::read::scan::scan_stream;
+use crate::tests::fake_node::Fault;
 
 fn count() -> v1::CountRequest {
     v1::CountRequest { collection: "vms".into(), filter: None, read: None }
@@ -180,7 +180,7 @@ async fn deadline_is_passed_to_nodes() {
     request.set_timeout(Duration::from_millis(300));
     let error = harness.records.count(request).await.unwrap_err();
     assert!(matches!(error.code(), Code::DeadlineExceeded), "{error:?}");
-    tokio::time::timeout(crate::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
+    tokio::time::timeout(crate::tests::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
     for call in harness.fake.seen("count") {
         let timeout = call.timeout.unwrap();
         let micros: u64 = timeout.strip_suffix('u').unwrap_or_else(|| panic!("{timeout}")).parse().unwrap();
@@ -216,7 +216,7 @@ async fn cancelled_call_stops_work() {
         tokio::task::yield_now().await;
     }
     call.abort();
-    tokio::time::timeout(crate::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
+    tokio::time::timeout(crate::tests::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
 }
 
 #[tokio::test]
@@ -231,7 +231,7 @@ async fn local_node_behaves_like_remote() {
     let mut request = tonic::Request::new(count());
     request.set_timeout(Duration::from_millis(300));
     assert_eq!(harness.records.count(request).await.unwrap_err().code(), Code::DeadlineExceeded);
-    tokio::time::timeout(crate::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
+    tokio::time::timeout(crate::tests::fake_node::SOON, harness.fake.cancelled()).await.unwrap();
     assert!(harness.fake.seen("count").iter().all(|call| call.timeout.is_some()));
 }
 

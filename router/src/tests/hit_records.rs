@@ -4,7 +4,7 @@ use flotilla_proto::v1::aggregation::{Kind, Metric};
 
 use super::text_search::{new_harness, search_text, text_query};
 use super::*;
-use crate::fake_node::HIT_RECORDS_MAX;
+use crate::tests::fake_node::HIT_RECORDS_MAX;
 
 /// Returns requests for different parts of the records, with at most [`HIT_RECORDS_MAX`] hits.
 fn requests() -> Vec<v1::SearchRequest> {

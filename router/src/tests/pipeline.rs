@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 use super::*;
-use crate::fake_node::Fault;
+use crate::tests::fake_node::Fault;
 
 struct OpenPipeline {
     requests: mpsc::Sender<v1::PipelineRequest>,

@@ -4,7 +4,7 @@ use flotilla_proto::api_error::ApiError;
 use tonic::{Code, Status};
 
 use super::*;
-use crate::fake_node::Fault;
+use crate::tests::fake_node::Fault;
 
 impl TestRouter {
     async fn search_batch(

@@ -4,7 +4,7 @@ use flotilla_proto::api_error::ApiError;
 use tonic::{Code, Status};
 
 use super::*;
-use crate::fake_node::Fault;
+use crate::tests::fake_node::Fault;
 
 fn by_key(n: u64) -> v1::Example {
     v1::Example { kind: Some(v1::example::Kind::Key(key(n))) }

@@ -8,7 +8,7 @@ use tonic::{Code, Request, Status};
 
 use super::*;
 use crate::TenantSettings;
-use crate::fake_node::Fault;
+use crate::tests::fake_node::Fault;
 
 /// Reads the caller's name from the `user` header. `ops` is a cluster administrator, `guest` is a reader without a tenant, and
 /// every other name is an administrator of the tenant with this name.
@@ -44,7 +44,7 @@ async fn new_harness(isolation: Isolation) -> TestRouter {
     fake.serve(listener);
     let settings = Some(TenantSettings { isolation, ..TenantSettings::default() });
     let node_channel = NodeChannel::remote(connector.channel());
-    let limits = crate::admission::Limits { core: 1, running_max: 4, waiting_max: 4 };
+    let limits = crate::request::admission::Limits { core: 1, running_max: 4, waiting_max: 4 };
     let options = Options { hub: settings, limits, ..Options::default() };
     let router = Router::start(options, Some(node_channel), Registry::new()).unwrap();
     router.ready(SOON).await.unwrap();
@@ -188,7 +188,7 @@ async fn tenants_without_isolation_share_a_namespace() {
         map.collections.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     });
     let epoch = harness.fake.map().epoch;
-    harness.router.placement().wait_for(epoch, crate::admission::Deadline::after(SOON)).await.unwrap();
+    harness.router.placement().wait_for(epoch, crate::nodes::deadline::Deadline::after(SOON)).await.unwrap();
     assert_eq!(harness.collection_names("ops").await, ["acme/own", "vms"]);
     assert_eq!(harness.collection_names("beta").await, ["vms"]);
     assert_eq!(harness.count_records("beta", "acme/own").await.unwrap_err().code(), Code::InvalidArgument);
@@ -224,9 +224,9 @@ async fn tenant_concurrency_is_limited() {
     harness.create_collection("acme", "vms").await.unwrap();
     harness.create_collection("beta", "vms").await.unwrap();
     // The tenant has one of four permits. One request may wait for it, and the third is rejected.
-    harness.fake.fault("count", crate::fake_node::Fault::Hang);
-    harness.fake.fault("count", crate::fake_node::Fault::Hang);
-    harness.fake.fault("count", crate::fake_node::Fault::Hang);
+    harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
+    harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
+    harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
     let spawn_count = |records: &RecordsClient<Channel>| {
         let mut records = records.clone();
         let request = v1::CountRequest { collection: "vms".into(), ..Default::default() };

@@ -5,7 +5,7 @@ use flotilla_proto::convert::value_to_wire;
 use tonic::{Code, Status};
 
 use super::*;
-use crate::fake_node::Fault;
+use crate::tests::fake_node::Fault;
 
 const SUBJECTS: [&str; 7] = [
     "Disk full",

@@ -5,7 +5,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1::aggregation::{Kind, Metric};
 
 use super::*;
-use crate::fake_node::Fault;
+use crate::tests::fake_node::Fault;
 
 const SIZE: &str = "unknown field `szie`: neither the schema nor any record has it; did you mean `size`?";
 

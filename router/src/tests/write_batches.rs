@@ -12,8 +12,8 @@ use prost::Message as _;
 use tonic::Code;
 
 use super::*;
-use crate::fake_node::Fault;
-use crate::write_queue::WriteQueue;
+use crate::nodes::write_queue::WriteQueue;
+use crate::tests::fake_node::Fault;
 
 /// A fake node with a collection, and a queue of writes to it. The queue has sent one message.
 struct TestQueue {

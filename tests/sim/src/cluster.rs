@@ -49,7 +49,7 @@ impl SimulatedCluster {
             sync_time: conditions::sync_duration,
         });
         flotilla_node::peers::connect::simulate(net::connect);
-        flotilla_router::pool::set_simulated_connector(net::connect);
+        flotilla_router::nodes::pool::set_simulated_connector(net::connect);
         let mut sim = Builder::new()
             .rng_seed(plan.seed)
             .simulation_duration(Duration::from_secs(3_600))

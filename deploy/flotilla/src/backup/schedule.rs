@@ -8,7 +8,7 @@ use flotilla_backup::{Connection, RouterKeys, Schedule, ScheduleHost, ScheduleMe
 use flotilla_client::Client;
 use flotilla_node::server::Node;
 use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE};
-use flotilla_router::node_channel::NodeChannel;
+use flotilla_router::nodes::node_channel::NodeChannel;
 use flotilla_router::{Router, server};
 use flotilla_trace::MetricsPage;
 use prometheus::Registry;

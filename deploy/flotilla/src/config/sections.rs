@@ -11,7 +11,7 @@ use flotilla_node::storage::Compression;
 use flotilla_node::storage::vector_cache::Eviction;
 use flotilla_qdrant::QdrantApi;
 use flotilla_router::TenantSettings;
-use flotilla_router::admission::Limits;
+use flotilla_router::request::admission::Limits;
 
 use super::Settings;
 use crate::telemetry::LogFormat;

@@ -1,0 +1,281 @@
+//! Backups and restores: takes a consistent cut over partitions, and forwards all other calls to their nodes.
+//!
+//! A cut first pins a state of each partition, and then confirms that none has changed. The first attempt does not delay writes. It
+//! succeeds if there are none, and otherwise proves that all partitions have a leader. Further attempts pause the writes between both
+//! phases, with a growing limit. The first two attempts let hibernating partitions sleep: see [`idle`].
+//!
+//! If the caller allows it, the cut omits the collections with an unavailable partition, and lists them.
+
+mod idle;
+mod router_files;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::convert::{map_from_wire, schema_to_wire, tenancy_to_wire};
+use flotilla_proto::shard::backups_client::BackupsClient;
+use flotilla_proto::shard::meta_client::MetaClient;
+use flotilla_proto::{call_timeout, shard, v1};
+use futures::future::BoxFuture;
+use tonic::{Request, Response, Status};
+
+use crate::Router;
+use crate::nodes::coverage::PartitionResponse;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::{
+    CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all, run_all_or_fail,
+};
+use crate::nodes::node_channel::NodeChannel;
+use crate::nodes::placement::CollectionView;
+
+/// The longest pause of writes in each attempt, in milliseconds.
+const PAUSES_MS: [u64; 7] = [0, 250, 500, 1_000, 2_000, 4_000, 8_000];
+/// Attempts with a longer pause wake the hibernating partitions, so that these can pause too.
+const IDLE_PAUSE_MS_MAX: u64 = PAUSES_MS[1];
+/// The second phase may take this long, plus twice the time of the first. The next attempt avoids a node that has become silent.
+const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// Time without a leader after which a cut omits a collection. An election takes about 3 s.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replaces [`LEADER_TIMEOUT`] for a collection that the previous cut has omitted, so that it does not delay each marker.
+const OMITTED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) type NodeBackups = BackupsClient<NodeChannel>;
+
+/// A partition in a cut.
+type CutMember<'a> = (&'a CollectionView, PartitionId);
+
+/// The result of one attempt to take a cut.
+enum CutOutcome {
+    Taken(v1::ConsistentCut),
+    /// A partition has changed between the phases. The nodes have dropped the attempt.
+    Changed,
+    /// The next attempt must omit these collections.
+    Unavailable(Vec<(v1::OmittedCollection, Status)>),
+}
+
+/// Calls the node with this id once.
+pub(crate) async fn forward<M, T, F>(
+    router: &Router,
+    node: u64,
+    message: M,
+    deadline: Deadline,
+    send: impl FnOnce(NodeBackups, Request<M>) -> F,
+) -> Result<T, Status>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let map = router.placement.wait_for_map(deadline).await?;
+    let member = map.node(NodeId(node)).ok_or_else(|| ApiError::NotFound("node", node.to_string()))?;
+    let request = call_timeout::request(message, deadline.next_hop_timeout());
+    match send(router.fanout.backups(&member.address)?, request).await {
+        Ok(response) => Ok(response.into_inner()),
+        // The caller's own connection is intact, so the error must not look like a failure of it.
+        Err(status) if std::error::Error::source(&status).is_some() => {
+            let reason = flotilla_proto::api_error::status_text(&status);
+            Err(ApiError::Unavailable(format!("node {node} does not respond: {reason}")).into())
+        }
+        Err(status) => Err(status),
+    }
+}
+
+/// Takes a cut: see the module.
+pub(crate) async fn cut(
+    router: &Router,
+    request: v1::CutRequest,
+    deadline: Deadline,
+) -> Result<v1::ConsistentCut, Status> {
+    let server_files = if request.with_server_files { router.server_files.read()? } else { BTreeMap::new() };
+    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.node(request).await };
+    let cluster = router
+        .fanout
+        .meta(deadline, ResendPolicy::Always, shard::NodeRequest::default(), send)
+        .await?
+        .cluster;
+    let mut omitted: Vec<v1::OmittedCollection> = Vec::new();
+    let mut attempt = 0;
+    while let Some(&pause_ms) = PAUSES_MS.get(attempt) {
+        let mut views = current_views(router, &request.collections, deadline).await?;
+        views.retain(|view| !omitted.iter().any(|collection| collection.id == view.id.to_string()));
+        let id = router.random.next_u64().max(1);
+        let outcome = try_cut(router, &request, id, &views, pause_ms, deadline).await;
+        if matches!(outcome, Err(_) | Ok(CutOutcome::Unavailable(_))) {
+            let partitions = views.iter().flat_map(|view| &view.partitions);
+            release(router, id, partitions.flat_map(|partition| partition.replica_nodes()).collect()).await;
+        }
+        match outcome {
+            Ok(CutOutcome::Taken(cut)) => {
+                return Ok(v1::ConsistentCut { server_files, cluster, omitted, ..cut });
+            }
+            Ok(CutOutcome::Unavailable(unavailable)) => {
+                if let Some((_, status)) = unavailable.first().filter(|_| unavailable.len() == views.len()) {
+                    return Err(status.clone());
+                }
+                // The number of collections limits these repetitions.
+                omitted.extend(unavailable.into_iter().map(|(collection, _)| collection));
+            }
+            Ok(CutOutcome::Changed) | Err(CallError::StaleView) => attempt += 1,
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    }
+    Err(ApiError::Unavailable("the partitions changed during each attempt to take a cut; retry".to_owned())
+        .into())
+}
+
+/// Returns the collections from a map that contains all acknowledged changes.
+async fn current_views(
+    router: &Router,
+    names: &[String],
+    deadline: Deadline,
+) -> Result<Vec<CollectionView>, Status> {
+    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.describe(request).await };
+    let described = router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, send).await?;
+    let map = Arc::new(map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?);
+    let all = || map.collections.iter().map(|collection| collection.spec.name.clone()).collect();
+    let mut views = BTreeMap::new();
+    for name in if names.is_empty() { all() } else { names.to_vec() } {
+        let view = CollectionView::new(map.clone(), &name).ok_or(ApiError::NotFound("collection", name))?;
+        views.insert(view.spec.name.clone(), view);
+    }
+    Ok(views.into_values().collect())
+}
+
+async fn try_cut(
+    router: &Router,
+    request: &v1::CutRequest,
+    cut: u64,
+    views: &[CollectionView],
+    pause_ms: u64,
+    deadline: Deadline,
+) -> Result<CutOutcome, CallError> {
+    let members: Vec<CutMember<'_>> = views
+        .iter()
+        .flat_map(|view| view.partitions.iter().map(move |partition| (view, partition.id)))
+        .collect();
+    let idle_pins = if pause_ms <= IDLE_PAUSE_MS_MAX {
+        idle::pin(router, cut, &members, deadline).await
+    } else {
+        idle::Pins::new()
+    };
+    let awake: Vec<CutMember<'_>> =
+        members.iter().copied().filter(|(_, id)| !idle_pins.contains_key(id)).collect();
+    let started = tokio::time::Instant::now();
+    let message = shard::PinRequest { target: None, cut, pause_ms };
+    let pins = awake.iter().map(|member| pin(router, request, *member, message.clone(), deadline));
+    let results = run_all_or_fail(pins.collect(), request.allows_omissions).await?;
+    let unavailable = unavailable_collections(&awake, &results);
+    if !unavailable.is_empty() {
+        return Ok(CutOutcome::Unavailable(unavailable));
+    }
+    let pinned: Vec<_> = results.into_iter().flatten().collect();
+    let deadline = deadline.capped(CONFIRM_TIMEOUT_MIN + 2 * started.elapsed());
+    let confirm = |((view, partition), pinned): (&CutMember<'_>, &PartitionResponse<shard::PinResponse>)| -> BoxFuture<'_, _> {
+        let message = shard::ConfirmRequest { target: Some(view.target(*partition)), cut, log_index: pinned.value.log_index };
+        let send = |mut node: NodeBackups, request| async move { node.confirm(request).await };
+        Box::pin(deadline.enforce(forward(router, pinned.node.0, message, deadline, send)))
+    };
+    // After an error, such as a change of the leader, the next attempt finds the new state or reports the reason.
+    let (confirmed, are_idle_unchanged) = tokio::join!(
+        run_all(awake.iter().zip(&pinned).map(confirm).collect()),
+        idle::confirm(router, &members, &idle_pins, deadline)
+    );
+    let mut pins = idle_pins;
+    pins.extend(awake.iter().map(|(_, partition)| *partition).zip(pinned));
+    if !are_idle_unchanged
+        || !confirmed.iter().all(|result| result.as_ref().is_ok_and(|response| response.is_unchanged))
+    {
+        release(router, cut, pins.values().map(|pinned| pinned.node).collect()).await;
+        return Ok(CutOutcome::Changed);
+    }
+    let time_ms = pins.values().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
+    let mut pinned = members.iter().filter_map(|(_, partition)| pins.remove(partition));
+    let describe = |view: &CollectionView| {
+        let mut schema = schema_to_wire(&view.spec, &view.slots);
+        (schema.tenancy, schema.aliases) = (view.tenancy.as_ref().map(tenancy_to_wire), view.aliases());
+        let mut partitions = Vec::new();
+        for (partition, PartitionResponse { value, node }) in view.partitions.iter().zip(&mut pinned) {
+            schema.columns = value.columns;
+            partitions.push(v1::CutPartition {
+                id: partition.id.0,
+                node: node.0,
+                log_index: value.log_index,
+                content: None,
+                history: value.history,
+            });
+        }
+        v1::CutCollection { id: view.id.to_string(), schema: Some(schema), partitions }
+    };
+    let (collections, version) = (views.iter().map(describe).collect(), env!("CARGO_PKG_VERSION").to_owned());
+    Ok(CutOutcome::Taken(v1::ConsistentCut { id: cut, time_ms, collections, version, ..Default::default() }))
+}
+
+/// Returns each collection with a failed partition, and its first error.
+fn unavailable_collections<T>(
+    members: &[CutMember<'_>],
+    results: &[Result<T, Status>],
+) -> Vec<(v1::OmittedCollection, Status)> {
+    let mut unavailable = BTreeMap::new();
+    for ((view, partition), result) in members.iter().zip(results) {
+        let Err(status) = result else { continue };
+        unavailable.entry(view.id).or_insert_with(|| {
+            let collection = v1::OmittedCollection {
+                id: view.id.to_string(),
+                name: view.spec.name.clone(),
+                aliases: view.aliases(),
+                reason: format!("partition {partition} is not available: {}", status.message()),
+                state_ms: 0,
+            };
+            (collection, status.clone())
+        });
+    }
+    unavailable.into_values().collect()
+}
+
+fn now_ms() -> u64 {
+    let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn pin<'a>(
+    router: &'a Router,
+    request: &'a v1::CutRequest,
+    (view, partition): CutMember<'a>,
+    message: shard::PinRequest,
+    deadline: Deadline,
+) -> BoxFuture<'a, Result<PartitionResponse<shard::PinResponse>, CallError>> {
+    Box::pin(async move {
+        // The wait starts with the call, which may have waited behind those to other partitions.
+        let deadline = if !request.allows_omissions {
+            deadline
+        } else if request.omitted_before.contains(&view.id.to_string()) {
+            deadline.capped(OMITTED_LEADER_TIMEOUT + Duration::from_millis(message.pause_ms))
+        } else {
+            deadline.capped(LEADER_TIMEOUT + Duration::from_millis(message.pause_ms))
+        };
+        let call =
+            PartitionCall { operation: "cut", view, partition, replicas: ReplicaSelector::Leader, deadline };
+        let pinned =
+            router.fanout.call(call, move |_, call| {
+                let request = call.request(shard::PinRequest { target: call.target(), ..message.clone() });
+                async move {
+                    router.fanout.backups(view.address(call.node).unwrap_or_default())?.pin(request).await
+                }
+            });
+        // A frozen node does not enforce the deadline itself.
+        deadline.enforce(async { Ok(pinned.await) }).await?
+    })
+}
+
+/// Drops a failed attempt on the nodes, which also ends its pauses. A node that does not respond drops it later.
+async fn release(router: &Router, cut: u64, nodes: BTreeSet<NodeId>) {
+    let deadline = Deadline::after(RELEASE_TIMEOUT);
+    let release = |node: NodeId| -> BoxFuture<'_, _> {
+        let send = |mut node: NodeBackups, request| async move { node.keep(request).await };
+        let message = v1::KeepCutRequest { node: node.0, cut, release: true };
+        Box::pin(deadline.enforce(forward(router, node.0, message, deadline, send)))
+    };
+    run_all(nodes.into_iter().map(release).collect()).await;
+}

@@ -1,0 +1,105 @@
+//! Cluster operations for administrators: rebalancing plans, moves and scaling. The meta group makes the
+//! decisions; this module only forwards the requests.
+
+use flotilla_model::ids::Epoch;
+use flotilla_model::limits::NODES_MAX;
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::shard::meta_client::MetaClient;
+use flotilla_proto::v1;
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::ResendPolicy;
+use crate::nodes::node_channel::NodeChannel;
+
+type Meta = MetaClient<NodeChannel>;
+
+/// Returns the moves that a goal requires.
+pub(crate) async fn plan(
+    router: &Router,
+    request: v1::PlanRequest,
+    deadline: Deadline,
+) -> Result<v1::PlanResponse, Status> {
+    let send = |mut meta: Meta, request| async move { meta.plan(request).await };
+    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+}
+
+/// Queues the moves of a plan.
+pub(crate) async fn apply(
+    router: &Router,
+    request: v1::ApplyRequest,
+    deadline: Deadline,
+) -> Result<v1::ApplyResponse, Status> {
+    let send = |mut meta: Meta, request| async move { meta.apply(request).await };
+    let response: v1::ApplyResponse =
+        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
+    router.placement.wait_for(Epoch(response.epoch), deadline).await?;
+    Ok(response)
+}
+
+/// Returns the queued, running and recently finished moves.
+pub(crate) async fn moves(
+    router: &Router,
+    request: v1::MovesRequest,
+    deadline: Deadline,
+) -> Result<v1::MovesResponse, Status> {
+    let send = |mut meta: Meta, request| async move { meta.moves(request).await };
+    let response: v1::MovesResponse =
+        router.fanout.meta(deadline, ResendPolicy::Always, request, send).await?;
+    // When the caller sees a finished move, the router must already know the replica's new node.
+    router.placement.wait_for(Epoch(response.epoch), deadline).await?;
+    Ok(response)
+}
+
+/// Pauses, resumes or aborts moves.
+pub(crate) async fn control(
+    router: &Router,
+    request: v1::ControlRequest,
+    deadline: Deadline,
+) -> Result<v1::ControlResponse, Status> {
+    let send = |mut meta: Meta, request| async move { meta.control(request).await };
+    router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await
+}
+
+/// Returns the current, the recommended and the minimum number of shard nodes.
+pub(crate) async fn status(
+    router: &Router,
+    request: v1::StatusRequest,
+    deadline: Deadline,
+) -> Result<v1::StatusResponse, Status> {
+    let send = |mut meta: Meta, request| async move { meta.status(request).await };
+    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+}
+
+/// Like [`status`], with the limits and the metrics of an operator.
+pub(crate) async fn operate(
+    router: &Router,
+    request: v1::OperateRequest,
+    deadline: Deadline,
+) -> Result<v1::StatusResponse, Status> {
+    // Each attempt copies the request.
+    if let Some(v1::operate_request::Metrics::Loads(loads)) = &request.metrics {
+        check_max("loads", "loads", NODES_MAX, loads.loads.len()).map_err(invalid)?;
+    }
+    let send = |mut meta: Meta, request| async move { meta.operate(request).await };
+    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+}
+
+/// Polls all nodes and returns their state. Needs no quorum.
+pub(crate) async fn nodes(router: &Router, deadline: Deadline) -> Result<v1::NodesResponse, Status> {
+    router.placement.wait_for_map(deadline).await?;
+    router.monitor.poll().await;
+    Ok(router.monitor.report())
+}
+
+/// Requests fewer shard nodes, or cancels such a request. Idempotent.
+pub(crate) async fn scale(
+    router: &Router,
+    request: v1::ScaleRequest,
+    deadline: Deadline,
+) -> Result<v1::ScaleResponse, Status> {
+    let send = |mut meta: Meta, request| async move { meta.scale(request).await };
+    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+}

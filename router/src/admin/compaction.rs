@@ -1,0 +1,101 @@
+//! Compaction on request: lets all nodes remove the deleted data of a collection from their files.
+//!
+//! The router calls every node, because a node can have data of a replica that has moved away. If no node reports remaining work,
+//! a second round lets them rewrite their logs. It also detects data that a Raft snapshot has copied during the first round.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flotilla_model::placement::{Node, PlacementMap};
+use flotilla_proto::api_error::{ApiError, invalid, status_text};
+use flotilla_proto::convert::map_from_wire;
+use flotilla_proto::shard::meta_client::MetaClient;
+use flotilla_proto::{call_timeout, shard, v1};
+use futures::future::join_all;
+use tonic::{Code, Status};
+
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::ResendPolicy;
+use crate::nodes::node_channel::NodeChannel;
+
+/// Timeout of a node in the first round. It waits at most 7 s for its replicas.
+const NODE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// See `Collections.Compact`.
+pub(crate) async fn compact(
+    router: &Router,
+    request: v1::CompactCollectionRequest,
+    deadline: Deadline,
+) -> Result<v1::CompactCollectionResponse, Status> {
+    let v1::CompactCollectionRequest { name, mut log_indexes } = request;
+    // The router's own map may lack an acknowledged deletion of a vector or a collection.
+    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.describe(request).await };
+    let described = router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, send).await?;
+    let map = map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?;
+    // Limits the copies for the nodes.
+    let partitions: BTreeSet<u64> = map.partitions().map(|(_, partition)| partition.id.0).collect();
+    log_indexes.retain(|partition, _| partitions.contains(partition));
+    let collection_id = match map.collection(map.aliases.get(&name).unwrap_or(&name)) {
+        Some(collection) => collection.id.to_string(),
+        None if name.is_empty() => String::new(),
+        None => return Err(ApiError::NotFound("collection", name).into()),
+    };
+    let request =
+        shard::CompactRequest { node: 0, epoch: map.epoch.0, collection_id, log_indexes, with_log: false };
+    let first = call_nodes(router, &map, &request, deadline.capped(NODE_TIMEOUT)).await?;
+    if !first.pending.is_empty() {
+        return Ok(first);
+    }
+    let request = shard::CompactRequest { log_indexes: first.log_indexes, with_log: true, ..request };
+    call_nodes(router, &map, &request, deadline).await
+}
+
+/// Calls all nodes, also if some fail, and merges their responses.
+async fn call_nodes(
+    router: &Router,
+    map: &PlacementMap,
+    request: &shard::CompactRequest,
+    deadline: Deadline,
+) -> Result<v1::CompactCollectionResponse, Status> {
+    let responses = join_all(map.nodes.iter().map(|node| call_node(router, node, request, deadline))).await;
+    let mut log_indexes: BTreeMap<u64, u64> = request.log_indexes.clone();
+    let mut pending = Vec::new();
+    for (node, response) in map.nodes.iter().zip(responses) {
+        let response = response.map_err(|status| node_error(node, &status))?;
+        for (partition, index) in response.log_indexes {
+            // Each replica's index includes all acknowledged writes, so the lowest one is sufficient.
+            log_indexes.entry(partition).and_modify(|known| *known = index.min(*known)).or_insert(index);
+        }
+        pending.extend(response.pending.iter().map(|work| format!("node {}: {work}", node.id)));
+    }
+    Ok(v1::CompactCollectionResponse { log_indexes, pending })
+}
+
+async fn call_node(
+    router: &Router,
+    node: &Node,
+    request: &shard::CompactRequest,
+    deadline: Deadline,
+) -> Result<v1::CompactCollectionResponse, Status> {
+    let message = shard::CompactRequest { node: node.id.0, ..request.clone() };
+    let request = call_timeout::request(message, deadline.next_hop_timeout());
+    let mut meta = router.fanout.meta_of(&node.address)?;
+    Ok(deadline.enforce(meta.compact(request)).await?.into_inner())
+}
+
+fn node_error(node: &Node, status: &Status) -> Status {
+    let Node { id, address, .. } = node;
+    let reason = status_text(status);
+    let message = |state: &str| {
+        format!("node {id} at {address} {state}, so it may still contain deleted data: {reason}")
+    };
+    match status.code() {
+        Code::DataLoss => ApiError::DataLoss(message("has a damaged replica")).into(),
+        Code::NotFound => {
+            ApiError::Aborted("the collection was deleted; compact all collections".to_owned()).into()
+        }
+        Code::Unimplemented => ApiError::Unimplemented(message("runs an older version")).into(),
+        _ => ApiError::Unavailable(message("is unreachable or not ready")).into(),
+    }
+}

@@ -1,0 +1,133 @@
+//! The status of a collection: the totals of its partitions.
+
+use std::time::Duration;
+
+use flotilla_model::ids::PartitionId;
+use flotilla_model::placement::Partition;
+use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::collection_to_wire;
+use flotilla_proto::{shard, v1};
+use futures::future::BoxFuture;
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::{CallError, run_all};
+use crate::nodes::read_options::ReadOptions;
+use crate::request::read_context::ReadContext;
+
+/// Timeout for the status of a partition.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the collection and the totals of its partitions. The coverage lists the partitions that answered.
+pub async fn collection_status(
+    router: &Router,
+    name: &str,
+    deadline: Deadline,
+) -> Result<v1::GetCollectionResponse, Status> {
+    let deadline = deadline.capped(STATUS_TIMEOUT);
+    let options = ReadOptions::best_effort();
+    let mut views = router.placement.views(name, deadline);
+    loop {
+        let view = views.next().await?;
+        let context = ReadContext { router, view: &view, options: &options, deadline };
+        let call_partition = |partition: &Partition| -> BoxFuture<'_, _> {
+            context.call("status", partition.id, |mut shard, call| {
+                let message = call.request(shard::StatusRequest { target: call.target() });
+                async move { shard.status(message).await }
+            })
+        };
+        let results = run_all(view.partitions.iter().map(call_partition).collect()).await;
+        if results.iter().any(|result| matches!(result, Err(CallError::StaleView))) {
+            continue;
+        }
+        let mut status = sum_status(&view.spec, view.partitions.iter().map(|p| p.id).zip(results))?;
+        status.replicas_unavailable = router.monitor.unavailable_replicas(&view);
+        let lost_quorum = |partition| router.monitor.partition_error(name, partition, false);
+        if let (Some(coverage), Some(error)) =
+            (&mut status.coverage, view.partitions.iter().find_map(lost_quorum))
+        {
+            coverage
+                .warnings
+                .push(format!("the numbers can lack recent writes, because {}", error.message()));
+        }
+        return Ok(v1::GetCollectionResponse {
+            collection: Some(collection_to_wire(&view)),
+            status: Some(status),
+        });
+    }
+}
+
+/// Adds the status of a vector in one partition to `total`. The measured recall is weighted by the number of samples.
+fn add_vector_status(total: &mut v1::VectorStatus, part: v1::VectorStatus) {
+    if let Some(v1::Recall { measured: Some(measured), samples: samples @ 1.., .. }) = part.recall {
+        let recall = total.recall.get_or_insert_default();
+        recall.samples += samples;
+        let mean = recall.measured.unwrap_or(measured);
+        recall.measured = Some(mean + (measured - mean) * samples as f32 / recall.samples as f32);
+    }
+    total.below_target.extend(part.below_target);
+    for (kind, size) in part.indexes {
+        let sum = total.indexes.entry(kind).or_default();
+        sum.vectors += size.vectors;
+        sum.disk_bytes += size.disk_bytes;
+    }
+}
+
+/// Adds up the status of all partitions. The indexing progress is weighted by the number of records.
+fn sum_status(
+    spec: &CollectionSpec,
+    results: impl Iterator<Item = (PartitionId, Result<PartitionResponse<shard::StatusResponse>, CallError>)>,
+) -> Result<v1::CollectionStatus, Status> {
+    let mut total = v1::CollectionStatus { index_eta_ms: Some(0), ..Default::default() };
+    let mut coverage = CoverageBuilder::default();
+    let (mut answered, mut weights, mut progress) = (0, 0.0, 0.0);
+    let mut failure = None;
+    for (partition, result) in results {
+        match result {
+            Ok(PartitionResponse { value, node }) => {
+                answered += 1;
+                coverage.record_response(partition, value.log_index, node);
+                let part = value.status.unwrap_or_default();
+                let weight = part.records.max(1) as f64;
+                weights += weight;
+                progress += weight * part.index_progress;
+                total.records += part.records;
+                total.segments += part.segments;
+                total.growing_records += part.growing_records;
+                total.unindexed_vectors += part.unindexed_vectors;
+                total.disk_bytes += part.disk_bytes;
+                total.stale_records += part.stale_records;
+                total.stored_bytes += part.stored_bytes;
+                // The slowest partition determines the total. If one partition has no estimate, the total has none.
+                total.index_eta_ms =
+                    total.index_eta_ms.zip(part.index_eta_ms).map(|(longest, more)| longest.max(more));
+                total.indexing.extend(part.indexing);
+                for (name, vector) in part.vectors {
+                    add_vector_status(total.vectors.entry(name).or_default(), vector);
+                }
+            }
+            Err(CallError::Failed(status)) => {
+                coverage.record_missing(partition, &status);
+                failure = Some(status);
+            }
+            Err(CallError::StaleView) => {}
+        }
+    }
+    match failure {
+        Some(status) if answered == 0 => Err(status),
+        None if answered == 0 => Err(ApiError::Internal("the collection has no partitions".into()).into()),
+        _ => {
+            // Partitions only estimate the size of the collection, and unused ones report no vectors.
+            for name in spec.approximate_vectors() {
+                let recall = total.vectors.entry(name.clone()).or_default().recall.get_or_insert_default();
+                recall.target = spec.target_recall(name, total.records);
+            }
+            total.index_progress = progress / f64::max(weights, 1.0);
+            total.coverage = Some(coverage.finish()?);
+            Ok(total)
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The deadline of a request, which each call to a node inherits.
+
+use std::time::Duration;
+
+use flotilla_proto::api_error::{self, ApiError};
+use futures::FutureExt as _;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+/// Each hop keeps this fraction (1/n) of the remaining time for its response, up to a maximum.
+const MARGIN_DIVISOR: u32 = 20;
+const MARGIN_MAX: Duration = Duration::from_millis(50);
+
+/// The time at which the caller stops waiting.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadline(Instant);
+
+impl Deadline {
+    /// Creates a deadline `time` from now.
+    pub fn after(time: Duration) -> Deadline {
+        Deadline(Instant::now() + time)
+    }
+
+    /// The point in time.
+    pub fn at(self) -> Instant {
+        self.0
+    }
+
+    /// Returns the remaining time, or zero after the deadline.
+    pub fn remaining(self) -> Duration {
+        self.0.saturating_duration_since(Instant::now())
+    }
+
+    /// Returns the timeout for the next hop: the remaining time less the margin.
+    pub fn next_hop_timeout(self) -> Duration {
+        subtract_margin(self.remaining())
+    }
+
+    /// Returns this deadline or `time` from now, whichever is earlier.
+    pub fn capped(self, time: Duration) -> Deadline {
+        Deadline(self.0.min(Instant::now() + time))
+    }
+
+    /// Runs `work` until the deadline, then returns `DEADLINE_EXCEEDED`.
+    pub fn enforce<T>(
+        self,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> impl Future<Output = Result<T, Status>> {
+        let result = tokio::time::timeout_at(self.0, work);
+        result.map(|result| result.unwrap_or_else(|_| Err(deadline_exceeded("deadline exceeded"))))
+    }
+}
+
+/// Creates the status of an expired deadline.
+pub fn deadline_exceeded(reason: &str) -> Status {
+    ApiError::DeadlineExceeded(reason.to_owned()).into()
+}
+
+/// Adds to the status of a started write that the nodes may still apply it, if the deadline expired or the quorum was lost.
+pub fn with_unknown_outcome(status: Status) -> Status {
+    if status.code() != Code::DeadlineExceeded && !api_error::is_quorum_lost(&status) {
+        return status;
+    }
+    let text = |text: &str| format!("{text}; the write may still be applied");
+    api_error::rewrite_status(&status, text, "", str::to_owned)
+}
+
+/// Returns `time` without the part that a hop keeps for its response.
+pub(crate) fn subtract_margin(time: Duration) -> Duration {
+    time - (time / MARGIN_DIVISOR).min(MARGIN_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outcome_is_unknown_after_a_timeout_or_a_lost_quorum() {
+        let suffix = "x; the write may still be applied";
+        let lost = with_unknown_outcome(ApiError::QuorumLost("x".to_owned()).into());
+        assert_eq!((lost.message(), api_error::is_quorum_lost(&lost)), (suffix, true));
+        assert_eq!(with_unknown_outcome(deadline_exceeded("x")).message(), suffix);
+        assert_eq!(with_unknown_outcome(ApiError::Unavailable("x".to_owned()).into()).message(), "x");
+    }
+}

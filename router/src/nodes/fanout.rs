@@ -1,0 +1,501 @@
+//! One call to one partition: choice of the replica, deadline and retries. Also runs many such calls concurrently.
+//!
+//! A call is a sequence of **attempts**, each to one replica, within the request's deadline. The result of an attempt decides
+//! the next step:
+//! - Stale view: the router takes over the newer placement from the refusal, and the whole request restarts ([`CallError::StaleView`]).
+//! - Not the leader: the router calls the leader named in the refusal, else the next replica. After the last one it pauses
+//!   briefly and starts over.
+//! - Unavailable, or the connection broke: the same, with the next replica.
+//! - Damaged data: the next replica. The error is returned when no other replica can answer.
+//! - No response within [`Options::attempt_timeout`](crate::Options): the router calls the next replica **as well** and keeps
+//!   the first call open. A frozen node then costs little time, and a slow node can still answer. The further pages of a scan wait
+//!   longer, because other replicas do not have the state of the first page.
+//! - A read from any replica that takes longer than most: a hedge ([`hedge`](crate::nodes::hedge)).
+//! - Any other error is returned to the caller.
+//!
+//! If a partition has lost its quorum, the call fails after one round ([`node_monitor`](crate::nodes::node_monitor)).
+//!
+//! The first successful response wins, and the other attempts are dropped. Duplicate calls are harmless: reads change nothing,
+//! and every write carries an id ([`write`](crate::records::write)). Replicas that failed recently are called last
+//! ([`health`](crate::nodes::health)).
+//!
+//! A node's deadline is the remaining time less a margin. Calls run inside the caller's future; dropping it cancels them.
+
+pub(crate) mod meta;
+mod replica_queue;
+mod retry_decision;
+mod retry_state;
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
+use flotilla_model::placement::Partition;
+use flotilla_proto::api_error::{ApiError, status_text};
+use flotilla_proto::shard::backups_client::BackupsClient;
+use flotilla_proto::v1::Consistency;
+use flotilla_proto::{call_timeout, shard};
+use futures::StreamExt as _;
+use futures::future::{BoxFuture, select};
+use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
+use tonic::{Response, Status};
+
+pub(crate) use self::meta::ResendPolicy;
+use self::retry_decision::is_partition_unavailable;
+use self::retry_state::RetryState;
+use crate::nodes::coverage::PartitionResponse;
+use crate::nodes::deadline::{Deadline, deadline_exceeded};
+use crate::nodes::health::Health;
+use crate::nodes::hedge::Hedges;
+use crate::nodes::metrics::Metrics;
+use crate::nodes::node_channel::{INPROC, NodeChannel};
+use crate::nodes::node_client::NodeClient;
+use crate::nodes::node_monitor::NodeMonitor;
+use crate::nodes::node_wait::NodeCall;
+use crate::nodes::placement::{CollectionView, Placement};
+use crate::nodes::pool::Pool;
+use crate::nodes::random::RandomSource;
+use crate::nodes::read_options::{Preference, ReadOptions};
+
+/// Pauses between two rounds over the replicas, first and longest. They are short, because a partition elects a new leader
+/// within seconds.
+const ROUND_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+/// The next replica is called as well after this fraction (1/n) of the remaining time.
+const ATTEMPT_TIMEOUT_DIVISOR: u32 = 3;
+/// Interval at which a running attempt checks whether its node has got a relay.
+const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of concurrent calls of one request.
+const CONCURRENT_CALLS_MAX: usize = 64;
+/// Maximum number of partitions with a cached leader.
+const LEADERS_MAX: usize = 1 << 16;
+
+/// Why a call failed.
+#[derive(Debug)]
+pub enum CallError {
+    /// The view is stale: restart the request with a newer one.
+    StaleView,
+    /// Return this status to the caller.
+    Failed(Status),
+}
+
+impl From<Status> for CallError {
+    fn from(status: Status) -> CallError {
+        CallError::Failed(status)
+    }
+}
+
+/// Selects the replicas that may answer a call, and their order.
+#[derive(Clone, Copy, Debug)]
+pub enum ReplicaSelector<'a> {
+    /// Only the leader.
+    Leader,
+    /// Any replica that these read options allow.
+    AllowedBy(&'a ReadOptions),
+    /// First this node, because it has the view at this log index; then any other replica that has applied this index.
+    WithView(NodeId, LogIndex),
+    /// Like `WithView`, for the pages of a scan. The other replicas usually show a newer state, so the router waits longer for this
+    /// node.
+    OnlyView(NodeId, LogIndex),
+}
+
+impl ReplicaSelector<'_> {
+    fn is_leader(self) -> bool {
+        match self {
+            ReplicaSelector::Leader => true,
+            ReplicaSelector::AllowedBy(options) => options.is_linearizable(),
+            ReplicaSelector::WithView(..) | ReplicaSelector::OnlyView(..) => false,
+        }
+    }
+
+    /// Whether any replica may answer, however old its data is.
+    fn allows_any(self) -> bool {
+        match self {
+            ReplicaSelector::Leader => false,
+            ReplicaSelector::AllowedBy(options) => options.allows_any_age(),
+            ReplicaSelector::WithView(..) | ReplicaSelector::OnlyView(..) => true,
+        }
+    }
+
+    fn freshness(self, partition: PartitionId) -> Option<shard::Freshness> {
+        match self {
+            ReplicaSelector::Leader => None,
+            ReplicaSelector::AllowedBy(options) => Some(options.freshness(partition)),
+            ReplicaSelector::WithView(_, at_least) | ReplicaSelector::OnlyView(_, at_least) => {
+                let consistency = Consistency::Any.into();
+                Some(shard::Freshness { consistency, max_lag_ms: 0, at_least })
+            }
+        }
+    }
+}
+
+/// Target, operation and deadline of a call to one partition.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionCall<'a> {
+    /// Name of the operation in metrics.
+    pub operation: &'static str,
+    /// The view of the placement map that the request uses.
+    pub view: &'a CollectionView,
+    /// The partition to call.
+    pub partition: PartitionId,
+    /// The replicas that may answer.
+    pub replicas: ReplicaSelector<'a>,
+    /// Deadline of the call.
+    pub deadline: Deadline,
+}
+
+impl PartitionCall<'_> {
+    /// The partition, the caller's epoch, and the required freshness.
+    fn target(&self) -> shard::Target {
+        shard::Target { fresh: self.replicas.freshness(self.partition), ..self.view.target(self.partition) }
+    }
+
+    /// Returns the replica of the partition if there is only one.
+    fn only_replica(&self) -> Option<NodeId> {
+        let partition = self.view.partition(self.partition)?;
+        match partition.replicas.as_slice() {
+            [node] if partition.learners.is_empty() && partition.change.is_none() => Some(*node),
+            _ => None,
+        }
+    }
+}
+
+/// The parts of a node request that are common to all operations.
+#[derive(Clone, Debug)]
+pub struct CallContext {
+    /// The partition, the caller's epoch, and the required freshness.
+    pub target: shard::Target,
+    /// The node that receives the request.
+    pub node: NodeId,
+    timeout: Duration,
+}
+
+impl CallContext {
+    /// Creates a request from `message`, with the deadline for the node.
+    pub fn request<M>(&self, message: M) -> tonic::Request<M> {
+        call_timeout::request(message, self.timeout)
+    }
+
+    /// Returns the time that the node has for the call.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Returns the target, in the form that request messages contain.
+    pub fn target(&self) -> Option<shard::Target> {
+        Some(self.target.clone())
+    }
+}
+
+/// Calls partitions and the meta group.
+#[derive(Debug)]
+pub struct Fanout {
+    pool: Arc<Pool>,
+    placement: Arc<Placement>,
+    monitor: Arc<NodeMonitor>,
+    metrics: Metrics,
+    health: Health,
+    hedges: Hedges,
+    random: Arc<RandomSource>,
+    attempt_timeout_max: Duration,
+    zone: String,
+    leaders: RwLock<HashMap<PartitionId, NodeId>>,
+    meta_leader: Mutex<Option<String>>,
+}
+
+impl Fanout {
+    /// Creates a fanout over the connections of `pool`. `attempt_timeout_max` limits the wait for one replica before the next one is
+    /// called as well. Reads prefer the replicas in `zone`, unless it is empty.
+    pub(crate) fn new(
+        pool: Arc<Pool>,
+        placement: Arc<Placement>,
+        monitor: Arc<NodeMonitor>,
+        metrics: Metrics,
+        random: Arc<RandomSource>,
+        attempt_timeout_max: Duration,
+        zone: String,
+    ) -> Fanout {
+        Fanout {
+            pool,
+            placement,
+            monitor,
+            health: Health::new(random.clone(), metrics.clone()),
+            metrics,
+            hedges: Hedges::default(),
+            random,
+            attempt_timeout_max,
+            zone,
+            leaders: RwLock::default(),
+            meta_leader: Mutex::default(),
+        }
+    }
+
+    /// Calls one partition. Uses `send` to call one replica after another until one answers.
+    pub async fn call<T, F>(
+        &self,
+        call: PartitionCall<'_>,
+        send: impl Fn(NodeClient, CallContext) -> F,
+    ) -> Result<PartitionResponse<T>, CallError>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        // A single replica needs no order, no timers and no parallel calls.
+        let mut failure = None;
+        if let Some(node) = call.only_replica() {
+            match self.send(&call, node, call.target(), &send).await {
+                Ok(value) => return Ok(PartitionResponse { value, node }),
+                Err(status) => failure = Some((node, status)),
+            }
+        }
+        let target = call.target();
+        let mut state = RetryState::new(self, self.ordered_replicas(&call), &call);
+        if let Some((node, status)) = failure {
+            state.next()?;
+            state.on_error(node, status)?;
+        }
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if let Some(node) = state.next()? {
+                let (started, target, call, send) = (Instant::now(), target.clone(), &call, &send);
+                attempts.push(async move {
+                    let result = self.send(call, node, target, send).await;
+                    (node, started, result)
+                });
+            }
+            match next_ended(&mut attempts, state.timer_at()).await {
+                Some((node, started, Ok(value))) => {
+                    state.on_response(node, started.elapsed());
+                    if call.replicas.is_leader() {
+                        self.cache_leader(call.partition, node);
+                    }
+                    return Ok(PartitionResponse { value, node });
+                }
+                Some((node, _, Err(status))) => state.on_error(node, status)?,
+                None => state.on_timer(),
+            }
+        }
+    }
+
+    /// Calls one partition on `node`, without retries. The result does not affect the recorded health of the node.
+    pub(crate) async fn call_node<T, F>(
+        &self,
+        call: PartitionCall<'_>,
+        node: NodeId,
+        send: impl Fn(NodeClient, CallContext) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.send(&call, node, call.target(), &send).await
+    }
+
+    /// Returns a client for the backup service of the node at `address`.
+    pub(crate) fn backups(&self, address: &str) -> Result<BackupsClient<NodeChannel>, Status> {
+        self.pool.backups(address)
+    }
+
+    /// Makes one attempt.
+    async fn send<T, F>(
+        &self,
+        call: &PartitionCall<'_>,
+        node: NodeId,
+        target: shard::Target,
+        send: &impl Fn(NodeClient, CallContext) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let no_address =
+            || ApiError::Unavailable(format!("the placement map has no address for node {node}"));
+        let address = call.view.address(node).ok_or_else(no_address)?;
+        let is_direct = address != INPROC && self.pool.relay(address).is_none();
+        let client = self.pool.shard(address)?;
+        let _call = NodeCall::start();
+        let timeout = call.deadline.next_hop_timeout();
+        let mut attempt = pin!(send(client, CallContext { target, node, timeout }));
+        if !is_direct {
+            return Ok(attempt.await?.into_inner());
+        }
+        // A connection that drops its packets reports no error for a long time.
+        let relay = loop {
+            if let Ok(result) = tokio::time::timeout(RELAY_CHECK_INTERVAL, &mut attempt).await {
+                return Ok(result?.into_inner());
+            }
+            if let Some(relay) = self.pool.relay(address) {
+                break relay;
+            }
+        };
+        let context = CallContext { target: call.target(), node, timeout: call.deadline.next_hop_timeout() };
+        let relayed = Box::pin(send(NodeClient::new(relay), context));
+        let (result, _) = select(attempt, relayed).await.factor_first();
+        Ok(result?.into_inner())
+    }
+
+    /// Returns the replicas that may answer, in the order for the case that all are healthy.
+    fn ordered_replicas(
+        &self,
+        &PartitionCall { view, partition, replicas: selector, .. }: &PartitionCall<'_>,
+    ) -> Vec<NodeId> {
+        let Some(partition) = view.partition(partition) else { return Vec::new() };
+        let mut order = candidates(partition, selector);
+        let leader =
+            self.cached_leader(partition.id).filter(|node| order.contains(node)).or(order.first().copied());
+        let is_other = |node: &NodeId| Some(*node) != leader;
+        if selector.is_leader() {
+            order.sort_by_key(is_other);
+            return order;
+        }
+        let now = Instant::now();
+        let is_remote = |node: &NodeId| !self.zone.is_empty() && view.zone(*node) != Some(&self.zone);
+        let distance = |node: &NodeId| (is_remote(node), self.health.latency(*node, now));
+        match selector {
+            ReplicaSelector::Leader => {}
+            ReplicaSelector::WithView(viewer, _) | ReplicaSelector::OnlyView(viewer, _) => {
+                order.sort_by_cached_key(|node| (*node != viewer, distance(node)))
+            }
+            ReplicaSelector::AllowedBy(options) => match options.preference {
+                Preference::Leader => order.sort_by_cached_key(|node| (is_other(node), distance(node))),
+                Preference::Nearest => order.sort_by_cached_key(distance),
+                Preference::Replica => {
+                    self.random.shuffle(&mut order);
+                    order.sort_by_key(|node| (!is_other(node), is_remote(node)));
+                }
+            },
+        }
+        order
+    }
+
+    /// How long to wait for one replica before the next one is called as well.
+    fn attempt_timeout(&self, deadline: Deadline) -> Duration {
+        (deadline.remaining() / ATTEMPT_TIMEOUT_DIVISOR).min(self.attempt_timeout_max)
+    }
+
+    fn cached_leader(&self, partition: PartitionId) -> Option<NodeId> {
+        self.leaders.read().get(&partition).copied()
+    }
+
+    fn cache_leader(&self, partition: PartitionId, node: NodeId) {
+        if self.cached_leader(partition) == Some(node) {
+            return;
+        }
+        let mut leaders = self.leaders.write();
+        if leaders.len() >= LEADERS_MAX {
+            leaders.clear();
+        }
+        leaders.insert(partition, node);
+    }
+
+    /// Waits before the next attempt. Fails if the deadline is earlier.
+    async fn pause(&self, pause: Duration, deadline: Deadline, cause: &Status) -> Result<(), Status> {
+        if deadline.remaining() <= pause {
+            return Err(timeout_error(Some(cause)));
+        }
+        self.metrics.retries.inc();
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the replicas that may answer, in the order of the placement map, without duplicates.
+fn candidates(partition: &Partition, selector: ReplicaSelector<'_>) -> Vec<NodeId> {
+    // A replica that is being added may already lead although the map does not contain it yet.
+    let added = partition.change.and_then(|change| change.add);
+    let others: Vec<NodeId> =
+        if selector.is_leader() { added.into_iter().collect() } else { partition.learners.clone() };
+    let mut candidates = partition.replicas.clone();
+    for node in others {
+        if !candidates.contains(&node) {
+            candidates.push(node);
+        }
+    }
+    candidates
+}
+
+/// The status of a call that ran out of time.
+fn timeout_error(last: Option<&Status>) -> Status {
+    let last = last.map_or_else(|| "the partition has no replica".to_owned(), status_text);
+    deadline_exceeded(&format!("deadline exceeded; the last error was: {last}"))
+}
+
+/// Returns the next attempt to end, or `None` if the timer expires first.
+async fn next_ended<F: Future>(
+    attempts: &mut FuturesUnordered<F>,
+    timer: Option<Instant>,
+) -> Option<F::Output> {
+    let next_result = async {
+        match attempts.next().await {
+            Some(result) => result,
+            None => std::future::pending().await,
+        }
+    };
+    match timer {
+        Some(instant) => tokio::time::timeout_at(instant, next_result).await.ok(),
+        None => Some(next_result.await),
+    }
+}
+
+/// Runs the calls, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the order of the calls. The first
+/// failure ends all of them. With `allows_partial`, the result contains the status of an unavailable partition instead.
+pub async fn run_all_or_fail<T>(
+    calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
+    allows_partial: bool,
+) -> Result<Vec<Result<T, Status>>, CallError> {
+    let accept = |result: Result<T, CallError>| match result {
+        Err(CallError::Failed(status)) if allows_partial && is_partition_unavailable(&status) => {
+            Ok(Err(status))
+        }
+        result => result.map(Ok),
+    };
+    let calls = match <[_; 1]>::try_from(calls) {
+        Ok([call]) => return Ok(vec![accept(call.await)?]),
+        Err(calls) => calls,
+    };
+    let mut results: Vec<Option<Result<T, Status>>> = calls.iter().map(|_| None).collect();
+    let mut running = BoundedCalls::new(calls);
+    while let Some((n, result)) = running.next().await {
+        results[n] = Some(accept(result)?);
+    }
+    Ok(results.into_iter().flatten().collect())
+}
+
+/// Runs all calls to their end, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the order of the calls.
+pub async fn run_all<R>(calls: Vec<BoxFuture<'_, R>>) -> Vec<R> {
+    let mut results: Vec<Option<R>> = calls.iter().map(|_| None).collect();
+    let mut running = BoundedCalls::new(calls);
+    while let Some((n, result)) = running.next().await {
+        results[n] = Some(result);
+    }
+    results.into_iter().flatten().collect()
+}
+
+/// Calls of which at most [`CONCURRENT_CALLS_MAX`] run at once.
+struct BoundedCalls<'a, R> {
+    rest: std::iter::Enumerate<std::vec::IntoIter<BoxFuture<'a, R>>>,
+    started: FuturesUnordered<BoxFuture<'a, (usize, R)>>,
+}
+
+impl<'a, R: 'a> BoundedCalls<'a, R> {
+    fn new(calls: Vec<BoxFuture<'a, R>>) -> BoundedCalls<'a, R> {
+        BoundedCalls { rest: calls.into_iter().enumerate(), started: FuturesUnordered::new() }
+    }
+
+    /// Returns the next call to end, with its position.
+    async fn next(&mut self) -> Option<(usize, R)> {
+        // A single call is awaited directly, without the overhead of `FuturesUnordered`.
+        if self.started.is_empty() && self.rest.len() == 1 {
+            let (n, call) = self.rest.next()?;
+            return Some((n, call.await));
+        }
+        while self.started.len() < CONCURRENT_CALLS_MAX
+            && let Some((n, call)) = self.rest.next()
+        {
+            self.started.push(Box::pin(async move { (n, call.await) }));
+        }
+        self.started.next().await
+    }
+}

@@ -1,0 +1,145 @@
+//! Calls to the meta group.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use flotilla_model::ids::NodeId;
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::call_timeout;
+use flotilla_proto::shard::meta_client::MetaClient;
+use tonic::{Response, Status};
+
+use super::retry_decision::{RetryDecision, is_not_received, is_unresponsive, status_for_caller};
+use super::{Fanout, ROUND_PAUSE};
+use crate::nodes::backoff::Backoff;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::node_channel::NodeChannel;
+
+/// Whether a call may be sent again when the outcome of the first attempt is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResendPolicy {
+    /// Always: the call is idempotent.
+    Always,
+    /// Only if the first attempt was refused, or never reached the node.
+    IfNotReceived,
+}
+
+impl Fanout {
+    /// Returns a client for the meta service of the node at `address`, for calls that every node answers.
+    pub(crate) fn meta_of(&self, address: &str) -> Result<MetaClient<NodeChannel>, Status> {
+        self.pool.meta(address)
+    }
+
+    /// Calls the leader of the meta group. Tries the node that answered last, then the voters of the meta group, then all other
+    /// nodes.
+    pub(crate) async fn meta<T, F, M>(
+        &self,
+        deadline: Deadline,
+        resend: ResendPolicy,
+        message: M,
+        send: impl Fn(MetaClient<NodeChannel>, tonic::Request<M>) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+        M: Clone,
+    {
+        // Before the first map, the configured nodes can belong to another cluster.
+        if self.placement.map().is_none() {
+            self.placement.wait_for_map(deadline).await?;
+        }
+        let mut backoff = Backoff::new(ROUND_PAUSE.0, ROUND_PAUSE.1);
+        let mut addresses = self.meta_addresses();
+        loop {
+            let address = addresses.pop().ok_or_else(|| {
+                Status::unavailable("all nodes of the placement map belong to another cluster")
+            })?;
+            let client = self.pool.meta(&address)?;
+            let attempt = send(client, call_timeout::request(message.clone(), deadline.next_hop_timeout()));
+            let status = match self.await_attempt(resend, deadline, attempt).await {
+                Ok(response) => {
+                    *self.meta_leader.lock() = Some(address);
+                    return Ok(response.into_inner());
+                }
+                Err(status) => status,
+            };
+            let leader = match RetryDecision::from_status(&status) {
+                RetryDecision::NotLeader(leader) => leader,
+                RetryDecision::TryOtherReplica
+                    if resend == ResendPolicy::Always || is_not_received(&status) =>
+                {
+                    None
+                }
+                // The monitor knows the nodes that do not answer.
+                RetryDecision::TryOtherReplica => {
+                    return Err(self.monitor.meta_error().unwrap_or_else(|| status_for_caller(status)));
+                }
+                _ => return Err(status_for_caller(status)),
+            };
+            if is_unresponsive(&status) || leader.is_some() {
+                self.meta_leader.lock().take_if(|cached| *cached == address);
+            }
+            let mut pause = Duration::ZERO;
+            if addresses.is_empty() {
+                if let Some(error) = self.monitor.meta_error() {
+                    return Err(error);
+                }
+                pause = backoff.next_pause(&self.random);
+                addresses = self.meta_addresses();
+            }
+            self.pause(pause, deadline, &status).await?;
+            let map = self.placement.map();
+            if let Some(node) = leader.and_then(|id: NodeId| map.as_ref()?.node(id))
+                && !self.pool.is_foreign(&node.address)
+            {
+                addresses.retain(|other| *other != node.address);
+                addresses.push(node.address.clone());
+            }
+        }
+    }
+
+    /// Waits for one attempt. An idempotent call stops waiting early, because the next node may answer sooner. Any other call stops
+    /// only after the loss of the quorum: a leader without a quorum accepts changes, but cannot commit them.
+    async fn await_attempt<T>(
+        &self,
+        resend: ResendPolicy,
+        deadline: Deadline,
+        attempt: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let attempt_timeout = self.attempt_timeout(deadline);
+        match resend {
+            ResendPolicy::IfNotReceived => {
+                let mut attempt = pin!(attempt);
+                // Shortly before the deadline, the timeout is close to zero.
+                let check_interval = attempt_timeout.max(ROUND_PAUSE.1);
+                loop {
+                    if let Ok(result) = tokio::time::timeout(check_interval, &mut attempt).await {
+                        return result;
+                    }
+                    if let Some(error) = self.monitor.meta_error() {
+                        return Err(error);
+                    }
+                }
+            }
+            ResendPolicy::Always => {
+                tokio::time::timeout(attempt_timeout, attempt).await.unwrap_or_else(|_| {
+                    Err(ApiError::Unavailable("a node of the meta group did not respond in time".into())
+                        .into())
+                })
+            }
+        }
+    }
+
+    /// Returns the addresses to call, in reverse order.
+    fn meta_addresses(&self) -> Vec<String> {
+        let mut addresses = self.placement.addresses();
+        addresses.retain(|address| !self.pool.is_foreign(address));
+        addresses.reverse();
+        if let Some(leader) = self.meta_leader.lock().clone()
+            && let Some(index) = addresses.iter().position(|address| *address == leader)
+        {
+            let leader = addresses.remove(index);
+            addresses.push(leader);
+        }
+        addresses
+    }
+}

@@ -1,0 +1,245 @@
+//! The transport of a call to a node: a network connection, or the services of this process.
+//!
+//! Both use the same requests and responses with the same encoding, so the layers above run the same code in every deployment.
+//! Within the process a call has no frames, flow control or connections. It runs on its own task, like a call from the network,
+//! and ends when its caller drops it. Most partition calls within the process avoid even the encoding: see
+//! [`NodeClient`](crate::nodes::node_client::NodeClient). The router also shares the placement map of the node: to encode and decode a map
+//! with 1,000 collections took 28 ms (2026-12).
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use flotilla_model::ids::NodeId;
+use flotilla_model::placement::PlacementMap;
+use flotilla_port::budget::{RequestAccount, Reservation};
+use flotilla_proto::shard::shard_server::Shard;
+use flotilla_security::AuthenticatedChannel;
+use flotilla_trace::Hop;
+use futures::future::BoxFuture;
+use hyper::body::Frame;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::service::Routes;
+
+use crate::nodes::task::AbortOnDrop;
+use crate::nodes::write_queue::WriteQueue;
+
+/// The address of the node within the same process.
+pub const INPROC: &str = "inproc";
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A transport to one node; see the module.
+#[derive(Clone, Debug)]
+pub enum NodeChannel {
+    /// A network connection.
+    Remote(RemoteNode),
+    /// The services of this process.
+    Local(Services),
+}
+
+impl NodeChannel {
+    /// Creates a transport over this connection. Must be called within a tokio runtime.
+    pub fn remote(channel: impl Into<AuthenticatedChannel>) -> NodeChannel {
+        let channel = channel.into();
+        let writes = Arc::new(WriteQueue::new(channel.clone()));
+        NodeChannel::Remote(RemoteNode { channel, writes })
+    }
+
+    /// Returns a transport to `node` through the node at the other end of this connection.
+    pub(crate) fn relayed_to(&self, node: NodeId) -> Option<NodeChannel> {
+        match self {
+            NodeChannel::Remote(remote) => Some(NodeChannel::remote(remote.channel.relayed_to(node.0))),
+            NodeChannel::Local(_) => None,
+        }
+    }
+
+    /// Creates a transport to these services: `all` contains every service of the node, `shard` is its partition service. `maps`
+    /// receives its placement maps.
+    pub fn local(all: Routes, shard: impl Shard, maps: watch::Receiver<Arc<PlacementMap>>) -> NodeChannel {
+        NodeChannel::Local(Services { all, shard: Arc::new(shard), maps })
+    }
+}
+
+/// A connection to a node, and the queue of small writes to it.
+#[derive(Clone, Debug)]
+pub struct RemoteNode {
+    channel: AuthenticatedChannel,
+    pub(crate) writes: Arc<WriteQueue>,
+}
+
+/// The services of the node within this process.
+#[derive(Clone)]
+pub struct Services {
+    all: Routes,
+    pub(crate) shard: Arc<dyn Shard>,
+    pub(crate) maps: watch::Receiver<Arc<PlacementMap>>,
+}
+
+impl std::fmt::Debug for Services {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Services").finish_non_exhaustive()
+    }
+}
+
+impl tower::Service<Request<Body>> for NodeChannel {
+    type Response = Response<Body>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Response<Body>, BoxError>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        match self {
+            NodeChannel::Remote(node) => node.channel.poll_ready(context).map_err(Into::into),
+            NodeChannel::Local(_) => Poll::Ready(Ok(())),
+        }
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        match self {
+            NodeChannel::Remote(node) => {
+                let is_read = READ_METHODS.contains(&request.uri().path());
+                let response = node.channel.call(request);
+                Box::pin(async move {
+                    let response = response.await?;
+                    Ok(if is_read { response.map(ReservedFrames::body) } else { response })
+                })
+            }
+            NodeChannel::Local(services) => {
+                let mut request = request.map(SplitFrames::body);
+                let outgoing = Hop::outgoing(&mut request);
+                let incoming = Hop::incoming(&request, INPROC, false);
+                let response = tower::Service::call(&mut services.all, request);
+                let mut running = AbortOnDrop(tokio::spawn(RequestAccount::inherit(
+                    incoming.instrument_response(response),
+                )));
+                Box::pin(outgoing.instrument_response(async move {
+                    match (&mut running.0).await {
+                        Ok(Ok(response)) => Ok(response.map(SplitFrames::body)),
+                        Ok(Err(never)) => match never {},
+                        Err(error) => Err(Status::internal(format!("local call failed: {error}")).into()),
+                    }
+                }))
+            }
+        }
+    }
+}
+
+/// The methods of a node with large responses.
+const READ_METHODS: [&str; 6] = [
+    "/flotilla.shard.v1.Shard/Search",
+    "/flotilla.shard.v1.Shard/Get",
+    "/flotilla.shard.v1.Shard/Scan",
+    "/flotilla.shard.v1.Shard/SearchBatch",
+    "/flotilla.shard.v1.Shard/Aggregate",
+    "/flotilla.shard.v1.Backups/Read",
+];
+
+/// Reserves the memory for the response of a node while it arrives, before the reader stores it.
+struct ReservedFrames {
+    body: Body,
+    memory: Reservation,
+}
+
+impl ReservedFrames {
+    fn body(body: Body) -> Body {
+        Body::new(ReservedFrames { body, memory: Reservation::empty() })
+    }
+}
+
+impl hyper::body::Body for ReservedFrames {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &frame {
+            self.memory.grow(frame.data_ref().map_or(0, Bytes::len))?;
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+/// Size of the gRPC frame header before a message: a flag and the length.
+const HEADER_BYTES: usize = 5;
+/// Shorter messages fit into the buffer that the reader already has.
+const SPLIT_MIN_BYTES: usize = 4 << 10;
+
+/// Splits long messages in two frames, header first, as a network connection does. The reader reserves memory for the message
+/// when it sees the header. If the whole message arrived in one frame, the reader would reserve twice the memory and copy the
+/// message once more.
+struct SplitFrames {
+    body: Body,
+    rest: Option<Bytes>,
+}
+
+impl SplitFrames {
+    fn body(body: Body) -> Body {
+        Body::new(SplitFrames { body, rest: None })
+    }
+}
+
+impl hyper::body::Body for SplitFrames {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let SplitFrames { body, rest } = &mut *self;
+        if let Some(rest) = rest.take() {
+            return Poll::Ready(Some(Ok(Frame::data(rest))));
+        }
+        let split = |mut bytes: Bytes| {
+            if bytes.len() < SPLIT_MIN_BYTES {
+                return bytes;
+            }
+            let header = bytes.split_to(HEADER_BYTES);
+            *rest = Some(bytes);
+            header
+        };
+        Pin::new(body).poll_frame(context).map_ok(|frame| frame.map_data(split))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_none() && self.body.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+    use tonic_health::pb::HealthCheckRequest;
+    use tonic_health::pb::health_client::HealthClient;
+
+    use super::*;
+    use crate::tests::fake_node::FakeNode;
+
+    #[tokio::test]
+    async fn local_channel_behaves_like_connection() {
+        let (reporter, health) = tonic_health::server::health_reporter();
+        reporter.set_service_status("here", tonic_health::ServingStatus::Serving).await;
+        let local = |routes| {
+            let node = FakeNode::new(1, &[]);
+            HealthClient::new(NodeChannel::local(routes, node.clone(), node.maps()))
+        };
+        let mut client = local(Routes::new(health));
+        let request = |service: &str| HealthCheckRequest { service: service.to_owned() };
+        let response = client.check(request("here")).await.unwrap().into_inner();
+        assert_eq!(response.status(), tonic_health::pb::health_check_response::ServingStatus::Serving);
+        assert_eq!(client.check(request("nobody")).await.unwrap_err().code(), Code::NotFound);
+        let mut empty_client = local(Routes::default());
+        assert_eq!(empty_client.check(request("here")).await.unwrap_err().code(), Code::Unimplemented);
+    }
+}

@@ -1,0 +1,566 @@
+//! The router's copy of the placement map.
+//!
+//! One task installs each newer map that a node sends with `Meta.Watch`. If the watch ends, it continues with the next node, with
+//! bounded backoff. The maps of a node in this process arrive without messages. There are two faster ways to a newer placement: a
+//! node that refuses a stale request sends the placement of that collection ([`Placement::install_collection`]), and a caller that
+//! cannot wait for the watch requests the map ([`Placement::refresh`]; concurrent callers share one request).
+//!
+//! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`CollectionView`] is immutable: it shows one
+//! collection at one epoch, whatever map arrives later.
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::copy_on_write::CopyOnWrite;
+use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::record::Record;
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::checked_records::CheckedRecords;
+use flotilla_proto::convert::{map_from_wire, placement_from_wire};
+use flotilla_proto::{shard, v1};
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::nodes::backoff::Backoff;
+use crate::nodes::cluster_identity::{ClusterIdentity, ConnectionFailure, no_answer};
+use crate::nodes::deadline::Deadline;
+use crate::nodes::node_channel::INPROC;
+use crate::nodes::pool::{Pool, is_simulated};
+use crate::nodes::random::RandomSource;
+
+const FOLLOW_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const VIEW_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+/// Timeout for the response of one node.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A watch of at least this duration resets the backoff.
+const STABLE_WATCH: Duration = Duration::from_secs(1);
+/// How long a caller waits for the watch to deliver its own change before it requests the map.
+const WATCH_LAG: Duration = Duration::from_millis(50);
+/// How long a request waits for the first map.
+const FIRST_MAP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a router with more addresses than its cluster has nodes looks for another cluster at these addresses.
+const CLUSTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of different reasons that the router logs until it has a connection.
+const LOGGED_REASONS_MAX: usize = 16;
+
+/// The current placement map and the means to update it.
+#[derive(Debug)]
+pub struct Placement {
+    pool: Arc<Pool>,
+    cluster: Arc<ClusterIdentity>,
+    random: Arc<RandomSource>,
+    seeds: Vec<String>,
+    map: ArcSwapOption<PlacementMap>,
+    installed: watch::Sender<u64>,
+    is_reachable: watch::Sender<bool>,
+    /// Why the latest attempt to receive a map from any node failed; empty after a success.
+    failure: watch::Sender<ConnectionFailure>,
+    /// The logged reasons since the last success.
+    logged_reasons: parking_lot::Mutex<BTreeSet<String>>,
+    refresh_lock: Mutex<()>,
+    /// Whether the router has followed the wrong cluster. It then has no map until it restarts.
+    is_abandoned: AtomicBool,
+}
+
+/// One collection at one epoch.
+#[derive(Clone, Debug)]
+pub struct CollectionView {
+    map: Arc<PlacementMap>,
+    index: usize,
+}
+
+impl Deref for CollectionView {
+    type Target = CollectionPlacement;
+    fn deref(&self) -> &CollectionPlacement {
+        &self.map.collections[self.index]
+    }
+}
+
+impl CollectionView {
+    /// Returns the view of the collection with this name or alias, if the map contains it.
+    pub fn new(map: Arc<PlacementMap>, name: &str) -> Option<CollectionView> {
+        map.resolve(name).map(|index| CollectionView { map, index })
+    }
+
+    /// Returns the aliases of the collection.
+    pub(crate) fn aliases(&self) -> Vec<String> {
+        self.map
+            .aliases
+            .iter()
+            .filter(|(_, name)| **name == self.spec.name)
+            .map(|(alias, _)| alias.clone())
+            .collect()
+    }
+
+    /// Returns the target of a call to `partition`. The caller adds the required freshness.
+    pub fn target(&self, partition: PartitionId) -> shard::Target {
+        // Faster than `to_string`.
+        let mut id = CollectionId::encode_buffer();
+        let collection_id = String::from(self.id.hyphenated().encode_lower(&mut id));
+        shard::Target { collection_id, partition: partition.0, epoch: self.epoch.0, fresh: None }
+    }
+
+    /// Returns a hash of the assignment of keys to partitions. Views with the same assignment have the same hash, even if one of
+    /// them has further partitions without keys.
+    pub fn layout(&self) -> u64 {
+        let ids =
+            self.slots.iter().map(|owner| self.partitions.get(usize::from(*owner)).map_or(0, |p| p.id.0));
+        // FNV-1a, applied to whole numbers.
+        ids.fold(0xcbf2_9ce4_8422_2325, |hash, id| (hash ^ id).wrapping_mul(0x0100_0000_01b3))
+    }
+
+    /// Whether a node of the map runs in this process.
+    pub fn is_in_process(&self) -> bool {
+        self.map.nodes.iter().any(|node| node.address == INPROC)
+    }
+
+    /// Decodes and checks records of the collection.
+    ///
+    /// # Errors
+    /// Names the first invalid record by its position in the request.
+    pub fn check_records(
+        &self,
+        records: &[Bytes],
+        visit: impl FnMut(&Record),
+    ) -> Result<CheckedRecords, Violation> {
+        CheckedRecords::new(self.map.clone(), self.index, records, visit)
+    }
+
+    /// Returns the address of the node's data API, or `None` if it is not a member of the cluster.
+    pub fn address(&self, node: NodeId) -> Option<&str> {
+        self.map.node(node).map(|node| node.address.as_str())
+    }
+
+    /// Returns the zone of a node.
+    pub(crate) fn zone(&self, node: NodeId) -> Option<&String> {
+        self.map.node(node).map(|node| &node.zone)
+    }
+
+    /// Whether this view assigns each key to the same partition as the older view `other`. It can have new partitions without
+    /// slots.
+    pub fn has_layout_of(&self, other: &CollectionView) -> bool {
+        let ids = |view: &CollectionView| view.partitions.iter().map(|p| p.id).collect::<Vec<PartitionId>>();
+        self.id == other.id && self.slots == other.slots && ids(self).starts_with(&ids(other))
+    }
+}
+
+impl Placement {
+    /// Creates an empty state. The router uses the addresses in `seeds` at the start and whenever no node of the map responds.
+    pub(crate) fn new(
+        pool: Arc<Pool>,
+        cluster: Arc<ClusterIdentity>,
+        seeds: Vec<String>,
+        random: Arc<RandomSource>,
+    ) -> Placement {
+        Placement {
+            pool,
+            cluster,
+            random,
+            seeds,
+            map: ArcSwapOption::empty(),
+            installed: watch::Sender::new(0),
+            is_reachable: watch::Sender::new(false),
+            failure: watch::Sender::default(),
+            logged_reasons: parking_lot::Mutex::default(),
+            refresh_lock: Mutex::new(()),
+            is_abandoned: AtomicBool::new(false),
+        }
+    }
+
+    /// The map, if one has arrived.
+    pub fn map(&self) -> Option<Arc<PlacementMap>> {
+        self.map.load_full().filter(|_| !self.is_abandoned.load(Ordering::Relaxed))
+    }
+
+    /// Notifies about each newly installed map.
+    pub fn installed(&self) -> watch::Receiver<u64> {
+        self.installed.subscribe()
+    }
+
+    /// Receives whether a map is available and a node answered recently.
+    pub fn readiness(&self) -> watch::Receiver<bool> {
+        self.is_reachable.subscribe()
+    }
+
+    /// Why the router has no connection to a cluster.
+    pub(crate) fn failure_text(&self) -> String {
+        match self.failure.borrow().reason.as_str() {
+            "" => "no shard node has sent the placement map recently".to_owned(),
+            reason => reason.to_owned(),
+        }
+    }
+
+    /// Returns the map. Waits a few seconds for the first one, unless the configured nodes belong to different clusters.
+    pub async fn wait_for_map(&self, deadline: Deadline) -> Result<Arc<PlacementMap>, Status> {
+        // A node in this process is still starting, and the simulator injects only faults that end.
+        if is_simulated() || self.seeds.iter().any(|seed| seed == INPROC) {
+            return self.wait_for_first_map(deadline).await;
+        }
+        let mut failure = self.failure.subscribe();
+        let conflict = async move {
+            let _ = failure.wait_for(|failure| failure.is_conflict).await;
+        };
+        let map = tokio::select! {
+            biased;
+            map = self.wait_for_first_map(deadline.capped(FIRST_MAP_TIMEOUT)) => map.ok(),
+            () = conflict => None,
+        };
+        map.ok_or_else(|| ApiError::QuorumLost(self.failure_text()).into())
+    }
+
+    /// Returns the map. Waits for the first one until the deadline.
+    pub(crate) async fn wait_for_first_map(&self, deadline: Deadline) -> Result<Arc<PlacementMap>, Status> {
+        let result = self.wait_until(deadline, |_| true).await;
+        result.map_err(|_| ApiError::Unavailable(self.failure_text()).into())
+    }
+
+    /// Waits until the map has reached `epoch`.
+    pub async fn wait_for(&self, epoch: Epoch, deadline: Deadline) -> Result<(), Status> {
+        self.wait_and_refresh(deadline, |map| map.epoch >= epoch).await
+    }
+
+    /// Waits until the map satisfies `condition`. Requests the map if the watch is late.
+    pub async fn wait_and_refresh(
+        &self,
+        deadline: Deadline,
+        condition: impl Fn(&PlacementMap) -> bool,
+    ) -> Result<(), Status> {
+        let mut backoff = Backoff::new(WATCH_LAG, VIEW_PAUSE.1);
+        loop {
+            let attempt_deadline = deadline.capped(backoff.next_pause(&self.random));
+            match self.wait_until(attempt_deadline, &condition).await {
+                Ok(_) => return Ok(()),
+                Err(status) if deadline.remaining().is_zero() => return Err(status),
+                Err(_) => self.refresh(deadline).await.unwrap_or_else(|e| {
+                    tracing::debug!(error = %e.message(), "failed to request the placement map");
+                }),
+            }
+        }
+    }
+
+    async fn wait_until(
+        &self,
+        deadline: Deadline,
+        condition: impl Fn(&PlacementMap) -> bool,
+    ) -> Result<Arc<PlacementMap>, Status> {
+        let mut installed = self.installed();
+        loop {
+            installed.borrow_and_update();
+            if let Some(map) = self.map().filter(|map| condition(map)) {
+                return Ok(map);
+            }
+            if !matches!(tokio::time::timeout_at(deadline.at(), installed.changed()).await, Ok(Ok(()))) {
+                return Err(crate::nodes::deadline::deadline_exceeded(
+                    "the placement map did not arrive in time",
+                ));
+            }
+        }
+    }
+
+    /// Returns a view of the newest placement map. Waits until `deadline` if there is no map yet.
+    pub async fn view(&self, name: &str, deadline: Deadline) -> Result<CollectionView, Status> {
+        let map = match self.map() {
+            Some(map) => map,
+            None => self.wait_for_map(deadline).await?,
+        };
+        CollectionView::new(map, name).ok_or_else(|| ApiError::NotFound("collection", name.to_owned()).into())
+    }
+
+    /// Returns the views for a request that restarts whenever a node reports a stale view.
+    pub fn views<'a>(&'a self, name: &'a str, deadline: Deadline) -> CollectionViews<'a> {
+        let backoff = Backoff::new(VIEW_PAUSE.0, VIEW_PAUSE.1);
+        CollectionViews { placement: self, name: name.into(), deadline, last: None, backoff }
+    }
+
+    /// Returns the views that follow `view`, for a request that has started with it.
+    pub fn views_after<'a>(&'a self, view: &'a CollectionView, deadline: Deadline) -> CollectionViews<'a> {
+        CollectionViews { last: Some(view_version(view)), ..self.views(&view.spec.name, deadline) }
+    }
+
+    /// Installs a whole map if it is newer. Keeps the placement of collections that is newer than the map.
+    pub fn install(&self, map: impl Into<Arc<PlacementMap>>) {
+        let map = map.into();
+        let merge_maps = |current: &Option<Arc<PlacementMap>>| match current {
+            None => Some(map.clone()),
+            Some(current) if current.epoch >= map.epoch => None,
+            Some(current) => {
+                let newer_collections = current.collections.iter().filter(|c| c.epoch > map.epoch);
+                let mut merged = map.clone();
+                for newer in newer_collections {
+                    replace_collection(Arc::make_mut(&mut merged), newer.clone());
+                }
+                Some(merged)
+            }
+        };
+        self.update_map(merge_maps);
+    }
+
+    /// Installs the newer placement of one collection, from a node's refusal.
+    ///
+    /// # Errors
+    /// If the placement is invalid.
+    pub fn install_collection(&self, placement: v1::CollectionPlacement) -> Result<(), Status> {
+        let newer = placement_from_wire(placement).map_err(invalid)?;
+        self.update_map(|current| {
+            let mut map = PlacementMap::clone(current.as_ref()?);
+            if map.collection(&newer.spec.name).is_some_and(|existing| existing.epoch >= newer.epoch) {
+                return None;
+            }
+            replace_collection(&mut map, newer.clone().into());
+            Some(Arc::new(map))
+        });
+        Ok(())
+    }
+
+    /// Replaces the map by the result of `next` and notifies waiting tasks.
+    fn update_map(&self, next: impl Fn(&Option<Arc<PlacementMap>>) -> Option<Arc<PlacementMap>>) {
+        let mut changed = false;
+        self.map.rcu(|current| match next(current) {
+            Some(map) => {
+                changed = true;
+                Some(map)
+            }
+            None => {
+                changed = false;
+                current.clone()
+            }
+        });
+        if changed {
+            self.installed.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Returns the addresses to call, in this order: voters of the meta group, other nodes of the map, seeds.
+    pub fn addresses(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        if let Some(map) = self.map() {
+            let (meta, others): (Vec<_>, Vec<_>) = map.nodes.iter().partition(|n| map.meta.contains(&n.id));
+            addresses.extend(meta.into_iter().chain(others).map(|node| node.address.clone()));
+        }
+        addresses.extend(self.seeds.iter().cloned());
+        let mut seen = std::collections::HashSet::new();
+        addresses.retain(|address| seen.insert(address.clone()));
+        addresses
+    }
+
+    /// Requests the map from one node after another. Concurrent callers share the result.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if no node responds.
+    pub async fn refresh(&self, deadline: Deadline) -> Result<(), Status> {
+        let before = *self.installed.borrow();
+        let Ok(_guard) = tokio::time::timeout_at(deadline.at(), self.refresh_lock.lock()).await else {
+            return Err(crate::nodes::deadline::deadline_exceeded(
+                "deadline exceeded while requesting the placement map",
+            ));
+        };
+        if *self.installed.borrow() != before {
+            return Ok(());
+        }
+        let mut last =
+            ApiError::Unavailable("the router has no node address: add one to `nodes`".into()).into();
+        for address in self.addresses() {
+            match deadline.capped(RESPONSE_TIMEOUT).enforce(self.request_map(&address)).await {
+                Ok(map) => {
+                    self.install(map);
+                    return Ok(());
+                }
+                Err(status) => last = status,
+            }
+        }
+        Err(last)
+    }
+
+    async fn request_map(&self, address: &str) -> Result<PlacementMap, Status> {
+        self.cluster.verify(address).await?;
+        let response = self.pool.meta(address)?.describe(v1::DescribeRequest {}).await?.into_inner();
+        let map = response.placement.ok_or_else(|| Status::internal("the node sent no placement map"))?;
+        map_from_wire(map).map_err(invalid)
+    }
+
+    /// Follows the placement map of the nodes, unless they turn out to be the wrong cluster. The router aborts this task when it is
+    /// dropped.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            () = self.follow_nodes() => {}
+            failure = self.wait_for_larger_cluster() => {
+                self.is_abandoned.store(true, Ordering::Relaxed);
+                self.set_failure(failure);
+                self.is_reachable.send_replace(false);
+            }
+        }
+    }
+
+    /// Waits until the configured addresses contain more nodes of another cluster than the followed one has.
+    async fn wait_for_larger_cluster(&self) -> ConnectionFailure {
+        // The followed cluster has at least one node, so a larger one needs two further addresses.
+        while self.seeds.len() >= 3 && !is_simulated() {
+            tokio::time::sleep(CLUSTER_CHECK_INTERVAL).await;
+            let members = self.map().map_or(usize::MAX, |map| map.nodes.len());
+            if members < self.seeds.len()
+                && let Some(failure) = self.cluster.find_larger_cluster(&self.seeds, members).await
+            {
+                return failure;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn follow_nodes(&self) {
+        let mut backoff = Backoff::new(FOLLOW_PAUSE.0, FOLLOW_PAUSE.1);
+        loop {
+            let selected = match self.map() {
+                Some(_) => Ok(()),
+                None => self.cluster.select(&self.seeds).await,
+            };
+            let result = match selected {
+                Ok(()) => self.follow_any(&mut backoff).await,
+                Err(failure) => Err(failure),
+            };
+            let is_connected = result.is_ok();
+            if let Err(failure) = result {
+                self.set_failure(failure);
+            }
+            self.is_reachable.send_if_modified(|was| std::mem::replace(was, is_connected) != is_connected);
+            tokio::time::sleep(backoff.next_pause(&self.random)).await;
+        }
+    }
+
+    /// Follows the first node that sends a map, until its watch ends.
+    async fn follow_any(&self, backoff: &mut Backoff) -> Result<(), ConnectionFailure> {
+        let mut errors = Vec::new();
+        for address in self.addresses() {
+            let (started, mut is_connected) = (Instant::now(), false);
+            let result = self.follow_one(&address, &mut is_connected).await;
+            if let Err(status) = &result {
+                tracing::debug!(node = address, error = %status.message(), "the watch of the placement map ended");
+            }
+            if is_connected {
+                if started.elapsed() > STABLE_WATCH {
+                    backoff.reset();
+                }
+                return Ok(());
+            }
+            errors.push(match result {
+                Ok(()) => format!("{address}: no placement map"),
+                Err(status) => self.pool.describe_failure(&address, &status).await,
+            });
+        }
+        Err(no_answer(&errors))
+    }
+
+    /// Records why no node sends a map. Logs each reason once, because the reasons can alternate.
+    fn set_failure(&self, failure: ConnectionFailure) {
+        let is_new = {
+            let mut logged = self.logged_reasons.lock();
+            logged.len() < LOGGED_REASONS_MAX && logged.insert(failure.reason.clone())
+        };
+        if is_new {
+            tracing::warn!(reason = failure.reason, "the router has no connection to a cluster");
+        }
+        self.failure.send_if_modified(|current| {
+            let is_changed = *current != failure;
+            *current = failure;
+            is_changed
+        });
+    }
+
+    async fn follow_one(&self, address: &str, is_connected: &mut bool) -> Result<(), Status> {
+        if let Some(mut maps) = self.pool.local_maps(address) {
+            *is_connected = true;
+            loop {
+                let map = maps.borrow_and_update().clone();
+                self.install_received(map);
+                if maps.changed().await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        let deadline = Deadline::after(RESPONSE_TIMEOUT);
+        deadline.enforce(self.cluster.verify(address)).await?;
+        let mut meta = self.pool.meta(address)?;
+        let mut maps = deadline.enforce(meta.watch(v1::WatchRequest { after_epoch: 0 })).await?.into_inner();
+        let mut next = deadline.enforce(maps.message()).await?;
+        while let Some(map) = next {
+            self.install_received(map_from_wire(map).map_err(invalid)?);
+            *is_connected = true;
+            next = maps.message().await?;
+        }
+        Ok(())
+    }
+
+    /// Installs a map from the node that the router follows. This node answers.
+    fn install_received(&self, map: impl Into<Arc<PlacementMap>>) {
+        self.install(map);
+        self.failure.send_if_modified(|failure| std::mem::take(failure) != ConnectionFailure::default());
+        self.logged_reasons.lock().clear();
+        self.is_reachable.send_if_modified(|was| !std::mem::replace(was, true));
+    }
+}
+
+/// Replaces the placement of the collection with the same name, or adds it.
+fn replace_collection(map: &mut PlacementMap, placement: CopyOnWrite<CollectionPlacement>) {
+    match map.collections.binary_search_by(|c| c.spec.name.cmp(&placement.spec.name)) {
+        Ok(index) => map.collections[index] = placement,
+        Err(index) => map.collections.insert(index, placement),
+    }
+}
+
+/// The views that one request uses, one after another.
+#[derive(Debug)]
+pub struct CollectionViews<'a> {
+    placement: &'a Placement,
+    /// The requested name. After the first view, the name of its collection, so that a request does not follow a changed alias.
+    name: std::borrow::Cow<'a, str>,
+    deadline: Deadline,
+    last: Option<(CollectionId, u64)>,
+    backoff: Backoff,
+}
+
+impl CollectionViews<'_> {
+    /// Lets the next call return the current view without waiting for a newer one. It is a view of the same collection.
+    pub fn restart(&mut self) {
+        self.last = None;
+    }
+
+    /// Returns the next view. If no newer one is available, requests the map; from the second time on, also pauses.
+    pub async fn next(&mut self) -> Result<CollectionView, Status> {
+        let mut view = self.placement.view(&self.name, self.deadline).await?;
+        if self.last == Some(view_version(&view)) {
+            if let Err(status) = Box::pin(self.placement.refresh(self.deadline)).await {
+                tracing::debug!(error = %status.message(), "failed to request the placement map");
+            }
+            view = self.placement.view(&self.name, self.deadline).await?;
+        }
+        if self.last == Some(view_version(&view)) {
+            tokio::time::sleep(
+                self.backoff.next_pause(&self.placement.random).min(self.deadline.remaining()),
+            )
+            .await;
+            view = self.placement.view(&self.name, self.deadline).await?;
+        }
+        if self.deadline.remaining().is_zero() {
+            return Err(crate::nodes::deadline::deadline_exceeded(
+                "deadline exceeded while the placement was changing",
+            ));
+        }
+        self.last = Some(view_version(&view));
+        if self.name != view.spec.name {
+            self.name = view.spec.name.clone().into();
+        }
+        Ok(view)
+    }
+}
+
+fn view_version(view: &CollectionView) -> (CollectionId, u64) {
+    (view.id, view.map.epoch.max(view.epoch).0)
+}

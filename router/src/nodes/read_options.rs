@@ -1,0 +1,202 @@
+//! The checked read options of a request: replica preference, consistency and partial responses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_model::Violation;
+use flotilla_model::ids::{LogIndex, PartitionId};
+use flotilla_model::limits::{LAG_MS_MAX, TOKENS_MAX};
+use flotilla_model::schema::check_max;
+use flotilla_proto::v1::{Consistency, PartialResults, ReadPreference};
+use flotilla_proto::{shard, v1};
+
+use crate::nodes::deadline::Deadline;
+
+/// An optional partition must answer before this fraction (1/n) of the time is left, so that a response without it still
+/// arrives in time.
+const PARTIAL_MARGIN_DIVISOR: u32 = 5;
+const PARTIAL_MARGIN_MAX: Duration = Duration::from_millis(250);
+
+/// A checked `ReadOptions`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadOptions {
+    /// The replicas that are called first.
+    pub preference: Preference,
+    consistency: Consistency,
+    max_lag_ms: u64,
+    at_least: BTreeMap<PartitionId, LogIndex>,
+    /// Whether the response may be incomplete because a partition is unavailable.
+    pub allows_partial: bool,
+}
+
+/// The replicas that a read calls first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Preference {
+    /// The leader, which is the default.
+    #[default]
+    Leader,
+    /// Followers and learners.
+    Replica,
+    /// The replicas with the lowest latency.
+    Nearest,
+}
+
+impl Default for ReadOptions {
+    /// Linearizable reads from the leader, all partitions required.
+    fn default() -> ReadOptions {
+        ReadOptions {
+            preference: Preference::Leader,
+            consistency: Consistency::Linearizable,
+            max_lag_ms: 0,
+            at_least: BTreeMap::new(),
+            allows_partial: false,
+        }
+    }
+}
+
+impl ReadOptions {
+    /// Checks the read options of a request.
+    ///
+    /// # Errors
+    /// A violation with the field, its limit and its value.
+    pub fn new(read: Option<&v1::ReadOptions>) -> Result<ReadOptions, Violation> {
+        let Some(read) = read else { return Ok(ReadOptions::default()) };
+        let preference = match ReadPreference::try_from(read.preference) {
+            Ok(ReadPreference::Unspecified | ReadPreference::Leader) => Preference::Leader,
+            Ok(ReadPreference::Replica) => Preference::Replica,
+            Ok(ReadPreference::Nearest) => Preference::Nearest,
+            Err(_) => return Err(unknown("read.preference", 3, read.preference)),
+        };
+        let consistency = match Consistency::try_from(read.consistency) {
+            Ok(Consistency::Unspecified) => Consistency::Linearizable,
+            Ok(consistency) => consistency,
+            Err(_) => return Err(unknown("read.consistency", 3, read.consistency)),
+        };
+        let allows_partial = match PartialResults::try_from(read.partial) {
+            Ok(partial) => partial == PartialResults::Allow,
+            Err(_) => return Err(unknown("read.partial", 2, read.partial)),
+        };
+        let max_lag_ms = max_lag_ms(consistency, read.max_lag_ms)?;
+        check_max("read.tokens", "tokens", TOKENS_MAX, read.tokens.len())?;
+        let mut at_least = BTreeMap::new();
+        for token in &read.tokens {
+            let newest = at_least.entry(PartitionId(token.partition)).or_insert(0);
+            *newest = token.log_index.max(*newest);
+        }
+        Ok(ReadOptions { preference, consistency, max_lag_ms, at_least, allows_partial })
+    }
+
+    /// Options for statistics: any consistency, the leader first, unavailable partitions are left out.
+    pub fn best_effort() -> ReadOptions {
+        ReadOptions { consistency: Consistency::Any, allows_partial: true, ..ReadOptions::default() }
+    }
+
+    /// Returns the same options, but requires all partitions.
+    pub fn require_all_partitions(&self) -> ReadOptions {
+        ReadOptions { allows_partial: false, ..self.clone() }
+    }
+
+    /// Whether only the leader can answer.
+    pub fn is_linearizable(&self) -> bool {
+        self.consistency == Consistency::Linearizable
+    }
+
+    /// Whether a replica may answer however old its data is.
+    pub fn allows_any_age(&self) -> bool {
+        self.consistency == Consistency::Any
+    }
+
+    /// Returns the freshness that a replica of `partition` must have.
+    pub fn freshness(&self, partition: PartitionId) -> shard::Freshness {
+        shard::Freshness {
+            consistency: self.consistency.into(),
+            max_lag_ms: self.max_lag_ms,
+            at_least: self.at_least.get(&partition).copied().unwrap_or(0),
+        }
+    }
+
+    /// Returns the deadline of a partition: that of the request, or slightly earlier if the response may omit the partition.
+    pub fn deadline(&self, deadline: Deadline) -> Deadline {
+        if !self.allows_partial {
+            return deadline;
+        }
+        let remaining = deadline.remaining();
+        deadline.capped(remaining - (remaining / PARTIAL_MARGIN_DIVISOR).min(PARTIAL_MARGIN_MAX))
+    }
+}
+
+fn unknown(field: &str, max: i32, value: i32) -> Violation {
+    Violation::range(field, 0, max, value)
+}
+
+fn max_lag_ms(consistency: Consistency, lag_ms: u64) -> Result<u64, Violation> {
+    match (consistency, lag_ms) {
+        // 0 selects the node's own limit.
+        (Consistency::Bounded, 0..=LAG_MS_MAX) => Ok(lag_ms),
+        (Consistency::Bounded, _) => Err(Violation::range("read.max_lag_ms", 1, LAG_MS_MAX, lag_ms)),
+        (_, 0) => Ok(0),
+        _ => {
+            let reason = format!("is {lag_ms}, but is only valid with consistency bounded");
+            Err(Violation::new("read.max_lag_ms", reason))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error_for(read: v1::ReadOptions) -> String {
+        ReadOptions::new(Some(&read)).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn default_read_is_linearizable() {
+        assert_eq!(ReadOptions::new(None), Ok(ReadOptions::default()));
+        assert_eq!(ReadOptions::new(Some(&v1::ReadOptions::default())), Ok(ReadOptions::default()));
+        let deadline = Deadline::after(Duration::from_secs(1));
+        assert_eq!(ReadOptions::default().deadline(deadline).at(), deadline.at());
+    }
+
+    #[test]
+    fn newest_token_per_partition_counts() {
+        let token = |partition, log_index| v1::PartitionIndex { partition, log_index, node: 0 };
+        let read = v1::ReadOptions {
+            consistency: Consistency::Bounded.into(),
+            tokens: vec![token(1, 7), token(2, 3), token(1, 5)],
+            partial: PartialResults::Allow.into(),
+            ..Default::default()
+        };
+        let options = ReadOptions::new(Some(&read)).unwrap();
+        let freshness = options.freshness(PartitionId(1));
+        assert_eq!((freshness.at_least, freshness.max_lag_ms), (7, 0));
+        assert_eq!(options.freshness(PartitionId(9)).at_least, 0);
+        let deadline = Deadline::after(Duration::from_secs(1));
+        assert!(options.deadline(deadline).at() <= deadline.at() - Duration::from_millis(190));
+    }
+
+    #[test]
+    fn invalid_options_name_field_and_limit() {
+        let read = v1::ReadOptions::default;
+        assert_eq!(
+            error_for(v1::ReadOptions { preference: 9, ..read() }),
+            "read.preference: must be 0 to 3, got 9"
+        );
+        assert_eq!(
+            error_for(v1::ReadOptions { consistency: -1, ..read() }),
+            "read.consistency: must be 0 to 3, got -1"
+        );
+        assert_eq!(
+            error_for(v1::ReadOptions { partial: 3, ..read() }),
+            "read.partial: must be 0 to 2, got 3"
+        );
+        assert_eq!(
+            error_for(v1::ReadOptions { max_lag_ms: 5, ..read() }),
+            "read.max_lag_ms: is 5, but is only valid with consistency bounded"
+        );
+        let late = v1::ReadOptions { max_lag_ms: LAG_MS_MAX + 1, consistency: 2, ..read() };
+        assert_eq!(error_for(late), "read.max_lag_ms: must be 1 to 3600000, got 3600001");
+        let many = v1::ReadOptions { tokens: vec![<_>::default(); TOKENS_MAX + 1], ..read() };
+        assert_eq!(error_for(many), "read.tokens: 1025 tokens, the limit is 1024");
+    }
+}

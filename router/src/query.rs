@@ -1,0 +1,6 @@
+//! Searches and aggregations: requests that rank or summarize the records of all partitions.
+
+pub mod aggregate;
+pub(crate) mod combine;
+pub mod search;
+pub(crate) mod search_batch;

@@ -1,0 +1,101 @@
+//! Aggregations over the records that match a filter. Each partition aggregates its own records, and the router merges the
+//! results.
+
+use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values};
+use flotilla_model::placement::Partition;
+use flotilla_port::budget::RequestAccount;
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire};
+use flotilla_proto::{shard, v1};
+use futures::future::BoxFuture;
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::CallError;
+use crate::nodes::read_options::ReadOptions;
+use crate::nodes::task::TimeSlice;
+use crate::records::read::check_filter;
+use crate::request::read_context::ReadContext;
+use crate::request::unknown_fields::RequestFields;
+
+/// A partial result, its decoded form and its part of the response together take about this multiple of its encoded size.
+const RESULT_FACTOR: usize = 4;
+
+/// Computes the aggregations of a request.
+pub async fn aggregate(
+    router: &Router,
+    mut request: v1::AggregateRequest,
+    deadline: Deadline,
+) -> Result<v1::AggregateResponse, Status> {
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
+    crate::records::read::keys::convert_read(router, &mut request, &options, deadline).await?;
+    let mut views = router.placement.views(&request.collection, deadline);
+    loop {
+        let view = views.next().await?;
+        check_filter(&view, request.filter.as_ref())?;
+        let aggregations =
+            aggregations_from_wire(request.aggregations.clone(), &view.spec).map_err(invalid)?;
+        let context = ReadContext { router, view: &view, options: &options, deadline };
+        match attempt(context, &request, &aggregations).await {
+            Ok(mut response) => {
+                let fields = RequestFields::of_filter(request.filter.as_ref());
+                let fields = fields.and_aggregations(&request.aggregations);
+                context.add_warnings(&mut response.coverage, fields).await;
+                return Ok(response);
+            }
+            Err(CallError::StaleView) => {}
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    }
+}
+
+/// Makes one attempt, with one view of the placement map.
+async fn attempt(
+    context: ReadContext<'_>,
+    request: &v1::AggregateRequest,
+    aggregations: &[NamedAggregation],
+) -> Result<v1::AggregateResponse, CallError> {
+    let partitions = &context.view.partitions;
+    let call_partition = |partition: &Partition| -> BoxFuture<'_, Result<PartitionResponse<_>, CallError>> {
+        context.call("aggregate", partition.id, |mut shard, call| {
+            let message = call.request(shard::AggregateRequest {
+                target: call.target(),
+                filter: request.filter.clone(),
+                aggregations: request.aggregations.clone(),
+                view: 0,
+            });
+            async move { shard.aggregate(message).await }
+        })
+    };
+    let results = context.gather(partitions.iter().map(call_partition).collect()).await?;
+    let mut coverage = CoverageBuilder::default();
+    let mut merged = PartialResult::new(aggregations);
+    let invalid_result = |error| Status::from(ApiError::Internal(format!("{error}")));
+    let mut slice = TimeSlice::start();
+    for (partition, result) in partitions.iter().zip(results) {
+        slice.yield_if_over().await;
+        let response = coverage
+            .record_result(partition.id, result, |response: &shard::AggregateResponse| response.log_index);
+        let Some(response) = response else { continue };
+        RequestAccount::reserve_for_response(response.value.counted.len() * RESULT_FACTOR)
+            .map_err(Status::from)?;
+        let partial = PartialResult::decode(&response.value.counted, aggregations).map_err(invalid_result)?;
+        merged.merge(partial).map_err(invalid_result)?;
+    }
+    let warnings =
+        ignored_values(aggregations, &merged.aggregations).into_iter().map(ignored_warning).collect();
+    let mut response = aggregate_response_to_wire(aggregations, merged).map_err(invalid)?;
+    response.coverage =
+        Some(v1::Coverage { warnings, ..context.router.finish_coverage("aggregate", coverage)? });
+    Ok(response)
+}
+
+/// Describes the values of a field that are not part of its metrics.
+fn ignored_warning((field, count): (&str, u64)) -> String {
+    match count {
+        1 => format!("the metrics of `{field}` ignore 1 value that is not a number"),
+        _ => format!("the metrics of `{field}` ignore {count} values that are not numbers"),
+    }
+}

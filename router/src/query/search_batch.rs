@@ -1,0 +1,100 @@
+//! Several searches in one call.
+//!
+//! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own permits and metrics. All of them have the deadline of the
+//! call. The number of hits is limited for the whole call, so that its response is not larger than that of a single search.
+//! Consecutive searches share their calls to the partitions ([`SharedCalls`]).
+
+use std::sync::Arc;
+
+use flotilla_model::Violation;
+use flotilla_model::limits::{
+    GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX, SEARCHES_MAX,
+};
+use flotilla_proto::api_error::{invalid, rewrite_status};
+use flotilla_proto::{passed, v1};
+use futures::future::{BoxFuture, join_all};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::task::run_on_task;
+use crate::query::search::{SharedCalls, search_with_calls};
+use crate::request::router::Operation;
+use crate::request::scope::Scope;
+
+/// Number of searches that run together on the same task. Several tasks use several threads.
+const SEARCHES_PER_TASK: usize = PARTITION_SEARCHES_MAX;
+/// Maximum number of tasks of one call that run at once. Each of their searches has its own admission permit.
+const CONCURRENT_TASKS_MAX: usize = 4;
+
+/// Runs the searches and returns their responses in the same order.
+///
+/// # Errors
+/// The error of the first search that fails, with its position.
+pub(crate) async fn search_batch(
+    router: &Arc<Router>,
+    scope: &Scope,
+    request: v1::SearchBatchRequest,
+    deadline: Deadline,
+) -> Result<passed::SearchBatchResponse, Status> {
+    check(&request.searches).map_err(invalid)?;
+    let scope = Arc::new(scope.for_steps());
+    let count = request.searches.len();
+    let mut searches = request.searches.into_iter().enumerate();
+    let mut groups: Vec<BoxFuture<'static, Result<Vec<passed::SearchResponse>, Status>>> = Vec::new();
+    for _ in 0..count.div_ceil(SEARCHES_PER_TASK) {
+        let group: Vec<(usize, v1::SearchRequest)> = searches.by_ref().take(SEARCHES_PER_TASK).collect();
+        let responses = run_searches(router.clone(), scope.clone(), group, deadline);
+        // A new task would not belong to the trace of the call.
+        groups.push(match flotilla_trace::is_traced() {
+            true => Box::pin(responses),
+            false => Box::pin(run_on_task(responses)),
+        });
+    }
+    let responses: Vec<Vec<passed::SearchResponse>> =
+        stream::iter(groups).buffered(CONCURRENT_TASKS_MAX).try_collect().await?;
+    Ok(passed::SearchBatchResponse { responses: responses.into_iter().flatten().collect() })
+}
+
+/// Runs searches together. Each has its position in the call.
+async fn run_searches(
+    router: Arc<Router>,
+    scope: Arc<Scope>,
+    searches: Vec<(usize, v1::SearchRequest)>,
+    deadline: Deadline,
+) -> Result<Vec<passed::SearchResponse>, Status> {
+    let (router, scope, shared) = (&*router, &*scope, SharedCalls::default());
+    let shared = (searches.len() > 1).then_some(&shared);
+    let run = |(n, message): (usize, v1::SearchRequest)| async move {
+        let search = |message, deadline| search_with_calls(router, message, deadline, shared);
+        let result = router.run_as(Operation::read("search"), scope, message, deadline, search).await;
+        result.map_err(|status| {
+            rewrite_status(&status, |text| format!("searches[{n}]: {text}"), "", str::to_owned)
+        })
+    };
+    join_all(searches.into_iter().map(run)).await.into_iter().collect()
+}
+
+pub(crate) fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {
+    if searches.is_empty() || searches.len() > SEARCHES_MAX {
+        return Err(Violation::range("searches", 1, format!("{SEARCHES_MAX} searches"), searches.len()));
+    }
+    let hits = searches.iter().map(hits_max).fold(0, u64::saturating_add);
+    if hits > u64::from(LIMIT_MAX) {
+        let reason =
+            format!("can return {hits} hits together, but at most {LIMIT_MAX} are allowed: use lower limits");
+        return Err(Violation::new("searches", reason));
+    }
+    Ok(())
+}
+
+/// Returns the maximum number of hits in the response to a search.
+fn hits_max(search: &v1::SearchRequest) -> u64 {
+    let group_size = match (search.group_by.as_str(), search.group_size) {
+        ("", _) => 1,
+        (_, 0) => GROUP_SIZE_DEFAULT,
+        (_, size) => size,
+    };
+    u64::from(search.limit.unwrap_or(LIMIT_DEFAULT)).saturating_mul(group_size.into())
+}

@@ -1,0 +1,7 @@
+//! Reads and writes of records by key or by filter.
+
+pub mod patch;
+pub mod read;
+pub mod replace;
+pub(crate) mod verify;
+pub mod write;

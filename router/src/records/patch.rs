@@ -1,0 +1,87 @@
+//! Patches: the router checks the whole request and sends it like any other write ([`crate::records::write`]).
+//!
+//! The router rejects a batch with an invalid patch as a whole. Some errors depend on the patched record; the partition detects
+//! them record by record and returns them as conflicts.
+
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::{
+    edit_from_wire, filter_from_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
+};
+use flotilla_proto::shard::write_request::Command;
+use flotilla_proto::v1::patch_request::Target;
+use flotilla_proto::{shard, v1};
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::placement::CollectionView;
+use crate::records::write::{WriteContext, filter_warnings, patch_command};
+use crate::request::datetime_warning;
+
+/// Patches the records that the request names, or all that match its filter.
+pub async fn patch(
+    router: &Router,
+    request: v1::PatchRequest,
+    deadline: Deadline,
+) -> Result<v1::PatchResponse, Status> {
+    let view = router.placement.view(&request.collection, deadline).await?;
+    let mut warnings = Vec::from_iter(datetime_warning::find_in_patch(&view.spec, &request));
+    let command = match request.target {
+        None => return Err(invalid(Violation::new("target", "is missing: set patches or matching"))),
+        Some(Target::Patches(list)) => patch_command(check_patches(&view, list).map_err(invalid)?),
+        Some(Target::Matching(matching)) => {
+            let matching = check_matching(&view, matching).map_err(invalid)?;
+            if let Some(filter) = &matching.filter {
+                warnings.extend(filter_warnings(router, &view, deadline, filter).await);
+            }
+            Command::PatchMatching(matching)
+        }
+    };
+    let context = WriteContext::new(router, &view, request.request, deadline);
+    let mut result = context.write(command).await?;
+    let mut conflicts = result.take_conflicts();
+    let conflict_count = result.unlisted_conflicts() + conflicts.len() as u64;
+    conflicts.truncate(CONFLICTS_MAX);
+    Ok(v1::PatchResponse {
+        patched: result.affected(),
+        conflicts,
+        conflict_count,
+        coverage: Some(result.into_coverage(warnings)?),
+    })
+}
+
+/// Checks the patches. The error names the first invalid one.
+fn check_patches(view: &CollectionView, list: v1::PatchList) -> Result<shard::Patches, Violation> {
+    let v1::PatchList { patches, condition, change } = list;
+    check_max("patches", "patches", BATCH_MAX, patches.len())?;
+    let options = patch_options_from_wire(condition.clone(), change.clone())?;
+    options.check(&view.spec, patches.len())?;
+    let indexes = (0..).take(patches.len()).collect();
+    let check = |(n, patch): (usize, v1::Patch)| {
+        let path = format!("patches[{n}]");
+        let patch = patch_from_wire(&path, patch)?;
+        patch.check_with(&path, &view.spec, &options)?;
+        Ok(patch_to_wire(patch))
+    };
+    let patches = patches.into_iter().enumerate().map(check).collect::<Result<_, Violation>>()?;
+    Ok(shard::Patches { patches, indexes, condition, change })
+}
+
+fn check_matching(
+    view: &CollectionView,
+    matching: v1::PatchMatching,
+) -> Result<v1::PatchMatching, Violation> {
+    let filter = matching.filter.clone();
+    let filter = filter.ok_or_else(|| Violation::new("matching.filter", "is missing"))?;
+    CompiledFilter::new(&filter_from_wire(filter)?, &view.spec)?;
+    let edit = edit_from_wire("matching", matching.set.clone(), matching.unset.clone())?;
+    if edit.is_empty() {
+        return Err(Violation::new("matching", "changes nothing: set or unset is required"));
+    }
+    edit.check("matching")?;
+    Ok(matching)
+}

@@ -1,0 +1,196 @@
+//! Reads by key, and counts. [`scan`] contains the paged reads.
+
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+pub(crate) mod keys;
+pub mod scan;
+mod token;
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::PartitionId;
+use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
+use flotilla_model::placement::Partition;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{VectorSpec, check_key, check_max};
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::{decode_key, filter_from_wire, key_from_wire};
+use flotilla_proto::{passed, shard, v1};
+use futures::future::BoxFuture;
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::coverage::CoverageBuilder;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::CallError;
+use crate::nodes::placement::CollectionView;
+use crate::nodes::read_options::ReadOptions;
+use crate::request::read_context::ReadContext;
+use crate::request::unknown_fields::RequestFields;
+
+/// Returns how many records to request from a node at once, so that they fit into one message with their vectors.
+pub(crate) fn records_per_call(view: &CollectionView, with_vectors: bool) -> usize {
+    if !with_vectors {
+        return BATCH_MAX;
+    }
+    let bytes: usize = view.spec.vectors.values().map(VectorSpec::bytes_max).sum();
+    (MESSAGE_BYTES_MAX / 2 / bytes.max(1)).clamp(1, BATCH_MAX)
+}
+
+/// Returns the records with these keys, in the requested order.
+pub async fn get(
+    router: &Router,
+    mut request: v1::GetRequest,
+    deadline: Deadline,
+) -> Result<passed::GetResponse, Status> {
+    check_max("keys", "keys", BATCH_MAX, request.keys.len()).map_err(invalid)?;
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
+    let warnings = keys::convert_read(router, &mut request, &options, deadline).await?;
+    let checked_key = |(n, key): (usize, &v1::Key)| {
+        let key = key_from_wire("", Some(key.clone())).and_then(|key| check_key("", &key).map(|()| key));
+        key.map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
+    };
+    let keys: Vec<Key> = request
+        .keys
+        .iter()
+        .enumerate()
+        .map(checked_key)
+        .collect::<Result<_, Violation>>()
+        .map_err(invalid)?;
+    Projection::new(&request.fields).map_err(invalid)?;
+    let mut views = router.placement.views(&request.collection, deadline);
+    loop {
+        let view = views.next().await?;
+        let context = ReadContext { router, view: &view, options: &options, deadline };
+        match get_once(context, &request, &keys).await {
+            Ok(mut response) => {
+                if let Some(coverage) = &mut response.coverage {
+                    coverage.warnings.extend(warnings);
+                }
+                return Ok(response);
+            }
+            Err(CallError::StaleView) => {}
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    }
+}
+
+/// Makes one attempt, with one view of the placement map. Requires a checked request with checked keys; ignores its collection
+/// name and read options.
+pub(crate) async fn get_once(
+    context: ReadContext<'_>,
+    request: &v1::GetRequest,
+    keys: &[Key],
+) -> Result<passed::GetResponse, CallError> {
+    let chunks = split_keys(context.view, keys, request)?;
+    let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
+    let call_partition = |(partition, keys): (PartitionId, Vec<v1::Key>)| -> BoxFuture<'_, _> {
+        context.call("get", partition, move |mut shard, call| {
+            let message = call.request(shard::GetRequest {
+                target: call.target(),
+                keys: keys.clone(),
+                with_payload: request.with_payload,
+                with_vectors: request.with_vectors,
+                view: 0,
+                fields: request.fields.clone(),
+            });
+            async move { shard.get(message).await }
+        })
+    };
+    let results = context.gather(chunks.into_iter().map(call_partition).collect()).await?;
+    let mut coverage = CoverageBuilder::default();
+    let mut found: Vec<Vec<Bytes>> = Vec::with_capacity(partitions.len());
+    for (partition, result) in partitions.into_iter().zip(results) {
+        let response =
+            coverage.record_result(partition, result, |response: &shard::GetResponse| response.log_index);
+        found.push(response.map_or_else(Vec::new, |response| response.value.records));
+    }
+    let records = match <[Vec<Bytes>; 1]>::try_from(found) {
+        // A node returns the records in the requested order.
+        Ok([records]) => records,
+        Err(found) => in_requested_order(keys, found.into_iter().flatten()).map_err(invalid)?,
+    };
+    Ok(passed::GetResponse { records, coverage: Some(context.router.finish_coverage("get", coverage)?) })
+}
+
+/// Splits the keys of a request by partition, and into chunks that fit into one message each.
+fn split_keys(
+    view: &CollectionView,
+    keys: &[Key],
+    request: &v1::GetRequest,
+) -> Result<Vec<(PartitionId, Vec<v1::Key>)>, Status> {
+    let owner = |key: &Key| {
+        let partition = view.partition_of(key).map(|partition| partition.id);
+        partition.ok_or_else(|| Status::internal("the placement map has no partition for a key"))
+    };
+    if let [key] = keys {
+        return Ok(vec![(owner(key)?, request.keys.clone())]);
+    }
+    let mut keys_by_partition: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
+    for (key, wire) in keys.iter().zip(&request.keys) {
+        keys_by_partition.entry(owner(key)?).or_default().push(wire.clone());
+    }
+    let chunk = records_per_call(view, request.with_vectors);
+    let chunks = keys_by_partition
+        .iter()
+        .flat_map(|(p, keys)| keys.chunks(chunk).map(move |keys| (*p, keys.to_vec())));
+    Ok(chunks.collect())
+}
+
+/// Returns the records in the order of `keys`.
+fn in_requested_order(keys: &[Key], records: impl Iterator<Item = Bytes>) -> Result<Vec<Bytes>, Violation> {
+    let with_key = records.map(|record| Ok((decode_key("record.key", &record)?, record)));
+    let found: HashMap<Key, Bytes> = with_key.collect::<Result<_, Violation>>()?;
+    Ok(keys.iter().filter_map(|key| found.get(key).cloned()).collect())
+}
+
+/// Counts the records that match the filter.
+pub async fn count(
+    router: &Router,
+    mut request: v1::CountRequest,
+    deadline: Deadline,
+) -> Result<v1::CountResponse, Status> {
+    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
+    keys::convert_read(router, &mut request, &options, deadline).await?;
+    let mut views = router.placement.views(&request.collection, deadline);
+    loop {
+        let view = views.next().await?;
+        check_filter(&view, request.filter.as_ref())?;
+        let context = ReadContext { router, view: &view, options: &options, deadline };
+        let call_partition = |partition: &Partition| -> BoxFuture<'_, _> {
+            context.call("count", partition.id, |mut shard, call| {
+                let message = shard::CountRequest { target: call.target(), filter: request.filter.clone() };
+                let message = call.request(message);
+                async move { shard.count(message).await }
+            })
+        };
+        let results = match context.gather(view.partitions.iter().map(call_partition).collect()).await {
+            Ok(results) => results,
+            Err(CallError::StaleView) => continue,
+            Err(CallError::Failed(status)) => return Err(status),
+        };
+        let mut coverage = CoverageBuilder::default();
+        let mut count = 0;
+        for (partition, result) in view.partitions.iter().zip(results) {
+            let response = coverage
+                .record_result(partition.id, result, |response: &shard::CountResponse| response.log_index);
+            count += response.map_or(0, |response| response.value.count);
+        }
+        let mut coverage = Some(router.finish_coverage("count", coverage)?);
+        context.add_warnings(&mut coverage, RequestFields::of_filter(request.filter.as_ref())).await;
+        return Ok(v1::CountResponse { count, coverage });
+    }
+}
+
+/// Rejects a filter that does not fit the collection, before any node is called.
+pub(crate) fn check_filter(view: &CollectionView, filter: Option<&v1::Filter>) -> Result<(), Status> {
+    if let Some(filter) = filter {
+        CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+            .map_err(invalid)?;
+    }
+    Ok(())
+}

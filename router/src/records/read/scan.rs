@@ -1,0 +1,577 @@
+//! Scans: pages of records over all partitions, sorted by key or by a field.
+//!
+//! For each partition a [`Scan`] keeps the records that were fetched but not returned yet, so a stream of pages fetches most
+//! records once. A single page continues from the token of the previous one. A record's position is its key, or the sort
+//! position that the nodes return.
+//! With a key **prefix**, only the partitions that may own such keys are called.
+//!
+//! **Consistent pages.** The first page calls all partitions at one epoch of the collection, so their views belong to one
+//! generation of its replacements. Every further page requests the same views, from the nodes that have them ([`ShownViews`]);
+//! the token contains them. A newer epoch changes nothing, as long as each key belongs to the same partition. If a node has
+//! dropped a view, or keys have moved, the partitions show newer views from then on. All further pages report this
+//! (`state_changed`), because together the pages may lack records that always existed.
+//!
+//! Nodes drop a view that is not used for some time, so a stream uses all of its views at an interval ([`kept_views`]).
+//!
+//! If the caller allows partial responses, a partition that does not answer in time is **left out** of the page and of all
+//! later pages of the same stream; the coverage lists it. A request with the page's token calls the partition again, after the
+//! last key. So no key appears twice, but the keys skipped before stay missing, as the coverage of the earlier page reported.
+
+mod kept_views;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
+use flotilla_model::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
+use flotilla_model::order::OrderBy;
+use flotilla_model::placement::Partition;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{check_key, check_key_prefix};
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::convert::{decode_key, key_from_wire, key_to_wire, value_from_wire};
+use flotilla_proto::{passed, shard, v1};
+use futures::Stream;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::token::{ScanPosition, ShownView, ShownViews};
+use super::{check_filter, keys, records_per_call, token};
+use crate::Router;
+use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::{CallError, ReplicaSelector};
+use crate::nodes::merge;
+use crate::nodes::merge::{FetchedRecords, PageCapacity, PageStatus};
+use crate::nodes::placement::CollectionView;
+use crate::nodes::read_options::ReadOptions;
+use crate::request::read_context::ReadContext;
+use crate::request::unknown_fields::RequestFields;
+
+/// Maximum number of records in one page of a stream.
+const STREAM_PAGE: usize = 1_000;
+/// Approximate maximum size of a page in bytes: half a message, so that one more large record fits.
+const PAGE_BYTES: usize = MESSAGE_BYTES_MAX / 2;
+
+/// Returns one page.
+pub async fn scan(
+    router: &Router,
+    request: v1::ScanRequest,
+    deadline: Deadline,
+) -> Result<passed::ScanResponse, Status> {
+    let limit = if request.limit == 0 { PAGE_DEFAULT } else { request.limit };
+    if limit > LIMIT_MAX {
+        return Err(invalid(Violation::range("limit", 1, LIMIT_MAX, limit)));
+    }
+    Scan::new(request).map_err(invalid)?.page(router, limit as usize, deadline).await
+}
+
+/// Returns a stream of pages. Each page is fetched when the caller reads it, except the first one, so that an invalid request
+/// fails before the stream starts.
+pub async fn scan_stream(
+    router: Arc<Router>,
+    request: v1::ScanRequest,
+) -> Result<impl Stream<Item = Result<passed::ScanResponse, Status>> + Send + 'static, Status> {
+    let remaining = if request.limit == 0 { u64::MAX } else { u64::from(request.limit) };
+    let mut pages = PageStream { router, scan: Scan::new(request).map_err(invalid)?, remaining };
+    let first = pages.next().await?;
+    let rest = if pages.is_over(&first) { None } else { Some(pages) };
+    let rest = futures::stream::try_unfold(rest, |pages| async move {
+        let Some(mut pages) = pages else { return Ok(None) };
+        let page = pages.next().await?;
+        let rest = if pages.is_over(&page) { None } else { Some(pages) };
+        Ok(Some((page, rest)))
+    });
+    Ok(futures::StreamExt::chain(futures::stream::iter([Ok(first)]), rest))
+}
+
+/// The state of a stream of pages.
+struct PageStream {
+    router: Arc<Router>,
+    scan: Scan,
+    remaining: u64,
+}
+
+impl PageStream {
+    async fn next(&mut self) -> Result<passed::ScanResponse, Status> {
+        let limit = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(STREAM_PAGE);
+        let (router, scan) = (&self.router, &mut self.scan);
+        let started = Instant::now();
+        let query = router.slow_queries.observe("scan_stream", true, &mut scan.request);
+        let mut page = router.run_part(|deadline| scan.page(router, limit, deadline)).await;
+        if let Some(query) = query {
+            router.slow_queries.finish(query, started.elapsed(), &mut page);
+        }
+        let page = page?;
+        self.remaining -= (page.records.len() as u64).min(self.remaining);
+        Ok(page)
+    }
+
+    fn is_over(&self, page: &passed::ScanResponse) -> bool {
+        page.next.is_empty() || self.remaining == 0
+    }
+}
+
+/// The state of a scan.
+struct Scan {
+    request: v1::ScanRequest,
+    options: ReadOptions,
+    collection: Option<CollectionId>,
+    last: Option<RecordPosition>,
+    left_out: BTreeMap<PartitionId, Status>,
+    cursors: Option<Cursors>,
+    shown: ShownViews,
+    /// The [layout](CollectionView::layout) in which the partitions showed these views.
+    shown_layout: u64,
+    /// Whether a page showed a newer state than the first one.
+    has_changed: bool,
+    /// Whether the next page is the first one, which contains the warnings.
+    is_first: bool,
+}
+
+/// The position of a record in the sort order. All records of one scan use the same variant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RecordPosition {
+    /// The record's key, in a scan by key.
+    Key(Key),
+    /// The opaque sort position that the nodes return, in a scan by a field.
+    Opaque(Vec<u8>),
+}
+
+/// The fetched records of each partition, in the order of the view.
+struct Cursors {
+    view: CollectionView,
+    /// The [layout](CollectionView::layout) of the view.
+    layout: u64,
+    runs: Vec<FetchedRecords<RecordPosition, Bytes>>,
+    /// Time of the last response of each partition.
+    used_at: Vec<Instant>,
+    /// Number of partitions that are called.
+    called: usize,
+    answered: Vec<Option<(NodeId, LogIndex)>>,
+}
+
+impl Scan {
+    fn new(request: v1::ScanRequest) -> Result<Scan, Violation> {
+        let options = ReadOptions::new(request.read.as_ref())?;
+        if request.from_key.is_some() && has_positions(&request) {
+            return Err(Violation::new("from_key", "cannot be combined with order_by or descending"));
+        }
+        Projection::new(&request.fields)?;
+        if let Some(prefix) = &request.key_prefix {
+            check_key_prefix("key_prefix", prefix)?;
+            if has_positions(&request) {
+                return Err(Violation::new("key_prefix", "cannot be combined with order_by or descending"));
+            }
+        }
+        let left_out = BTreeMap::new();
+        let (collection, last, cursors, shown) = (None, None, None, ShownViews::new());
+        let is_first = request.next.is_empty();
+        Ok(Scan {
+            request,
+            options,
+            collection,
+            last,
+            left_out,
+            cursors,
+            shown,
+            shown_layout: 0,
+            has_changed: false,
+            is_first,
+        })
+    }
+
+    /// Returns the next page. The first one contains warnings about unknown fields.
+    async fn page(
+        &mut self,
+        router: &Router,
+        limit: usize,
+        deadline: Deadline,
+    ) -> Result<passed::ScanResponse, Status> {
+        if self.collection.is_none() {
+            keys::convert_read(router, &mut self.request, &self.options, deadline).await?;
+        }
+        let mut page = self.read_page(router, limit, deadline).await?;
+        if std::mem::take(&mut self.is_first)
+            && let Some(Cursors { view, .. }) = &self.cursors
+        {
+            let fields = RequestFields::of_filter(self.request.filter.as_ref());
+            let fields = fields.and(self.request.fields.iter().chain([&self.request.order_by]));
+            let context = ReadContext { router, view, options: &self.options, deadline };
+            context.add_warnings(&mut page.coverage, fields).await;
+        }
+        Ok(page)
+    }
+
+    async fn read_page(
+        &mut self,
+        router: &Router,
+        limit: usize,
+        deadline: Deadline,
+    ) -> Result<passed::ScanResponse, Status> {
+        let name = self.request.collection.clone();
+        let mut views = router.placement.views(&name, deadline);
+        let mut page = Vec::new();
+        let mut capacity = PageCapacity { records: limit, bytes: PAGE_BYTES };
+        loop {
+            let cursors = match self.cursors.take() {
+                Some(cursors) => self.cursors.insert(cursors),
+                None => {
+                    let cursors = self.open(views.next().await?)?;
+                    self.cursors.insert(cursors)
+                }
+            };
+            match merge::page(&mut cursors.runs, &mut page, &mut capacity, Bytes::len) {
+                PageStatus::Full => return self.build_response(router, page, true),
+                PageStatus::Complete => return self.build_response(router, page, false),
+                PageStatus::NeedsMore => {}
+            }
+            if let Some((position, _)) = page.last() {
+                self.last = Some(position.clone());
+            }
+            let (request, options, last) = (&self.request, &self.options, self.last.as_ref());
+            // After a layout change, the old views no longer match the ownership of the keys.
+            let shown = (self.shown_layout == cursors.layout).then_some(&self.shown);
+            let parameters = ScanParameters { request, options, last, shown };
+            match cursors.fetch_more(router, parameters, capacity, deadline).await {
+                Ok(missing) => {
+                    self.left_out.extend(missing);
+                    self.record_views();
+                    self.keep_views(router, deadline).await;
+                }
+                Err(CallError::StaleView) => self.change_view(views.next().await?)?,
+                Err(CallError::Failed(status)) => return Err(status),
+            }
+        }
+    }
+
+    /// Records which views the partitions show now, and whether they differ from those of the first page.
+    fn record_views(&mut self) {
+        let Some(Cursors { view, layout, answered, .. }) = &self.cursors else { return };
+        if self.shown_layout != *layout {
+            self.has_changed |= !self.shown.is_empty();
+            self.shown.clear();
+            self.shown_layout = *layout;
+        }
+        let is_first = self.shown.is_empty();
+        let owns_keys = |ordinal: usize| view.slots.iter().any(|owner| usize::from(*owner) == ordinal);
+        for (ordinal, (partition, answered)) in view.partitions.iter().zip(answered).enumerate() {
+            let Some((node, log_index)) = *answered else { continue };
+            let now = ShownView { node, log_index, is_complete: false };
+            self.has_changed |= match self.shown.insert(partition.id, now) {
+                Some(before) => before.log_index != log_index,
+                // The partition was left out of the first page.
+                None => !is_first && owns_keys(ordinal),
+            };
+        }
+    }
+
+    /// Continues with a newer placement. The fetched records remain valid if each key belongs to the same partition as before.
+    fn change_view(&mut self, view: CollectionView) -> Result<(), Status> {
+        let cursors = match self.cursors.take() {
+            Some(cursors) if view.has_layout_of(&cursors.view) => cursors.with_view(view),
+            _ => self.open(view)?,
+        };
+        self.cursors = Some(cursors);
+        Ok(())
+    }
+
+    /// Starts the scan with `view`, or restarts it after the last returned record.
+    fn open(&mut self, view: CollectionView) -> Result<Cursors, Status> {
+        check_filter(&view, self.request.filter.as_ref())?;
+        let v1::ScanRequest { order_by, descending, order_from, .. } = &self.request;
+        let order_from = order_from
+            .clone()
+            .map(|value| value_from_wire("order_from", value))
+            .transpose()
+            .map_err(invalid)?;
+        OrderBy::of_scan(order_by, *descending, order_from.as_ref(), &view.spec).map_err(invalid)?;
+        match self.collection {
+            None if !self.request.next.is_empty() => {
+                let position =
+                    token::decode(&self.request.next, view.id, (&self.request).into()).map_err(invalid)?;
+                self.last = Some(if has_positions(&self.request) {
+                    RecordPosition::Opaque(position.last)
+                } else {
+                    RecordPosition::Key(
+                        Key::from_bytes(&position.last).ok_or_else(token::invalid_token).map_err(invalid)?,
+                    )
+                });
+                (self.shown, self.shown_layout) = (position.shown, position.layout);
+                self.has_changed = position.has_changed;
+            }
+            Some(id) if id != view.id => {
+                return Err(ApiError::NotFound("collection", view.spec.name.clone()).into());
+            }
+            None if self.request.from_key.is_some() => {
+                let first = key_from_wire("from_key", self.request.from_key.clone()).map_err(invalid)?;
+                check_key("from_key", &first).map_err(invalid)?;
+                self.last = token::predecessor(&first).map(RecordPosition::Key);
+            }
+            _ => {}
+        }
+        if self.collection.replace(view.id).is_none() {
+            // The scan does not follow a changed alias.
+            self.request.collection.clone_from(&view.spec.name);
+        }
+        let (layout, prefix) = (view.layout(), self.request.key_prefix.as_deref());
+        let is_called = |ordinal: usize| prefix.is_none_or(|prefix| view.may_own_prefix(ordinal, prefix));
+        let complete = |partition: &Partition| {
+            let shown = self.shown.get(&partition.id).filter(|_| layout == self.shown_layout);
+            shown.filter(|shown| shown.is_complete).map(|shown| (shown.node, shown.log_index))
+        };
+        let answered: Vec<Option<(NodeId, LogIndex)>> = view.partitions.iter().map(complete).collect();
+        let run = |(ordinal, partition): (usize, &Partition)| {
+            let is_left_out = self.left_out.contains_key(&partition.id);
+            let more = is_called(ordinal) && !is_left_out && answered[ordinal].is_none();
+            FetchedRecords { more, ..FetchedRecords::default() }
+        };
+        let runs: Vec<FetchedRecords<RecordPosition, Bytes>> =
+            view.partitions.iter().enumerate().map(run).collect();
+        let called = runs.iter().filter(|run| run.more).count();
+        let used_at = vec![Instant::now(); view.partitions.len()];
+        Ok(Cursors { view, layout, runs, used_at, called, answered })
+    }
+
+    fn build_response(
+        &mut self,
+        router: &Router,
+        page: Vec<(RecordPosition, Bytes)>,
+        is_full: bool,
+    ) -> Result<passed::ScanResponse, Status> {
+        if let Some((position, _)) = page.last() {
+            self.last = Some(position.clone());
+        }
+        let cursors = self.cursors.as_ref();
+        let more = |c: &Cursors| c.runs.iter().any(has_records);
+        let next = match (&self.last, self.collection, cursors) {
+            (Some(last), Some(id), Some(cursors)) if is_full && more(cursors) => {
+                let last = match last {
+                    RecordPosition::Key(key) => key.to_bytes(),
+                    RecordPosition::Opaque(position) => position.clone(),
+                };
+                let mut shown = self.shown.clone();
+                for (partition, run) in cursors.view.partitions.iter().zip(&cursors.runs) {
+                    if let Some(shown) = shown.get_mut(&partition.id) {
+                        shown.is_complete = !has_records(run) && !self.left_out.contains_key(&partition.id);
+                    }
+                }
+                let (layout, has_changed) = (cursors.layout, self.has_changed);
+                let position = ScanPosition { last, layout, shown, has_changed };
+                token::encode(id, (&self.request).into(), &position)
+            }
+            _ => String::new(),
+        };
+        let mut coverage = CoverageBuilder::default();
+        for (partition, answered) in cursors.iter().flat_map(|c| c.view.partitions.iter().zip(&c.answered)) {
+            match (self.left_out.get(&partition.id), answered) {
+                (Some(status), _) => coverage.record_missing(partition.id, status),
+                (None, Some((node, index))) => coverage.record_response(partition.id, *index, *node),
+                (None, None) => {}
+            }
+        }
+        Ok(passed::ScanResponse {
+            records: page.into_iter().map(|(_, record)| record).collect(),
+            next,
+            coverage: Some(router.finish_coverage("scan", coverage)?),
+            state_changed: self.has_changed,
+        })
+    }
+}
+
+/// Whether the nodes return sort positions: in each order except the ascending one of keys.
+fn has_positions(request: &v1::ScanRequest) -> bool {
+    !request.order_by.is_empty() || request.descending
+}
+
+/// The parameters of the calls to each partition.
+#[derive(Clone, Copy)]
+struct ScanParameters<'a> {
+    request: &'a v1::ScanRequest,
+    options: &'a ReadOptions,
+    last: Option<&'a RecordPosition>,
+    /// The views to show. `None`: the current state.
+    shown: Option<&'a ShownViews>,
+}
+
+/// Whether the partition has records that no page contains yet.
+fn has_records(run: &FetchedRecords<RecordPosition, Bytes>) -> bool {
+    run.more || !run.records.is_empty()
+}
+
+impl Cursors {
+    /// Returns the same records with a newer view, which has the same layout.
+    fn with_view(mut self, view: CollectionView) -> Cursors {
+        // New partitions own no keys yet.
+        let new_run = || FetchedRecords { more: false, ..FetchedRecords::default() };
+        self.runs.resize_with(view.partitions.len(), new_run);
+        self.used_at.resize(view.partitions.len(), Instant::now());
+        self.answered.resize(view.partitions.len(), None);
+        Cursors { view, ..self }
+    }
+
+    /// Fetches the next records of each partition without buffered ones. Returns the partitions that did not answer and may be
+    /// left out.
+    async fn fetch_more(
+        &mut self,
+        router: &Router,
+        ScanParameters { request, options, last, shown }: ScanParameters<'_>,
+        capacity: PageCapacity,
+        deadline: Deadline,
+    ) -> Result<Vec<(PartitionId, Status)>, CallError> {
+        let limit = self.partition_limit(request.with_vectors, capacity.records);
+        let is_ordered = has_positions(request);
+        let (after, after_place) = match last {
+            None => (None, Vec::new()),
+            Some(RecordPosition::Key(key)) => (Some(key_to_wire(key)), Vec::new()),
+            Some(RecordPosition::Opaque(position)) => (None, position.clone()),
+        };
+        let context = ReadContext { router, view: &self.view, options, deadline };
+        let needs_records = |run: &FetchedRecords<_, _>| run.records.is_empty() && run.more;
+        let called: Vec<usize> =
+            (0..self.runs.len()).filter(|ordinal| needs_records(&self.runs[*ordinal])).collect();
+        let call_partition = |ordinal: &usize| -> BoxFuture<'_, _> {
+            let id = context.view.partitions[*ordinal].id;
+            let shown_view = shown.and_then(|shown| shown.get(&id).copied());
+            let replicas = shown_view.map_or(ReplicaSelector::AllowedBy(options), |shown| {
+                ReplicaSelector::OnlyView(shown.node, shown.log_index)
+            });
+            let view = shown_view.map_or(0, |shown| shown.log_index);
+            let (after, after_place) = (after.clone(), after_place.clone());
+            context.call_by("scan", id, replicas, move |mut shard, call| {
+                let message = call.request(shard::ScanRequest {
+                    target: call.target(),
+                    filter: request.filter.clone(),
+                    limit,
+                    after: after.clone(),
+                    with_payload: request.with_payload,
+                    with_vectors: request.with_vectors,
+                    view,
+                    keep: true,
+                    fields: request.fields.clone(),
+                    order_by: request.order_by.clone(),
+                    descending: request.descending,
+                    order_from: request.order_from.clone(),
+                    key_prefix: request.key_prefix.clone().unwrap_or_default(),
+                    after_position: after_place.clone(),
+                });
+                async move { shard.scan(message).await }
+            })
+        };
+        let results: Vec<Result<PartitionResponse<shard::ScanResponse>, Status>> =
+            context.gather(called.iter().map(call_partition).collect()).await?;
+        let mut missing = Vec::new();
+        for (ordinal, result) in called.into_iter().zip(results) {
+            let id = self.view.partitions[ordinal].id;
+            match result {
+                Ok(PartitionResponse { value, node }) => {
+                    self.answered[ordinal] = Some((node, value.log_index));
+                    self.used_at[ordinal] = Instant::now();
+                    self.runs[ordinal] = check_page(value, last, is_ordered)
+                        .and_then(|run| check_prefix(run, request.key_prefix.as_deref()))
+                        .map_err(|error| {
+                            Status::from(ApiError::Internal(format!("partition {id}: {error}")))
+                        })?;
+                }
+                Err(status) => {
+                    self.runs[ordinal].more = false;
+                    missing.push((id, status));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns how many records to request from each partition: its even share of the page and a reserve.
+    fn partition_limit(&self, with_vectors: bool, requested: usize) -> u32 {
+        let partitions = self.called.max(1);
+        let even_share = requested.div_ceil(partitions);
+        let share =
+            if partitions == 1 { requested } else { (even_share + even_share / 4 + 8).min(requested) };
+        let per_call_max = if with_vectors { records_per_call(&self.view, true) } else { LIMIT_MAX as usize };
+        share.clamp(1, per_call_max) as u32
+    }
+}
+
+/// Checks a node's page after `last`. A page out of order would lose records, and an empty page that is not the last one would
+/// cause an endless loop: both are rejected.
+fn check_page(
+    response: shard::ScanResponse,
+    last: Option<&RecordPosition>,
+    is_ordered: bool,
+) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
+    let mut run =
+        FetchedRecords { records: VecDeque::with_capacity(response.records.len()), more: response.more };
+    let mut positions = response.positions.into_iter();
+    for record in response.records {
+        let key = decode_key("record.key", &record)?;
+        let position = match is_ordered {
+            true => RecordPosition::Opaque(
+                positions.next().ok_or_else(|| Violation::new("page", "has fewer positions than records"))?,
+            ),
+            false => RecordPosition::Key(key),
+        };
+        if run.records.back().map(|(position, _)| position).or(last).is_some_and(|before| *before >= position)
+        {
+            let key = decode_key("record.key", &record)?;
+            return Err(Violation::new("page", format!("key `{key}` is out of order")));
+        }
+        run.records.push_back((position, record));
+    }
+    if run.more && run.records.is_empty() {
+        return Err(Violation::new("page", "is empty, but is not the last one"));
+    }
+    Ok(run)
+}
+
+/// Checks that all keys have the prefix. Other keys come from a node version without support for prefixes.
+fn check_prefix(
+    run: FetchedRecords<RecordPosition, Bytes>,
+    prefix: Option<&str>,
+) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
+    let has_prefix = |prefix: &str, position: &RecordPosition| match position {
+        RecordPosition::Key(key) => key.has_prefix(prefix),
+        RecordPosition::Opaque(_) => false,
+    };
+    match prefix {
+        Some(prefix) if run.records.iter().any(|(position, _)| !has_prefix(prefix, position)) => {
+            Err(Violation::new("page", format!("contains a key without the prefix `{prefix}`")))
+        }
+        _ => Ok(run),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    fn page(keys: &[u64], more: bool) -> shard::ScanResponse {
+        let record = |key: &u64| {
+            let key = Some(key_to_wire(&Key::Number(*key)));
+            Bytes::from(v1::Record { key, ..Default::default() }.encode_to_vec())
+        };
+        shard::ScanResponse {
+            records: keys.iter().map(record).collect(),
+            more,
+            log_index: 1,
+            positions: vec![],
+        }
+    }
+
+    #[test]
+    fn invalid_node_page_is_rejected() {
+        let last = RecordPosition::Key(Key::Number(4));
+        let check = |page| check_page(page, Some(&last), false);
+        assert_eq!(check(page(&[5, 7], true)).unwrap().records.len(), 2);
+        assert!(!check(page(&[], false)).unwrap().more);
+        for invalid in [page(&[4, 5], true), page(&[6, 5], false), page(&[5, 5], false), page(&[], true)] {
+            assert!(check(invalid).is_err());
+        }
+    }
+}

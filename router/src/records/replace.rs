@@ -1,0 +1,481 @@
+//! Atomic replacement: all records that match a filter are replaced by a new set, in one step for every reader.
+//!
+//! ```text
+//! open at the meta group -> Begin in every partition -> Stage, as the set streams in
+//!   -> commit at the meta group: a new epoch -> Settle in every partition -> the response
+//! ```
+//!
+//! Readers see no change before the commit. If a step before it fails, nothing changes: the router closes the replacement at
+//! the meta group, and the partitions drop the staged records. After the commit the replacement is final, whichever process
+//! fails: partitions apply it before they answer at the new epoch.
+//!
+//! **Retries.** Each attempt of a request is a replacement of its own, with an id of the router. The meta group stores the request
+//! id and a hash of the content with the committed replacement. A retry of a committed request returns the first result. The
+//! router reads the whole stream before, and rejects another set with the same request id.
+//!
+//! The partitions store the staged records. The router buffers at most one batch per partition, and a client that sends faster
+//! than the partitions write has to wait.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
+use flotilla_proto::convert::{filter_from_wire, record_from_encoded};
+use flotilla_proto::shard::meta_client::MetaClient;
+use flotilla_proto::shard::replace_request::Turn;
+use flotilla_proto::shard::replace_step::Step;
+use flotilla_proto::shard::write_request::Command;
+use flotilla_proto::{passed, shard, v1};
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::Router;
+use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
+use crate::nodes::deadline::{Deadline, deadline_exceeded};
+use crate::nodes::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
+use crate::nodes::node_client::NodeClient;
+use crate::nodes::placement::CollectionView;
+use crate::nodes::read_options::ReadOptions;
+use crate::records::read::keys;
+use crate::records::read::keys::ContainsKeys;
+use crate::records::write::filter_warnings;
+use crate::request::datetime_warning;
+use crate::request::read_context::ReadContext;
+
+/// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
+const PART_BYTES: usize = 1 << 20;
+/// Interval at which each partition receives a part, if necessary an empty one, as a sign that the replacement is still active.
+const PART_INTERVAL: Duration = Duration::from_secs(15);
+/// Maximum pause between two messages of the client.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a replacement waits for a slot move of the collection.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The buffered records of one partition.
+#[derive(Default)]
+struct PartitionBuffer {
+    sequence: u64,
+    records: Vec<Bytes>,
+    bytes: usize,
+}
+
+/// Identifies a replacement at the meta group.
+#[derive(Clone)]
+struct Registration {
+    router: Arc<Router>,
+    collection: CollectionId,
+    id: v1::RequestId,
+    /// The request that the replacement belongs to.
+    request: v1::RequestId,
+}
+
+/// The records of the stream so far.
+struct ReceivedSet {
+    count: usize,
+    hash: ReplacementHash,
+    /// Describes the first implausible datetime.
+    warning: Option<String>,
+}
+
+/// A running replacement. Closed at the meta group if it is dropped before its end.
+struct Replacement {
+    registration: Registration,
+    view: CollectionView,
+    filter: v1::Filter,
+    /// The hash of the filter as the client has sent it.
+    hash: ReplacementHash,
+    /// The epoch from which on nodes know the replacement.
+    epoch: u64,
+    is_over: bool,
+}
+
+/// Replaces all records that match the filter by the streamed records.
+///
+/// # Errors
+/// The error of the first invalid message or record, or of the partition that failed. Nothing has changed then, unless the
+/// status reports an unknown outcome.
+pub async fn replace<S>(router: &Arc<Router>, mut messages: S) -> Result<v1::ReplaceResponse, Status>
+where
+    S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
+{
+    let first = next(&mut messages).await?;
+    let first = first
+        .ok_or_else(|| Violation::new("collection", "is missing: the stream has no message"))
+        .map_err(invalid)?;
+    let view = router.run_part(|deadline| router.placement.view(&first.collection, deadline)).await?;
+    let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing")).map_err(invalid)?;
+    let hash = ReplacementHash::new(&filter);
+    let filter = with_stored_keys(router, &view, filter).await?;
+    let condition = CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+        .map_err(invalid)?;
+    let find_warnings = |deadline| filter_warnings(router, &view, deadline, &filter).map(Ok);
+    let warnings = router.run_part(find_warnings).await?;
+    let (request, attempt) =
+        (router.ids.acquire(first.request).map_err(invalid)?, router.ids.acquire(None).map_err(invalid)?);
+    let registration =
+        Registration { router: router.clone(), collection: view.id, id: attempt.id, request: request.id };
+    let mut replacement = Replacement { registration, view, filter, hash, epoch: 0, is_over: true };
+    let committed_hash = replacement.open().await?;
+    let mut record_warning = None;
+    match committed_hash {
+        None => {
+            let settled = replacement.begin().await?;
+            let received = replacement.stream(&condition, first.records, messages).await?;
+            replacement.commit(settled, received.hash.value()).await?;
+            record_warning = received.warning;
+        }
+        Some(committed_hash) => replacement.check_retry(committed_hash, first.records, messages).await?,
+    }
+    let mut response = replacement.settle(committed_hash.is_some()).await?;
+    // Otherwise, the replacement has only added the first records with these fields.
+    if let Some(coverage) =
+        response.coverage.as_mut().filter(|_| response.written == 0 || response.removed > 0)
+    {
+        coverage.warnings = warnings;
+    }
+    if let Some(coverage) = &mut response.coverage {
+        coverage.warnings.extend(record_warning);
+    }
+    Ok(response)
+}
+
+/// Returns a filter or records with the keys of the stored records.
+async fn with_stored_keys<M: ContainsKeys>(
+    router: &Router,
+    view: &CollectionView,
+    mut message: M,
+) -> Result<M, Status> {
+    let deadline = router.admission.within(None);
+    let context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
+    deadline.enforce(keys::convert(context, &mut message)).await?;
+    Ok(message)
+}
+
+/// Returns the next message of the client, or an error after [`MESSAGE_TIMEOUT`].
+async fn next<S>(messages: &mut S) -> Result<Option<passed::ReplaceRequest>, Status>
+where
+    S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
+{
+    match tokio::time::timeout(MESSAGE_TIMEOUT, messages.next()).await {
+        Ok(message) => message.transpose(),
+        Err(_) => Err(deadline_exceeded(&format!("no message arrived for {} s", MESSAGE_TIMEOUT.as_secs()))),
+    }
+}
+
+impl Replacement {
+    /// Opens the replacement. Waits while slots of the collection move. If the request was committed before, continues with that
+    /// replacement and returns its hash.
+    async fn open(&mut self) -> Result<Option<u64>, Status> {
+        let deadline = Deadline::after(MOVE_TIMEOUT);
+        let placement = &self.registration.router.placement;
+        let mut views = placement.views(&self.view.spec.name, deadline);
+        let is_settled = |map: &PlacementMap| {
+            let collection = map.collections.iter().find(|c| c.id == self.registration.collection);
+            collection.is_none_or(|collection| collection.slot_move.is_none())
+        };
+        let opened = loop {
+            let status = match self.registration.report_turn(Turn::Open, 0, 0).await {
+                Err(status) if status.code() == Code::Aborted => status,
+                result => break result?,
+            };
+            // The router's map can be older than the refusal. Each further view is newer, or available after a pause.
+            if views.next().await.is_err() || placement.wait_and_refresh(deadline, is_settled).await.is_err()
+            {
+                return Err(status);
+            }
+        };
+        self.epoch = opened.epoch;
+        self.is_over = opened.generation != 0;
+        if !self.is_over {
+            return Ok(None);
+        }
+        self.registration.id =
+            opened.id.ok_or_else(|| Status::internal("the meta group sent no id of the replacement"))?;
+        Ok(Some(opened.content_hash))
+    }
+
+    /// Reads the stream of a repeated request, and rejects another set than the committed one.
+    async fn check_retry<S>(
+        &self,
+        committed_hash: u64,
+        first: Vec<Bytes>,
+        mut messages: S,
+    ) -> Result<(), Status>
+    where
+        S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
+    {
+        let mut hash = self.hash;
+        hash.add(&first).map_err(invalid)?;
+        while let Some(message) = next(&mut messages).await? {
+            hash.add(&message.records).map_err(invalid)?;
+        }
+        if hash.value() == committed_hash {
+            return Ok(());
+        }
+        let v1::RequestId { client, serial } = self.registration.request;
+        Err(invalid(reused_id_error(client, serial, "The database has changed nothing")))
+    }
+
+    /// Starts staging in every partition. Returns the generation that all of them have reached.
+    async fn begin(&mut self) -> Result<u64, Status> {
+        // Slots can have moved before the replacement was opened. They do not move until it ends.
+        let (epoch, name) = (Epoch(self.epoch), &self.view.spec.name);
+        let router = &self.registration.router;
+        let current_view = |deadline| async move {
+            router.placement.wait_for(epoch, deadline).await?;
+            router.placement.view(name, deadline).await
+        };
+        let view = router.run_part(current_view).await?;
+        if view.id == self.view.id {
+            self.view = view;
+        }
+        let responses = self.send_step_to_all(Step::Begin(self.filter.clone())).await?;
+        Ok(responses.iter().map(|(_, response)| response.value.generation).min().unwrap_or(0))
+    }
+
+    /// Sends every record to its partition.
+    async fn stream<S>(
+        &self,
+        condition: &CompiledFilter,
+        first: Vec<Bytes>,
+        mut messages: S,
+    ) -> Result<ReceivedSet, Status>
+    where
+        S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
+    {
+        let mut buffers: BTreeMap<PartitionId, PartitionBuffer> =
+            self.view.partitions.iter().map(|partition| (partition.id, PartitionBuffer::default())).collect();
+        let mut received = ReceivedSet { count: 0, hash: self.hash, warning: None };
+        self.take(condition, first, &mut received, &mut buffers).await?;
+        let mut next_part_at = Instant::now() + PART_INTERVAL;
+        loop {
+            for (partition, buffer) in &mut buffers {
+                while buffer.records.len() >= BATCH_MAX || buffer.bytes >= PART_BYTES {
+                    self.send(*partition, buffer).await?;
+                }
+            }
+            let message = {
+                let next = next(&mut messages);
+                tokio::pin!(next);
+                loop {
+                    match tokio::time::timeout_at(next_part_at, &mut next).await {
+                        Ok(message) => break message?,
+                        Err(_) => {
+                            self.send_all(&mut buffers).await?;
+                            next_part_at = Instant::now() + PART_INTERVAL;
+                        }
+                    }
+                }
+            };
+            let Some(message) = message else { break };
+            if message.filter.is_some() || !message.collection.is_empty() || message.request.is_some() {
+                let reason = "is only allowed in the first message, like `filter` and `request`";
+                return Err(invalid(Violation::new("collection", reason)));
+            }
+            self.take(condition, message.records, &mut received, &mut buffers).await?;
+            if Instant::now() >= next_part_at {
+                self.send_all(&mut buffers).await?;
+                next_part_at = Instant::now() + PART_INTERVAL;
+            }
+        }
+        buffers.retain(|_, buffer| !buffer.records.is_empty());
+        self.send_all(&mut buffers).await?;
+        Ok(received)
+    }
+
+    /// Checks the records and buffers them by partition.
+    async fn take(
+        &self,
+        condition: &CompiledFilter,
+        records: Vec<Bytes>,
+        received: &mut ReceivedSet,
+        buffers: &mut BTreeMap<PartitionId, PartitionBuffer>,
+    ) -> Result<(), Status> {
+        check_max("records", "records", BATCH_MAX, records.len()).map_err(invalid)?;
+        let count = received.count;
+        received.count += records.len();
+        let stored = with_stored_keys(&self.registration.router, &self.view, records.clone()).await?;
+        for (n, encoded) in stored.into_iter().enumerate() {
+            let record =
+                record_from_encoded(|| format!("records[{}]", count + n), &encoded).map_err(invalid)?;
+            self.view.spec.check_record_at(count + n, &record).map_err(invalid)?;
+            if received.warning.is_none() {
+                received.warning = datetime_warning::find_in_record(&self.view.spec, &record);
+            }
+            received.hash.add(&records[n..=n]).map_err(invalid)?;
+            let has_vector = |column: &str| {
+                record.vectors.contains_key(flotilla_model::schema::VectorSlot::vector_name(column))
+            };
+            if !condition.matches_record(&record.key, &record.payload, &has_vector) {
+                let reason = format!(
+                    "record `{}` does not match the filter of the replacement; every new record must match it",
+                    record.key
+                );
+                return Err(invalid(Violation::new(format!("records[{}]", count + n), reason)));
+            }
+            let partition = self.view.partition_of(&record.key).map(|partition| partition.id);
+            let buffer = partition.and_then(|id| buffers.get_mut(&id));
+            let buffer =
+                buffer.ok_or_else(|| Status::internal("the placement map has no partition for a key"))?;
+            buffer.bytes += encoded.len();
+            buffer.records.push(encoded);
+        }
+        Ok(())
+    }
+
+    /// Sends a part to each partition.
+    async fn send_all(&self, buffers: &mut BTreeMap<PartitionId, PartitionBuffer>) -> Result<(), Status> {
+        let sends = buffers.iter_mut().map(|(partition, buffer)| {
+            let send: futures::future::BoxFuture<'_, _> = Box::pin(self.send(*partition, buffer));
+            send
+        });
+        run_all(sends.collect()).await.into_iter().collect()
+    }
+
+    /// Sends the next buffered part to a partition.
+    async fn send(&self, partition: PartitionId, buffer: &mut PartitionBuffer) -> Result<(), Status> {
+        let mut bytes = 0;
+        let fits = |record: &&Bytes| {
+            bytes += record.len();
+            bytes <= 2 * PART_BYTES
+        };
+        let count = buffer.records.iter().take(BATCH_MAX).take_while(fits).count().max(1);
+        let rest = buffer.records.split_off(count.min(buffer.records.len()));
+        let records = std::mem::replace(&mut buffer.records, rest);
+        buffer.bytes = buffer.records.iter().map(Bytes::len).sum();
+        buffer.sequence += 1;
+        let step = Step::Stage(shard::ReplacePart { sequence: buffer.sequence, records });
+        let router = &self.registration.router;
+        router.run_part(|deadline| self.send_step(partition, step, deadline)).await.map(drop)
+    }
+
+    async fn commit(&mut self, settled: u64, content_hash: u64) -> Result<(), Status> {
+        let committed = self.registration.report_turn(Turn::Commit, settled, content_hash).await?;
+        (self.epoch, self.is_over) = (committed.epoch, true);
+        Ok(())
+    }
+
+    /// Applies the replacement in every partition and adds up the results.
+    async fn settle(&self, is_retry: bool) -> Result<v1::ReplaceResponse, Status> {
+        let responses = self.send_step_to_all(Step::Settle(shard::ReplaceSettle { is_retry })).await?;
+        let mut coverage = CoverageBuilder::default();
+        let (mut written, mut inserted, mut removed) = (0, 0, 0);
+        for (partition, response) in responses {
+            written += response.value.affected;
+            inserted += response.value.inserted;
+            removed += response.value.removed;
+            coverage.record_write(partition, response.value.log_index, response.node);
+        }
+        Ok(v1::ReplaceResponse { written, inserted, removed, coverage: Some(coverage.finish()?) })
+    }
+
+    /// Sends a step to all partitions concurrently.
+    async fn send_step_to_all(
+        &self,
+        step: Step,
+    ) -> Result<Vec<(PartitionId, PartitionResponse<shard::WriteResponse>)>, Status> {
+        let send_to_partitions = |deadline| {
+            let calls = self.view.partitions.iter().map(|partition| {
+                let call: futures::future::BoxFuture<'_, _> =
+                    Box::pin(self.send_step(partition.id, step.clone(), deadline));
+                call
+            });
+            run_all(calls.collect())
+        };
+        let results = self
+            .registration
+            .router
+            .run_part(|deadline| async move { Ok(send_to_partitions(deadline).await) })
+            .await?;
+        let partitions = self.view.partitions.iter().map(|partition| partition.id);
+        partitions.zip(results).map(|(partition, result)| Ok((partition, result?))).collect()
+    }
+
+    /// Sends a step to one partition, at the current epoch. Each key must belong to the same partition as at the start.
+    async fn send_step(
+        &self,
+        partition: PartitionId,
+        step: Step,
+        deadline: Deadline,
+    ) -> Result<PartitionResponse<shard::WriteResponse>, Status> {
+        let Registration { router, id, .. } = &self.registration;
+        let mut views = router.placement.views(&self.view.spec.name, deadline);
+        let command = Command::Replace(shard::ReplaceStep { step: Some(step) });
+        loop {
+            let view = views.next().await?;
+            if !view.has_layout_of(&self.view) {
+                let reason =
+                    "the collection's partitions changed during the replacement: send the request again";
+                return Err(ApiError::Aborted(reason.to_owned()).into());
+            }
+            let partition_call = PartitionCall {
+                operation: "write",
+                view: &view,
+                partition,
+                replicas: ReplicaSelector::Leader,
+                deadline,
+            };
+            let send = |mut shard: NodeClient, call: CallContext| {
+                let mut target = call.target();
+                if let Some(target) = &mut target {
+                    target.epoch = target.epoch.max(self.epoch);
+                }
+                let (request, command) = (Some(*id), Some(command.clone()));
+                let write = shard::WriteRequest { target, request, content_hash: 0, command };
+                let message = call.request(write);
+                async move { shard.write(message).await }
+            };
+            match router.fanout.call(partition_call, send).await {
+                Ok(response) => return Ok(response),
+                Err(CallError::StaleView) => {}
+                Err(CallError::Failed(status)) => return Err(status),
+            }
+        }
+    }
+}
+
+impl Registration {
+    /// Reports a turn to the meta group. Idempotent.
+    async fn report_turn(
+        &self,
+        turn: Turn,
+        settled: u64,
+        content_hash: u64,
+    ) -> Result<shard::ReplaceResponse, Status> {
+        let message = shard::ReplaceRequest {
+            collection_id: self.collection.to_string(),
+            id: Some(self.id),
+            turn: turn.into(),
+            settled,
+            request: Some(self.request),
+            content_hash,
+        };
+        let send = |mut meta: MetaClient<_>, request| async move { meta.replace(request).await };
+        let router = &self.router;
+        router.run_part(|deadline| router.fanout.meta(deadline, ResendPolicy::Always, message, send)).await
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if self.is_over {
+            return;
+        }
+        let registration = self.registration.clone();
+        tokio::spawn(async move {
+            if let Err(error) = registration.report_turn(Turn::Close, 0, 0).await {
+                tracing::debug!(%error, "could not close an abandoned replacement: its partitions will drop it later");
+            }
+        });
+    }
+}

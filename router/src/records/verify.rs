@@ -1,0 +1,113 @@
+//! Compares the replicas of each partition, and finds UUIDs with several records.
+
+use std::sync::Arc;
+
+use flotilla_model::placement::Partition;
+use flotilla_proto::{shard, v1};
+use futures::Stream;
+use futures::future::BoxFuture;
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::coverage::PartitionResponse;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
+
+/// Compares the replicas of each partition, one collection after another. All collections share the caller's deadline, because
+/// a deep comparison reads every record.
+pub(crate) async fn verify(
+    router: Arc<Router>,
+    request: v1::VerifyRequest,
+    deadline: Deadline,
+) -> Result<impl Stream<Item = Result<v1::VerifyResponse, Status>> + Send + 'static, Status> {
+    let names: Vec<String> = if request.collection.is_empty() {
+        let map = router.placement.wait_for_map(deadline).await?;
+        map.collections.iter().map(|c| c.spec.name.clone()).collect()
+    } else {
+        vec![request.collection]
+    };
+    let deep = request.deep;
+    let state = (router, names.into_iter());
+    Ok(futures::stream::try_unfold(state, move |(router, mut names)| async move {
+        let Some(name) = names.next() else { return Ok(None) };
+        let response =
+            router.run_part_until(deadline, |deadline| verify_one(&router, &name, deep, deadline)).await?;
+        Ok(Some((response, (router, names))))
+    }))
+}
+
+async fn verify_one(
+    router: &Router,
+    name: &str,
+    deep: bool,
+    deadline: Deadline,
+) -> Result<v1::VerifyResponse, Status> {
+    let mut views = router.placement.views(name, deadline);
+    loop {
+        let view = views.next().await?;
+        let call_partition = |partition: &Partition| -> BoxFuture<'_, _> {
+            let (view, partition, replicas) = (&view, partition.id, ReplicaSelector::Leader);
+            let partition_call = PartitionCall { operation: "digests", view, partition, replicas, deadline };
+            Box::pin(router.fanout.call(partition_call, move |mut shard, call| {
+                let message = call.request(shard::DigestsRequest { target: call.target(), deep });
+                async move { shard.digests(message).await }
+            }))
+        };
+        let results = run_all(view.partitions.iter().map(call_partition).collect()).await;
+        if results.iter().any(|result| matches!(result, Err(CallError::StaleView))) {
+            continue;
+        }
+        let mut response = v1::VerifyResponse { collection: name.to_owned(), ..Default::default() };
+        for (partition, result) in view.partitions.iter().zip(results) {
+            match result {
+                Ok(PartitionResponse { value: shard::DigestsResponse { replicas }, .. }) => {
+                    response.divergent += divergent(&replicas);
+                    response.replicas.extend(replicas);
+                }
+                Err(CallError::Failed(status)) => response.replicas.push(v1::ReplicaDigest {
+                    partition: partition.id.0,
+                    error: status.message().to_owned(),
+                    is_damaged: status.code() == tonic::Code::DataLoss,
+                    ..Default::default()
+                }),
+                Err(CallError::StaleView) => {}
+            }
+        }
+        // The search needs all partitions.
+        let is_available = |partition: &Partition| {
+            response
+                .replicas
+                .iter()
+                .any(|replica| replica.partition == partition.id.0 && replica.error.is_empty())
+        };
+        if view.partitions.iter().all(is_available) {
+            crate::records::read::keys::find_duplicates(router, &view, &mut response, deadline).await?;
+        }
+        return Ok(response);
+    }
+}
+
+/// Counts the replicas of a partition with another digest than the most common one.
+fn divergent(replicas: &[v1::ReplicaDigest]) -> u64 {
+    let valid = || replicas.iter().filter(|r| r.error.is_empty());
+    let votes = |digest: &str| valid().filter(|r| r.digest == digest).count();
+    let majority = valid().map(|r| votes(&r.digest)).max().unwrap_or(0);
+    (valid().count() - majority) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replica(digest: &str, error: &str) -> v1::ReplicaDigest {
+        v1::ReplicaDigest { digest: digest.into(), error: error.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn divergent_counts_the_minority() {
+        assert_eq!(divergent(&[]), 0);
+        assert_eq!(divergent(&[replica("a", ""), replica("a", ""), replica("", "dead")]), 0);
+        assert_eq!(divergent(&[replica("a", ""), replica("b", ""), replica("a", "")]), 1);
+        assert_eq!(divergent(&[replica("a", ""), replica("b", "")]), 1);
+    }
+}

@@ -1,0 +1,485 @@
+//! Writes: check the whole batch, split it by partition, and send the parts concurrently.
+//!
+//! The router sends nothing before the whole batch is checked, so a batch with an invalid record writes nothing. It forwards
+//! the encoded records without encoding them again.
+//!
+//! **Retries.** Each part carries the request id, and each partition answers a duplicate from its memory of the first. Requests
+//! without an id get one from the router ([`request_ids`](crate::request::request_ids)). So every write can be retried and is applied
+//! once. If a node rejects a part because the placement changed or its slots are moving, the router sends the part again with
+//! the newer placement, and splits it again if the layout changed. Acknowledged parts are not sent again. Partitions remember
+//! requests by slot, so they recognize duplicates of records that moved to them since.
+//!
+//! Conflicts (records that a partition did not change) contain their position in the request. A deletion by filter has no keys
+//! to split by: a retry goes to every partition, and those that are done report so.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::ids::{KeyRule, PartitionId};
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::record::{Key, Record};
+use flotilla_model::schema::{check_key, check_max, check_ttl};
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
+use flotilla_proto::content_hash::content_hash;
+use flotilla_proto::convert::{decode_key, filter_from_wire, key_from_wire, write_mode_from_wire};
+use flotilla_proto::shard::write_request::Command;
+use flotilla_proto::{passed, shard, v1};
+use futures::future::BoxFuture;
+use futures::{Stream, StreamExt as _};
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
+use crate::nodes::placement::CollectionView;
+use crate::nodes::read_options::ReadOptions;
+use crate::records::read::{check_filter, keys};
+use crate::request::datetime_warning;
+use crate::request::read_context::ReadContext;
+use crate::request::unknown_fields::RequestFields;
+
+/// The part of a write for one partition.
+type PartitionCommand = (PartitionId, Command);
+
+/// The acknowledgements of the partitions.
+#[derive(Default)]
+pub(crate) struct WriteResult {
+    affected: BTreeMap<PartitionId, u64>,
+    inserted: u64,
+    unlisted_conflicts: BTreeMap<PartitionId, u64>,
+    covered: CoverageBuilder,
+    /// Warnings about duplicate keys.
+    warnings: Vec<String>,
+    /// By partition. The second response to a write with a filter includes the first one.
+    conflicts: BTreeMap<PartitionId, Vec<v1::Conflict>>,
+}
+
+impl WriteResult {
+    /// Adds the response of a partition. Responses to parts with keys are added up. The second response to a write with a
+    /// filter includes the first and replaces it (`replaces_previous`).
+    fn take(
+        &mut self,
+        partition: PartitionId,
+        response: PartitionResponse<shard::WriteResponse>,
+        replaces_previous: bool,
+    ) {
+        let PartitionResponse { value, node } = response;
+        let affected = self.affected.entry(partition).or_default();
+        let conflicts = self.conflicts.entry(partition).or_default();
+        if replaces_previous {
+            *affected = 0;
+            conflicts.clear();
+        }
+        *affected += value.affected;
+        self.inserted += value.inserted;
+        conflicts.extend(value.conflicts);
+        self.unlisted_conflicts.insert(partition, value.conflicts_omitted);
+        self.covered.record_write(partition, value.log_index, node);
+    }
+
+    /// Number of records written or deleted.
+    pub(crate) fn affected(&self) -> u64 {
+        self.affected.values().sum()
+    }
+
+    /// Number of written records with a new key.
+    pub(crate) fn inserted(&self) -> u64 {
+        self.inserted.min(self.affected())
+    }
+
+    /// Returns the conflicts, sorted by their position in the request.
+    pub(crate) fn take_conflicts(&mut self) -> Vec<v1::Conflict> {
+        let mut conflicts: Vec<v1::Conflict> =
+            std::mem::take(&mut self.conflicts).into_values().flatten().collect();
+        conflicts.sort_by_key(|conflict| conflict.index);
+        conflicts
+    }
+
+    /// Returns the coverage, with these further warnings.
+    pub(crate) fn into_coverage(self, mut warnings: Vec<String>) -> Result<v1::Coverage, Status> {
+        warnings.extend(self.warnings);
+        Ok(v1::Coverage { warnings, ..self.covered.finish()? })
+    }
+
+    /// Number of further conflicts that the responses do not list.
+    pub(crate) fn unlisted_conflicts(&self) -> u64 {
+        self.unlisted_conflicts.values().sum()
+    }
+}
+
+/// Inserts or replaces records, as far as the write mode allows. All records are checked before any is sent.
+pub async fn upsert(
+    router: &Router,
+    request: passed::UpsertRequest,
+    deadline: Deadline,
+) -> Result<v1::UpsertResponse, Status> {
+    let view = router.placement.view(&request.collection, deadline).await?;
+    let mode = write_mode_from_wire(request.mode).map_err(invalid)?;
+    let passed::UpsertRequest { records, ttl_ms, condition, .. } = request;
+    check_ttl(ttl_ms).map_err(invalid)?;
+    check_filter(&view, condition.as_ref())?;
+    let BatchSummary { has_expiry, has_other_notations, warning, checked } =
+        check(&view, &records).map_err(invalid)?;
+    let has_stored_keys = !has_other_notations && condition.is_none();
+    let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 && condition.is_none() {
+        Command::Upsert(shard::Records { records })
+    } else {
+        let indexes = (0..).take(records.len()).collect();
+        upsert_command(shard::RecordsIf { records, mode: mode.into(), indexes, ttl_ms, condition })
+    };
+    let context = WriteContext::new(router, &view, request.request, deadline);
+    let context = WriteContext { checked: checked.as_ref(), has_stored_keys, ..context };
+    let mut result = context.write(command).await?;
+    let conflicts = result.take_conflicts();
+    Ok(v1::UpsertResponse {
+        upserted: result.affected(),
+        inserted: result.inserted(),
+        coverage: Some(result.into_coverage(warning.into_iter().collect())?),
+        conflicts,
+    })
+}
+
+/// Returns the command for a conditional upsert, or for one with a time to live.
+fn upsert_command(batch: shard::RecordsIf) -> Command {
+    if batch.condition.is_some() { Command::UpsertMatching(batch) } else { Command::UpsertIf(batch) }
+}
+
+/// Returns the command for a list of patches.
+pub(crate) fn patch_command(list: shard::Patches) -> Command {
+    if list.condition.is_some() || list.change.is_some() {
+        Command::Change(list)
+    } else {
+        Command::Patch(list)
+    }
+}
+
+/// The properties of valid records that determine how the router sends them, and its response.
+#[derive(Default)]
+struct BatchSummary {
+    has_expiry: bool,
+    /// Whether the stored key of a record can have another notation.
+    has_other_notations: bool,
+    /// Describes the first implausible datetime.
+    warning: Option<String>,
+    /// The decoded records, if a node runs in this process.
+    checked: Option<CheckedRecords>,
+}
+
+/// Rejects the first invalid record.
+fn check(view: &CollectionView, records: &[Bytes]) -> Result<BatchSummary, Violation> {
+    check_max("records", "records", BATCH_MAX, records.len())?;
+    let key_rule = KeyRule::of(view.id);
+    let mut summary = BatchSummary::default();
+    let mut add = |record: &Record| {
+        summary.has_expiry |= record.expires_at_ms.is_some();
+        summary.has_other_notations |= !key_rule.is_stored_form(&record.key);
+        if summary.warning.is_none() {
+            summary.warning = datetime_warning::find_in_record(&view.spec, record);
+        }
+    };
+    if view.is_in_process() {
+        let checked = view.check_records(records, add)?;
+        return Ok(BatchSummary { checked: Some(checked), ..summary });
+    }
+    for (n, record) in records.iter().enumerate() {
+        add(&decode_checked(&view.spec, n, record)?);
+    }
+    Ok(summary)
+}
+
+/// Applies the batches of a stream one after another.
+///
+/// # Errors
+/// The error of the first rejected batch, with the number of records that were acknowledged before.
+pub async fn upsert_stream<S>(router: &Router, mut batches: S) -> Result<v1::UpsertStreamResponse, Status>
+where
+    S: Stream<Item = Result<passed::UpsertRequest, Status>> + Unpin,
+{
+    let mut response = v1::UpsertStreamResponse::default();
+    let mut indexes: BTreeMap<u64, v1::PartitionIndex> = BTreeMap::new();
+    let mut warnings = Vec::new();
+    while let Some(batch) = batches.next().await {
+        let applied = match batch {
+            Ok(batch) => router.run_part(|deadline| upsert(router, batch, deadline)).await,
+            Err(status) => Err(status),
+        };
+        let batch_response = applied.map_err(|status| with_progress(&response, status))?;
+        response.upserted += batch_response.upserted;
+        response.inserted += batch_response.inserted;
+        response.conflict_count += batch_response.conflicts.len() as u64;
+        response.batches += 1;
+        let coverage = batch_response.coverage.unwrap_or_default();
+        // A stream can have any number of batches, so the response contains only the first warning.
+        if warnings.is_empty() {
+            warnings = coverage.warnings;
+        }
+        for index in coverage.indexes {
+            let newest = indexes.entry(index.partition).or_insert(index);
+            if index.log_index > newest.log_index {
+                *newest = index;
+            }
+        }
+    }
+    let count = u32::try_from(indexes.len()).unwrap_or(u32::MAX);
+    response.coverage = Some(v1::Coverage {
+        partitions_total: count,
+        partitions_answered: count,
+        indexes: indexes.into_values().collect(),
+        missing: Vec::new(),
+        warnings,
+    });
+    Ok(response)
+}
+
+fn with_progress(progress: &v1::UpsertStreamResponse, status: Status) -> Status {
+    let message = format!(
+        "{} batches with {} records were acknowledged before this error: {}",
+        progress.batches,
+        progress.upserted,
+        status.message()
+    );
+    Status::with_details(status.code(), message, bytes::Bytes::copy_from_slice(status.details()))
+}
+
+/// Deletes the records with these keys, or all that match a filter.
+pub async fn delete(
+    router: &Router,
+    request: v1::DeleteRequest,
+    deadline: Deadline,
+) -> Result<v1::DeleteResponse, Status> {
+    let view = router.placement.view(&request.collection, deadline).await?;
+    let mut warnings = Vec::new();
+    let command = match request.target {
+        None => return Err(invalid(Violation::new("target", "is missing: set keys or a filter"))),
+        Some(v1::delete_request::Target::Keys(list)) => {
+            check_max("keys", "keys", BATCH_MAX, list.keys.len()).map_err(invalid)?;
+            list.keys
+                .iter()
+                .enumerate()
+                .try_for_each(|(n, key)| {
+                    let path = format!("keys[{n}]");
+                    check_key(&path, &key_from_wire(&path, Some(key.clone()))?)
+                })
+                .map_err(invalid)?;
+            Command::Delete(list)
+        }
+        Some(v1::delete_request::Target::Filter(filter)) => {
+            CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+                .map_err(invalid)?;
+            warnings = filter_warnings(router, &view, deadline, &filter).await;
+            Command::DeleteFilter(filter)
+        }
+    };
+    let context = WriteContext::new(router, &view, request.request, deadline);
+    let result = context.write(command).await?;
+    let deleted = result.affected();
+    let coverage = result.into_coverage(warnings)?;
+    Ok(v1::DeleteResponse { deleted, coverage: Some(coverage) })
+}
+
+/// Returns a warning for each unknown field in the filter of a write. Called before the write, which may remove the last record
+/// with the field.
+pub(crate) async fn filter_warnings(
+    router: &Router,
+    view: &CollectionView,
+    deadline: Deadline,
+    filter: &v1::Filter,
+) -> Vec<String> {
+    let fields = RequestFields::of_filter(Some(filter));
+    router.field_warnings(view, &ReadOptions::default(), deadline, &fields).await
+}
+
+/// The common parameters of all calls of one write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteContext<'a> {
+    pub(crate) router: &'a Router,
+    /// The collection that the write was checked for.
+    view: &'a CollectionView,
+    /// The client's request id, if it sent one.
+    pub(crate) id: Option<v1::RequestId>,
+    pub(crate) deadline: Deadline,
+    /// See [`content_hash`]. 0 if the id is not from the client.
+    content_hash: u64,
+    /// The decoded records, for a node in this process.
+    checked: Option<&'a CheckedRecords>,
+    /// Whether the keys are known to need no conversion.
+    has_stored_keys: bool,
+}
+
+impl<'a> WriteContext<'a> {
+    pub(crate) fn new(
+        router: &'a Router,
+        view: &'a CollectionView,
+        id: Option<v1::RequestId>,
+        deadline: Deadline,
+    ) -> WriteContext<'a> {
+        WriteContext { router, view, id, deadline, content_hash: 0, checked: None, has_stored_keys: false }
+    }
+
+    /// Splits the command, sends the parts, and resends the parts that were rejected as stale.
+    pub(crate) async fn write(self, mut command: Command) -> Result<WriteResult, Status> {
+        let WriteContext { router, view, deadline, .. } = self;
+        let collection = &view.spec.name;
+        let request_id = router.ids.acquire(self.id).map_err(invalid)?;
+        let content_hash =
+            if request_id.is_from_client() { content_hash(&command).map_err(invalid)? } else { 0 };
+        let context = WriteContext { id: Some(request_id.id), content_hash, ..self };
+        let mut result = WriteResult::default();
+        // After the hash, because the result of the conversion can change between a write and its retry.
+        if !self.has_stored_keys {
+            let read_context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
+            result.warnings = keys::convert(read_context, &mut command).await?;
+        }
+        let mut views = router.placement.views_after(view, deadline);
+        let mut view = view.clone();
+        let mut parts = split(&view, command)?;
+        loop {
+            parts = context.send(&view, parts, &mut result).await?;
+            if parts.is_empty() {
+                return Ok(result);
+            }
+            let newer = views.next().await?;
+            if newer.id != view.id {
+                let reason = format!(
+                    "collection `{collection}` was deleted and recreated during the write; {} records were acknowledged",
+                    result.affected()
+                );
+                return Err(ApiError::Aborted(reason).into());
+            }
+            if !newer.has_layout_of(&view) {
+                parts = rejoin(parts).map_or(Ok(Vec::new()), |command| split(&newer, command))?;
+            }
+            view = newer;
+        }
+    }
+
+    /// Sends the parts concurrently. Returns the parts that were rejected as stale.
+    async fn send(
+        &self,
+        view: &CollectionView,
+        parts: Vec<PartitionCommand>,
+        result: &mut WriteResult,
+    ) -> Result<Vec<PartitionCommand>, Status> {
+        let WriteContext { router, id: request, deadline, content_hash, checked, .. } = *self;
+        let call_partition = |(partition, command): &PartitionCommand| -> BoxFuture<'_, _> {
+            let (partition, command) = (*partition, command.clone());
+            let partition_call = PartitionCall {
+                operation: "write",
+                view,
+                partition,
+                replicas: ReplicaSelector::Leader,
+                deadline,
+            };
+            Box::pin(router.fanout.call(partition_call, move |mut shard, call| {
+                let (target, timeout, command) = (call.target(), call.timeout(), Some(command.clone()));
+                let write = shard::WriteRequest { target, request, content_hash, command };
+                let mut message = call.request(write);
+                if let Some(checked) = checked {
+                    message.extensions_mut().insert(checked.clone());
+                }
+                async move { shard.write_batched(message, timeout).await }
+            }))
+        };
+        let outcomes = run_all(parts.iter().map(call_partition).collect()).await;
+        let mut stale = Vec::new();
+        let mut failure = None;
+        for (part, outcome) in parts.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(response) => {
+                    let replaces_previous =
+                        matches!(part.1, Command::DeleteFilter(_) | Command::PatchMatching(_));
+                    result.take(part.0, response, replaces_previous);
+                }
+                Err(CallError::StaleView) => stale.push(part),
+                Err(CallError::Failed(status)) => failure = failure.or(Some(status)),
+            }
+        }
+        failure.map_or(Ok(stale), Err)
+    }
+}
+
+fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand>, Status> {
+    let owner_of = |key: Key| -> Result<PartitionId, Status> {
+        let partition = view.partition_of(&key).map(|p| p.id);
+        partition
+            .ok_or_else(|| Status::internal(format!("the placement map has no partition for key `{key}`")))
+    };
+    let owner = |field: &str, key: Option<v1::Key>| owner_of(key_from_wire(field, key).map_err(invalid)?);
+    let owner_of_record = |record: &Bytes| owner_of(decode_key("records.key", record).map_err(invalid)?);
+    match command {
+        Command::Upsert(batch) => {
+            let mut parts: BTreeMap<PartitionId, Vec<Bytes>> = BTreeMap::new();
+            for record in batch.records {
+                parts.entry(owner_of_record(&record)?).or_default().push(record);
+            }
+            let part = |(p, records)| (p, Command::Upsert(shard::Records { records }));
+            Ok(parts.into_iter().map(part).collect())
+        }
+        Command::UpsertIf(batch) | Command::UpsertMatching(batch) => {
+            let shard::RecordsIf { records, mode, indexes, ttl_ms, condition } = batch;
+            let empty = shard::RecordsIf { mode, ttl_ms, condition, ..Default::default() };
+            let mut parts: BTreeMap<PartitionId, shard::RecordsIf> = BTreeMap::new();
+            for (record, position) in records.into_iter().zip(indexes) {
+                let part = parts.entry(owner_of_record(&record)?).or_insert_with(|| empty.clone());
+                part.records.push(record);
+                part.indexes.push(position);
+            }
+            Ok(parts.into_iter().map(|(p, part)| (p, upsert_command(part))).collect())
+        }
+        Command::Delete(list) => {
+            let mut parts: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
+            for key in list.keys {
+                parts.entry(owner("keys", Some(key.clone()))?).or_default().push(key);
+            }
+            Ok(parts.into_iter().map(|(p, keys)| (p, Command::Delete(v1::KeyList { keys }))).collect())
+        }
+        Command::Patch(list) | Command::Change(list) => {
+            let shard::Patches { patches, indexes, condition, change } = list;
+            let empty = shard::Patches { condition, change, ..Default::default() };
+            let mut parts: BTreeMap<PartitionId, shard::Patches> = BTreeMap::new();
+            for (patch, position) in patches.into_iter().zip(indexes) {
+                let part =
+                    parts.entry(owner("patches.key", patch.key.clone())?).or_insert_with(|| empty.clone());
+                part.patches.push(patch);
+                part.indexes.push(position);
+            }
+            Ok(parts.into_iter().map(|(p, part)| (p, patch_command(part))).collect())
+        }
+        Command::PatchMatching(matching) => {
+            Ok(view.partitions.iter().map(|p| (p.id, Command::PatchMatching(matching.clone()))).collect())
+        }
+        Command::Replace(step) => {
+            Ok(view.partitions.iter().map(|p| (p.id, Command::Replace(step.clone()))).collect())
+        }
+        Command::DeleteFilter(filter) => {
+            Ok(view.partitions.iter().map(|p| (p.id, Command::DeleteFilter(filter.clone()))).collect())
+        }
+    }
+}
+
+/// Joins the parts of one command again. Requires at least one part.
+fn rejoin(parts: Vec<PartitionCommand>) -> Option<Command> {
+    parts.into_iter().map(|(_, command)| command).reduce(|mut joined, part| {
+        match (&mut joined, part) {
+            (Command::Upsert(joined), Command::Upsert(part)) => joined.records.extend(part.records),
+            (Command::UpsertIf(joined), Command::UpsertIf(part))
+            | (Command::UpsertMatching(joined), Command::UpsertMatching(part)) => {
+                joined.records.extend(part.records);
+                joined.indexes.extend(part.indexes);
+            }
+            (Command::Patch(joined), Command::Patch(part))
+            | (Command::Change(joined), Command::Change(part)) => {
+                joined.patches.extend(part.patches);
+                joined.indexes.extend(part.indexes);
+            }
+            (Command::Delete(joined), Command::Delete(part)) => joined.keys.extend(part.keys),
+            // Commands with a filter are the same for each partition. All parts have the same kind.
+            _ => {}
+        }
+        joined
+    })
+}

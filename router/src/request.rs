@@ -1,0 +1,14 @@
+//! The [`Router`](crate::Router), and the steps that every request passes: access rights, limits, admission, warnings and logs.
+
+pub mod admission;
+pub(crate) mod datetime_warning;
+pub(crate) mod pattern_warning;
+pub(crate) mod read_context;
+pub(crate) mod request_ids;
+pub(crate) mod router;
+pub(crate) mod scope;
+pub(crate) mod server_files;
+pub(crate) mod slow_queries;
+pub(crate) mod steps;
+pub(crate) mod tenant;
+pub(crate) mod unknown_fields;

@@ -1,0 +1,75 @@
+//! The common parameters of all calls of one read.
+
+use flotilla_model::ids::PartitionId;
+use flotilla_proto::v1;
+use futures::future::BoxFuture;
+use tonic::{Response, Status};
+
+use crate::Router;
+use crate::nodes::coverage::PartitionResponse;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, run_all_or_fail};
+use crate::nodes::node_client::NodeClient;
+use crate::nodes::placement::CollectionView;
+use crate::nodes::read_options::ReadOptions;
+use crate::request::unknown_fields::RequestFields;
+
+/// A read with one view of the placement map.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadContext<'a> {
+    pub(crate) router: &'a Router,
+    pub(crate) view: &'a CollectionView,
+    pub(crate) options: &'a ReadOptions,
+    /// Deadline of the whole request.
+    pub(crate) deadline: Deadline,
+}
+
+impl<'a> ReadContext<'a> {
+    /// Calls `partition` on any replica that the options allow. The call starts when the future is first polled.
+    pub(crate) fn call<T, F>(
+        self,
+        operation: &'static str,
+        partition: PartitionId,
+        send: impl Fn(NodeClient, CallContext) -> F + Send + Sync + 'a,
+    ) -> BoxFuture<'a, Result<PartitionResponse<T>, CallError>>
+    where
+        T: Send + 'a,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
+    {
+        self.call_by(operation, partition, ReplicaSelector::AllowedBy(self.options), send)
+    }
+
+    /// Calls `partition` on the replicas that `replicas` selects. If the response may omit the partition, the call ends slightly
+    /// before the request's deadline.
+    pub(crate) fn call_by<T, F>(
+        self,
+        operation: &'static str,
+        partition: PartitionId,
+        replicas: ReplicaSelector<'a>,
+        send: impl Fn(NodeClient, CallContext) -> F + Send + Sync + 'a,
+    ) -> BoxFuture<'a, Result<PartitionResponse<T>, CallError>>
+    where
+        T: Send + 'a,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
+    {
+        let deadline = self.options.deadline(self.deadline);
+        let partition_call = PartitionCall { operation, view: self.view, partition, replicas, deadline };
+        Box::pin(self.router.fanout.call(partition_call, send))
+    }
+
+    /// Adds a warning to `coverage` for each unknown field of the request. If partitions are missing, there are no warnings.
+    pub(crate) async fn add_warnings(self, coverage: &mut Option<v1::Coverage>, fields: RequestFields<'_>) {
+        let ReadContext { router, view, options, deadline } = self;
+        if let Some(coverage) = coverage.as_mut().filter(|coverage| coverage.missing.is_empty()) {
+            coverage.warnings.extend(router.field_warnings(view, options, deadline, &fields).await);
+        }
+    }
+
+    /// Runs the calls as [`run_all_or_fail`] does. Partitions may be missing if the options allow it.
+    pub(crate) fn gather<T>(
+        self,
+        calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
+    ) -> impl Future<Output = Result<Vec<Result<T, Status>>, CallError>> {
+        run_all_or_fail(calls, self.options.allows_partial)
+    }
+}

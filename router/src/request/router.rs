@@ -1,0 +1,491 @@
+//! The [`Router`]: its options, its components, and the steps that every request passes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::ids::CollectionId;
+use flotilla_port::{PortLimits, Ports};
+#[cfg(not(feature = "sim"))]
+use flotilla_proto::v1::Coverage;
+use flotilla_security::ClusterTrust;
+use flotilla_trace::MetricsPage;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Response, Status};
+
+use crate::nodes::cluster_identity::ClusterIdentity;
+#[cfg(not(feature = "sim"))]
+use crate::nodes::coverage::CoverageBuilder;
+use crate::nodes::deadline::{Deadline, with_unknown_outcome};
+use crate::nodes::fanout::Fanout;
+use crate::nodes::metrics::Metrics;
+use crate::nodes::node_channel::{INPROC, NodeChannel};
+use crate::nodes::node_monitor::NodeMonitor;
+use crate::nodes::placement::{CollectionView, Placement};
+use crate::nodes::pool::Pool;
+use crate::nodes::random::RandomSource;
+use crate::nodes::read_options::ReadOptions;
+use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
+use crate::request::request_ids::RequestIds;
+use crate::request::scope::{RequestTarget, Scope, ScopedRequest, ScopedResponse};
+use crate::request::server_files::ServerFiles;
+use crate::request::slow_queries::SlowQueries;
+use crate::request::tenant::tenant_metrics::TenantMetrics;
+use crate::request::tenant::{TenantPermit, TenantSettings, Tenants};
+use crate::request::unknown_fields::{FieldChecker, RequestFields, UncheckedFields};
+
+/// One kind of request: its admission class, its name in metrics, and whether it changes anything.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Operation {
+    class: Class,
+    name: &'static str,
+    is_write: bool,
+}
+
+impl Operation {
+    /// An operation that reads the state of the cluster or of its collections.
+    pub(crate) fn system(name: &'static str) -> Operation {
+        Operation { class: Class::System, name, is_write: false }
+    }
+
+    /// An operation that changes the cluster or its collections.
+    pub(crate) fn change(name: &'static str) -> Operation {
+        Operation { class: Class::System, name, is_write: true }
+    }
+
+    /// An operation that moves the data of a backup, or waits for background work.
+    pub(crate) fn background(name: &'static str) -> Operation {
+        Operation { class: Class::Background, name, is_write: false }
+    }
+
+    /// An operation that reads records.
+    pub(crate) fn read(name: &'static str) -> Operation {
+        Operation { class: Class::Read, name, is_write: false }
+    }
+
+    /// An operation that writes records.
+    pub(crate) fn write(name: &'static str) -> Operation {
+        Operation { class: Class::Write, name, is_write: true }
+    }
+}
+
+/// Settings of a [`Router`].
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Addresses that the router asks for the placement map until the map contains nodes: `host:port`, or `inproc`. Default:
+    /// `inproc`.
+    pub nodes: Vec<String>,
+    /// Deadline of a request that does not set one. Default 30 s.
+    pub deadline_default: Duration,
+    /// Longest deadline that a request may set. Default 10 min.
+    pub deadline_max: Duration,
+    /// Limits on running and queued requests.
+    pub limits: Limits,
+    /// Limits on connections, and their timeouts.
+    pub bounds: PortLimits,
+    /// Memory limit of the process in bytes. Requests and responses may use half of it. Default 0: no limit.
+    pub memory_bytes: u64,
+    /// How long the router waits for one replica before it also calls the next one; at most a third of the remaining time.
+    /// Default 1 s.
+    pub attempt_timeout: Duration,
+    /// Zone of the router. Reads that several replicas may answer prefer those in this zone. Default: none.
+    pub zone: String,
+    /// Seed for jitter, for the choice of replicas and for the ids of writes. The same seed gives the same sequence. Default: a
+    /// random seed.
+    pub seed: Option<u64>,
+    /// Credentials and TLS settings for calls to nodes. Default: none.
+    pub trust: ClusterTrust,
+    /// Tenant settings. Default: none, callers have no tenants.
+    pub hub: Option<TenantSettings>,
+    /// Time after which a read, or a write with a filter, is logged with its filter. Default 0: disabled.
+    pub slow_query: Duration,
+    /// The configuration that backups contain. Default: none.
+    pub server_files: ServerFiles,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            nodes: vec![INPROC.to_owned()],
+            deadline_default: Duration::from_secs(30),
+            deadline_max: Duration::from_secs(600),
+            limits: Limits::default(),
+            bounds: PortLimits::default(),
+            memory_bytes: 0,
+            attempt_timeout: Duration::from_secs(1),
+            zone: String::new(),
+            seed: None,
+            trust: ClusterTrust::default(),
+            hub: None,
+            slow_query: Duration::ZERO,
+            server_files: ServerFiles::default(),
+        }
+    }
+}
+
+/// The router. [`crate::service::server::serve`] serves it on a port, [`crate::service::server::in_process`] within this process.
+#[derive(Debug)]
+pub struct Router {
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) fanout: Fanout,
+    pub(crate) admission: Admission,
+    pub(crate) ports: Ports,
+    pub(crate) metrics: Metrics,
+    tenants: Tenants,
+    pub(crate) ids: RequestIds,
+    pub(crate) random: Arc<RandomSource>,
+    pub(crate) server_files: ServerFiles,
+    pub(crate) fields: FieldChecker,
+    /// The collections with duplicate keys that the log already mentions.
+    pub(crate) logged_duplicates: parking_lot::Mutex<BTreeSet<CollectionId>>,
+    pub(crate) slow_queries: SlowQueries,
+    deadline_default: Duration,
+    is_draining: watch::Sender<bool>,
+    pub(crate) monitor: Arc<NodeMonitor>,
+    map_task: tokio::task::JoinHandle<()>,
+    monitor_task: tokio::task::JoinHandle<()>,
+}
+
+impl Router {
+    /// Creates a router and starts the task that follows the placement map. The router is ready when the first node has sent a
+    /// map. Must be called within a tokio runtime. `inproc` connects to the node of this process; the metrics are registered in
+    /// `page`.
+    ///
+    /// # Errors
+    /// If `page` already contains a router's metrics.
+    pub fn start(
+        options: Options,
+        inproc: Option<NodeChannel>,
+        page: impl Into<MetricsPage>,
+    ) -> Result<Arc<Router>, prometheus::Error> {
+        let ports = Ports::new(options.bounds.clone())?;
+        ports.budget().set_process_limit(options.memory_bytes);
+        let page = page.into();
+        ports.collectors().into_iter().try_for_each(|collector| page.register(collector))?;
+        let tenant_metrics = TenantMetrics::new(page.registry())?;
+        let metrics = Metrics::new(page)?;
+        let pool = Arc::new(Pool::new(inproc, options.trust.clone()));
+        let random = Arc::new(RandomSource::new(options.seed));
+        let cluster = Arc::new(ClusterIdentity::new(pool.clone()));
+        let placement =
+            Arc::new(Placement::new(pool.clone(), cluster.clone(), options.nodes.clone(), random.clone()));
+        let monitor = Arc::new(NodeMonitor::new(pool.clone(), cluster, placement.clone()));
+        let Options { limits, deadline_default, deadline_max, .. } = options;
+        Ok(Arc::new(Router {
+            fanout: Fanout::new(
+                pool,
+                placement.clone(),
+                monitor.clone(),
+                metrics.clone(),
+                random.clone(),
+                options.attempt_timeout,
+                options.zone.clone(),
+            ),
+            ids: RequestIds::new(random.clone()),
+            random,
+            server_files: options.server_files,
+            fields: FieldChecker::default(),
+            logged_duplicates: parking_lot::Mutex::default(),
+            slow_queries: SlowQueries::new(options.slow_query),
+            map_task: tokio::spawn(placement.clone().follow()),
+            monitor_task: tokio::spawn(monitor.clone().run()),
+            monitor,
+            placement,
+            admission: Admission::new(limits, deadline_default, deadline_max, metrics.queues.clone()),
+            ports,
+            metrics,
+            tenants: Tenants::new(options.hub, tenant_metrics, &limits),
+            deadline_default,
+            is_draining: watch::Sender::new(false),
+        }))
+    }
+
+    /// The router's copy of the placement map.
+    pub fn placement(&self) -> &Placement {
+        &self.placement
+    }
+
+    /// Replaces the limits on requests and connections.
+    pub fn set_limits(&self, limits: Limits, bounds: PortLimits) {
+        self.admission.set_limits(limits);
+        self.ports.set(bounds);
+    }
+
+    /// Sets the time after which a request is logged as slow; zero disables this.
+    pub fn set_slow_query(&self, time: Duration) {
+        self.slow_queries.set_threshold(time);
+    }
+
+    /// Waits until the router has a placement map.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if no map arrives within `time`.
+    pub async fn ready(&self, time: Duration) -> Result<(), Status> {
+        self.placement.wait_for_first_map(Deadline::after(time)).await.map(drop)
+    }
+
+    /// Ends open streams, which would otherwise keep the server running.
+    pub(crate) fn drain(&self) {
+        self.is_draining.send_replace(true);
+    }
+
+    /// Receives `true` when the router shuts down.
+    pub(crate) fn draining(&self) -> watch::Receiver<bool> {
+        self.is_draining.subscribe()
+    }
+
+    /// Identifies the caller of a request.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the caller needs a tenant and has none.
+    pub(crate) fn scope<M>(&self, request: &Request<M>) -> Result<Scope, Status> {
+        Scope::from_request(request, self.tenants.hub())
+    }
+
+    /// Counts a request against the rate limit of its tenant and takes a concurrency permit. Returns `None` for callers without
+    /// a tenant.
+    pub(crate) async fn enter_tenant(
+        &self,
+        scope: &Scope,
+        deadline: Deadline,
+    ) -> Result<Option<TenantPermit>, Status> {
+        self.tenants.count_request(Arrival::New, scope.member(), &self.fanout, deadline).await?;
+        self.acquire_tenant_permit(scope, deadline).await
+    }
+
+    /// Counts a call against the rate limit of its tenant, and waits for its permits. Limits reject only a new request, not its
+    /// further steps.
+    async fn admit(
+        &self,
+        scope: &Scope,
+        class: Class,
+        deadline: Deadline,
+    ) -> Result<(Option<TenantPermit>, Permit<'_>), Status> {
+        let mut pending = None;
+        let mut arrival = Arrival::New;
+        if let Some(steps) = scope.steps() {
+            pending = steps.begin().await?;
+            if pending.is_none() {
+                arrival = Arrival::Admitted;
+            }
+        }
+        let permits = async {
+            let mut tenant_permit = None;
+            if let member @ Some(_) = scope.member() {
+                self.tenants.count_request(arrival, member, &self.fanout, deadline).await?;
+                tenant_permit = self.tenants.acquire_permit(arrival, member, deadline).await?;
+            }
+            Ok((tenant_permit, self.admission.acquire_as(arrival, class, deadline).await?))
+        };
+        let permits = permits.await;
+        if let Some(pending) = pending {
+            pending.finish(&permits);
+        }
+        permits
+    }
+
+    /// Binds a step to the collection that its name had at the start of the request. Does nothing for a single call.
+    pub(crate) async fn bind<M: ScopedRequest>(
+        &self,
+        scope: &Scope,
+        message: &mut M,
+        deadline: Deadline,
+    ) -> Result<(), Status> {
+        let Some(steps) = scope.steps().filter(|_| M::RESOLVES_ALIAS) else { return Ok(()) };
+        let Some(name) = message.collection_name_mut() else { return Ok(()) };
+        match self.placement.map() {
+            Some(map) => steps.bind(name, &map),
+            None => steps.bind(name, &Box::pin(self.placement.wait_for_map(deadline)).await?),
+        }
+    }
+
+    /// Takes one of the tenant's concurrency permits. Returns `None` for callers without a tenant.
+    pub(crate) async fn acquire_tenant_permit(
+        &self,
+        scope: &Scope,
+        deadline: Deadline,
+    ) -> Result<Option<TenantPermit>, Status> {
+        self.tenants.acquire_permit(Arrival::New, scope.member(), deadline).await
+    }
+
+    /// Rewrites a status for the caller (collection names without the tenant) and counts refusals caused by a tenant's limit.
+    pub(crate) fn status_for_caller(&self, scope: &Scope, status: Status) -> Status {
+        self.tenants.record_rejection(scope.member(), &status);
+        scope.localize_status(status)
+    }
+
+    /// Converts the coverage of a response to the read `operation` to its wire form.
+    ///
+    /// # Errors
+    /// If no partition answered.
+    #[cfg(not(feature = "sim"))]
+    pub(crate) fn finish_coverage(
+        &self,
+        operation: &'static str,
+        coverage: CoverageBuilder,
+    ) -> Result<Coverage, Status> {
+        self.metrics.finish_coverage(operation, coverage)
+    }
+
+    /// Returns a warning for each of `fields` that neither the schema nor any record has, and for implausible conditions.
+    pub(crate) async fn field_warnings(
+        &self,
+        view: &CollectionView,
+        options: &ReadOptions,
+        deadline: Deadline,
+        fields: &RequestFields<'_>,
+    ) -> Vec<String> {
+        let UncheckedFields { to_search, mut warnings } = self.fields.unchecked(view, fields);
+        if !to_search.is_empty() {
+            // Boxed, because most requests need no calls.
+            let search = Box::pin(self.fields.search(&self.fanout, view, options, deadline, to_search));
+            warnings.extend(search.await);
+        }
+        warnings.extend(fields.datetime_warning(&view.spec));
+        warnings.extend(fields.pattern_warning());
+        warnings
+    }
+
+    /// Counts one message of a stream as a request of its tenant. The rate limit can reject the first message, and delays the others.
+    pub(crate) async fn count_message(&self, scope: &Scope, arrival: Arrival) -> Result<(), Status> {
+        match arrival {
+            Arrival::New => {
+                let deadline = Deadline::after(self.deadline_default);
+                self.tenants.count_request(arrival, scope.member(), &self.fanout, deadline).await
+            }
+            Arrival::Admitted => {
+                self.tenants.count_message(scope.member(), &self.fanout, self.deadline_default).await
+            }
+        }
+    }
+
+    /// Runs one request: checks the caller's rights, waits for admission, enforces the deadline and records metrics.
+    pub(crate) async fn run<M: ScopedRequest, T, F>(
+        &self,
+        operation: Operation,
+        request: Request<M>,
+        work: impl FnOnce(M, Deadline) -> F,
+    ) -> Result<Response<T>, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+        T: ScopedResponse,
+    {
+        let deadline = self.deadline(request.metadata());
+        let scope = match self.scope(&request) {
+            Ok(scope) => scope,
+            Err(status) => {
+                return self.metrics.measure(operation.name, std::future::ready(Err(status))).await;
+            }
+        };
+        self.run_as(operation, &scope, request.into_inner(), deadline, work).await.map(Response::new)
+    }
+
+    /// Like [`Router::run`], for a caller that is already identified.
+    pub(crate) async fn run_as<M: ScopedRequest, T, F>(
+        &self,
+        Operation { class, name, is_write }: Operation,
+        scope: &Scope,
+        mut message: M,
+        deadline: Deadline,
+        work: impl FnOnce(M, Deadline) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+        T: ScopedResponse,
+    {
+        let started = Instant::now();
+        let audited_collection = scope.audited_collection(&message);
+        let measured = self.metrics.measure(name, async {
+            scope.authorize(&mut message)?;
+            let mut collection = match (class, message.target()) {
+                (Class::Read | Class::Write, RequestTarget::Collection(name)) => Some(name.to_owned()),
+                _ => None,
+            };
+            let is_read = matches!(class, Class::Read);
+            let _permits = self.admit(scope, class, deadline).await?;
+            let query = self.slow_queries.observe(name, is_read, &mut message);
+            self.bind(scope, &mut message, deadline).await?;
+            // Boxed: each future around it would otherwise copy it once or twice.
+            let mut result = deadline.enforce(Box::pin(work(message, deadline))).await;
+            if let Some(query) = query {
+                self.slow_queries.finish(query, started.elapsed(), &mut result);
+            }
+            let response = result.map_err(|s| if is_write { self.write_error(s) } else { s })?;
+            if let Some(collection) = &mut collection {
+                self.metrics.record_collection(collection, class.name(), started.elapsed());
+                // A read restarts by name, so it may have read a new collection with the same name.
+                if is_read
+                    && let Some(steps) = scope.steps()
+                    && let Some(map) = self.placement.map()
+                {
+                    steps.bind(collection, &map)?;
+                }
+            }
+            Ok(response)
+        });
+        let result = measured.await.map_err(|status| self.status_for_caller(scope, status));
+        scope.audit_outcome(
+            audited_collection.as_deref(),
+            result.as_ref().err().map_or(Code::Ok, Status::code),
+        );
+        result.map(|response| scope.localize_response(response))
+    }
+
+    /// Admits and runs one part of a stream, with the default deadline.
+    pub(crate) async fn run_part<T, F>(&self, work: impl FnOnce(Deadline) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        self.run_part_until(Deadline::after(self.deadline_default), work).await
+    }
+
+    /// Admits and runs one part of a stream, with the given deadline.
+    pub(crate) async fn run_part_until<T, F>(
+        &self,
+        deadline: Deadline,
+        work: impl FnOnce(Deadline) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let _permit = self.admission.acquire(Class::Background, deadline).await?;
+        deadline.enforce(work(deadline)).await
+    }
+
+    /// Runs a whole stream of writes and records its metrics. Enforces the caller's deadline, if there is one. The parts of the
+    /// stream are admitted one by one.
+    pub(crate) async fn run_stream<T>(
+        &self,
+        operation: &'static str,
+        metadata: &MetadataMap,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<Response<T>, Status> {
+        let measured = self.metrics.measure(operation, async {
+            let result = match self.admission.requested(metadata) {
+                Some(deadline) => deadline.enforce(work).await,
+                None => work.await,
+            };
+            result.map_err(|status| self.write_error(status))
+        });
+        measured.await.map(Response::new)
+    }
+
+    /// Returns the error of a write for the caller. Before the first placement map, the router has sent no write to a node.
+    fn write_error(&self, status: Status) -> Status {
+        if self.placement.map().is_some() { with_unknown_outcome(status) } else { status }
+    }
+
+    /// The deadline of a request: the caller's `grpc-timeout`, or the default.
+    pub(crate) fn deadline(&self, metadata: &MetadataMap) -> Deadline {
+        self.admission.deadline(metadata)
+    }
+}
+
+impl Drop for Router {
+    fn drop(&mut self) {
+        self.map_task.abort();
+        self.monitor_task.abort();
+    }
+}

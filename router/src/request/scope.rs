@@ -1,0 +1,427 @@
+//! The access scope of a caller: which collections it may see, and under which names.
+//!
+//! The access gate in front of the port checks only the method, because the collection is part of the message. So every public
+//! request implements [`ScopedRequest`], and the router passes it through a [`Scope`] before any work. Without authentication every
+//! caller sees everything. A refusal does not reveal whether the collection exists.
+//!
+//! A tenant with its own namespace uses collection names without the tenant prefix, and its rights refer to these names.
+//! [`Scope::authorize`] converts them to the names of the cluster, and responses contain the caller's names again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_model::Violation;
+use flotilla_model::tenant::{SEPARATOR, qualified_name, split_qualified_name};
+use flotilla_proto::access::{AuthorizedCall, Right};
+use flotilla_proto::api_error::{self, ApiError, invalid};
+use flotilla_proto::{passed, v1};
+use tonic::{Code, Request, Status};
+
+use crate::request::steps::RequestSteps;
+use crate::request::tenant::{TenantIdentity, TenantSettings};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestTarget<'a> {
+    Collection(&'a str),
+    /// The whole cluster, with every collection.
+    Cluster,
+    /// Everything that the caller may see. The response contains nothing else.
+    Visible,
+}
+
+/// A request with a target.
+pub(crate) trait ScopedRequest {
+    /// Whether an alias stands for its collection.
+    const RESOLVES_ALIAS: bool = true;
+
+    fn target(&self) -> RequestTarget<'_>;
+
+    /// The name of the collection, if the request contains one.
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        None
+    }
+
+    /// The filter of the request, if it has one.
+    fn filter(&self) -> Option<&v1::Filter> {
+        None
+    }
+
+    /// The flag that requests the execution plan, in a search.
+    fn explain_mut(&mut self) -> Option<&mut bool> {
+        None
+    }
+}
+
+/// A response that may contain collection names.
+pub(crate) trait ScopedResponse {
+    fn collection_names_mut(&mut self) -> Vec<&mut String> {
+        Vec::new()
+    }
+
+    /// The size and the origin of the result, in responses to reads and writes.
+    fn outcome(&self) -> Outcome<'_> {
+        Outcome::default()
+    }
+
+    /// Removes the execution plan.
+    fn remove_plan(&mut self) {}
+}
+
+/// The size and the origin of the result of a read or a write.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Outcome<'a> {
+    /// Number of returned, counted or changed records.
+    pub(crate) records: u64,
+    pub(crate) coverage: Option<&'a v1::Coverage>,
+    /// The execution plan of a search.
+    pub(crate) plans: &'a [v1::PartitionPlan],
+}
+
+fn name_of(collection: &mut Option<v1::Collection>) -> Option<&mut String> {
+    Some(&mut collection.as_mut()?.spec.as_mut()?.name)
+}
+
+macro_rules! impl_scoped_response {
+    ($($message:ident),* ; $($one:ident),*) => {
+        $(impl ScopedResponse for v1::$message {})*
+        $(impl ScopedResponse for v1::$one {
+            fn collection_names_mut(&mut self) -> Vec<&mut String> {
+                name_of(&mut self.collection).into_iter().collect()
+            }
+        })*
+    };
+}
+
+impl_scoped_response!(
+    CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
+    CompactCollectionResponse,
+    ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
+    StatusResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
+    CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
+);
+
+/// Implements the trait for responses with a coverage and a number of records.
+macro_rules! impl_record_response {
+    ($($messages:ident :: $message:ident . $records:ident $(. $len:ident ())?),* $(,)?) => {
+        $(impl ScopedResponse for $messages::$message {
+            fn outcome(&self) -> Outcome<'_> {
+                let records = self.$records $(.$len() as u64)?;
+                Outcome { records, coverage: self.coverage.as_ref(), plans: &[] }
+            }
+        })*
+    };
+}
+
+impl_record_response!(
+    v1::AggregateResponse.count,
+    v1::CountResponse.count,
+    v1::DeleteResponse.deleted,
+    v1::PatchResponse.patched,
+    passed::GetResponse.records.len(),
+    passed::ScanResponse.records.len(),
+);
+
+impl ScopedResponse for passed::SearchResponse {
+    fn outcome(&self) -> Outcome<'_> {
+        let grouped = self.groups.iter().map(|group| group.hits.len()).sum::<usize>();
+        let records = (self.hits.len() + grouped) as u64;
+        Outcome { records, coverage: self.coverage.as_ref(), plans: &self.plans }
+    }
+
+    fn remove_plan(&mut self) {
+        self.plans.clear();
+        self.text_plan = None;
+    }
+}
+
+impl ScopedResponse for v1::ListCollectionsResponse {
+    fn collection_names_mut(&mut self) -> Vec<&mut String> {
+        let specs = self.collections.iter_mut().filter_map(|collection| collection.spec.as_mut());
+        specs.map(|spec| &mut spec.name).collect()
+    }
+}
+
+impl ScopedResponse for v1::PlacementMap {
+    fn collection_names_mut(&mut self) -> Vec<&mut String> {
+        self.collections.iter_mut().filter_map(|placement| name_of(&mut placement.collection)).collect()
+    }
+}
+
+impl ScopedResponse for v1::DescribeResponse {
+    fn collection_names_mut(&mut self) -> Vec<&mut String> {
+        self.placement.as_mut().map_or_else(Vec::new, ScopedResponse::collection_names_mut)
+    }
+}
+
+impl ScopedResponse for v1::MovesResponse {
+    fn collection_names_mut(&mut self) -> Vec<&mut String> {
+        self.moves.iter_mut().map(|moved| &mut moved.collection).collect()
+    }
+}
+
+impl ScopedResponse for v1::VerifyResponse {
+    fn collection_names_mut(&mut self) -> Vec<&mut String> {
+        vec![&mut self.collection]
+    }
+}
+
+macro_rules! impl_scoped_request {
+    (in $messages:ident: $($message:ident . $field:ident $(. $filter:ident)? $({ $($methods:tt)* })?),* $(,)?) => {
+        $(impl ScopedRequest for $messages::$message {
+            fn target(&self) -> RequestTarget<'_> {
+                RequestTarget::Collection(&self.$field)
+            }
+
+            fn collection_name_mut(&mut self) -> Option<&mut String> {
+                Some(&mut self.$field)
+            }
+
+            $(fn filter(&self) -> Option<&v1::Filter> {
+                self.$filter.as_ref()
+            })?
+
+            $($($methods)*)?
+        })*
+    };
+    ($about:ident: $($message:ident),* $(,)?) => {
+        $(impl ScopedRequest for v1::$message {
+            fn target(&self) -> RequestTarget<'_> {
+                RequestTarget::$about
+            }
+        })*
+    };
+}
+
+impl_scoped_request!(
+    in v1:
+    AggregateRequest.collection.filter,
+    CombineRequest.collection,
+    CountRequest.collection.filter,
+    DeleteCollectionRequest.name {
+        const RESOLVES_ALIAS: bool = false;
+    },
+    GetCollectionRequest.name,
+    GetRequest.collection,
+    ScanRequest.collection.filter,
+    UpdateCollectionRequest.name,
+);
+impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
+impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
+impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
+impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
+
+impl_scoped_request!(
+    in v1:
+    SearchRequest.collection.filter {
+        fn explain_mut(&mut self) -> Option<&mut bool> {
+            Some(&mut self.explain)
+        }
+    },
+    DeleteRequest.collection {
+        fn filter(&self) -> Option<&v1::Filter> {
+            match &self.target {
+                Some(v1::delete_request::Target::Filter(filter)) => Some(filter),
+                _ => None,
+            }
+        }
+    },
+    PatchRequest.collection {
+        fn filter(&self) -> Option<&v1::Filter> {
+            match &self.target {
+                Some(v1::patch_request::Target::Matching(matching)) => matching.filter.as_ref(),
+                _ => None,
+            }
+        }
+    },
+);
+
+impl ScopedRequest for v1::CreateCollectionRequest {
+    const RESOLVES_ALIAS: bool = false;
+
+    fn target(&self) -> RequestTarget<'_> {
+        RequestTarget::Collection(self.spec.as_ref().map_or("", |spec| &spec.name))
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        self.spec.as_mut().map(|spec| &mut spec.name)
+    }
+}
+
+impl ScopedRequest for v1::CompactCollectionRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        if self.name.is_empty() { RequestTarget::Cluster } else { RequestTarget::Collection(&self.name) }
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.name)
+    }
+}
+
+impl ScopedRequest for v1::VerifyRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        if self.collection.is_empty() {
+            RequestTarget::Cluster
+        } else {
+            RequestTarget::Collection(&self.collection)
+        }
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.collection)
+    }
+}
+
+/// The identity of a caller, if it is authenticated, and its tenant.
+#[derive(Clone, Debug)]
+pub(crate) struct Scope {
+    call: Option<AuthorizedCall>,
+    member: Option<TenantIdentity>,
+    /// Set if the call is a step of a larger request.
+    steps: Option<Arc<RequestSteps>>,
+}
+
+impl Scope {
+    /// Returns the scope of a request. Determines the tenant if tenants are enabled.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the caller has no tenant and is not an administrator of the whole cluster.
+    pub(crate) fn from_request<M>(
+        request: &Request<M>,
+        settings: Option<&TenantSettings>,
+    ) -> Result<Scope, Status> {
+        let call = request.extensions().get::<AuthorizedCall>().cloned();
+        let member = match (&call, settings) {
+            (Some(call), Some(settings)) => TenantIdentity::from_caller(&call.caller, settings)?,
+            _ => None,
+        };
+        Ok(Scope { call, member, steps: request.extensions().get().cloned() })
+    }
+
+    /// Returns the scope for the steps of a call. If the call is a step itself, they belong to the same request.
+    pub(crate) fn for_steps(&self) -> Scope {
+        Scope { steps: Some(self.steps.clone().unwrap_or_default()), ..self.clone() }
+    }
+
+    /// The state of the whole request, if the call is one of its steps.
+    pub(crate) fn steps(&self) -> Option<&RequestSteps> {
+        self.steps.as_deref()
+    }
+
+    /// The caller's tenant, if it has one.
+    pub(crate) fn member(&self) -> Option<&TenantIdentity> {
+        self.member.as_ref()
+    }
+
+    /// The tenant, if it has its own namespace.
+    fn namespace(&self) -> Option<&str> {
+        let member = self.member.as_ref().filter(|member| member.isolation.has_namespaces());
+        member.map(|member| member.tenant.as_str())
+    }
+
+    /// Checks the caller's rights and converts the collection name of the request to the name in the cluster.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the caller lacks the right. `INVALID_ARGUMENT` if a tenant's caller uses a name that already
+    /// contains a tenant.
+    pub(crate) fn authorize(&self, message: &mut impl ScopedRequest) -> Result<(), Status> {
+        self.check(message)?;
+        if self.member.is_none() || !matches!(message.target(), RequestTarget::Collection(_)) {
+            return Ok(());
+        }
+        let Some(name) = message.collection_name_mut() else { return Ok(()) };
+        if name.contains(SEPARATOR) {
+            let reason =
+                format!("character {SEPARATOR:?} is not allowed in a name; allowed are A-Z a-z 0-9 _ - .");
+            return Err(invalid(Violation::new("collection", reason)));
+        }
+        if let Some(tenant) = self.namespace() {
+            *name = qualified_name(tenant, name);
+        }
+        Ok(())
+    }
+
+    /// Converts the collection names of a response to the caller's names.
+    pub(crate) fn localize_response<T: ScopedResponse>(&self, mut response: T) -> T {
+        if self.namespace().is_some() {
+            for name in response.collection_names_mut() {
+                *name = split_qualified_name(name).1.to_owned();
+            }
+        }
+        response
+    }
+
+    /// Converts the collection names of a status to the caller's names.
+    pub(crate) fn localize_status(&self, status: Status) -> Status {
+        let Some(tenant) = self.namespace() else { return status };
+        let without_tenant = |text: String, kind: &str| {
+            text.replace(&format!("{kind} `{tenant}{SEPARATOR}"), &format!("{kind} `"))
+        };
+        let localize = |text: &str| ["collection", "alias"].into_iter().fold(text.to_owned(), without_tenant);
+        api_error::rewrite_status(&status, localize, "collection", |name| {
+            split_qualified_name(name).1.to_owned()
+        })
+    }
+
+    /// Checks that the caller may send this request.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if not.
+    fn check(&self, message: &impl ScopedRequest) -> Result<(), Status> {
+        let Some(call) = &self.call else { return Ok(()) };
+        match message.target() {
+            RequestTarget::Cluster if self.member.is_some() => {
+                let name = &call.caller.name;
+                let reason = format!("{name}: belongs to a tenant and has no access to the whole cluster");
+                return Err(ApiError::PermissionDenied(reason).into());
+            }
+            RequestTarget::Collection(name) => call.check(Some(name))?,
+            RequestTarget::Cluster => call.check(None)?,
+            RequestTarget::Visible => {}
+        }
+        Ok(())
+    }
+
+    /// Whether the caller may see a collection; `collection` is its name in the cluster.
+    pub(crate) fn can_see(&self, collection: &str) -> bool {
+        let (tenant, name) = split_qualified_name(collection);
+        let is_own = self.member.is_none() || tenant == self.namespace();
+        let name = if self.member.is_some() { name } else { collection };
+        is_own && self.call.as_ref().is_none_or(|call| call.caller.has_right_on(Right::Read, name))
+    }
+
+    /// Removes the collections that the caller may not see, and converts the other names.
+    pub(crate) fn visible_map(&self, mut map: v1::PlacementMap) -> v1::PlacementMap {
+        map.collections.retain(|c| {
+            let spec = c.collection.as_ref().and_then(|collection| collection.spec.as_ref());
+            spec.is_some_and(|spec| self.can_see(&spec.name))
+        });
+        map.aliases = self.visible_aliases(map.aliases);
+        self.localize_response(map)
+    }
+
+    /// Removes the aliases of which the caller may not see both names, and converts the other names.
+    pub(crate) fn visible_aliases(&self, aliases: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let local = |name: String| {
+            if self.namespace().is_some() { split_qualified_name(&name).1.to_owned() } else { name }
+        };
+        let visible =
+            aliases.into_iter().filter(|(alias, collection)| self.can_see(alias) && self.can_see(collection));
+        visible.map(|(alias, collection)| (local(alias), local(collection))).collect()
+    }
+
+    /// The collection name for the audit log, if the call is one that the log contains.
+    pub(crate) fn audited_collection(&self, message: &impl ScopedRequest) -> Option<String> {
+        let is_audited = self.call.as_ref().is_some_and(AuthorizedCall::is_audited);
+        match message.target() {
+            RequestTarget::Collection(name) if is_audited => Some(name.to_owned()),
+            _ => None,
+        }
+    }
+
+    /// Writes the outcome of an administrative call to the audit log. Denied calls are already logged at the check.
+    pub(crate) fn audit_outcome(&self, collection: Option<&str>, outcome: Code) {
+        if let Some(call) = self.call.as_ref().filter(|_| outcome != Code::PermissionDenied) {
+            call.record_outcome(collection, outcome);
+        }
+    }
+}

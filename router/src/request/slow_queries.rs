@@ -1,0 +1,282 @@
+//! The slow-query log: one line for each read, and for each write with a filter, that exceeds a time limit.
+//!
+//! A line contains the filter, which can contain personal data. It contains no vectors, records or credentials. In each
+//! [`INTERVAL`], the first [`LINES_MAX`] slow requests are logged. A last line then contains the number of the others.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use flotilla_model::filter::text;
+use flotilla_proto::convert::filter_from_wire;
+use flotilla_proto::v1;
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::request::scope::{RequestTarget, ScopedRequest, ScopedResponse};
+
+/// Maximum number of lines in an [`INTERVAL`].
+const LINES_MAX: u32 = 10;
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum length of a filter in a line, in characters.
+const FILTER_CHARS_MAX: usize = 500;
+
+/// Logs slow requests.
+#[derive(Debug)]
+pub(crate) struct SlowQueries {
+    /// In milliseconds; 0 disables the log.
+    threshold: AtomicU64,
+    lines: Arc<Mutex<LineCounter>>,
+}
+
+/// A running request, with the parts that its log line contains.
+#[derive(Debug)]
+pub(crate) struct ObservedQuery {
+    operation: &'static str,
+    collection: String,
+    /// The encoded filter. Encoding a long list of values is faster than cloning it.
+    filter: Option<Vec<u8>>,
+    threshold: Duration,
+    /// Whether only the log needs the execution plan, and not the caller.
+    hides_plan: bool,
+}
+
+impl SlowQueries {
+    /// Creates a log of requests that take longer than `threshold`. Zero disables it.
+    pub(crate) fn new(threshold: Duration) -> SlowQueries {
+        SlowQueries { threshold: AtomicU64::new(millis(threshold)), lines: Arc::default() }
+    }
+
+    /// Changes the threshold for new requests.
+    pub(crate) fn set_threshold(&self, threshold: Duration) {
+        self.threshold.store(millis(threshold), Ordering::Relaxed);
+    }
+
+    /// Prepares the log line of a request. Requests the execution plan of a search. Returns `None` if the log is disabled, and for
+    /// writes without a filter.
+    pub(crate) fn observe(
+        &self,
+        operation: &'static str,
+        is_read: bool,
+        message: &mut impl ScopedRequest,
+    ) -> Option<ObservedQuery> {
+        let threshold = Duration::from_millis(self.threshold.load(Ordering::Relaxed));
+        if threshold.is_zero() || !(is_read || message.filter().is_some()) {
+            return None;
+        }
+        let RequestTarget::Collection(collection) = message.target() else { return None };
+        let (collection, filter) = (collection.to_owned(), message.filter().map(v1::Filter::encode_to_vec));
+        let hides_plan = message.explain_mut().is_some_and(|explain| !std::mem::replace(explain, true));
+        Some(ObservedQuery { operation, collection, filter, threshold, hides_plan })
+    }
+
+    /// Logs the request if it was slow. Removes the execution plan from the response if the caller did not request it.
+    pub(crate) fn finish<T: ScopedResponse>(
+        &self,
+        query: ObservedQuery,
+        time: Duration,
+        result: &mut Result<T, Status>,
+    ) {
+        if time > query.threshold && self.admit_line() {
+            query.log(time, result);
+        }
+        if let (true, Ok(response)) = (query.hides_plan, result) {
+            response.remove_plan();
+        }
+    }
+
+    /// Returns whether the log may contain another line now. Otherwise, the request is counted for the line at the end of the
+    /// interval.
+    fn admit_line(&self) -> bool {
+        let admission = self.lines.lock().admit(Instant::now());
+        if let LineAdmission::FirstOmitted(interval_end) = admission {
+            let lines = self.lines.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep_until(interval_end).await;
+                let omitted = std::mem::take(&mut lines.lock().omitted);
+                tracing::warn!(omitted, "more slow queries were not logged");
+            });
+        }
+        admission == LineAdmission::Write
+    }
+}
+
+impl ObservedQuery {
+    fn log<T: ScopedResponse>(&self, time: Duration, result: &Result<T, Status>) {
+        let code = result.as_ref().err().map_or(Code::Ok, Status::code);
+        let outcome = result.as_ref().map(T::outcome).unwrap_or_default();
+        let plan = PlanSummary::new(outcome.plans);
+        tracing::warn!(
+            operation = self.operation,
+            collection = self.collection,
+            filter = self.filter.as_deref().map(filter_text),
+            time_ms = millis(time),
+            code = ?code,
+            records = outcome.records,
+            partitions = outcome.coverage.map(|coverage| coverage.partitions_total),
+            answered = outcome.coverage.map(|coverage| coverage.partitions_answered),
+            plan = plan.as_ref().map(|plan| plan.methods.as_str()),
+            matches = plan.as_ref().and_then(|plan| plan.matches),
+            node_ms = plan.as_ref().map(|plan| plan.node_ms),
+            wait_ms = plan.as_ref().map(|plan| plan.wait_ms),
+            "slow query"
+        );
+    }
+}
+
+/// The execution plans of all partitions.
+#[derive(Debug, PartialEq, Eq)]
+struct PlanSummary {
+    /// The methods of all segments, each once.
+    methods: String,
+    /// Number of records that match the filter.
+    matches: Option<u64>,
+    /// Search time on the slowest node.
+    node_ms: u64,
+    /// Longest wait on a node before the search.
+    wait_ms: u64,
+}
+
+impl PlanSummary {
+    fn new(plans: &[v1::PartitionPlan]) -> Option<PlanSummary> {
+        let methods: BTreeSet<&str> =
+            plans.iter().flat_map(|plan| plan.plan.split(',')).filter(|name| !name.is_empty()).collect();
+        Some(PlanSummary {
+            node_ms: plans.iter().map(|plan| plan.micros).max()? / 1_000,
+            wait_ms: plans.iter().map(|plan| plan.waited_micros).max()? / 1_000,
+            matches: plans.iter().map(|plan| plan.matches).sum(),
+            methods: methods.into_iter().collect::<Vec<_>>().join(","),
+        })
+    }
+}
+
+/// Formats an encoded filter, shortened to [`FILTER_CHARS_MAX`].
+fn filter_text(encoded: &[u8]) -> String {
+    let filter = v1::Filter::decode(encoded).ok().and_then(|filter| filter_from_wire(filter).ok());
+    let mut text = filter.map_or_else(|| "invalid".to_owned(), |filter| text::print(&filter));
+    if let Some((end, _)) = text.char_indices().nth(FILTER_CHARS_MAX) {
+        text.truncate(end);
+        text.push_str("...");
+    }
+    text
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Counts the lines of the current interval.
+#[derive(Debug, Default)]
+struct LineCounter {
+    interval_end: Option<Instant>,
+    written: u32,
+    /// Slow requests without a line that were not reported yet.
+    omitted: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LineAdmission {
+    Write,
+    /// The first request without a line. Contains the time for the report.
+    FirstOmitted(Instant),
+    Omitted,
+}
+
+impl LineCounter {
+    fn admit(&mut self, now: Instant) -> LineAdmission {
+        let current = self.interval_end.filter(|end| now < *end);
+        let interval_end = current.unwrap_or(now + INTERVAL);
+        if current.is_none() {
+            (self.interval_end, self.written) = (Some(interval_end), 0);
+        }
+        if self.written < LINES_MAX {
+            self.written += 1;
+            return LineAdmission::Write;
+        }
+        self.omitted += 1;
+        if self.omitted == 1 { LineAdmission::FirstOmitted(interval_end) } else { LineAdmission::Omitted }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::filter::Filter;
+    use flotilla_proto::convert::filter_to_wire;
+    use flotilla_proto::passed;
+
+    use super::*;
+
+    fn search() -> v1::SearchRequest {
+        let filter = filter_to_wire(&Filter::Equal("owner".into(), "ann".into()));
+        v1::SearchRequest { collection: "docs".into(), filter: Some(filter), ..Default::default() }
+    }
+
+    #[test]
+    fn only_reads_and_writes_with_filter_are_observed() {
+        let log = SlowQueries::new(Duration::ZERO);
+        assert!(log.observe("search", true, &mut search()).is_none());
+        log.set_threshold(Duration::from_millis(5));
+        let observed = log.observe("search", true, &mut search()).unwrap();
+        assert_eq!((observed.collection.as_str(), observed.operation), ("docs", "search"));
+        assert_eq!(observed.filter.as_deref().map(filter_text).unwrap(), "owner = \"ann\"");
+        assert!(log.observe("get", true, &mut v1::GetRequest::default()).is_some());
+        let mut delete = v1::DeleteRequest::default();
+        assert!(log.observe("delete", false, &mut delete).is_none());
+        delete.target = search().filter.map(v1::delete_request::Target::Filter);
+        assert!(log.observe("delete", false, &mut delete).is_some());
+    }
+
+    #[test]
+    fn response_contains_plan_only_on_request() {
+        let log = SlowQueries::new(Duration::from_secs(1));
+        for explain in [false, true] {
+            let mut request = v1::SearchRequest { explain, ..search() };
+            let query = log.observe("search", true, &mut request).unwrap();
+            assert!(request.explain);
+            let plans = vec![v1::PartitionPlan::default()];
+            let mut result = Ok(passed::SearchResponse { plans, ..Default::default() });
+            log.finish(query, Duration::ZERO, &mut result);
+            assert_eq!(result.unwrap().plans.len(), usize::from(explain));
+        }
+    }
+
+    #[test]
+    fn plans_are_summed_up() {
+        let plan = |methods: &str, matches, micros| v1::PartitionPlan {
+            plan: methods.to_owned(),
+            matches,
+            micros,
+            ..Default::default()
+        };
+        let summary = PlanSummary::new(&[plan("graph,exact", Some(3), 7_000), plan("exact", Some(4), 9_500)]);
+        let expected =
+            PlanSummary { methods: "exact,graph".to_owned(), matches: Some(7), node_ms: 9, wait_ms: 0 };
+        assert_eq!(summary, Some(expected));
+        assert_eq!(PlanSummary::new(&[plan("graph", None, 0)]).unwrap().matches, None);
+        assert_eq!(PlanSummary::new(&[]), None);
+    }
+
+    #[test]
+    fn long_filter_is_shortened() {
+        let filter = filter_to_wire(&Filter::Equal("a".into(), "ä".repeat(1_000).into()));
+        let text = filter_text(&filter.encode_to_vec());
+        assert_eq!(text.chars().count(), FILTER_CHARS_MAX + 3);
+        assert!(text.starts_with("a = \"ää") && text.ends_with("ä..."), "{text}");
+    }
+
+    #[test]
+    fn lines_are_limited_per_interval() {
+        let (mut lines, start) = (LineCounter::default(), Instant::now());
+        let end = start + INTERVAL;
+        for _ in 0..LINES_MAX {
+            assert_eq!(lines.admit(start), LineAdmission::Write);
+        }
+        assert_eq!(lines.admit(start), LineAdmission::FirstOmitted(end));
+        assert_eq!(lines.admit(start), LineAdmission::Omitted);
+        assert_eq!(lines.admit(end), LineAdmission::Write);
+        assert_eq!(lines.omitted, 2);
+    }
+}

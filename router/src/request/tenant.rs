@@ -1,0 +1,271 @@
+//! Multi-tenancy at the router.
+//!
+//! A caller's credentials name its tenant ([`TenantIdentity`]). The router counts the tenant's requests ([`rate_limit`]),
+//! limits how many of them run at once ([`TenantPermit`]), and restricts them to the tenant's collections.
+//! [`Scope`](crate::request::scope::Scope) adds the tenant to each collection name of a request and removes it from each response; no
+//! other code does.
+//!
+//! The meta group keeps the request limits and leases requests to the routers in advance. The nodes enforce the storage limits.
+//! The router only reports both, in [`tenant_metrics`] and [`usage`](crate::admin::usage).
+
+pub(crate) mod rate_limit;
+pub(crate) mod tenant_metrics;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit, check_tenant};
+use flotilla_proto::access::{Caller, Right};
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::v1;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+use self::rate_limit::{LeaseClient, RequestBudget};
+use self::tenant_metrics::TenantMetrics;
+use crate::nodes::deadline::{Deadline, deadline_exceeded};
+use crate::nodes::fanout::Fanout;
+use crate::request::admission::{Arrival, Limits};
+
+/// Maximum number of tenants with stored state. Above it, the router drops the state of tenants without running requests.
+const TENANTS_MAX: usize = 10_000;
+/// Each tenant gets this fraction (1/n) of the permits and of the queue.
+const SHARE_DIVISOR: usize = 4;
+
+/// Delay before the router rejects a request over the rate limit. Callers that retry in a loop would otherwise keep the router
+/// busy with refusals and slow down other tenants (measured 2026-11: 16 callers in a loop, each refused about 500 times a
+/// second).
+const REFUSAL_DELAY: Duration = Duration::from_millis(100);
+/// Maximum number of delayed refusals per tenant; further refusals are sent at once.
+const DELAYED_REFUSALS_MAX: usize = 256;
+
+/// Tenant settings of a router.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TenantSettings {
+    /// Isolation of collections that are created from now on.
+    pub isolation: Isolation,
+    /// Request limits per class, used while no node of the meta group responds.
+    pub classes: ClassLimits,
+}
+
+/// The tenant of a caller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TenantIdentity {
+    pub tenant: String,
+    /// The class that determines the tenant's limits.
+    pub class: TenantClass,
+    /// Isolation of the tenant's collections.
+    pub isolation: Isolation,
+}
+
+impl TenantIdentity {
+    /// Returns the tenant of a caller, or `None` for an administrator of the whole cluster.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the caller has no tenant and is not such an administrator.
+    pub fn from_caller(caller: &Caller, settings: &TenantSettings) -> Result<Option<TenantIdentity>, Status> {
+        let name = &caller.name;
+        match &caller.tenant {
+            Some(tenant) => {
+                let invalid = |violation| ApiError::PermissionDenied(format!("{name}: {violation}"));
+                check_tenant("tenant", tenant).map_err(invalid)?;
+                let (tenant, class, isolation) = (tenant.clone(), caller.class, settings.isolation);
+                Ok(Some(TenantIdentity { tenant, class, isolation }))
+            }
+            // Administrators also have this right.
+            None if caller.has_right_on_all(Right::Backup) => Ok(None),
+            None => Err(ApiError::PermissionDenied(format!(
+                "{name}: has no tenant; only administrators of all collections work without one"
+            ))
+            .into()),
+        }
+    }
+
+    /// Returns the ownership data for a collection that this tenant creates.
+    pub fn tenancy(&self) -> v1::Tenancy {
+        let isolation = match self.isolation {
+            Isolation::None => v1::TenantIsolation::None,
+            Isolation::Collection => v1::TenantIsolation::Collection,
+            Isolation::Storage => v1::TenantIsolation::Storage,
+        };
+        v1::Tenancy {
+            tenant: self.tenant.clone(),
+            class: self.class.name().to_owned(),
+            isolation: isolation.into(),
+            ..Default::default()
+        }
+    }
+}
+
+/// The state of all tenants of this router.
+#[derive(Debug)]
+pub(crate) struct Tenants {
+    /// `None`: tenants are disabled, and the tenant in credentials has no effect.
+    settings: Option<TenantSettings>,
+    metrics: TenantMetrics,
+    states: Mutex<HashMap<String, Arc<TenantState>>>,
+    /// Permits per tenant, and how many requests may wait for them.
+    share: (usize, usize),
+}
+
+#[derive(Debug)]
+struct TenantState {
+    request_budget: RequestBudget,
+    permits: Arc<Semaphore>,
+    waiting: AtomicUsize,
+    delayed_refusals: AtomicUsize,
+}
+
+/// A concurrency permit of a tenant; released when dropped.
+#[derive(Debug)]
+pub(crate) struct TenantPermit(#[expect(dead_code, reason = "is held")] OwnedSemaphorePermit);
+
+impl Tenants {
+    /// Creates the state for a router with these limits.
+    pub fn new(settings: Option<TenantSettings>, metrics: TenantMetrics, limits: &Limits) -> Tenants {
+        let share = |count: usize| (count / SHARE_DIVISOR).clamp(1, Semaphore::MAX_PERMITS);
+        Tenants {
+            settings,
+            metrics,
+            states: Mutex::default(),
+            share: (share(limits.running_max), share(limits.waiting_max)),
+        }
+    }
+
+    /// The tenant settings, if tenants are enabled.
+    pub fn hub(&self) -> Option<&TenantSettings> {
+        self.settings.as_ref()
+    }
+
+    fn tenant_state(&self, tenant: &str) -> Arc<TenantState> {
+        let mut states = self.states.lock();
+        if let Some(found) = states.get(tenant) {
+            return found.clone();
+        }
+        if states.len() >= TENANTS_MAX {
+            states.retain(|_, state| Arc::strong_count(state) > 1);
+        }
+        let permits = Arc::new(Semaphore::new(self.share.0));
+        let (waiting, delayed_refusals) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let new = Arc::new(TenantState {
+            request_budget: RequestBudget::default(),
+            permits,
+            waiting,
+            delayed_refusals,
+        });
+        states.insert(tenant.to_owned(), new.clone());
+        new
+    }
+
+    /// Counts a request of a tenant; does nothing for callers without a tenant.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED` if a new request exceeds the rate limit. This error is returned after a delay. A step of an admitted
+    /// request overdraws the allowance instead.
+    pub async fn count_request(
+        &self,
+        arrival: Arrival,
+        member: Option<&TenantIdentity>,
+        fanout: &Fanout,
+        deadline: Deadline,
+    ) -> Result<(), Status> {
+        let (Some(member), Some(settings)) = (member, &self.settings) else { return Ok(()) };
+        let state = self.tenant_state(&member.tenant);
+        let limits = settings.classes.limits(member.class);
+        let lease_client = LeaseClient { fanout, member, by: deadline };
+        if arrival == Arrival::Admitted {
+            state.request_budget.overdraw(lease_client, limits.max_requests_per_minute).await?;
+        } else if let Err(status) =
+            state.request_budget.spend(lease_client, limits.max_requests_per_minute).await
+        {
+            let delayed = WaitingCount::new(&state.delayed_refusals);
+            if delayed.before < DELAYED_REFUSALS_MAX {
+                tokio::time::sleep(REFUSAL_DELAY.min(deadline.remaining() / 2)).await;
+            }
+            return Err(status);
+        }
+        self.metrics.record_request(&member.tenant);
+        Ok(())
+    }
+
+    /// Counts a further message of an admitted stream as a request, and waits until the rate limit allows it. A stream can be
+    /// endless, so it must not overdraw the allowance. `timeout` applies to each call to the meta group.
+    pub async fn count_message(
+        &self,
+        member: Option<&TenantIdentity>,
+        fanout: &Fanout,
+        timeout: Duration,
+    ) -> Result<(), Status> {
+        let (Some(member), Some(settings)) = (member, &self.settings) else { return Ok(()) };
+        let state = self.tenant_state(&member.tenant);
+        let per_minute = settings.classes.limits(member.class).max_requests_per_minute;
+        loop {
+            let lease_client = LeaseClient { fanout, member, by: Deadline::after(timeout) };
+            match state.request_budget.take(lease_client, per_minute).await? {
+                Ok(()) => break,
+                Err(retry_after) => tokio::time::sleep(retry_after).await,
+            }
+        }
+        self.metrics.record_request(&member.tenant);
+        Ok(())
+    }
+
+    /// Takes a concurrency permit of the tenant; returns `None` for callers without a tenant. Call this before requesting an
+    /// admission permit: then a waiting request does not block other tenants.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED` if too many requests of the tenant are waiting, `DEADLINE_EXCEEDED`.
+    pub async fn acquire_permit(
+        &self,
+        arrival: Arrival,
+        member: Option<&TenantIdentity>,
+        deadline: Deadline,
+    ) -> Result<Option<TenantPermit>, Status> {
+        let Some(member) = member else { return Ok(None) };
+        let state = self.tenant_state(&member.tenant);
+        if let Ok(permit) = state.permits.clone().try_acquire_owned() {
+            return Ok(Some(TenantPermit(permit)));
+        }
+        let waiting = WaitingCount::new(&state.waiting);
+        if arrival == Arrival::New && waiting.before >= self.share.1 {
+            let (limit, max) = (TenantLimit::Concurrency, self.share.0 as u64);
+            let (tenant, retry_after) = (member.tenant.clone(), limit.retry_after());
+            return Err(ApiError::TenantLimitReached { tenant, limit, max, retry_after }.into());
+        }
+        match tokio::time::timeout_at(deadline.at(), state.permits.clone().acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(Some(TenantPermit(permit))),
+            Ok(Err(_)) => Err(ApiError::Unavailable("the router is shutting down".into()).into()),
+            Err(_) => {
+                Err(deadline_exceeded("deadline exceeded while waiting for other requests of the tenant"))
+            }
+        }
+    }
+
+    /// Counts a rejected request if a tenant limit caused the refusal.
+    pub fn record_rejection(&self, member: Option<&TenantIdentity>, status: &Status) {
+        if let Some(member) = member {
+            self.metrics.record_rejection(&member.tenant, status);
+        }
+    }
+}
+
+/// Counts one waiting request until it is dropped.
+struct WaitingCount<'a> {
+    count: &'a AtomicUsize,
+    before: usize,
+}
+
+impl WaitingCount<'_> {
+    fn new(count: &AtomicUsize) -> WaitingCount<'_> {
+        WaitingCount { count, before: count.fetch_add(1, Ordering::Relaxed) }
+    }
+}
+
+impl Drop for WaitingCount<'_> {
+    fn drop(&mut self) {
+        self.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,364 @@
+//! Warnings about fields that neither the schema nor any record has. Such a name is usually misspelled. A condition on it
+//! silently matches no record, or every record if it is negated.
+//!
+//! Only undeclared fields need a search in the partitions. The router caches the names that a record has, so most requests need no
+//! search. An unknown name needs a new search each time, because a write can add it. If many requests use such a name, the router
+//! pauses between the searches, and repeats the last result in the meantime. Warnings are best effort: if a partition does not
+//! answer in time, the response contains none.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use flotilla_model::ids::CollectionId;
+use flotilla_model::limits::UNKNOWN_FIELDS_MAX;
+use flotilla_model::schema::{CollectionSpec, FieldType, check_path};
+use flotilla_model::similar_names::most_similar;
+use flotilla_proto::v1::filter::Kind;
+use flotilla_proto::{shard, v1};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::nodes::coverage::PartitionResponse;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::{CallError, Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
+use crate::nodes::placement::CollectionView;
+use crate::nodes::read_options::ReadOptions;
+use crate::request::{datetime_warning, pattern_warning};
+
+/// Maximum time for the calls to the partitions.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of cached names.
+const CACHED_MAX: usize = 1 << 14;
+/// Each search for a field requires a pause of this time, and of a multiple of its duration.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_FACTOR: u32 = 20;
+/// Searches start without a pause until the required pauses add up to more than this time.
+const PAUSES_MAX: Duration = Duration::from_secs(20);
+
+/// The fields that a request names.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestFields<'a> {
+    /// The paths, and whether a negated condition uses them.
+    paths: BTreeMap<&'a str, bool>,
+    filter: Option<&'a v1::Filter>,
+    aggregations: Option<&'a BTreeMap<String, v1::Aggregation>>,
+}
+
+impl<'a> RequestFields<'a> {
+    /// Returns the fields of a checked filter.
+    pub(crate) fn of_filter(filter: Option<&'a v1::Filter>) -> RequestFields<'a> {
+        let mut fields = RequestFields { filter, ..RequestFields::default() };
+        if let Some(filter) = filter {
+            fields.add_filter(filter, false);
+        }
+        fields
+    }
+
+    /// Adds these dotted paths; empty ones have no effect.
+    pub(crate) fn and(mut self, paths: impl IntoIterator<Item = &'a String>) -> RequestFields<'a> {
+        paths.into_iter().for_each(|path| self.add(path, false));
+        self
+    }
+
+    /// Adds the fields of checked aggregations.
+    pub(crate) fn and_aggregations(
+        mut self,
+        aggregations: &'a BTreeMap<String, v1::Aggregation>,
+    ) -> RequestFields<'a> {
+        for aggregation in aggregations.values() {
+            self.add(&aggregation.field, false);
+            self = self.and_aggregations(&aggregation.aggregations);
+        }
+        RequestFields { aggregations: Some(aggregations), ..self }
+    }
+
+    /// Returns a warning if a condition contains an implausible datetime.
+    pub(crate) fn datetime_warning(&self, spec: &CollectionSpec) -> Option<String> {
+        let in_filter = self.filter.and_then(|filter| datetime_warning::find(spec, filter));
+        in_filter.or_else(|| datetime_warning::find_in_aggregations(spec, self.aggregations?))
+    }
+
+    /// Returns a warning if a pattern probably uses the syntax of another language.
+    pub(crate) fn pattern_warning(&self) -> Option<String> {
+        pattern_warning::find(self.filter?)
+    }
+
+    fn add(&mut self, path: &'a str, is_negated: bool) {
+        if !path.is_empty() {
+            *self.paths.entry(path).or_default() |= is_negated;
+        }
+    }
+
+    fn add_filter(&mut self, filter: &'a v1::Filter, is_negated: bool) {
+        let field = match &filter.kind {
+            None | Some(Kind::Keys(_) | Kind::HasVector(_)) => return,
+            Some(Kind::AtLeast(test)) => {
+                return test.filters.iter().for_each(|part| self.add_filter(part, is_negated));
+            }
+            Some(Kind::Element(test)) => {
+                return test.filter.iter().for_each(|part| self.add_filter(part, is_negated));
+            }
+            Some(Kind::Except(test)) => &test.field,
+            Some(Kind::HasNull(test)) => &test.field,
+            Some(Kind::ValueCount(test)) => &test.field,
+            Some(Kind::WithinPolygon(test)) => &test.field,
+            Some(Kind::All(list) | Kind::Any(list)) => {
+                return list.filters.iter().for_each(|part| self.add_filter(part, is_negated));
+            }
+            Some(Kind::Not(part)) => return self.add_filter(part, !is_negated),
+            Some(Kind::Equal(test)) => &test.field,
+            Some(Kind::In(test)) => &test.field,
+            Some(Kind::Range(test) | Kind::DatetimeRange(test)) => &test.field,
+            Some(Kind::Prefix(test)) => &test.field,
+            Some(Kind::Exists(test)) => &test.field,
+            Some(Kind::Glob(test)) => &test.field,
+            Some(Kind::Match(test)) => &test.field,
+            Some(Kind::Phrase(test)) => &test.field,
+            Some(Kind::Within(test)) => &test.field,
+            Some(Kind::WithinBox(test)) => &test.field,
+        };
+        self.add(field, is_negated);
+    }
+}
+
+/// Finds unknown fields, and caches the results.
+#[derive(Debug, Default)]
+pub(crate) struct FieldChecker {
+    searched: Mutex<HashMap<(CollectionId, String), SearchedField>>,
+}
+
+/// The undeclared fields of a request that may be unknown.
+#[derive(Debug, Default)]
+pub(crate) struct UncheckedFields {
+    /// The fields to search for, and whether each is negated.
+    pub(crate) to_search: BTreeMap<String, bool>,
+    /// Warnings about fields that need no search now.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The searches for an undeclared field.
+#[derive(Debug)]
+struct SearchedField {
+    presence: FieldPresence,
+    /// End of the pauses that all searches so far require.
+    pause_end: Instant,
+}
+
+/// The result of the last search for a field.
+#[derive(Debug, PartialEq, Eq)]
+enum FieldPresence {
+    /// No search was successful yet, or the collection had no records.
+    Unclear,
+    /// A record has the field.
+    Known,
+    /// No record has the field.
+    Unknown {
+        /// The most similar name of another field.
+        similar: Option<String>,
+    },
+}
+
+impl FieldChecker {
+    /// Returns the fields that are neither declared nor known, at most [`UNKNOWN_FIELDS_MAX`].
+    pub(crate) fn unchecked(&self, view: &CollectionView, fields: &RequestFields<'_>) -> UncheckedFields {
+        let is_undeclared = |(name, _): &(&&str, &bool)| !is_declared(&view.spec.fields, name);
+        let mut undeclared = fields.paths.iter().filter(is_undeclared).peekable();
+        let UncheckedFields { mut to_search, mut warnings } = UncheckedFields::default();
+        if undeclared.peek().is_some() {
+            let (now, mut searched) = (Instant::now(), self.searched.lock());
+            for (name, is_negated) in undeclared.filter(|(name, _)| check_path("fields", name).is_ok()) {
+                if to_search.len() + warnings.len() >= UNKNOWN_FIELDS_MAX {
+                    break;
+                }
+                let key = (view.id, (*name).to_owned());
+                if searched.len() >= CACHED_MAX && !searched.contains_key(&key) {
+                    searched.clear();
+                }
+                let field = searched.entry(key).or_insert_with(|| SearchedField::new(now));
+                if field.presence != FieldPresence::Known && field.start_search(now) {
+                    to_search.insert((*name).to_owned(), *is_negated);
+                } else {
+                    warnings.extend(field.warning(name, *is_negated));
+                }
+            }
+        }
+        UncheckedFields { to_search, warnings }
+    }
+
+    /// Searches for the fields. Returns a warning for each that no record has; none if the collection has no records. Calls the
+    /// replicas that `options` allows.
+    pub(crate) async fn search(
+        &self,
+        fanout: &Fanout,
+        view: &CollectionView,
+        options: &ReadOptions,
+        deadline: Deadline,
+        to_search: BTreeMap<String, bool>,
+    ) -> Vec<String> {
+        let started = Instant::now();
+        // The request itself must not time out because of a warning.
+        let deadline = deadline.capped(TIMEOUT.min(deadline.remaining() / 2));
+        let names: Vec<String> = to_search.keys().cloned().collect();
+        let calls = call_partitions(fanout, view, options, deadline, &names);
+        let responses: Option<Vec<shard::UnknownFieldsResponse>> =
+            match tokio::time::timeout_at(deadline.at(), calls).await {
+                Ok(Ok(responses)) => {
+                    Some(responses.into_iter().flatten().map(|response| response.value).collect())
+                }
+                _ => None,
+            };
+        let now = Instant::now();
+        let mut searched = self.searched.lock();
+        let mut warnings = Vec::new();
+        for (name, is_negated) in to_search {
+            let key = (view.id, name.clone());
+            let field = searched.entry(key).or_insert_with(|| SearchedField::new(now));
+            field.add_pause(now, (now - started) * PAUSE_FACTOR);
+            if let Some(responses) = &responses {
+                field.presence = FieldPresence::new(&name, responses, &view.spec.fields);
+                warnings.extend(field.warning(&name, is_negated));
+            }
+        }
+        warnings
+    }
+}
+
+impl SearchedField {
+    fn new(now: Instant) -> SearchedField {
+        SearchedField { presence: FieldPresence::Unclear, pause_end: now }
+    }
+
+    /// Returns whether another search may start now, and counts it.
+    fn start_search(&mut self, now: Instant) -> bool {
+        let may_start = self.pause_end <= now + PAUSES_MAX;
+        if may_start {
+            self.add_pause(now, PAUSE_MIN);
+        }
+        may_start
+    }
+
+    fn add_pause(&mut self, now: Instant, pause: Duration) {
+        self.pause_end = self.pause_end.max(now) + pause;
+    }
+
+    fn warning(&self, name: &str, is_negated: bool) -> Option<String> {
+        match &self.presence {
+            FieldPresence::Unknown { similar } => Some(warning(name, is_negated, similar.as_deref())),
+            FieldPresence::Unclear | FieldPresence::Known => None,
+        }
+    }
+}
+
+impl FieldPresence {
+    /// Combines the responses of all partitions.
+    fn new(
+        name: &str,
+        responses: &[shard::UnknownFieldsResponse],
+        declared: &BTreeMap<String, FieldType>,
+    ) -> FieldPresence {
+        if !responses.iter().any(|response| response.has_records) {
+            return FieldPresence::Unclear;
+        }
+        let unknown =
+            responses.iter().map(|response| response.unknown.iter().find(|other| other.field == name));
+        let Some(unknown) = unknown.collect::<Option<Vec<&shard::UnknownField>>>() else {
+            return FieldPresence::Known;
+        };
+        let similar = unknown.iter().map(|field| field.similar.as_str()).filter(|name| !name.is_empty());
+        let similar = most_similar(name, similar.chain(declared.keys().map(String::as_str)));
+        FieldPresence::Unknown { similar: similar.map(str::to_owned) }
+    }
+}
+
+/// Returns whether the collection declares the field or a field within it.
+fn is_declared(declared: &BTreeMap<String, FieldType>, name: &str) -> bool {
+    let is_within = |path: &String| path.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
+    declared.contains_key(name) || declared.keys().any(is_within)
+}
+
+async fn call_partitions(
+    fanout: &Fanout,
+    view: &CollectionView,
+    options: &ReadOptions,
+    deadline: Deadline,
+    fields: &[String],
+) -> Result<Vec<Result<PartitionResponse<shard::UnknownFieldsResponse>, tonic::Status>>, CallError> {
+    let calls = view.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
+        let partition_call = PartitionCall {
+            operation: "unknown_fields",
+            view,
+            partition: partition.id,
+            replicas: ReplicaSelector::AllowedBy(options),
+            deadline,
+        };
+        Box::pin(fanout.call(partition_call, move |mut shard, call| {
+            let message = shard::UnknownFieldsRequest { target: call.target(), fields: fields.to_vec() };
+            let message = call.request(message);
+            async move { shard.unknown_fields(message).await }
+        }))
+    });
+    run_all_or_fail(calls.collect(), false).await
+}
+
+fn warning(name: &str, is_negated: bool, similar: Option<&str>) -> String {
+    let effect = if is_negated { ", so its negated condition matches every record" } else { "" };
+    let hint = similar.map(|similar| format!("; did you mean `{similar}`?")).unwrap_or_default();
+    format!("unknown field `{name}`: neither the schema nor any record has it{effect}{hint}")
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::filter::text;
+    use flotilla_proto::convert::filter_to_wire;
+
+    use super::*;
+
+    #[test]
+    fn request_fields_include_nested_conditions() {
+        let filter =
+            text::parse("a = 1 and not (b.c > 2 or not d ~ 'x*') and e != 1 and key in (1) and exists f")
+                .unwrap();
+        let inner = v1::Aggregation { field: "h".into(), ..Default::default() };
+        let outer = v1::Aggregation { aggregations: [("x".to_owned(), inner)].into(), ..Default::default() };
+        let (filter, aggregations) = (filter_to_wire(&filter), [("y".to_owned(), outer)].into());
+        let paths = ["g", "", "e"].map(str::to_owned);
+        let fields = RequestFields::of_filter(Some(&filter)).and(&paths).and_aggregations(&aggregations);
+        let expected = [
+            ("a", false),
+            ("b.c", true),
+            ("d", false),
+            ("e", true),
+            ("f", false),
+            ("g", false),
+            ("h", false),
+        ];
+        assert_eq!(fields.paths, expected.into());
+    }
+
+    #[test]
+    fn frequent_searches_require_pauses() {
+        let start = Instant::now();
+        let mut field = SearchedField::new(start);
+        let count = |field: &mut SearchedField, now| (0..100).filter(|_| field.start_search(now)).count();
+        assert_eq!(count(&mut field, start), 21, "the first searches need no pause");
+        assert_eq!(count(&mut field, start + PAUSE_MIN * 3), 3);
+        field.add_pause(start + PAUSE_MIN * 3, TIMEOUT * PAUSE_FACTOR);
+        assert_eq!(
+            count(&mut field, start + TIMEOUT * PAUSE_FACTOR),
+            0,
+            "a slow search requires a long pause"
+        );
+        assert_eq!(count(&mut field, start + TIMEOUT * PAUSE_FACTOR * 2), 21);
+    }
+
+    #[test]
+    fn warnings_name_the_effect_and_a_similar_field() {
+        assert_eq!(
+            warning("stadtt", true, Some("stadt")),
+            "unknown field `stadtt`: neither the schema nor any record has it, so its negated condition matches every \
+             record; did you mean `stadt`?"
+        );
+        assert_eq!(warning("x", false, None), "unknown field `x`: neither the schema nor any record has it");
+    }
+}

@@ -1,0 +1,366 @@
+//! The router's port: gRPC with health and reflection, and the HTTP pages `/`, `/metrics`, `/livez` and `/readyz`.
+//!
+//! The router is ready when it has a placement map, a node answered recently, and at least one partition has a quorum; gRPC health
+//! reports the same. Liveness does not depend on other processes.
+//!
+//! Shutdown: health reports `NOT_SERVING`. After [`Options::lame_duck`] the port accepts no new connections and calls. Running
+//! calls have [`Options::drain_max`] to finish.
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::routing::get;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_port::PortKind;
+use flotilla_port::budget::Owner;
+use flotilla_port::decoded_size::FLOTILLA_LAYOUTS;
+use flotilla_port::messages::check_messages;
+use flotilla_proto::access::{Authenticator, AuthorizedCall, Gate, Right, Rights};
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::passed::records_server::RecordsServer;
+use flotilla_proto::passed::search_server::SearchServer;
+use flotilla_proto::v1::backups_server::BackupsServer;
+use flotilla_proto::v1::cluster_server::ClusterServer;
+use flotilla_proto::v1::collections_server::CollectionsServer;
+use flotilla_security::tls::TlsServer;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, Stream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+use tonic::transport::server::Connected;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+use tower::layer::layer_fn;
+use tower::util::MapRequest;
+
+use crate::Router;
+use crate::nodes::node_monitor::{ANY_READS, Outage};
+use crate::service::PublicApi;
+
+/// An API over HTTP that a port serves in addition to gRPC. It calls the public services within the process.
+pub trait HttpApi: std::fmt::Debug + Send + Sync {
+    /// The version of the API, for the page `/`.
+    fn version(&self) -> &'static str;
+
+    /// Returns the routes of the API. They must identify their callers with `authenticator`, if there is one, and pass them on to
+    /// `api`.
+    fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router;
+}
+
+/// Settings of a server.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// How long the server still accepts calls after health reports `NOT_SERVING`. Default 0; use a few seconds in a cluster.
+    pub lame_duck: Duration,
+    /// How long running calls may continue after that. Default 25 s.
+    pub drain_max: Duration,
+    /// Authenticates callers. Default: none, callers need no credentials.
+    pub authenticator: Option<Arc<dyn Authenticator>>,
+    /// TLS for connections to the TCP port. Default: none, connections are not encrypted.
+    pub tls: Option<TlsServer>,
+    /// Whether `/metrics` is served without credentials, although other calls need them. Default false.
+    pub metrics_open: bool,
+    /// A further API on the same port. Default: none.
+    pub http_api: Option<Arc<dyn HttpApi>>,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            lame_duck: Duration::ZERO,
+            drain_max: Duration::from_secs(25),
+            authenticator: None,
+            tls: None,
+            metrics_open: false,
+            http_api: None,
+        }
+    }
+}
+
+/// Connections within this process: like those of clients, but their streams may stay idle.
+const IN_PROCESS: PortKind = PortKind { name: "inproc", allows_idle_streams: true, ..PortKind::CLIENTS };
+/// The services with a health status; the empty name represents the whole server.
+const HEALTH_NAMES: [&str; 6] = [
+    "",
+    "flotilla.v1.Collections",
+    "flotilla.v1.Records",
+    "flotilla.v1.Search",
+    "flotilla.v1.Cluster",
+    "flotilla.v1.Backups",
+];
+
+type ServeError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Serves a TCP port until `shutdown` completes, then drains.
+///
+/// # Errors
+/// If the server cannot be set up.
+pub fn listen(
+    listener: TcpListener,
+    router: Arc<Router>,
+    options: Options,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    let port = router.ports.port(PortKind::CLIENTS).with_tls(options.tls.clone());
+    let serving = move |routes, stop| async move { port.listen(listener, routes, stop).await }.boxed();
+    serve_and_drain(router, options, Box::pin(shutdown), Box::new(serving))
+}
+
+/// Serves the connections of `incoming` until `shutdown` completes, then drains.
+///
+/// # Errors
+/// If the server cannot be set up.
+pub fn serve<I, IO>(
+    incoming: I,
+    router: Arc<Router>,
+    options: Options,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> BoxFuture<'static, Result<(), ServeError>>
+where
+    I: Stream<Item = io::Result<IO>> + Send + 'static,
+    IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let port = router.ports.port(PortKind::CLIENTS);
+    let serving = move |routes, stop| async move { port.serve(incoming, routes, stop).await }.boxed();
+    serve_and_drain(router, options, Box::pin(shutdown), Box::new(serving))
+}
+
+/// Serves the routes until the future completes.
+type Serving = Box<dyn FnOnce(axum::Router, BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send>;
+
+/// Serves until `shutdown` completes, then drains for at most [`Options::drain_max`]. Not generic, so that only this crate
+/// compiles all the services.
+fn serve_and_drain(
+    router: Arc<Router>,
+    options: Options,
+    shutdown: BoxFuture<'static, ()>,
+    serving: Serving,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    Box::pin(async move {
+        let health = HealthReporter::new();
+        set_health(&health, ServingStatus::NotServing).await;
+        let routes = routes(&router, &health, &options)?;
+        let (closing, closed) = watch::channel(false);
+        let (readiness, outage) = (router.placement.readiness(), router.monitor.outage());
+        let stop = async move {
+            follow_readiness(&health, readiness, outage, shutdown).await;
+            set_health(&health, ServingStatus::NotServing).await;
+            tokio::time::sleep(options.lame_duck).await;
+            router.drain();
+            clear_health(health).await;
+            closing.send_replace(true);
+        };
+        tokio::select! {
+            () = serving(routes, Box::pin(stop)) => {}
+            () = drain_timeout(closed, options.drain_max) => {
+                tracing::warn!("shutdown cancelled running calls: the drain timed out");
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Completes `drain_max` after the server started to close.
+async fn drain_timeout(mut closed: watch::Receiver<bool>, drain_max: Duration) {
+    let is_closing = closed.wait_for(|is_closing| *is_closing).await.is_ok();
+    if is_closing {
+        tokio::time::sleep(drain_max).await;
+    } else {
+        std::future::pending().await
+    }
+}
+
+/// Copies the router's readiness to gRPC health until `shutdown` completes.
+async fn follow_readiness(
+    health: &HealthReporter,
+    mut ready: watch::Receiver<bool>,
+    mut outage: watch::Receiver<Outage>,
+    shutdown: impl Future<Output = ()>,
+) {
+    tokio::pin!(shutdown);
+    loop {
+        let is_ready = *ready.borrow_and_update() && !outage.borrow_and_update().is_total;
+        let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+        set_health(health, status).await;
+        tokio::select! {
+            () = &mut shutdown => return,
+            changed = ready.changed() => if changed.is_err() { return },
+            changed = outage.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+async fn set_health(health: &HealthReporter, status: ServingStatus) {
+    for name in HEALTH_NAMES {
+        health.set_service_status(name, status).await;
+    }
+}
+
+/// Ends the streams of health watchers, which would otherwise keep their connections open.
+async fn clear_health(mut health: HealthReporter) {
+    for name in HEALTH_NAMES {
+        health.clear_service_status(name).await;
+    }
+}
+
+/// The routes of all services, behind the access rules, and the HTTP pages.
+fn routes(
+    router: &Arc<Router>,
+    health: &HealthReporter,
+    options: &Options,
+) -> Result<axum::Router, ServeError> {
+    let api = PublicApi(router.clone());
+    macro_rules! service {
+        ($server:ident) => {
+            $server::new(api.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        };
+    }
+    let health = tonic_health::pb::health_server::HealthServer::new(
+        tonic_health::server::HealthService::from_health_reporter(health.clone()),
+    );
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(flotilla_proto::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    // The Python package grpcio-reflection only supports v1alpha.
+    let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
+    let authenticator = options.authenticator.clone();
+    let has_authentication = authenticator.is_some();
+    let check = move |request: axum::extract::Request| {
+        let caller = request.extensions().get::<AuthorizedCall>().map(|call| call.caller.clone());
+        check_messages(request, &FLOTILLA_LAYOUTS, Owner::new(caller.as_deref(), has_authentication))
+    };
+    let gate =
+        layer_fn(move |inner| Gate::new(MapRequest::new(inner, check), Rights::DATA, authenticator.clone()));
+    let calls = axum::Router::new()
+        .route_service("/flotilla.v1.Collections/{*rest}", service!(CollectionsServer))
+        .route_service("/flotilla.v1.Records/{*rest}", service!(RecordsServer))
+        .route_service("/flotilla.v1.Search/{*rest}", service!(SearchServer))
+        .route_service("/flotilla.v1.Cluster/{*rest}", service!(ClusterServer))
+        .route_service("/flotilla.v1.Backups/{*rest}", service!(BackupsServer))
+        .route_service("/grpc.health.v1.Health/{*rest}", health)
+        .route_service("/grpc.reflection.v1.ServerReflection/{*rest}", reflection)
+        .route_service("/grpc.reflection.v1alpha.ServerReflection/{*rest}", reflection_alpha)
+        .fallback(unimplemented)
+        .layer(gate);
+    let routes = pages(router, options).merge(calls);
+    Ok(match &options.http_api {
+        Some(http_api) => routes.merge(http_api.routes(api, options.authenticator.clone())),
+        None => routes,
+    })
+}
+
+/// Answers calls that the access rules allow but that only other ports serve. The port adds the reason.
+async fn unimplemented() -> axum::http::Response<tonic::body::Body> {
+    tonic::Status::unimplemented("").into_http()
+}
+
+fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
+    let authenticator = options.authenticator.clone().filter(|_| !options.metrics_open);
+    let metrics = router.metrics.clone();
+    let (placement, readiness) = (router.placement.clone(), router.placement.readiness());
+    let (draining, outage) = (router.draining(), router.monitor.outage());
+    let metrics_page = move |request: axum::extract::Request| async move {
+        if let Err(error) = check_metrics_access(authenticator.as_deref(), &request) {
+            return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
+        }
+        match metrics.page().render(request.headers()) {
+            Ok((kind, body)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], body),
+            Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n")),
+        }
+    };
+    let ready_page = move || async move {
+        let unavailable = |reason: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
+        let Outage { is_total, reason } = outage.borrow().clone();
+        match (*readiness.borrow(), *draining.borrow()) {
+            (_, true) => unavailable("shutting down"),
+            (false, false) => unavailable(&placement.failure_text()),
+            (true, false) if is_total => unavailable(&format!("{reason}; only {ANY_READS}")),
+            (true, false) if reason.is_empty() => (StatusCode::OK, "ready\n".to_owned()),
+            (true, false) => (StatusCode::OK, format!("ready, but {reason}\n")),
+        }
+    };
+    flotilla_port::pages::index(options.http_api.as_ref().map(|http_api| http_api.version()))
+        .route("/metrics", get(metrics_page))
+        .route("/livez", get(|| async { "alive\n" }))
+        .route("/readyz", get(ready_page))
+}
+
+/// Checks that an HTTP request may change the cluster: the caller must be an administrator of all collections, without a
+/// tenant.
+///
+/// # Errors
+/// The reason for the refusal.
+pub fn check_admin_access(
+    authenticator: Option<&dyn Authenticator>,
+    request: &axum::extract::Request,
+) -> Result<(), ApiError> {
+    check_access(authenticator, request, Right::Admin)
+}
+
+/// Checks that an HTTP request may read the metrics, which name collections, tenants and nodes: the caller must have the right for
+/// all collections, and no tenant.
+///
+/// # Errors
+/// The reason for the refusal.
+pub fn check_metrics_access(
+    authenticator: Option<&dyn Authenticator>,
+    request: &axum::extract::Request,
+) -> Result<(), ApiError> {
+    check_access(authenticator, request, Right::Monitor)
+}
+
+fn check_access(
+    authenticator: Option<&dyn Authenticator>,
+    request: &axum::extract::Request,
+    right: Right,
+) -> Result<(), ApiError> {
+    let Some(authenticator) = authenticator else { return Ok(()) };
+    let caller = authenticator.caller(request.headers(), request.extensions())?;
+    if caller.tenant.is_some() {
+        let reason =
+            format!("{}: this page covers all tenants and is not available to a tenant's user", caller.name);
+        return Err(ApiError::PermissionDenied(reason));
+    }
+    caller.check(right, None)
+}
+
+/// Serves `router` within this process only and returns a channel to it. The server stops when the last channel is dropped.
+pub fn in_process(router: Arc<Router>, options: Options) -> Channel {
+    in_process_until(router, options, std::future::pending()).0
+}
+
+/// Like [`in_process`], but stops when `shutdown` completes. Also returns the server's task, which ends after the drain.
+pub fn in_process_until(
+    router: Arc<Router>,
+    options: Options,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> (Channel, tokio::task::JoinHandle<()>) {
+    in_process_boxed(router, options, Box::pin(shutdown))
+}
+
+fn in_process_boxed(
+    router: Arc<Router>,
+    options: Options,
+    shutdown: BoxFuture<'static, ()>,
+) -> (Channel, tokio::task::JoinHandle<()>) {
+    let (connector, listener) = crate::nodes::inproc::pair();
+    let port = router.ports.port(IN_PROCESS);
+    let serving = move |routes, stop| async move { port.serve(listener, routes, stop).await }.boxed();
+    let server = serve_and_drain(router, options, shutdown, Box::new(serving));
+    let task = tokio::spawn(async move {
+        if let Err(e) = server.await {
+            tracing::error!(error = %e, "the in-process server failed");
+        }
+    });
+    (connector.channel(), task)
+}

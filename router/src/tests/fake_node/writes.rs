@@ -1,0 +1,171 @@
+//! Writes of the fake node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_model::ids::PartitionId;
+use flotilla_model::patch::PayloadEdit;
+use flotilla_model::record::{Key, Record};
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::{
+    edit_from_wire, key_from_wire, key_to_wire, patch_from_wire, record_from_encoded,
+};
+use flotilla_proto::shard::shard_server::Shard as _;
+use flotilla_proto::shard::write_request::Command;
+use flotilla_proto::shard::write_result::Outcome;
+use flotilla_proto::shard::writes_server::Writes;
+use flotilla_proto::{shard, v1};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{FakeNode, Fault, Store};
+use crate::nodes::task::AbortOnDrop;
+
+#[tonic::async_trait]
+impl Writes for FakeNode {
+    type ApplyStream = BoxStream<'static, Result<shard::WriteResults, Status>>;
+
+    /// Runs each write on its own task, like a separate call.
+    async fn apply(
+        &self,
+        request: Request<Streaming<shard::WriteBatch>>,
+    ) -> Result<Response<Self::ApplyStream>, Status> {
+        let (results, outgoing) = mpsc::unbounded_channel();
+        let (fake, mut incoming) = (self.clone(), request.into_inner());
+        tokio::spawn(async move {
+            let mut running = BTreeMap::new();
+            while let Ok(Some(batch)) = incoming.message().await {
+                fake.0.write_batches.lock().push(batch.writes.len());
+                let fault = fake.take_fault(|operation, _| *operation == "write_batch");
+                if let Some(Fault::Refuse(error)) = fault {
+                    return drop(results.send(Err(error.into())));
+                }
+                running.retain(|ticket, _| !batch.cancelled.contains(ticket));
+                for write in batch.writes {
+                    let (ticket, fake, results) = (write.ticket, fake.clone(), results.clone());
+                    let writing = async move { drop(results.send(Ok(fake.write_one(write).await))) };
+                    running.insert(ticket, AbortOnDrop(tokio::spawn(writing)));
+                }
+            }
+        });
+        Ok(Response::new(UnboundedReceiverStream::new(outgoing).boxed()))
+    }
+}
+
+impl FakeNode {
+    /// Returns the number of writes in each received message.
+    pub(crate) fn write_batches(&self) -> Vec<usize> {
+        self.0.write_batches.lock().clone()
+    }
+
+    async fn write_one(&self, batched: shard::BatchedWrite) -> shard::WriteResults {
+        let mut request = Request::new(batched.write.unwrap());
+        request.set_timeout(Duration::from_micros(batched.timeout_micros));
+        let outcome = match self.write(request).await {
+            Ok(response) => Outcome::Response(response.into_inner()),
+            Err(status) => Outcome::Error(status.into()),
+        };
+        let result = shard::WriteResult { ticket: batched.ticket, outcome: Some(outcome) };
+        shard::WriteResults { results: vec![result] }
+    }
+
+    /// Applies a write, once per request id.
+    pub(super) fn apply(
+        &self,
+        partition: PartitionId,
+        message: shard::WriteRequest,
+        matching_records: &[Record],
+    ) -> Result<shard::WriteResponse, Status> {
+        let mut stores = self.0.common.stores.lock();
+        let store = stores.entry(partition).or_default();
+        let id = message.request.map(|r| (r.client, r.serial)).filter(|(client, _)| *client != 0);
+        let is_new = id.is_none_or(|id| store.serials.insert(id));
+        store.log_index += u64::from(is_new);
+        let (mut conflicts, records_before) = (Vec::new(), store.records.len());
+        let affected = match message.command.unwrap() {
+            _ if !is_new => 0,
+            Command::Upsert(batch) => {
+                batch.records.iter().try_for_each(|record| store.put(record))?;
+                batch.records.len()
+            }
+            Command::UpsertIf(batch) => {
+                let requested = batch.records.len();
+                for (record, place) in batch.records.iter().zip(&batch.indexes) {
+                    match store.conflict(record, batch.mode()) {
+                        None => store.put(record)?,
+                        Some(conflict) => conflicts.push(v1::Conflict { index: *place, ..conflict }),
+                    }
+                }
+                requested - conflicts.len()
+            }
+            Command::Delete(list) => {
+                let key = |key: &v1::Key| key_from_wire("k", Some(key.clone())).unwrap();
+                list.keys.iter().filter(|k| store.records.remove(&key(k)).is_some()).count()
+            }
+            Command::Patch(list) => {
+                let requested = list.patches.len();
+                for (n, patch) in list.patches.into_iter().enumerate() {
+                    let patch = patch_from_wire("p", patch).map_err(invalid)?;
+                    let (key, place) = (Some(key_to_wire(&patch.key)), list.indexes[n]);
+                    if !store.edit(&patch.key, &patch.edit) {
+                        conflicts.push(v1::Conflict { key, index: place, ..Default::default() });
+                    }
+                }
+                requested - conflicts.len()
+            }
+            Command::PatchMatching(matching) => {
+                let edit = edit_from_wire("m", matching.set, matching.unset).map_err(invalid)?;
+                matching_records.iter().filter(|record| store.edit(&record.key, &edit)).count()
+            }
+            Command::Replace(_) | Command::UpsertMatching(_) | Command::Change(_) => {
+                return Err(Status::unimplemented("not supported by the fake node"));
+            }
+            Command::DeleteFilter(_) => {
+                matching_records.iter().filter(|r| store.records.remove(&r.key).is_some()).count()
+            }
+        };
+        Ok(shard::WriteResponse {
+            affected: affected as u64,
+            inserted: store.records.len().saturating_sub(records_before) as u64,
+            log_index: store.log_index,
+            conflicts,
+            ..Default::default()
+        })
+    }
+}
+
+impl Store {
+    fn put(&mut self, record: &[u8]) -> Result<(), Status> {
+        let mut record = record_from_encoded(|| "r".to_owned(), record).map_err(invalid)?;
+        record.version = self.log_index;
+        self.records.insert(record.key.clone(), record);
+        Ok(())
+    }
+
+    /// Applies a patch. Returns false if the record does not exist or the patch is invalid for it.
+    fn edit(&mut self, key: &Key, edit: &PayloadEdit) -> bool {
+        let Some(record) = self.records.get_mut(key) else { return false };
+        let mut payload = record.payload.clone();
+        let is_applied = edit.apply(&mut payload).is_ok();
+        if is_applied {
+            (record.payload, record.version) = (payload, self.log_index);
+        }
+        is_applied
+    }
+
+    fn conflict(&self, record: &[u8], mode: v1::WriteMode) -> Option<v1::Conflict> {
+        let record = record_from_encoded(|| "r".to_owned(), record).unwrap();
+        let version = self.records.get(&record.key).map_or(0, |stored| stored.version);
+        let is_met = match mode {
+            v1::WriteMode::Upsert => true,
+            v1::WriteMode::InsertOnly => version == 0,
+            v1::WriteMode::UpdateOnly => version != 0,
+            v1::WriteMode::IfVersion => version == record.version,
+        };
+        let key = Some(key_to_wire(&record.key));
+        (!is_met).then(|| v1::Conflict { key, version, ..Default::default() })
+    }
+}
