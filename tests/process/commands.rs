@@ -116,8 +116,8 @@ async fn imported_records_can_be_searched_scanned_and_counted() {
     assert!(report.contains("\"records\":300") && report.contains("\"rejected\":0"), "{report}");
 
     assert!(run("count", &[]).contains("\"count\":300"));
-    assert!(run("count", &["--filter", "{\"group\": {\"gte\": 8}}"]).contains("\"count\":60"));
-    assert!(run("count", &["--filter", "{\"nested.odd\": true}"]).contains("\"count\":150"));
+    assert!(run("count", &["--filter", "group >= 8"]).contains("\"count\":60"));
+    assert!(run("count", &["--filter", "nested.odd = true"]).contains("\"count\":150"));
 
     // A single replica always equals itself, but the command still prints its digest.
     let digests = run("verify", &[]);
@@ -131,7 +131,7 @@ async fn imported_records_can_be_searched_scanned_and_counted() {
     let unknown = ["verify", "--to", &url, "--collection", "nothing"];
     assert_eq!(exit_code(&unknown), Some(1));
 
-    let page = run("scan", &["--limit", "3", "--filter", "{\"group\": 7}"]);
+    let page = run("scan", &["--limit", "3", "--filter", "group = 7"]);
     let keys: Vec<bool> =
         page.lines().zip(["r007", "r017", "r027"]).map(|(line, key)| line.contains(key)).collect();
     assert_eq!(keys, [true; 3], "{page}");

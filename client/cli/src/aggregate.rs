@@ -63,7 +63,7 @@ pub struct AggregateArgs {
     /// Collection to read
     #[arg(long, value_name = "NAME")]
     collection: String,
-    /// Only records that match this filter, as text or JSON
+    /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Group by this field; can be used twice

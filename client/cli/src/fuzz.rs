@@ -1,4 +1,4 @@
-//! Fuzz entry points for user input: filters and import files.
+//! Fuzz entry points for import files.
 //!
 //! Compiled only for tests and with the `fuzz` feature. Each entry point accepts any bytes and panics if the parser
 //! violates its invariants. The fuzz targets in `tests/fuzz` call them, and the tests here replay the corpora.
@@ -6,38 +6,7 @@
 // A fuzz target may panic if it cannot create its temporary folder.
 #![allow(clippy::expect_used)]
 
-use flotilla_model::filter::CompiledFilter;
-use flotilla_model::limits::FILTER_DEPTH_MAX;
-use flotilla_model::record::{Key, Payload, Value};
-use flotilla_model::schema::CollectionSpec;
-use flotilla_proto::convert::{filter_from_wire, filter_to_wire};
-
-/// Parses a JSON filter. The entry point for text filters is `flotilla_proto::fuzz::filter_text`.
-///
-/// **Invariants.** The parser never panics. Errors contain a position inside the filter. A parsed filter is unchanged after
-/// conversion to the wire format and back, or is rejected because of its depth. A compiled filter can be evaluated.
-pub fn filter_json(bytes: &[u8]) {
-    let text = String::from_utf8_lossy(bytes);
-    let filter = match crate::filter_json::parse(&text) {
-        Ok(filter) => filter,
-        Err(error) => {
-            let error = error.to_string();
-            assert!(error.starts_with("filter") && error.contains(": "), "{error}");
-            return;
-        }
-    };
-    match filter_from_wire(filter_to_wire(&filter)) {
-        Ok(decoded) => assert_eq!(decoded, filter),
-        Err(error) => {
-            assert!(error.to_string().contains(&format!("the limit is {FILTER_DEPTH_MAX}")), "{error}")
-        }
-    }
-    if let Ok(compiled) = CompiledFilter::new(&filter, &CollectionSpec::default()) {
-        let payload =
-            Payload::from([("a".to_owned(), Value::Int(1)), ("b".to_owned(), Value::Text("x".into()))]);
-        compiled.matches(&Key::Number(1), &payload);
-    }
-}
+use flotilla_model::record::{Payload, Value};
 
 /// Writes the bytes to a file in a temporary folder that is deleted on drop.
 fn file(name: &str, bytes: &[u8]) -> (tempfile::TempDir, std::path::PathBuf) {

@@ -1,7 +1,7 @@
 //! The user commands of the `flotilla` command line. They access the database only through `flotilla_client`.
 //!
 //! Each command has a module of the same name. Modules shared by several commands: [`cells`], [`collection_name`],
-//! [`record_selector`], [`csv`], [`datetime`], [`field_arg`], [`files`], [`filter_arg`], [`filter_json`], [`json`], [`output`],
+//! [`record_selector`], [`csv`], [`datetime`], [`field_arg`], [`files`], [`filter_arg`], [`json`], [`output`],
 //! [`progress`], [`read_args`], [`table`], [`target`], [`vector_file`].
 
 pub mod aggregate;
@@ -18,7 +18,6 @@ pub mod export;
 pub mod field_arg;
 pub mod files;
 pub mod filter_arg;
-pub mod filter_json;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 #[cfg(test)]

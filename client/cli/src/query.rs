@@ -50,7 +50,7 @@ pub struct QueryArgs {
     /// Collection to read
     #[arg(long, value_name = "NAME")]
     collection: String,
-    /// Filter, as text or JSON [default: all records]
+    /// Filter, such as 'cpu >= 8' [default: all records]
     #[arg(value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse, conflicts_with = "filter_option")]
     filter: Option<Filter>,
     /// Same as FILTER

@@ -21,7 +21,7 @@ pub struct RecordSelector {
     /// Record key; repeatable
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     key: Vec<String>,
-    /// Select records by filter, as text or JSON
+    /// Select records by filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     pub filter: Option<Filter>,
     /// Accept a filter on fields that neither the schema nor any record has

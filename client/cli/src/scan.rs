@@ -23,7 +23,7 @@ const PAGE_RECORDS: u32 = 100;
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   flotilla scan --collection vms --limit 20
-  flotilla scan --collection vms --filter '{\"owner\":\"platform\",\"cpu\":{\"gte\":16}}' --output table
+  flotilla scan --collection vms --filter 'owner = \"platform\" and cpu >= 16' --output table
   flotilla scan --collection vms --all > vms.jsonl
   flotilla scan --collection vms --limit 100 --next TOKEN
   flotilla scan --collection vms --order-by cpu --descending --limit 10
@@ -39,7 +39,7 @@ pub struct ScanArgs {
     /// Collection to read
     #[arg(long, value_name = "NAME")]
     collection: String,
-    /// Only records that match this filter, as text or JSON
+    /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Only records with this key prefix
@@ -146,7 +146,7 @@ fn print_state_changed() {
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   flotilla count --collection vms
-  flotilla count --collection vms --filter '{\"power_state\":\"on\",\"tags\":{\"in\":[\"pci\",\"gdpr\"]}}'
+  flotilla count --collection vms --filter 'power_state = \"on\" and tags in (\"pci\", \"gdpr\")'
 
 Prints one JSON line, or only the number with --output table. See `flotilla search --help` for filters.")]
 pub struct CountArgs {
@@ -157,7 +157,7 @@ pub struct CountArgs {
     /// Collection to count in
     #[arg(long, value_name = "NAME")]
     collection: String,
-    /// Only records that match this filter, as text or JSON
+    /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Output format

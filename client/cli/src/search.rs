@@ -64,7 +64,7 @@ pub struct SearchArgs {
     /// Maximum number of hits, or of groups with --group-by
     #[arg(long, value_name = "N", default_value_t = 10)]
     limit: u32,
-    /// Filter for the hits, as text or JSON
+    /// Filter for the hits, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Number of candidates in the graph search: more is slower and more accurate [default: the collection's]

@@ -18,7 +18,7 @@ mod reference;
   flotilla up --data ./data                     the whole database, on 127.0.0.1:15002
   flotilla import --collection docs --records docs.jsonl --vectors docs.npy --key id --create
   flotilla search --collection docs --vector-file docs.npy --row 0 --with-payload
-  flotilla count --collection docs --filter '{\"year\":{\"gte\":2020}}'
+  flotilla count --collection docs --filter 'year >= 2020'
 
 Client commands call the server at --to, or else at the address in FLOTILLA_URL, or else at http://127.0.0.1:15002. All of
 them take --collection, --filter and --output json where these apply.

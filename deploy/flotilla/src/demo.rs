@@ -207,8 +207,8 @@ async fn serve_on(running: Embedded, folder: &Path) -> anyhow::Result<()> {
     print_text(&format!(
         "\nflotilla ready on {address}, data in {}
 Try, in another terminal:
-  flotilla search --to {address} --collection {COLLECTION} --key vm-000042 --filter '{{\"cpu\":{{\"gte\":8}}}}' --with-payload
-  flotilla count --to {address} --collection {COLLECTION} --filter '{{\"power_state\":\"on\"}}'
+  flotilla search --to {address} --collection {COLLECTION} --key vm-000042 --filter 'cpu >= 8' --with-payload
+  flotilla count --to {address} --collection {COLLECTION} --filter 'power_state = \"on\"'
 Ctrl-C stops it; `flotilla up --data {}` serves the folder again.",
         folder.display(),
         folder.display()

@@ -17,8 +17,7 @@
 //! In a lenient field, a condition that does not fit the declared type applies as in an undeclared field. Conditions on nulls, on
 //! the number of values and on the elements of lists test the structure of a payload ([`StructureCondition`]).
 //!
-//! A filter has three notations: the protobuf message, JSON on the command line, and [`text`]. All are
-//! converted to a [`Filter`].
+//! A filter has two notations: the protobuf message and [`text`]. Both are converted to a [`Filter`].
 
 mod fingerprint;
 mod glob;

@@ -12,11 +12,6 @@ use parquet::schema::parser::parse_message_type;
 use super::*;
 
 #[test]
-fn filter_json_corpus_passes() {
-    replay("filter_json", 4_000, filter_json);
-}
-
-#[test]
 fn import_jsonl_corpus_passes() {
     replay("import_jsonl", 3_000, import_jsonl);
 }
@@ -40,19 +35,6 @@ fn import_parquet_corpus_passes() {
 #[test]
 #[ignore = "rewrites the seed corpora"]
 fn write_seed_corpora() {
-    for (n, text) in [
-        r#"{"power_state": "on", "cpu": {"gte": 8, "lt": 64}, "tags": {"in": ["prod", "dmz"]}}"#,
-        r#"{"or": [{"name": {"prefix": "web"}}, {"not": {"exists": "owner"}}]}"#,
-        r#"{"and": [{"a": {"eq": true, "gt": -1.5e3}}, {}], "keys": [1, "a"]}"#,
-        r#"{"a": ["x"]}"#,
-        r#"{"a": {"glob": "we?*b"}}"#,
-        r#"{"a": {"within": {"lat": 52.5, "lon": -13, "radius_m": 1e3}}, "b": {"within_box": {"top": 10, "left": 170, "bottom": -10, "right": -170}}}"#,
-    ]
-    .iter()
-    .enumerate()
-    {
-        store_input("filter_json", &format!("seed-{n}"), text.as_bytes());
-    }
     store_input(
         "import_jsonl",
         "seed-rows",
