@@ -8,6 +8,7 @@
 
 pub use flotilla_model::filter::text::{SyntaxError, parse};
 pub use flotilla_model::filter::{Bounds, Filter, text};
+pub use flotilla_model::geo::Ring;
 use flotilla_model::record::{Key, Value};
 
 /// The field equals `value`.
@@ -83,6 +84,51 @@ pub fn within_box(field: &str, top: f64, left: f64, bottom: f64, right: f64) -> 
     Filter::WithinBox { field: field.to_owned(), top, left, bottom, right }
 }
 
+/// The geo point is inside the first ring and outside the others. A ring lists its corners as latitude and longitude, in degrees.
+pub fn within_polygon(field: &str, rings: impl IntoIterator<Item = Ring>) -> Filter {
+    Filter::WithinPolygon(field.to_owned(), rings.into_iter().collect())
+}
+
+/// The field has a value that equals none of `values`.
+pub fn except<V: Into<Value>>(field: &str, values: impl IntoIterator<Item = V>) -> Filter {
+    Filter::Except(field.to_owned(), values.into_iter().map(Into::into).collect())
+}
+
+/// The field is null, or a list that contains null. A missing field does not match.
+pub fn has_null(field: &str) -> Filter {
+    Filter::HasNull(field.to_owned())
+}
+
+/// The field has `min` to `max` values. A list counts its elements; null and a missing field have 0, other values 1.
+pub fn value_count(field: &str, min: u64, max: Option<u64>) -> Filter {
+    Filter::ValueCount { field: field.to_owned(), min, max }
+}
+
+/// One element of the list `field` matches all of `filter`. The conditions of `filter` use whole paths, such as `disks.gb`.
+pub fn element(field: &str, filter: Filter) -> Filter {
+    Filter::Element { field: field.to_owned(), index: None, filter: Box::new(filter) }
+}
+
+/// Like [`element`], for the element at `index`, from 0.
+pub fn element_at(field: &str, index: u32, filter: Filter) -> Filter {
+    Filter::Element { field: field.to_owned(), index: Some(index), filter: Box::new(filter) }
+}
+
+/// At least `count` of the filters match.
+pub fn at_least(count: u32, filters: impl IntoIterator<Item = Filter>) -> Filter {
+    Filter::AtLeast(count, filters.into_iter().collect())
+}
+
+/// The record has the vector with this name.
+pub fn has_vector(name: &str) -> Filter {
+    Filter::HasVector(name.to_owned())
+}
+
+/// The field is a datetime within the bounds, also if it is not declared as `datetime`.
+pub fn datetime_range(field: &str, bounds: Bounds) -> Filter {
+    Filter::DatetimeRange(field.to_owned(), bounds)
+}
+
 /// The field has a value other than null.
 pub fn exists(field: &str) -> Filter {
     Filter::Exists(field.to_owned())
@@ -139,6 +185,27 @@ mod tests {
         let Filter::All(parts) = filter else { panic!("not all: {filter:?}") };
         assert_eq!(parts.len(), 3);
         assert_eq!(parts[0], Filter::Equal("a".into(), Value::Int(1)));
+    }
+
+    #[test]
+    fn functions_of_the_text_form_have_builders() {
+        let since = Bounds { gte: Some("2026-01-01".into()), ..Bounds::default() };
+        for (built, text) in [
+            (
+                within_polygon("p", [vec![[0.0, 0.0], [0.0, 2.0], [2.0, 0.0]]]),
+                "within_polygon(p, (0, 0, 0, 2, 2, 0))",
+            ),
+            (except("a", [1, 2]), "except(a, (1, 2))"),
+            (has_null("a"), "has_null(a)"),
+            (value_count("a", 1, Some(3)), "value_count(a, 1, 3)"),
+            (element("d", eq("d.gb", 8)), "element(d, d.gb = 8)"),
+            (element_at("d", 1, eq("d.gb", 8)), "element_at(d, 1, d.gb = 8)"),
+            (at_least(1, [exists("a"), exists("b")]), "at_least(1, exists a, exists b)"),
+            (has_vector("image"), "has_vector('image')"),
+            (datetime_range("t", since), "as_datetime(t >= '2026-01-01')"),
+        ] {
+            assert_eq!(Ok(built), parse(text));
+        }
     }
 
     #[test]
