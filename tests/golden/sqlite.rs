@@ -1,6 +1,6 @@
 //! Compares random filters with SQLite.
 //!
-//! All rows have single values, so that SQL can express each filter. In Flotilla a condition on a null or missing value is
+//! SQL has no conditions on words and distances, so the filters contain none. In Flotilla a condition on a null or missing value is
 //! false and its negation is true. Each SQL condition is therefore wrapped in `coalesce(.., 0)`, which gives two-valued
 //! logic. Values are comparable only within their type class, so each comparison first checks the class. The columns have no
 //! type affinity, because affinity would change values. Timestamps are microseconds.
@@ -8,8 +8,11 @@
 //! Between the queries the test writes rows and deletes rows by filter, on both sides. A failure prints the seed and the
 //! query.
 
-use flotilla_client::{Client, CollectionSpec, FieldType, Filter, Key, Record, Scan, Value};
-use flotilla_model::filter::{Bounds, Scalar};
+use flotilla_client::{
+    Client, CollectionSpec, Distance, FieldType, Filter, IndexKind, Key, Record, Scan, Value, VectorSpec,
+};
+use flotilla_model::filter::generator::{self, Vocabulary};
+use flotilla_model::filter::{Bounds, CompiledFilter, Scalar};
 use flotilla_tests::seed;
 use futures::TryStreamExt as _;
 use rand::Rng as _;
@@ -23,7 +26,8 @@ use super::open;
 const KEYS: u64 = 400;
 const ROUNDS: usize = 12;
 const QUERIES: usize = 60;
-const DEPTH_MAX: u32 = 4;
+const DEPTH_MAX: usize = 4;
+const VECTOR: &str = "default";
 const COLLECTION: &str = "random";
 
 /// The type class of a column.
@@ -34,11 +38,17 @@ enum Class {
     Text,
     Bool,
     Time,
+    /// A datetime as text, in an undeclared field.
+    TimeText,
+    /// A list of integers, as JSON in SQL.
+    List,
+    /// A point, as JSON in SQL.
+    Point,
     /// Integers, floats and text in an undeclared field.
     Any,
 }
 
-const COLUMNS: [(&str, Class); 7] = [
+const COLUMNS: [(&str, Class); 10] = [
     ("i", Class::Integer),
     ("f", Class::Float),
     ("t", Class::Text),
@@ -46,6 +56,9 @@ const COLUMNS: [(&str, Class); 7] = [
     ("d", Class::Time),
     ("u", Class::Any),
     ("v", Class::Text),
+    ("w", Class::TimeText),
+    ("l", Class::List),
+    ("p", Class::Point),
 ];
 
 const INTEGERS: [i64; 11] =
@@ -91,6 +104,14 @@ fn value(rng: &mut SmallRng, class: Class) -> Value {
         // Numbers from 1,000 are years, which cover a period in a filter. `dates.test` contains them.
         Class::Time if rng.random_bool(0.2) => Value::Int(rng.random_range(-5_000..1_000)),
         Class::Time => Value::Text((*TIMES.choose(rng).unwrap()).to_owned()),
+        Class::TimeText => Value::Text((*TIMES.choose(rng).unwrap()).to_owned()),
+        Class::List => {
+            Value::List((0..rng.random_range(0..4)).map(|_| Value::Int(rng.random_range(0..4))).collect())
+        }
+        // Random fractions keep the points off the edges of polygons.
+        Class::Point => {
+            Value::List(vec![rng.random_range(-180.0..180.0).into(), rng.random_range(-90.0..90.0).into()])
+        }
         Class::Any => {
             let class = *[Class::Integer, Class::Float, Class::Text].choose(rng).unwrap();
             value(rng, class)
@@ -104,13 +125,18 @@ fn kind(class: Class) -> Option<FieldType> {
         Class::Float => Some(FieldType::Float),
         Class::Text => Some(FieldType::Keyword),
         Class::Bool => Some(FieldType::Bool),
-        Class::Time => Some(FieldType::Datetime),
+        Class::Time | Class::TimeText => Some(FieldType::Datetime),
+        Class::List => Some(FieldType::Integer),
+        Class::Point => Some(FieldType::Geo),
         Class::Any => None,
     }
 }
 
 /// Returns the SQL value for a value of a column.
 fn sql(value: &Value, class: Class) -> Sql {
+    if let Value::List(_) = value {
+        return Sql::Text(crate::json::value_to(value).to_string());
+    }
     match Scalar::of(value, kind(class)) {
         Some(Scalar::Bool(truth)) => Sql::Integer(truth.into()),
         // The test contains only integers that SQLite can store.
@@ -131,61 +157,97 @@ fn record(rng: &mut SmallRng) -> Record {
             _ => record = record.field(name, value(rng, class)),
         }
     }
-    record
+    if rng.random() { record.vector(VECTOR, vec![1.0]) } else { record }
 }
 
-fn filter(rng: &mut SmallRng, depth: u32) -> Filter {
-    let parts = |rng: &mut SmallRng| (0..rng.random_range(0..4)).map(|_| filter(rng, depth - 1)).collect();
-    match rng.random_range(0..if depth == 0 { 7 } else { 11 }) {
-        7 | 8 => Filter::All(parts(rng)),
-        9 => Filter::Any(parts(rng)),
-        10 => Filter::Not(Box::new(filter(rng, depth - 1))),
-        0 => Filter::Keys(
-            (0..rng.random_range(0..9)).map(|_| Key::Number(rng.random_range(0..KEYS))).collect(),
-        ),
-        leaf => {
-            let (name, class) = *COLUMNS.choose(rng).unwrap();
-            let (name, is_text) = (name.to_owned(), matches!(class, Class::Text | Class::Any));
-            match leaf {
-                1 => Filter::Equal(name, value(rng, class)),
-                2 => Filter::In(name, (0..rng.random_range(1..5)).map(|_| value(rng, class)).collect()),
-                3 => Filter::Exists(name),
-                4 if is_text => Filter::Prefix(name, (*TEXTS.choose(rng).unwrap()).to_owned()),
-                5 if is_text => Filter::Glob(name, (*PATTERNS.choose(rng).unwrap()).to_owned()),
-                _ if class == Class::Bool => Filter::Exists(name),
-                _ => Filter::Range(name, bounds(rng, class)),
-            }
+fn class_of(name: &str) -> Class {
+    COLUMNS.iter().find(|(column, _)| *column == name).unwrap().1
+}
+
+fn spec(partitions: u32) -> CollectionSpec {
+    let declared = COLUMNS.iter().filter(|(name, _)| !["v", "w"].contains(name));
+    CollectionSpec {
+        name: COLLECTION.into(),
+        vectors: [(VECTOR.into(), VectorSpec::new(1, Distance::Dot, IndexKind::Flat))].into(),
+        fields: declared.filter_map(|(name, class)| Some(((*name).to_owned(), kind(*class)?))).collect(),
+        partitions,
+        ..CollectionSpec::default()
+    }
+}
+
+struct ColumnArguments<'a>(&'a mut SmallRng);
+
+impl Vocabulary for ColumnArguments<'_> {
+    fn below(&mut self, end: usize) -> usize {
+        self.0.random_range(0..end)
+    }
+
+    fn path(&mut self) -> String {
+        COLUMNS.choose(self.0).unwrap().0.to_owned()
+    }
+
+    fn value(&mut self, path: &str) -> Value {
+        match class_of(path) {
+            Class::List | Class::Point => Value::Int(self.0.random_range(0..4)),
+            class => value(self.0, class),
         }
     }
-}
 
-fn bounds(rng: &mut SmallRng, class: Class) -> Bounds {
-    // Both bounds of a range must have the same type class.
-    let class = if class == Class::Any { *[Class::Float, Class::Text].choose(rng).unwrap() } else { class };
-    let mut bounds = Bounds::default();
-    let (low, high) = *[(0, 2), (0, 0), (1, 1), (2, 0), (2, 1), (0, 1), (1, 0)].choose(rng).unwrap();
-    match low {
-        0 => bounds.gt = Some(value(rng, class)),
-        1 => bounds.gte = Some(value(rng, class)),
-        _ => {}
+    fn key(&mut self) -> Key {
+        Key::Number(self.0.random_range(0..KEYS))
     }
-    match high {
-        0 => bounds.lt = Some(value(rng, class)),
-        1 => bounds.lte = Some(value(rng, class)),
-        _ => {}
+
+    fn prefix(&mut self) -> String {
+        (*TEXTS.choose(self.0).unwrap()).to_owned()
     }
-    bounds
+
+    fn pattern(&mut self) -> String {
+        (*PATTERNS.choose(self.0).unwrap()).to_owned()
+    }
+
+    fn words(&mut self) -> String {
+        String::new()
+    }
+
+    fn vector(&mut self) -> String {
+        VECTOR.to_owned()
+    }
+
+    fn datetime(&mut self) -> Value {
+        value(self.0, Class::TimeText)
+    }
+
+    fn accepts(&self, condition: &Filter) -> bool {
+        let has_sql = match condition {
+            Filter::Match { .. } | Filter::Phrase(..) | Filter::Within { .. } => false,
+            Filter::WithinBox { field, .. } | Filter::WithinPolygon(field, _) => {
+                class_of(field) == Class::Point
+            }
+            Filter::DatetimeRange(name, _) => matches!(class_of(name), Class::Time | Class::TimeText),
+            // The SQL table contains these texts as numbers.
+            Filter::Equal(name, _)
+            | Filter::In(name, _)
+            | Filter::Except(name, _)
+            | Filter::Range(name, _)
+            | Filter::Prefix(name, _)
+            | Filter::Glob(name, _) => class_of(name) != Class::TimeText,
+            _ => true,
+        };
+        has_sql && CompiledFilter::new(condition, &spec(1)).is_ok()
+    }
 }
 
 /// A condition in SQL and the values of its parameters.
 struct Condition {
     text: String,
     values: Vec<Sql>,
+    /// The column that contains one element of its list, in a subquery.
+    list: Option<String>,
 }
 
 impl Condition {
     fn of(filter: &Filter) -> Condition {
-        let mut condition = Condition { text: String::new(), values: Vec::new() };
+        let mut condition = Condition { text: String::new(), values: Vec::new(), list: None };
         condition.add(filter);
         condition
     }
@@ -207,6 +269,54 @@ impl Condition {
                 self.values.extend(keys.iter().map(number));
                 self.text.push_str(&format!("key in ({})", vec!["?"; keys.len()].join(", ")));
             }
+            Filter::AtLeast(count, parts) => {
+                self.text.push('(');
+                self.join(parts, " + ", "0");
+                self.text.push_str(&format!(" >= {count})"));
+            }
+            Filter::HasVector(_) => self.text.push_str("has_vector"),
+            Filter::HasNull(name) if self.list.is_none() => {
+                self.text.push_str(&format!("instr(nulls, '{name}') > 0"))
+            }
+            Filter::HasNull(_) => self.text.push('0'),
+            Filter::ValueCount { field, min, max } => {
+                let count = if self.is_list(field) {
+                    format!("coalesce(json_array_length({field}), 0)")
+                } else {
+                    format!("({field} is not null)")
+                };
+                self.text.push_str(&format!("{count} between {min} and {}", max.unwrap_or(99)));
+            }
+            Filter::Element { field, index, filter } => self.add_element(field, *index, filter),
+            Filter::WithinBox { field, top, left, bottom, right } => {
+                let (lon, lat) = coordinates(field);
+                let word = if left <= right { "and" } else { "or" };
+                self.text.push_str(&format!("coalesce({lat} between {bottom} and {top} and ({lon} >= {left} {word} {lon} <= {right}), 0)"));
+            }
+            Filter::WithinPolygon(field, rings) => {
+                let tests = rings
+                    .iter()
+                    .enumerate()
+                    .map(|(n, ring)| format!("{} % 2 = {}", crossings(field, ring), u8::from(n == 0)));
+                self.text.push_str(&format!(
+                    "coalesce({field} is not null and {}, 0)",
+                    tests.collect::<Vec<_>>().join(" and ")
+                ));
+            }
+            // All further conditions hold for a list if they hold for one of its values.
+            Filter::Exists(name)
+            | Filter::Equal(name, _)
+            | Filter::In(name, _)
+            | Filter::Except(name, _)
+            | Filter::Range(name, _)
+                if self.is_list(name) =>
+            {
+                self.add_element(name, None, filter);
+            }
+            Filter::Except(name, values) => {
+                let is_other = Filter::Not(Box::new(Filter::In(name.clone(), values.clone())));
+                self.join(&[Filter::Exists(name.clone()), is_other], " and ", "1");
+            }
             Filter::Exists(name) => self.text.push_str(&format!("{name} is not null")),
             Filter::Equal(name, value) => self.compare(name, &[("=", value)]),
             Filter::In(name, values) => {
@@ -214,7 +324,7 @@ impl Condition {
                     values.iter().map(|value| Filter::Equal(name.clone(), value.clone())).collect();
                 self.join(&parts, " or ", "0");
             }
-            Filter::Range(name, bounds) => {
+            Filter::Range(name, bounds) | Filter::DatetimeRange(name, bounds) => {
                 let sign = |word| match word {
                     "gt" => ">",
                     "gte" => ">=",
@@ -245,6 +355,22 @@ impl Condition {
         }
     }
 
+    fn is_list(&self, name: &str) -> bool {
+        matches!(class_of(name), Class::List | Class::Point) && self.list.is_none()
+    }
+
+    fn add_element(&mut self, name: &str, index: Option<u32>, filter: &Filter) {
+        if !self.is_list(name) {
+            return self.text.push('0');
+        }
+        let position = index.map_or("1".to_owned(), |index| format!("e.key = {index}"));
+        self.text.push_str(&format!("exists (select 1 from (select e.value as {name} from json_each(r.{name}) e where {position}) where "));
+        self.list = Some(name.to_owned());
+        self.add(filter);
+        self.list = None;
+        self.text.push(')');
+    }
+
     fn join(&mut self, parts: &[Filter], word: &str, empty: &str) {
         if parts.is_empty() {
             return self.text.push_str(empty);
@@ -252,13 +378,16 @@ impl Condition {
         self.text.push('(');
         for (i, part) in parts.iter().enumerate() {
             self.text.push_str(if i > 0 { word } else { "" });
+            // `+` binds more tightly than the operators of conditions.
+            self.text.push_str(if word == " + " { "(" } else { "" });
             self.add(part);
+            self.text.push_str(if word == " + " { ")" } else { "" });
         }
         self.text.push(')');
     }
 
     fn compare(&mut self, name: &str, tests: &[(&str, &Value)]) {
-        let class = COLUMNS.iter().find(|(column, _)| *column == name).unwrap().1;
+        let class = class_of(name);
         let parts = tests.iter().map(|(sign, value)| {
             let value = sql(value, class);
             let classes = if matches!(value, Sql::Text(_)) { "'text'" } else { "'integer', 'real'" };
@@ -268,6 +397,22 @@ impl Condition {
         let parts: Vec<String> = parts.collect();
         self.text.push_str(&format!("coalesce({}, 0)", parts.join(" and ")));
     }
+}
+
+/// Returns the longitude and the latitude of a point.
+fn coordinates(name: &str) -> (String, String) {
+    (format!("({name} ->> 0)"), format!("({name} ->> 1)"))
+}
+
+/// Returns the number of edges of a ring that lie east of a point.
+fn crossings(name: &str, ring: &[[f64; 2]]) -> String {
+    let (lon, lat) = coordinates(name);
+    let edges = ring.iter().zip(ring.iter().cycle().skip(1)).filter(|(from, to)| from[0] != to[0]);
+    let crossed = edges.map(|([lat_a, lon_a], [lat_b, lon_b])| {
+        let slope = (lon_b - lon_a) / (lat_b - lat_a);
+        format!(" + ((({lat_a} > {lat}) != ({lat_b} > {lat})) and {lon} < {lon_a} + ({slope}) * ({lat} - ({lat_a})))")
+    });
+    format!("(0{})", crossed.collect::<String>())
 }
 
 /// Converts a glob pattern to the syntax of SQLite, which escapes characters with brackets.
@@ -291,16 +436,14 @@ struct Databases {
 
 impl Databases {
     async fn new(client: Client, partitions: u32) -> Databases {
-        let declared = COLUMNS.iter().filter(|(name, _)| *name != "v");
-        let fields = declared.filter_map(|(name, class)| Some(((*name).to_owned(), kind(*class)?)));
-        let fields = fields.collect();
-        let spec =
-            CollectionSpec { name: COLLECTION.into(), fields, partitions, ..CollectionSpec::default() };
-        client.create_collection(&spec).await.unwrap();
+        client.create_collection(&spec(partitions)).await.unwrap();
         let sqlite = Connection::open_in_memory().unwrap();
         let names: Vec<&str> = COLUMNS.iter().map(|(name, _)| *name).collect();
         sqlite
-            .execute(&format!("create table r (key integer primary key, {})", names.join(", ")), [])
+            .execute(
+                &format!("create table r (key integer primary key, has_vector, nulls, {})", names.join(", ")),
+                [],
+            )
             .unwrap();
         Databases { client, sqlite }
     }
@@ -311,8 +454,16 @@ impl Databases {
             let to_sql = |(name, class): &(&str, Class)| {
                 record.payload.get(*name).map_or(Sql::Null, |value| sql(value, *class))
             };
-            let values = [Sql::Integer(key as i64)].into_iter().chain(COLUMNS.iter().map(to_sql));
-            let placeholders = vec!["?"; COLUMNS.len() + 1].join(", ");
+            let nulls = record
+                .payload
+                .iter()
+                .filter(|(_, value)| **value == Value::Null)
+                .map(|(name, _)| name.as_str());
+            let has_vector = Sql::Integer(record.vectors.len() as i64);
+            let values = [Sql::Integer(key as i64), has_vector, Sql::Text(nulls.collect())]
+                .into_iter()
+                .chain(COLUMNS.iter().map(to_sql));
+            let placeholders = vec!["?"; COLUMNS.len() + 3].join(", ");
             self.sqlite
                 .execute(
                     &format!("insert or replace into r values ({placeholders})"),
@@ -324,7 +475,7 @@ impl Databases {
     }
 
     async fn delete(&self, filter: &Filter) -> (u64, u64) {
-        let Condition { text, values } = Condition::of(filter);
+        let Condition { text, values, .. } = Condition::of(filter);
         let in_sqlite =
             self.sqlite.execute(&format!("delete from r where {text}"), params_from_iter(values)).unwrap();
         let in_flotilla = self.client.delete_filter(COLLECTION, filter).await.unwrap().deleted;
@@ -333,7 +484,7 @@ impl Databases {
 
     /// Returns the keys that match a filter in Flotilla and in SQLite, and the count of Flotilla.
     async fn query(&self, filter: &Filter) -> (Vec<u64>, Vec<u64>, u64) {
-        let Condition { text, values } = Condition::of(filter);
+        let Condition { text, values, .. } = Condition::of(filter);
         let mut statement =
             self.sqlite.prepare(&format!("select key from r where {text} order by key")).unwrap();
         let rows = statement.query_map(params_from_iter(values), |row| row.get::<_, i64>(0)).unwrap();
@@ -357,7 +508,7 @@ async fn compare(seed: u64, partitions: u32, seal_rows: usize) {
     for round in 0..ROUNDS {
         databases.upsert((0..rng.random_range(1..60)).map(|_| record(&mut rng)).collect()).await;
         for n in 0..QUERIES {
-            let filter = filter(&mut rng, DEPTH_MAX);
+            let filter = generator::filter(&mut ColumnArguments(&mut rng), DEPTH_MAX);
             let (in_flotilla, in_sqlite, counted) = databases.query(&filter).await;
             let context = format!("round {round}, query {n}: {filter:?}\n{replay}");
             assert_eq!(in_flotilla, in_sqlite, "{context}\nas SQL: {}", Condition::of(&filter).text);
@@ -366,7 +517,7 @@ async fn compare(seed: u64, partitions: u32, seal_rows: usize) {
         }
         // Deletes only a few keys, so that most rows remain.
         let few = Filter::Keys((0..40).map(|_| Key::Number(rng.random_range(0..KEYS))).collect());
-        let deleted = Filter::All(vec![few, filter(&mut rng, DEPTH_MAX)]);
+        let deleted = Filter::All(vec![few, generator::filter(&mut ColumnArguments(&mut rng), DEPTH_MAX)]);
         let (in_flotilla, in_sqlite) = databases.delete(&deleted).await;
         assert_eq!(in_flotilla, in_sqlite, "round {round}: delete {deleted:?}\n{replay}");
     }

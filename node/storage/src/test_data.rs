@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::filter::generator::{self, Vocabulary};
+use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::{Key, Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKind, VectorSpec};
 
@@ -80,26 +81,51 @@ pub(super) fn payload(rng: &mut TestRandom) -> Payload {
     payload
 }
 
+impl Vocabulary for TestRandom {
+    fn below(&mut self, end: usize) -> usize {
+        TestRandom::below(self, end)
+    }
+
+    fn path(&mut self) -> String {
+        ["n", "t", "deep.x", "deep", "free"][self.below(5)].into()
+    }
+
+    fn value(&mut self, path: &str) -> Value {
+        match path {
+            "t" => ["ab", "abc", "c"][self.below(3)].into(),
+            "free" => Value::Bool(self.one_in(2)),
+            _ => Value::Int(self.below(10) as i64),
+        }
+    }
+
+    fn key(&mut self) -> Key {
+        key(self, 40)
+    }
+
+    fn prefix(&mut self) -> String {
+        "ab".into()
+    }
+
+    fn pattern(&mut self) -> String {
+        ["?", "*b", "a*c", "a?*"][self.below(4)].into()
+    }
+
+    fn words(&mut self) -> String {
+        ["ab", "abc", "b c"][self.below(3)].into()
+    }
+
+    fn vector(&mut self) -> String {
+        ["a", "b"][self.below(2)].into()
+    }
+
+    fn accepts(&self, condition: &Filter) -> bool {
+        CompiledFilter::new(condition, &spec(1)).is_ok()
+    }
+}
+
+/// Returns a filter that fits [`spec`].
 pub(super) fn filter(rng: &mut TestRandom, depth: usize) -> Filter {
-    if depth > 0 && rng.one_in(2) {
-        let parts = (0..=rng.below(3)).map(|_| filter(rng, depth - 1)).collect();
-        return match rng.below(3) {
-            0 => Filter::All(parts),
-            1 => Filter::Any(parts),
-            _ => Filter::Not(Box::new(filter(rng, depth - 1))),
-        };
-    }
-    let int = |rng: &mut TestRandom| Value::Int(rng.below(10) as i64);
-    match rng.below(8) {
-        0 => Filter::Equal("n".into(), int(rng)),
-        1 => Filter::In("t".into(), vec!["ab".into(), "c".into()]),
-        2 => Filter::Range("n".into(), Bounds { gte: Some(int(rng)), ..Bounds::default() }),
-        3 => Filter::Prefix("t".into(), "ab".into()),
-        4 => Filter::Exists(["free", "t", "deep"][rng.below(3)].into()),
-        5 => Filter::Glob("t".into(), ["?", "*b", "a*c", "a?*"][rng.below(4)].into()),
-        6 => Filter::Range("deep.x".into(), Bounds { lt: Some(Value::Float(2.0)), ..Bounds::default() }),
-        _ => Filter::Keys((0..4).map(|_| key(rng, 40)).collect()),
-    }
+    generator::filter(rng, depth)
 }
 
 /// Returns a record; some of its vectors may be missing.

@@ -20,6 +20,8 @@
 //! A filter has two notations: the protobuf message and [`text`]. Both are converted to a [`Filter`].
 
 mod fingerprint;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod generator;
 mod glob;
 mod predicate;
 mod structure;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use flotilla_env::fs;
+use flotilla_model::filter::generator::{self, Vocabulary};
 use flotilla_model::filter::{Bounds, Filter};
 use flotilla_model::fulltext::{Language, WordSpan, words};
 use flotilla_model::group::{GroupBy, GroupKey};
@@ -11,7 +12,8 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::CollectionSpec;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
+use proptest::strategy::ValueTree as _;
+use proptest::test_runner::{RngSeed, TestRunner};
 
 use super::*;
 use crate::Compression;
@@ -198,76 +200,101 @@ fn pattern() -> impl Strategy<Value = String> {
     prop::collection::vec(select(pieces), 0..4).prop_map(|pieces| pieces.concat())
 }
 
-fn leaf() -> BoxedStrategy<Filter> {
-    let paths = [
-        "word",
-        "whole",
-        "real",
-        "truth",
-        "when",
-        "prose",
-        "disks.name",
-        "disks.gb",
-        "a.b.c",
-        "id",
-        "at",
-        "disks.at",
-        "said",
-        "other",
-        "more",
-        "disks.free",
-        "disks",
-        "a.b",
-        "word.b",
-        "missing",
+/// Queries with the words of the test texts, in three scripts and with stems.
+static WORDS: LazyLock<SBoxedStrategy<String>> = LazyLock::new(|| {
+    let patterns = [
+        "([aAbä7日]|日本語?)( (a|b|ab|ä|本語|日本日)){0,2}",
+        "(a|b|Ä|日?本語)( (a|b|ab|ä|日)){0,2}",
+        "(run|Runs|connected)( (b|running|connection)){0,2}",
     ];
-    select(paths.to_vec())
-        .prop_flat_map(|path| {
-            let value = value_of_type(declared().get(path).copied());
-            let (path, bound) = (path.to_owned(), prop::option::of((value.clone(), any::<bool>())));
-            let p = || Just(path.clone());
-            prop_oneof![
-                2 => (p(), value.clone()).prop_map(|(path, value)| Filter::Equal(path, value)),
-                2 => (p(), prop::collection::vec(value, 0..8)).prop_map(|(path, values)| Filter::In(path, values)),
-                2 => (p(), bound.clone(), bound).prop_map(|(path, from, to)| {
-                    let mut bounds = Bounds::default();
-                    if let Some((value, inclusive)) = from {
-                        *(if inclusive { &mut bounds.gte } else { &mut bounds.gt }) = Some(value);
-                    }
-                    if let Some((value, inclusive)) = to {
-                        *(if inclusive { &mut bounds.lte } else { &mut bounds.lt }) = Some(value);
-                    }
-                    Filter::Range(path, bounds)
-                }),
-                1 => (p(), word()).prop_map(|(path, value)| match value {
-                    Value::Text(prefix) => Filter::Prefix(path, prefix),
-                    _ => Filter::Exists(path),
-                }),
-                1 => (p(), pattern()).prop_map(|(path, pattern)| Filter::Glob(path, pattern)),
-                2 => (p(), "([aAbä7日]|日本語?)( (a|b|ab|ä|本語|日本日)){0,2}", any::<bool>())
-                    .prop_map(|(field, query, any)| Filter::Match { field, query, any }),
-                2 => (p(), "(a|b|Ä|日?本語)( (a|b|ab|ä|日)){0,2}").prop_map(|(path, query)| Filter::Phrase(path, query)),
-                1 => (p(), "(run|Runs|connected)( (b|running|connection)){0,2}", 0..3).prop_map(|(field, query, test)| {
-                    if test == 2 { Filter::Phrase(field, query) } else { Filter::Match { field, query, any: test == 1 } }
-                }),
-                1 => (p(), select(vec!["0", "0191D2A4-", "f*", "00000000-*2", "?*-*-8ABC-*"])).prop_map(|(path, pattern)| {
-                    Filter::Glob(path, pattern.into())
-                }),
-                2 => values::region(path.clone()),
-                1 => p().prop_map(Filter::Exists),
-            ]
-        })
-        .boxed()
+    proptest::string::string_regex(&patterns.join("|")).unwrap().sboxed()
+});
+
+/// Draws the arguments of filters from the strategies of this module.
+struct IndexedArguments(TestRunner);
+
+impl IndexedArguments {
+    fn draw<S: Strategy>(&mut self, strategy: S) -> S::Value {
+        strategy.new_tree(&mut self.0).unwrap().current()
+    }
+}
+
+impl Vocabulary for IndexedArguments {
+    fn below(&mut self, end: usize) -> usize {
+        self.draw(0..end)
+    }
+
+    fn path(&mut self) -> String {
+        let paths = [
+            "word",
+            "whole",
+            "real",
+            "truth",
+            "when",
+            "prose",
+            "disks.name",
+            "disks.gb",
+            "a.b.c",
+            "id",
+            "at",
+            "disks.at",
+            "said",
+            "other",
+            "more",
+            "disks.free",
+            "disks",
+            "a.b",
+            "word.b",
+            "missing",
+        ];
+        paths[self.below(paths.len())].to_owned()
+    }
+
+    fn value(&mut self, path: &str) -> Value {
+        self.draw(value_of_type(declared().get(path).copied()))
+    }
+
+    fn key(&mut self) -> Key {
+        Key::Number(self.draw(0_u64..40))
+    }
+
+    fn prefix(&mut self) -> String {
+        match self.draw(word()) {
+            Value::Text(text) => text,
+            _ => String::new(),
+        }
+    }
+
+    fn pattern(&mut self) -> String {
+        let of_uuids =
+            select(vec!["0", "0191D2A4-", "f*", "00000000-*2", "?*-*-8ABC-*"]).prop_map(str::to_owned);
+        self.draw(prop_oneof![pattern(), of_uuids])
+    }
+
+    fn words(&mut self) -> String {
+        self.draw(&*WORDS)
+    }
+
+    fn vector(&mut self) -> String {
+        String::new()
+    }
+
+    fn accepts(&self, condition: &Filter) -> bool {
+        CompiledFilter::new(condition, &spec(declared())).is_ok()
+    }
+
+    fn datetime(&mut self) -> Value {
+        self.value("when")
+    }
+
+    fn point(&mut self) -> [f64; 2] {
+        [self.draw(values::degrees(90)), self.draw(values::degrees(180))]
+    }
 }
 
 fn filter() -> impl Strategy<Value = Filter> {
-    let keys = prop::collection::vec((0_u64..40).prop_map(Key::Number), 0..6).prop_map(Filter::Keys);
-    prop_oneof![8 => leaf(), 1 => keys].prop_recursive(3, 12, 3, |inner| {
-        prop_oneof![
-            prop::collection::vec(inner.clone(), 0..4).prop_map(Filter::All),
-            prop::collection::vec(inner.clone(), 0..4).prop_map(Filter::Any),
-            inner.prop_map(|part| Filter::Not(Box::new(part))),
-        ]
+    Just(()).prop_perturb(|(), rng| {
+        generator::filter(&mut IndexedArguments(TestRunner::new_with_rng(ProptestConfig::default(), rng)), 3)
     })
 }
 

@@ -177,8 +177,12 @@ fn compare_matching(view: &View, oracle: &Oracle, filter: &CompiledFilter) {
         actual.extend(rows.iter().map(|row| segment.key(row).unwrap()));
     }
     actual.sort();
-    let expected = oracle.0.values().filter(|record| filter.matches(&record.key, &record.payload));
+    let expected = oracle.0.values().filter(|record| matches(filter, record));
     assert_eq!(actual, expected.map(|record| record.key.clone()).collect::<Vec<_>>(), "{filter:?}");
+}
+
+fn matches(filter: &CompiledFilter, record: &Record) -> bool {
+    filter.matches_record(&record.key, &record.payload, &|name| record.vectors.contains_key(name))
 }
 
 fn compare_nearest(
@@ -195,7 +199,7 @@ fn compare_nearest(
         _ => values.to_vec(),
     };
     let query = stored(&query);
-    let passes = |record: &&Record| filter.is_none_or(|filter| filter.matches(&record.key, &record.payload));
+    let passes = |record: &&Record| filter.is_none_or(|filter| matches(filter, record));
     let candidates =
         oracle.0.values().filter(passes).filter_map(|record| record.vectors.get(vector)?.dense());
     let mut expected: Vec<f32> = candidates.map(|values| distance.between(&query, &stored(values))).collect();

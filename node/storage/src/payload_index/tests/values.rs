@@ -1,6 +1,5 @@
 //! Test values of types with several spellings, and similar invalid values.
 
-use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::Language;
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::schema::FieldType;
@@ -55,7 +54,7 @@ pub(super) fn invalid_uuid() -> impl Strategy<Value = Value> {
     prop_oneof![select(texts).prop_map(Value::from), Just(7.into()), Just(true.into())]
 }
 
-fn degrees(max: i32) -> impl Strategy<Value = f64> {
+pub(super) fn degrees(max: i32) -> impl Strategy<Value = f64> {
     let edges = vec![f64::from(-max), f64::from(max), -0.0, 0.0, f64::from(max) - 1e-9];
     prop_oneof![
         3 => (-max..=max).prop_map(f64::from),
@@ -97,24 +96,4 @@ pub(super) fn invalid_point() -> impl Strategy<Value = Value> {
         7.into(),
         "0,0".into(),
     ])
-}
-
-/// Returns regions near points, around the poles and across the 180th meridian.
-pub(super) fn region(path: String) -> impl Strategy<Value = Filter> {
-    let radius = prop_oneof![select(vec![0.0, 1.0, 111_195.1, 2e6, 1.0e7, 20_015_114.0, 3e7]), 0.0..2e7_f64,];
-    let (field, box_field) = (Just(path.clone()), Just(path));
-    prop_oneof![
-        (field, degrees(90), degrees(180), radius).prop_map(|(field, lat, lon, radius_m)| Filter::Within {
-            field,
-            lat,
-            lon,
-            radius_m
-        }),
-        (box_field, degrees(90), degrees(180), degrees(90), degrees(180)).prop_map(
-            |(field, lat_a, left, lat_b, right)| {
-                let (top, bottom) = (lat_a.max(lat_b), lat_a.min(lat_b));
-                Filter::WithinBox { field, top, left, bottom, right }
-            }
-        ),
-    ]
 }

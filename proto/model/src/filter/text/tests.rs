@@ -2,9 +2,11 @@
 
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
+use proptest::strategy::ValueTree as _;
+use proptest::test_runner::{RngSeed, TestRunner};
 
 use super::*;
+use crate::filter::generator::{self, Vocabulary};
 use crate::filter::{Bounds, Glob};
 use crate::limits::*;
 use crate::record::{Key, Value};
@@ -405,21 +407,6 @@ fn key() -> impl Strategy<Value = Key> {
     ]
 }
 
-fn bounds() -> impl Strategy<Value = Bounds> {
-    let end = || prop::option::of((ordered(), proptest::bool::ANY));
-    (end(), end(), ordered()).prop_map(|(from, to, other)| {
-        let mut bounds = Bounds::default();
-        let from = if from.is_none() && to.is_none() { Some((other, true)) } else { from };
-        if let Some((value, is_closed)) = from {
-            *(if is_closed { &mut bounds.gte } else { &mut bounds.gt }) = Some(value);
-        }
-        if let Some((value, is_closed)) = to {
-            *(if is_closed { &mut bounds.lte } else { &mut bounds.lt }) = Some(value);
-        }
-        bounds
-    })
-}
-
 fn pattern() -> impl Strategy<Value = String> {
     let escaped =
         |char: char| if matches!(char, '*' | '?' | '\\') { format!("\\{char}") } else { char.to_string() };
@@ -436,37 +423,79 @@ fn radius() -> impl Strategy<Value = f64> {
     prop_oneof![0.0..3e7_f64, select(vec![0.0, 5e-324, 1e300, f64::MAX])]
 }
 
+/// Draws the arguments of filters from the strategies of this module.
+struct OddArguments(TestRunner);
+
+impl OddArguments {
+    fn draw<S: Strategy>(&mut self, strategy: S) -> S::Value {
+        strategy.new_tree(&mut self.0).unwrap().current()
+    }
+}
+
+impl Vocabulary for OddArguments {
+    fn below(&mut self, end: usize) -> usize {
+        self.draw(0..end)
+    }
+
+    fn path(&mut self) -> String {
+        self.draw(path())
+    }
+
+    fn value(&mut self, _: &str) -> Value {
+        self.draw(value())
+    }
+
+    fn key(&mut self) -> Key {
+        self.draw(key())
+    }
+
+    fn prefix(&mut self) -> String {
+        self.draw(text())
+    }
+
+    fn pattern(&mut self) -> String {
+        self.draw(pattern())
+    }
+
+    fn words(&mut self) -> String {
+        format!("w {}", self.draw(text()))
+    }
+
+    fn vector(&mut self) -> String {
+        self.draw(text())
+    }
+
+    fn accepts(&self, condition: &Filter) -> bool {
+        // Booleans have no order.
+        !matches!(condition, Filter::Range(_, bounds) if bounds.set().any(|(_, value)| matches!(value, Value::Bool(_))))
+    }
+
+    fn point(&mut self) -> [f64; 2] {
+        [self.draw(degrees(90.0)), self.draw(degrees(180.0))]
+    }
+
+    fn radius_m(&mut self) -> f64 {
+        self.draw(radius())
+    }
+}
+
 fn filter() -> impl Strategy<Value = Filter> {
-    let leaf = prop_oneof![
-        (path(), value()).prop_map(|(path, value)| Filter::Equal(path, value)),
-        (path(), prop::collection::vec(value(), 0..4)).prop_map(|(path, values)| Filter::In(path, values)),
-        (path(), bounds()).prop_map(|(path, bounds)| Filter::Range(path, bounds)),
-        (path(), text()).prop_map(|(path, prefix)| Filter::Prefix(path, prefix)),
-        (path(), pattern()).prop_map(|(path, pattern)| Filter::Glob(path, pattern)),
-        (path(), text(), proptest::bool::ANY).prop_map(|(field, text, any)| Filter::Match {
-            field,
-            query: format!("w {text}"),
-            any
-        }),
-        (path(), text()).prop_map(|(path, text)| Filter::Phrase(path, format!("w {text}"))),
-        path().prop_map(Filter::Exists),
-        (path(), degrees(90.0), degrees(180.0), radius())
-            .prop_map(|(field, lat, lon, radius_m)| { Filter::Within { field, lat, lon, radius_m } }),
-        (path(), degrees(90.0), degrees(180.0), degrees(90.0), degrees(180.0)).prop_map(
-            |(field, one, left, other, right)| {
-                let (top, bottom) = if one >= other { (one, other) } else { (other, one) };
-                Filter::WithinBox { field, top, left, bottom, right }
-            }
-        ),
-        prop::collection::vec(key(), 0..3).prop_map(Filter::Keys),
-    ];
-    leaf.prop_recursive(5, 24, 4, |inner| {
-        prop_oneof![
-            prop::collection::vec(inner.clone(), 0..4).prop_map(Filter::All),
-            prop::collection::vec(inner.clone(), 0..4).prop_map(Filter::Any),
-            inner.prop_map(not),
-        ]
+    Just(()).prop_perturb(|(), rng| {
+        generator::filter(&mut OddArguments(TestRunner::new_with_rng(ProptestConfig::default(), rng)), 5)
     })
+}
+
+/// serde stores the index of the variant first, and rejects an index that the enum lacks. So a new variant needs no change here.
+#[test]
+fn generator_covers_every_variant() {
+    let mut arguments = OddArguments(TestRunner::deterministic());
+    let filters = (0..2_000).map(|_| generator::filter(&mut arguments, 1));
+    let generated: std::collections::BTreeSet<u8> =
+        filters.map(|filter| postcard::to_stdvec(&filter).unwrap()[0]).collect();
+    let exists = |index: &u8| {
+        postcard::from_bytes::<Filter>(&[*index]) == Err(postcard::Error::DeserializeUnexpectedEnd)
+    };
+    assert_eq!(generated, (0..128).filter(exists).collect());
 }
 
 /// Simplifies a filter as the printer does: no list with a single part, and prefixes instead of equivalent patterns.
@@ -476,6 +505,10 @@ fn simplified(filter: Filter) -> Filter {
         Filter::All(mut parts) | Filter::Any(mut parts) if parts.len() == 1 => simplified(parts.remove(0)),
         Filter::All(parts) => Filter::All(simplify_all(parts)),
         Filter::Any(parts) => Filter::Any(simplify_all(parts)),
+        Filter::AtLeast(count, parts) => Filter::AtLeast(count, simplify_all(parts)),
+        Filter::Element { field, index, filter } => {
+            Filter::Element { field, index, filter: Box::new(simplified(*filter)) }
+        }
         Filter::Not(part) => not(simplified(*part)),
         Filter::Glob(path, pattern) => match Glob::new(&pattern).unwrap().as_prefix() {
             Some(prefix) => Filter::Prefix(path, prefix),
