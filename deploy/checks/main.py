@@ -5,16 +5,16 @@ import signal
 import sys
 
 import chart
+import examples
 import image
 import kubernetes
 import live
 import pages
-import python_client
 import rules
 import runc
 from report import Report
 
-PARTS = {part.__name__: part for part in (chart, rules, pages, python_client, image, runc, live)}
+PARTS = {part.__name__: part for part in (chart, rules, pages, examples, image, runc, live)}
 
 if __name__ == "__main__":
     # SIGTERM raises SystemExit, so that the checks stop the processes that they have started.

@@ -39,6 +39,7 @@ const ALLOWED: &[&str] = &[
     "findings",
     ".cargo",
     ".config",
+    ".github",
     ".rustfmt.toml",
     ".clippy.toml",
     ".deny.toml",

@@ -1,0 +1,38 @@
+# Prepares a machine and calls .ci/run, which contains all checks.
+name: Run the checks
+
+on:
+  workflow_call:
+    inputs:
+      mode:
+        description: The argument of .ci/run
+        type: string
+        default: ""
+      minutes:
+        description: Timeout
+        type: number
+        required: true
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.minutes }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The check of rolling upgrades builds an earlier commit.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Install the oldest supported Rust
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
+          rustup default "$version"
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: Swatinem/rust-cache@v2
+      - run: .ci/run ${MODE:+"$MODE"}
+        env:
+          MODE: ${{ inputs.mode }}
