@@ -13,7 +13,7 @@ use flotilla_model::schema::{Datatype, IndexKind, VectorForm, VectorSpec};
 use flotilla_node::index::{Neighbor, Rows};
 use flotilla_node::storage::vectors;
 
-use super::engine::{DatatypeName, DistanceName, EngineArgs, FormName};
+use super::engine_args::{DatatypeName, DistanceName, EngineArgs, FormName};
 
 /// Vectors, queries and their true neighbors.
 pub(super) struct Input {

@@ -5,9 +5,11 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 mod engine;
+mod engine_args;
 mod input;
 mod load;
 mod pace;
+mod passes;
 mod search;
 mod segment;
 mod segments;
@@ -42,7 +44,7 @@ enum Action {
     #[command(after_help = "Examples:
   flotilla-bench engine --vectors base.npy --queries query.npy --truth truth.npy --ef 16,32,64,128
   taskset -c 1 flotilla-bench engine --vectors base.npy --queries query.npy --truth truth.npy --threads 1")]
-    Engine(Box<engine::EngineArgs>),
+    Engine(Box<engine_args::EngineArgs>),
     /// Searches a running server through its API
     Search(Box<search::BenchSearchArgs>),
     /// Writes to or reads from a running server with concurrent clients, as fast as possible

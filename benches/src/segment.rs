@@ -19,8 +19,9 @@ use flotilla_node::index::{Neighbor, Progress};
 use flotilla_node::query::{self, PartitionSearch};
 use flotilla_node::storage::{Options, SegmentView, Store, StoredRow};
 
-use super::engine::{EngineArgs, EngineResult, FormName, IndexName, QuantizationName, run_passes};
+use super::engine_args::{EngineArgs, FormName, IndexName, QuantizationName};
 use super::input::{Input, record_vector};
+use super::passes::{EngineResult, run_passes};
 
 const VECTOR: &str = "vector";
 /// Number of records per write.

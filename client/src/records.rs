@@ -10,7 +10,7 @@ use flotilla_proto::v1::delete_request::Target;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
-use crate::write::{Conflict, upsert_request};
+use crate::write::{Conflict, take_warnings, upsert_request};
 use crate::{Client, Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens, WriteMode, request_id};
 
 /// The error if a scan cannot continue in the state of its first page.
@@ -427,10 +427,6 @@ impl Client {
         let response = self.call_read(message, read.preference_or_default()).await?;
         Ok(CountResult { count: response.count, coverage: response.coverage.unwrap_or_default() })
     }
-}
-
-pub(crate) fn take_warnings(coverage: &mut Option<v1::Coverage>) -> Vec<String> {
-    coverage.as_mut().map(|coverage| std::mem::take(&mut coverage.warnings)).unwrap_or_default()
 }
 
 fn keys_to_wire<K: Into<Key>>(keys: impl IntoIterator<Item = K>) -> Vec<v1::Key> {

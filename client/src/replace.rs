@@ -9,7 +9,7 @@ use flotilla_proto::{passed, v1};
 use futures::{Stream, StreamExt as _, stream};
 use tonic::Status;
 
-use crate::records::take_warnings;
+use crate::write::take_warnings;
 use crate::{Client, Result, Tokens, request_id};
 
 /// Response of an acknowledged replacement.

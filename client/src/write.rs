@@ -11,7 +11,6 @@ pub use flotilla_proto::v1::WriteMode;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{passed, v1};
 
-use crate::records::take_warnings;
 use crate::{Client, Error, Patch, PayloadEdit, ReadPreference, Result, Tokens, UpsertResult};
 
 /// A record that a write left unchanged.
@@ -190,4 +189,8 @@ pub(crate) fn conflicts_from_response(conflicts: Vec<v1::Conflict>) -> Result<Ve
         Ok(Conflict { key, version, reason, index: index as usize })
     };
     conflicts.into_iter().map(to_conflict).collect()
+}
+
+pub(crate) fn take_warnings(coverage: &mut Option<v1::Coverage>) -> Vec<String> {
+    coverage.as_mut().map(|coverage| std::mem::take(&mut coverage.warnings)).unwrap_or_default()
 }

@@ -12,6 +12,7 @@ mod moves;
 pub mod node_status;
 mod peer;
 mod raft;
+mod raft_groups;
 mod read_request;
 pub mod relay;
 mod replace;

@@ -1,5 +1,6 @@
 //! Reads and writes of records by key or by filter.
 
+mod duplicates;
 pub mod patch;
 pub mod read;
 pub mod replace;

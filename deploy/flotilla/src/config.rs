@@ -15,7 +15,7 @@ use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass};
 use flotilla_node::meta::autoscale;
 use flotilla_router::{ServerFiles, TenantSettings};
 
-use crate::{security, telemetry};
+use crate::telemetry;
 
 mod command;
 mod file;
@@ -27,6 +27,7 @@ mod problem_list;
 pub mod reload;
 mod restored;
 mod sections;
+pub mod security;
 mod start_check;
 
 pub use command::ConfigArgs;

@@ -20,7 +20,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::config::Config;
 use crate::embedded::{Embedded, Options};
-use crate::up;
+use crate::{lifecycle, up};
 
 pub mod inventory;
 mod queries;
@@ -200,7 +200,7 @@ async fn wait_for_index(client: &Client, rows: u64) -> anyhow::Result<()> {
 }
 
 async fn serve_on(running: Embedded, folder: &Path) -> anyhow::Result<()> {
-    let stop = up::stop_signal()?;
+    let stop = lifecycle::stop_signal()?;
     // The demo has no files to reload, but SIGHUP must not kill any server.
     let _reloads = crate::config::reload::reload_signal()?;
     let address = running.address().map_or(String::new(), |address| format!("http://{address}"));

@@ -34,7 +34,7 @@ use crate::config::member::{self, BOOTSTRAP_AFTER, Member};
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
-use crate::{backup, embedded, up};
+use crate::{backup, embedded, lifecycle};
 
 /// Timeout for joining the cluster and opening the replicas.
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -244,11 +244,13 @@ fn bind_port(address: SocketAddr) -> anyhow::Result<TcpSocket> {
         socket.bind(address)?;
         Ok(socket)
     });
-    bound_socket.map_err(|error| up::explain_start_error(error.into(), address, Path::new("")))
+    bound_socket.map_err(|error| lifecycle::explain_start_error(error.into(), address, Path::new("")))
 }
 
 fn listen(socket: TcpSocket, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    socket.listen(BACKLOG).map_err(|error| up::explain_start_error(error.into(), address, Path::new("")))
+    socket
+        .listen(BACKLOG)
+        .map_err(|error| lifecycle::explain_start_error(error.into(), address, Path::new("")))
 }
 
 /// Stops a node that cannot serve as a member, and returns the error for the exit.
@@ -270,7 +272,7 @@ async fn serve(
     zone: String,
     policy: Option<ScaleInPolicy>,
 ) -> anyhow::Result<()> {
-    let stop = up::stop_signal()?;
+    let stop = lifecycle::stop_signal()?;
     let reloads = reload_signal()?;
     let config = watched.config();
     let is_replica = member.kind == member::MemberRole::Replica;
@@ -313,7 +315,7 @@ async fn serve(
     let peer_port = ports.port(PortKind::PEERS).with_tls(peer_tls);
     let (node, peers) = tokio::select! {
         result = joining::open(options, &peer_port, peers, peer_address) => {
-            result.map_err(|error| up::explain_start_error(error, data_address, &folder))?
+            result.map_err(|error| lifecycle::explain_start_error(error, data_address, &folder))?
         }
         () = &mut stop => return Ok(()),
     };

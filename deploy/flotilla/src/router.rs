@@ -22,9 +22,9 @@ use crate::config::Config;
 use crate::config::member::{self, MemberRole};
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::listen_for_qdrant;
+use crate::lifecycle;
 use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
-use crate::up;
 
 /// Default port. Differs from that of a node, so that both can run on one machine.
 const PORT: u16 = 15_010;
@@ -108,7 +108,7 @@ impl RouterArgs {
     }
 
     async fn serve(self, watched: WatchedConfig, nodes: Vec<String>) -> anyhow::Result<()> {
-        let stop = up::stop_signal()?;
+        let stop = lifecycle::stop_signal()?;
         let reloads = reload_signal()?;
         let config = watched.config();
         let identity = MemberIdentity { role: CertificateRole::Router, host: None };
@@ -118,7 +118,7 @@ impl RouterArgs {
         let address = SocketAddr::new(config.server.bind, port);
         let listener = TcpListener::bind(address)
             .await
-            .map_err(|error| up::explain_start_error(error.into(), address, Path::new("")))?;
+            .map_err(|error| lifecycle::explain_start_error(error.into(), address, Path::new("")))?;
         let address = listener.local_addr()?;
         let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses()).await?;
         let (limits, bounds) = (config.limits(), config.server.bounds());

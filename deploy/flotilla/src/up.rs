@@ -5,19 +5,18 @@
 //! `flotilla ready on http://127.0.0.1:15002, data in DIR`. Logs are written to standard error. The first SIGINT or SIGTERM
 //! drains and flushes, with exit code 0. An error at the start prints one line, with exit code 1.
 
-use std::io::{ErrorKind, Write as _};
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::target;
-use flotilla_node::server::is_join_fault;
-use flotilla_node::storage::Fault;
 
 use crate::config::member;
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
+use crate::lifecycle::{explain_start_error, stop_signal};
 use crate::node::NodeArgs;
 use crate::router::RouterArgs;
 use crate::security::{self, Security};
@@ -125,91 +124,9 @@ fn announce(url: &str, folder: &Path) -> std::io::Result<()> {
     out.flush()
 }
 
-/// Resolves at the first SIGINT or SIGTERM after this call.
-pub fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-pub(crate) fn explain_start_error(error: anyhow::Error, listen: SocketAddr, folder: &Path) -> anyhow::Error {
-    let explanation = match (cause::<std::io::Error>(&error), cause::<Fault>(&error)) {
-        (Some(io), _) => explain_listen_error(io.kind(), listen),
-        (None, Some(fault)) => explain_open_error(fault, folder),
-        (None, None) => None,
-    };
-    explanation.map_or(error, anyhow::Error::msg)
-}
-
-/// Like [`explain_start_error`], for a database without a port.
-pub(crate) fn explain_folder_error(error: anyhow::Error, folder: &Path) -> anyhow::Error {
-    cause::<Fault>(&error)
-        .and_then(|fault| explain_open_error(fault, folder))
-        .map_or(error, anyhow::Error::msg)
-}
-
-fn cause<E: std::error::Error + Send + Sync + 'static>(error: &anyhow::Error) -> Option<&E> {
-    error.chain().find_map(|cause| cause.downcast_ref())
-}
-
-fn explain_listen_error(kind: ErrorKind, listen: SocketAddr) -> Option<String> {
-    let (port, ip) = (listen.port(), listen.ip());
-    match kind {
-        ErrorKind::AddrInUse => Some(format!("port {port} is in use on {ip}; choose another with --port")),
-        ErrorKind::AddrNotAvailable => Some(format!("{ip} is not an address of this machine; see --bind")),
-        ErrorKind::PermissionDenied => {
-            Some(format!("port {port} requires more privileges; choose 1024 or higher"))
-        }
-        _ => None,
-    }
-}
-
-fn explain_open_error(fault: &Fault, folder: &Path) -> Option<String> {
-    let path = folder.display();
-    match fault {
-        Fault::OtherFormat { reason, .. } => Some(format!("the data folder {path} {reason}")),
-        Fault::Io { reason, .. } if is_join_fault(fault) => Some(reason.clone()),
-        Fault::Io { reason, .. } => {
-            let reason = reason.strip_prefix(&format!("{path}: ")).unwrap_or(reason);
-            Some(format!("the data folder {path} cannot be used: {reason}"))
-        }
-        Fault::Damaged { .. } | Fault::Cancelled => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::io::Error;
-
     use super::*;
-
-    fn explain(error: anyhow::Error) -> String {
-        explain_start_error(error, SocketAddr::from(([127, 0, 0, 1], 15_002)), Path::new("/d")).to_string()
-    }
-
-    #[test]
-    fn start_errors_are_explained() {
-        let in_use = anyhow::Error::from(Error::from(ErrorKind::AddrInUse)).context("binding");
-        assert_eq!(explain(in_use), "port 15002 is in use on 127.0.0.1; choose another with --port");
-        let io = |reason: &str| Fault::Io { file: "/d".into(), reason: reason.to_owned(), is_full: false };
-        assert_eq!(
-            explain(io("/d: the folder is in use by another process").into()),
-            "the data folder /d cannot be used: the folder is in use by another process"
-        );
-        assert!(explain(io("/d/LOCK: Permission denied").into()).ends_with("/d/LOCK: Permission denied"));
-        let error = explain(Fault::other_format("/d/NODE", 9, 3).into());
-        assert_eq!(
-            error,
-            "the data folder /d was written by a newer version: its format is 9, this version reads 3"
-        );
-        assert_eq!(explain(anyhow::anyhow!("something else")), "something else");
-    }
 
     #[test]
     fn non_loopback_bind_requires_flag() {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 
-use super::fs::FileOp;
+use super::file_op::FileOp;
 
 static ACTIVE_FAULTS: RwLock<Vec<Arc<FaultState>>> = RwLock::new(Vec::new());
 

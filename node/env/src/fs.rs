@@ -8,27 +8,10 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+pub use super::file_op::FileOp;
+
 /// Bytes per read in [`File::read_data`].
 const READ_CHUNK_BYTES: usize = 256 << 10;
-
-/// The type of a file call. Tests inject failures by type, see `fault_injection`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileOp {
-    /// Creates a file or a folder.
-    Create,
-    /// Reads bytes of an open file, or a whole file.
-    Read,
-    /// Writes bytes or changes the length of a file.
-    Write,
-    /// Reserves disk space.
-    Preallocate,
-    /// Makes a file or a folder durable.
-    Sync,
-    /// Renames a file or a folder.
-    Rename,
-    /// Creates a hard link.
-    Link,
-}
 
 /// Returns the injected failure for this call in tests. Does nothing in the product.
 fn check_injected_fault(op: FileOp, path: &Path) -> io::Result<()> {
@@ -270,15 +253,16 @@ impl File {
         Ok(bytes)
     }
 
-    /// Maps or reads a whole sealed file, for `mmap`.
-    pub(super) fn map(&self) -> io::Result<SealedBytes> {
-        match &self.file {
-            Inner::Real(file) if super::mmap::is_mapping_enabled() => {
-                super::mmap::map(file).map(SealedBytes::Real)
-            }
-            Inner::Real(_) => self.read_all().map(SealedBytes::Read),
+    /// Maps a whole sealed file with `map`. Reads it instead if there is no such function, or if the disk is simulated.
+    pub(super) fn map(
+        &self,
+        map: Option<fn(&std::fs::File) -> io::Result<memmap2::Mmap>>,
+    ) -> io::Result<SealedBytes> {
+        match (&self.file, map) {
+            (Inner::Real(file), Some(map)) => map(file).map(SealedBytes::Real),
+            (Inner::Real(_), None) => self.read_all().map(SealedBytes::Read),
             #[cfg(any(test, feature = "sim"))]
-            Inner::Simulated(file) => file.bytes().map(SealedBytes::Read),
+            (Inner::Simulated(file), _) => file.bytes().map(SealedBytes::Read),
         }
     }
 }

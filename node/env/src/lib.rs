@@ -12,6 +12,7 @@ pub mod clock;
 mod fault;
 #[cfg(any(test, feature = "faults"))]
 pub mod fault_injection;
+mod file_op;
 pub mod fs;
 #[allow(missing_docs)]
 #[cfg(any(test, feature = "fuzz"))]

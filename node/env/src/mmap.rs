@@ -43,7 +43,7 @@ pub fn set_mapping_enabled(is_enabled: bool) {
     MAPPING_ENABLED.store(is_enabled, Ordering::Relaxed);
 }
 
-pub(super) fn is_mapping_enabled() -> bool {
+fn is_mapping_enabled() -> bool {
     MAPPING_ENABLED.load(Ordering::Relaxed)
 }
 
@@ -62,7 +62,7 @@ impl Mmap {
         if file.len()? == 0 {
             return Ok(Mmap(None));
         }
-        Ok(Mmap(Some(file.map()?)))
+        Ok(Mmap(Some(file.map(is_mapping_enabled().then_some(map))?)))
     }
 
     /// Whether the file is mapped, not copied to memory.
@@ -165,7 +165,7 @@ impl std::ops::DerefMut for PageBuffer {
 }
 
 /// Maps a sealed file that is not empty.
-pub(super) fn map(file: &std::fs::File) -> io::Result<memmap2::Mmap> {
+fn map(file: &std::fs::File) -> io::Result<memmap2::Mmap> {
     // SAFETY: sealed files are never changed or truncated, only unlinked (see the module docs). The bytes behind the returned
     // slice therefore stay the same as long as the map exists.
     unsafe { memmap2::Mmap::map(file) }

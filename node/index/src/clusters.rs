@@ -18,6 +18,7 @@ mod kmeans;
 mod routing;
 mod search;
 mod space;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -27,8 +28,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use self::checksums::PageChecksums;
-use self::format::{BodyLayout, ClustersHeader, HEADER, LINKS, List, MAGIC};
+use self::checksums::{HEADER, PageChecksums};
+use self::format::{BodyLayout, ClustersHeader, LINKS, List, MAGIC};
 use self::space::Space;
 use crate::codes::aligned_bytes::AlignedBytes;
 use crate::codes::link_sketches::LinkSketches;

@@ -34,6 +34,7 @@ mod layer;
 mod links;
 mod metric;
 mod near_copies;
+mod query_distance;
 mod repair;
 mod search;
 mod visited;

@@ -42,8 +42,6 @@ mod group;
 mod lane;
 mod lanes;
 mod live_index;
-#[cfg(feature = "sim")]
-mod planted;
 mod record;
 mod recovery;
 mod segment;

@@ -15,11 +15,7 @@ use bytes::Bytes;
 use flotilla_env::mmap::PageBuffer;
 use flotilla_env::{fs, random};
 
-#[cfg(not(feature = "sim"))]
-use self::has_later_run as runs_past;
 use super::record::{self, HEADER_BYTES, RecordHeader, u32_at, u64_at};
-#[cfg(feature = "sim")]
-use crate::planted::runs_past;
 
 pub const SEGMENT_HEADER_BYTES: usize = 64;
 
@@ -221,7 +217,7 @@ pub fn scan(
                     (offset, seq) = (offset + header.record_len(), seq + 1);
                     continue;
                 }
-                Some(_) if !is_last || runs_past(bytes, offset + header.record_len(), seq, salt) => {
+                Some(_) if !is_last || has_later_run(bytes, offset + header.record_len(), seq, salt) => {
                     visit(offset, ScannedRecord::BadBody(header));
                     (offset, seq) = (offset + header.record_len(), seq + 1);
                     continue;
@@ -239,7 +235,7 @@ pub fn scan(
         };
         let next = next_record(bytes, offset + 1, seq + 1, salt);
         match next {
-            Some((next_offset, header)) if !is_last || runs_past(bytes, next_offset, seq, salt) => {
+            Some((next_offset, header)) if !is_last || has_later_run(bytes, next_offset, seq, salt) => {
                 visit(offset, ScannedRecord::BadBytes);
                 (offset, seq) = (next_offset, header.seq);
             }
@@ -254,7 +250,11 @@ fn is_zero(bytes: &[u8]) -> bool {
 }
 
 /// Whether a valid record at or after `start` belongs to a run that began after record `seq`.
-pub(crate) fn has_later_run(bytes: &[u8], mut start: usize, seq: u64, salt: u32) -> bool {
+fn has_later_run(bytes: &[u8], mut start: usize, seq: u64, salt: u32) -> bool {
+    #[cfg(feature = "sim")]
+    if flotilla_env::planted::has(flotilla_env::planted::Bug::TruncateAtBadChecksum) {
+        return false;
+    }
     while let Some((offset, header)) = next_record(bytes, start, seq + 1, salt) {
         if header.run_start() > seq {
             return true;

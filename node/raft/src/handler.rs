@@ -14,9 +14,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Group;
-use super::network::{AppendHead, encode};
+use super::network::AppendHead;
 use super::snapshot_sender::OfferHead;
-use super::types::{Entry, Types, Vote, decode_entry};
+use super::types::{Entry, Types, Vote, decode_entry, encode};
 
 /// Calls that a group accepts from other nodes.
 #[tonic::async_trait]

@@ -19,9 +19,9 @@ use openraft::alias::LeaderIdOf;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{BasicNode, EntryPayload, LogState, Membership};
+use serde::{Deserialize, Serialize};
 
 use super::join_floor::JoinFloor;
-use super::rollback::LogEnd;
 use super::types::{Entry, LogId, Types, Vote, decode_entry, encode_entry};
 use crate::invariants::{committed_stays, purge_behind_state, vote_goes_forward};
 
@@ -300,5 +300,27 @@ impl RaftLogStorage<Types> for LogStore {
             purge_behind_state::check(durable.load(Ordering::SeqCst), upto.index)?;
         }
         self.log.purge(upto.index, encode_mark(&upto)?).await.map_err(io::Error::other)
+    }
+}
+
+/// The vote and the last log id of a replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LogEnd {
+    pub vote: Option<Vote>,
+    pub last: Option<LogId>,
+}
+
+impl LogEnd {
+    /// Raises the vote and the log id to those of `other`.
+    pub fn raise(&mut self, other: LogEnd) {
+        self.last = self.last.max(other.last);
+        if other.vote > self.vote {
+            self.vote = other.vote;
+        }
+    }
+
+    /// Returns the vote of this floor if it is higher than `vote`.
+    pub fn higher_vote(&self, vote: &Vote) -> Option<Vote> {
+        self.vote.filter(|floor| floor.leader_id > vote.leader_id)
     }
 }

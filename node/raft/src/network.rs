@@ -23,9 +23,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Code, Status};
 
-use super::snapshot_sender::{self, Throttle};
-use super::state_machine::DurableState;
-use super::types::{LogId, Types, Vote, encode_entry};
+use super::snapshot_sender::{self, DurableState, Throttle};
+use super::types::{LogId, Types, Vote, encode, encode_entry};
 use crate::peers::Peers;
 use crate::peers::append_queue::Append;
 
@@ -92,10 +91,6 @@ fn failed(status: &Status) -> RPCError<Types> {
         }
         _ => unreachable(status.message()),
     }
-}
-
-pub(super) fn encode<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error> {
-    postcard::to_stdvec(value).map(Bytes::from)
 }
 
 fn encode_body<T: Serialize>(value: &T) -> Result<Bytes, RPCError<Types>> {

@@ -21,32 +21,9 @@ use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, FolderMark};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
-use crate::log_store::LogStore;
-use crate::network::encode;
-use crate::types::{LogId, Vote};
-
-/// The vote and the last log id of a replica.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct LogEnd {
-    pub vote: Option<Vote>,
-    pub last: Option<LogId>,
-}
-
-impl LogEnd {
-    fn raise(&mut self, other: LogEnd) {
-        self.last = self.last.max(other.last);
-        if other.vote > self.vote {
-            self.vote = other.vote;
-        }
-    }
-
-    /// Returns the vote of this floor if it is higher than `vote`.
-    pub fn higher_vote(&self, vote: &Vote) -> Option<Vote> {
-        self.vote.filter(|floor| floor.leader_id > vote.leader_id)
-    }
-}
+use crate::log_store::{LogEnd, LogStore};
+use crate::types::encode;
 
 /// Returns the end of a group's log, for a node that recovers.
 pub fn log_end(log: &GroupLog) -> io::Result<peer::LogEnd> {
@@ -230,7 +207,7 @@ mod tests {
     use openraft::vote::RaftLeaderId as _;
 
     use super::*;
-    use crate::types::Types;
+    use crate::types::{LogId, Types, Vote};
 
     fn mark(node: u64, generation: u64, records: u64) -> FolderMark {
         FolderMark { node, generation, records, boot: 0 }

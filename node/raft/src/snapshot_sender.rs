@@ -15,9 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::network::encode;
-use super::state_machine::DurableState;
-use super::types::{Mark, Vote};
+use super::types::{Mark, Vote, encode};
 
 /// Maximum size of one piece in bytes.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
@@ -221,4 +219,12 @@ async fn read(
             offset += length as u64;
         }
     }
+}
+
+/// The durable state at a mark, as the content of a snapshot.
+#[derive(Clone, Debug)]
+pub struct DurableState {
+    pub(super) mark: Mark,
+    /// Hard links to the files, if the snapshot is sent.
+    pub(super) links: Option<Arc<SnapshotLinks>>,
 }

@@ -20,7 +20,7 @@ use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
 
-use super::snapshot_sender::{LINKS_INFIX, SnapshotLinks};
+use super::snapshot_sender::{DurableState, LINKS_INFIX, SnapshotLinks};
 use super::types::{LogId, Mark, StoredMembership, Types};
 use crate::History;
 use crate::invariants::applied_in_order;
@@ -41,14 +41,6 @@ pub struct StateMachine {
     is_open: Arc<AtomicBool>,
     published: Arc<AtomicU64>,
     durable: Arc<AtomicU64>,
-}
-
-/// The durable state at a mark, as the content of a snapshot.
-#[derive(Clone, Debug)]
-pub struct DurableState {
-    pub(super) mark: Mark,
-    /// Hard links to the files, if the snapshot is sent.
-    pub(super) links: Option<Arc<SnapshotLinks>>,
 }
 
 fn io_error(fault: Fault) -> io::Error {

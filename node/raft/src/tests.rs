@@ -10,7 +10,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{BasicNode, StorageError};
 use parking_lot::Mutex;
 
-use super::state_machine::DurableState;
+use super::snapshot_sender::DurableState;
 use super::types::{LogId, Proposal, StoredMembership};
 use super::*;
 
@@ -221,7 +221,7 @@ async fn group_without_other_members_hibernates_until_another_node_calls() {
     let vote = group.raft.metrics().borrow_watched().vote;
     let request =
         openraft::raft::VoteRequest::<Types> { vote, last_log_id: None, leadership_transfer: false };
-    let request = network::encode(&request).expect("encodes");
+    let request = super::types::encode(&request).expect("encodes");
     let _ = group.vote(request, true).await;
     group.update_timer();
     assert!(!group.is_hibernating(), "it stays awake for a time");

@@ -97,3 +97,8 @@ pub fn decode_entry(body: &Bytes) -> Option<Entry> {
     };
     Some(Entry { log_id, payload })
 }
+
+/// Encodes a message between replicas.
+pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error> {
+    postcard::to_stdvec(value).map(Bytes::from)
+}

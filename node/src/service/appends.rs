@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::raft::{RaftGroups, check_target};
+use super::raft_groups::{RaftGroups, check_target};
 use crate::machine::command::COMMAND_SET;
 
 /// Maximum number of unanswered appends per stream.

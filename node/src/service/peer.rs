@@ -16,7 +16,7 @@ use flotilla_raft::peers::Peers;
 use tonic::{Request, Response, Status};
 
 use super::former_process::{check_former_process, check_ordinal};
-use super::raft::check_target;
+use super::raft_groups::check_target;
 use super::{digests, node_status, succession, time_left, with_timeout};
 use crate::partition::registry::Registry;
 

@@ -18,51 +18,13 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::appends::{self, AppendResults};
+use super::raft_groups::{RaftGroups, check_target};
 use crate::partition::registry::Registry;
 
 /// Maximum number of snapshots received at the same time.
 const INCOMING_SNAPSHOTS_MAX: usize = 4;
 /// Maximum time between two pieces of a snapshot.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Returns the group of a call. Returns an error if the call is for another node or cluster, or from a lost node.
-pub(super) fn check_target(peers: &Peers, to: Option<&peer::To>) -> Result<PartitionId, ApiError> {
-    let to = to.ok_or_else(|| flotilla_model::Violation::new("to", "is missing"))?;
-    let is_foreign = to.cluster != peers.cluster().to_string();
-    if is_foreign {
-        peers.log_foreign_call(&to.cluster);
-    }
-    if is_foreign || to.node != peers.node().0 {
-        return Err(ApiError::Unavailable(format!(
-            "this is node {} of cluster {}, not node {} of cluster {}",
-            peers.node(),
-            peers.cluster(),
-            to.node,
-            to.cluster
-        )));
-    }
-    if peers.is_lost(NodeId(to.from)) {
-        let reason = format!("the cluster has recovered without node {}, which cannot rejoin", to.from);
-        return Err(ApiError::Unavailable(reason));
-    }
-    Ok(PartitionId(to.group))
-}
-
-/// The Raft groups of this node.
-pub(super) struct RaftGroups {
-    pub registry: Arc<Registry>,
-    pub meta: Arc<MetaGroup>,
-    pub peers: Arc<Peers>,
-}
-
-impl RaftGroups {
-    pub fn group(&self, group: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
-        match group {
-            META_GROUP => Ok(self.meta.raft_handler()),
-            group => self.registry.raft_handler(group),
-        }
-    }
-}
 
 /// The service: see the module.
 pub struct RaftService {

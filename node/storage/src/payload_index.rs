@@ -29,6 +29,7 @@ mod numbers;
 mod outdated_words;
 mod payload_file;
 mod points;
+mod postings;
 mod terms;
 mod text_index;
 mod tokenizer;

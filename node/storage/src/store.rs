@@ -20,8 +20,6 @@
 mod apply;
 mod background;
 mod indexing;
-#[cfg(feature = "sim")]
-mod planted;
 mod reclaim;
 mod repair;
 mod rest;

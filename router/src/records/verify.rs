@@ -81,7 +81,7 @@ async fn verify_one(
                 .any(|replica| replica.partition == partition.id.0 && replica.error.is_empty())
         };
         if view.partitions.iter().all(is_available) {
-            crate::records::read::keys::find_duplicates(router, &view, &mut response, deadline).await?;
+            super::duplicates::find_duplicates(router, &view, &mut response, deadline).await?;
         }
         return Ok(response);
     }

@@ -20,7 +20,7 @@ use serde_json::json;
 use super::apply_files::ApplyFilesArgs;
 use super::arguments::{time_text, with_progress};
 use super::{SourceArgs, scratch_folder, warn_about_unusable_markers};
-use crate::up;
+use crate::lifecycle;
 
 /// Distance between `--at` and the restored state from which the command warns.
 const GAP_SECONDS_MIN: u64 = 60;
@@ -103,7 +103,7 @@ impl RestoreArgs {
     async fn connect(&self) -> anyhow::Result<Client> {
         match &self.data {
             Some(folder) => {
-                crate::open(folder).await.map_err(|error| up::explain_folder_error(error, folder))
+                crate::open(folder).await.map_err(|error| lifecycle::explain_folder_error(error, folder))
             }
             None => self.target.client().await,
         }

@@ -18,7 +18,7 @@ use super::OperatorArgs;
 use crate::config::member;
 use crate::config::reload::WatchedConfig;
 use crate::security::{MemberIdentity, Security};
-use crate::{telemetry, up};
+use crate::{lifecycle, telemetry};
 
 const THREADS: usize = 2;
 
@@ -32,7 +32,7 @@ impl OperatorArgs {
     }
 
     async fn serve(self, api: ShardSetApi) -> anyhow::Result<()> {
-        let stop = up::stop_signal()?;
+        let stop = lifecycle::stop_signal()?;
         let spec = self.spec()?;
         let prometheus = self.prometheus_source(api.namespace()).context("--prometheus")?;
         member::check_addresses("--node", &self.node)?;

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::format::HEADER;
 use crate::Backing;
 
+/// Size of the header of the file in bytes. It has its own checksum.
+pub(super) const HEADER: usize = 128;
 const PAGE_BYTES: usize = 4_096;
 /// Maximum number of noted ranges that wait for their verification.
 const PENDING_MAX: usize = 1 << 16;

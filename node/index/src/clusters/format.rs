@@ -20,13 +20,13 @@
 
 use std::ops::Range;
 
+use super::checksums::HEADER;
 use super::{checksums, space};
 use crate::codes::link_sketches;
 use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration};
 
 pub(super) const MAGIC: [u8; 8] = *b"FLCLUST\n";
 const VERSION: u32 = 1;
-pub(super) const HEADER: usize = 128;
 pub(super) const LINE: usize = 64;
 /// Number of links of a list.
 pub(super) const LINKS: usize = 24;

@@ -11,8 +11,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::format::List;
-use super::search::Tables;
 use super::space::squared_length;
+use super::tables::Tables;
 use super::{Clusters, IndexBody};
 use crate::distance::code_kernels::{CODE_KERNELS, SLOTS};
 use crate::distance::prefetch::prefetch;

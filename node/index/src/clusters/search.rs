@@ -4,11 +4,10 @@
 //! lists until it has seen as many rows as one without, and it returns fewer than `k` rows only if it has read all lists.
 
 use super::routing::{ListRouter, RoutedList};
-use super::space::{QueryPoint, squared_length};
+use super::space::QueryPoint;
+use super::tables::Tables;
 use super::{Clusters, IndexBody};
-use crate::codes::scalar_query::lookup_tables;
-use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, NibblePair, SLOTS, SketchBlock};
-use crate::distance::vectorized::vectorized;
+use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS, SketchBlock};
 use crate::shortlist::Shortlist;
 use crate::{Distance, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorQuery};
 
@@ -35,31 +34,6 @@ const GROWTH_MAX: usize = 2;
 const BOUND_EFFORT: usize = 16;
 /// Number of lists that a scan of all lists requests from the disk at a time.
 const LISTS_AHEAD: usize = 256;
-
-/// The lookup tables of a query for blocks of sketches.
-pub(super) struct Tables {
-    pub counts: Vec<NibblePair>,
-    /// `step` times a sum of table entries, plus `lowest`, is the sum of the query's values with the signs of a sketch.
-    pub step: f32,
-    pub lowest: f32,
-    /// Length of the query.
-    pub length: f32,
-    /// Squared length of a query for which the error of a sketch is as large as the rounding error of the tables.
-    squared_rounding: f32,
-}
-
-impl Tables {
-    fn new(query: &[f32]) -> Tables {
-        let (counts, step, lowest) = vectorized(
-            #[inline(always)]
-            || lookup_tables(query),
-        );
-        // Each of the `len / 4` entries of a sum has a variance of `step² / 12`. The factor `scale` of a sketch is about 1.67
-        // times its `error`.
-        let squared_rounding = step * step * query.len() as f32 / 48.0 * 2.8;
-        Tables { counts, step, lowest, length: squared_length(query).sqrt(), squared_rounding }
-    }
-}
 
 /// A query in the space of the index, with its lookup tables.
 struct PreparedQuery {

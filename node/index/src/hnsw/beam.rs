@@ -6,8 +6,11 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use parking_lot::Mutex;
+
 use super::super::neighbor::from_ordered;
-use super::layer::{Bounds, Layer, QueryDistance};
+use super::layer::Layer;
+use super::query_distance::{Bounds, QueryDistance};
 use super::visited::Visited;
 
 /// A search expands one vertex at a time until this many nearest ones are expanded. While it still moves towards the query, each
@@ -170,6 +173,26 @@ impl Scratch {
             probe.expand(layer, expanding, beam.bounds(), visited, fresh, |link, distance| {
                 beam.offer(link, distance);
             });
+        }
+    }
+}
+
+/// Buffers of finished searches, for reuse. It contains at most [`ScratchPool::KEPT_MAX`], and no more than the highest number of parallel
+/// searches. Each has one bit per row, plus the heaps.
+#[derive(Debug, Default)]
+pub(super) struct ScratchPool(Mutex<Vec<Scratch>>);
+
+impl ScratchPool {
+    const KEPT_MAX: usize = 16;
+
+    pub(super) fn take(&self) -> Scratch {
+        self.0.lock().pop().unwrap_or_default()
+    }
+
+    pub(super) fn put_back(&self, scratch: Scratch) {
+        let mut pool = self.0.lock();
+        if pool.len() < Self::KEPT_MAX {
+            pool.push(scratch);
         }
     }
 }

@@ -14,9 +14,9 @@
 use super::cells::{Candidate, CellOptions, CellQuery, Cells, Neighbourhood};
 use super::code_metric::CodeMetric;
 use super::format::{Graph, LayerParts};
-use super::layer::Layer;
 use super::links::LinkSelector;
 use super::metric::{RowMetric, VectorMetric};
+use super::repair::BottomLayer;
 use super::workers::Workers;
 use super::{HnswBuildParams, LAYERS_MAX, NONE, repair};
 use crate::codes::{CodeBuildParams, CodeKind};
@@ -121,7 +121,12 @@ impl GraphBuilder<'_> {
             links = own_links;
             rows_above = rows;
         }
-        let mut bottom = BottomLayer::new(self.rows.len(), 2 * m, &layer_rows[0], links);
+        let mut bottom = BottomLayer::new(
+            self.rows.len(),
+            2 * m,
+            &layer_rows[0],
+            links.into_iter().map(|vertex| (vertex.essential, vertex.links)),
+        );
         if let Some(entry) = layer_rows.last().and_then(|rows| rows.first()) {
             repair::make_reachable(&mut bottom, *entry, metric, duplicates, self.progress)?;
         }
@@ -302,66 +307,4 @@ fn add_new(links: &mut Vec<u32>, new_links: impl Iterator<Item = u32>) {
             links.push(link);
         }
     }
-}
-
-/// Layer 0 during its repair. As a [`Layer`], it has only the essential links, so a new link may replace one of the others.
-pub(super) struct BottomLayer {
-    slots: Vec<u32>,
-    /// Number of essential links of each row.
-    essential: Vec<u16>,
-    stride: usize,
-}
-
-impl BottomLayer {
-    /// `rows` and `links` belong to the members of the layer; the other of the `len` rows have no links.
-    fn new(len: usize, stride: usize, rows: &[u32], links: Vec<VertexLinks>) -> BottomLayer {
-        let mut layer = BottomLayer { slots: vec![NONE; len * stride], essential: vec![0; len], stride };
-        for (row, vertex) in rows.iter().zip(links) {
-            layer.essential[*row as usize] = vertex.essential as u16;
-            for (slot, link) in layer.block_mut(*row).iter_mut().zip(vertex.links) {
-                *slot = rows[link as usize];
-            }
-        }
-        layer
-    }
-
-    fn block_mut(&mut self, vertex: u32) -> &mut [u32] {
-        &mut self.slots[vertex as usize * self.stride..][..self.stride]
-    }
-
-    /// Adds an essential link, unless all slots contain such links.
-    pub(super) fn add_link(&mut self, vertex: u32, link: u32) -> bool {
-        let essential = usize::from(self.essential[vertex as usize]);
-        let others = &mut self.block_mut(vertex)[essential..];
-        let Some(last) = others.len().checked_sub(1) else { return false };
-        let position = others.iter().position(|other| *other == link || *other == NONE).unwrap_or(last);
-        others[position] = link;
-        others[..=position].rotate_right(1);
-        self.essential[vertex as usize] += 1;
-        true
-    }
-
-    /// Replaces the last link of a vertex without free slots, and returns the old link.
-    pub(super) fn replace_last(&mut self, vertex: u32, link: u32) -> u32 {
-        self.block_mut(vertex).last_mut().map_or(NONE, |slot| std::mem::replace(slot, link))
-    }
-}
-
-impl Layer for BottomLayer {
-    fn len(&self) -> usize {
-        self.essential.len()
-    }
-
-    #[inline]
-    fn row(&self, vertex: u32) -> u32 {
-        vertex
-    }
-
-    #[inline]
-    fn links(&self, vertex: u32) -> impl Iterator<Item = u32> + '_ {
-        let essential = usize::from(self.essential[vertex as usize]);
-        self.slots[vertex as usize * self.stride..][..essential].iter().copied()
-    }
-
-    fn prefetch_links(&self, _: u32) {}
 }

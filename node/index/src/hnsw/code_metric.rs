@@ -3,8 +3,8 @@
 //! The rounding error of a code is about 0.7 % of the row's distance from the centre. It hides the order of rows that are very
 //! near to each other but far from the centre, as in tight clusters. The metric detects such pairs and uses their full vectors.
 
-use super::layer::QueryDistance;
 use super::metric::{RowMetric, VectorMetric};
+use super::query_distance::QueryDistance;
 use crate::codes::RowCodes;
 use crate::distance::code_kernels::CODE_KERNELS;
 use crate::distance::matrix::PackedMatrix;

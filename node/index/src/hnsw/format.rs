@@ -21,8 +21,8 @@ use std::sync::OnceLock;
 
 use super::super::distance::prefetch::prefetch;
 use super::super::{Backing, Codes, Duplicates, IndexError, PackedCodes};
+use super::beam::ScratchPool;
 use super::layer::Layer;
-use super::search::ScratchPool;
 use super::{LAYERS_MAX, NONE};
 
 const MAGIC: [u32; 2] = [u32::from_le_bytes(*b"FLHN"), u32::from_le_bytes(*b"SW\r\n")];

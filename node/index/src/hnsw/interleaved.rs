@@ -9,7 +9,7 @@ use super::super::{Codes, IndexSearch, Neighbor, RowFilter, Stats};
 use super::beam::Scratch;
 use super::coded::ScalarProbe;
 use super::format::{FrozenLayer, Graph};
-use super::layer::QueryDistance;
+use super::query_distance::QueryDistance;
 
 /// A search of layer 0 in progress.
 struct RunningSearch<'a> {

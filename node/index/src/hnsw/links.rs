@@ -6,8 +6,8 @@
 //! slots at once.
 
 use super::cells::Candidate;
-use super::layer::QueryDistance as _;
 use super::metric::RowMetric;
+use super::query_distance::QueryDistance as _;
 
 /// A candidate that is not selected yet.
 #[derive(Clone, Copy)]

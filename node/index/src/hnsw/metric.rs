@@ -1,6 +1,6 @@
 //! Distances between rows, for the build of a graph: from one row to others, and from many rows to a block of rows.
 
-use super::layer::{Probe, QueryDistance};
+use super::query_distance::{Probe, QueryDistance};
 use crate::distance::Kernel;
 use crate::{Distance, PackedMetric, Rows};
 

@@ -6,10 +6,11 @@
 //! reachable, so one pass over the rows is sufficient.
 
 use super::super::{Bitset, Cancelled, Duplicates, Progress};
+use super::NONE;
 use super::beam::{BeamSize, Scratch};
-use super::build::BottomLayer;
-use super::layer::{Layer, QueryDistance as _};
+use super::layer::Layer;
 use super::metric::RowMetric;
+use super::query_distance::QueryDistance as _;
 
 /// Number of reachable vertices that are checked for a free slot.
 const NEAREST: usize = 16;
@@ -64,4 +65,72 @@ fn link_row(layer: &mut BottomLayer, row: u32, nearest: impl Iterator<Item = u32
     if layer.links(row).all(|link| link != displaced) && !layer.add_link(row, displaced) {
         layer.replace_last(row, displaced);
     }
+}
+
+/// Layer 0 during its repair. As a [`Layer`], it has only the essential links, so a new link may replace one of the others.
+pub(super) struct BottomLayer {
+    pub slots: Vec<u32>,
+    /// Number of essential links of each row.
+    essential: Vec<u16>,
+    stride: usize,
+}
+
+impl BottomLayer {
+    /// `rows` and `links` belong to the members of the layer; the other of the `len` rows have no links. Each item of `links`
+    /// contains the number of essential links, and all links.
+    pub(super) fn new(
+        len: usize,
+        stride: usize,
+        rows: &[u32],
+        links: impl Iterator<Item = (usize, Vec<u32>)>,
+    ) -> BottomLayer {
+        let mut layer = BottomLayer { slots: vec![NONE; len * stride], essential: vec![0; len], stride };
+        for (row, (essential, links)) in rows.iter().zip(links) {
+            layer.essential[*row as usize] = essential as u16;
+            for (slot, link) in layer.block_mut(*row).iter_mut().zip(links) {
+                *slot = rows[link as usize];
+            }
+        }
+        layer
+    }
+
+    fn block_mut(&mut self, vertex: u32) -> &mut [u32] {
+        &mut self.slots[vertex as usize * self.stride..][..self.stride]
+    }
+
+    /// Adds an essential link, unless all slots contain such links.
+    pub(super) fn add_link(&mut self, vertex: u32, link: u32) -> bool {
+        let essential = usize::from(self.essential[vertex as usize]);
+        let others = &mut self.block_mut(vertex)[essential..];
+        let Some(last) = others.len().checked_sub(1) else { return false };
+        let position = others.iter().position(|other| *other == link || *other == NONE).unwrap_or(last);
+        others[position] = link;
+        others[..=position].rotate_right(1);
+        self.essential[vertex as usize] += 1;
+        true
+    }
+
+    /// Replaces the last link of a vertex without free slots, and returns the old link.
+    pub(super) fn replace_last(&mut self, vertex: u32, link: u32) -> u32 {
+        self.block_mut(vertex).last_mut().map_or(NONE, |slot| std::mem::replace(slot, link))
+    }
+}
+
+impl Layer for BottomLayer {
+    fn len(&self) -> usize {
+        self.essential.len()
+    }
+
+    #[inline]
+    fn row(&self, vertex: u32) -> u32 {
+        vertex
+    }
+
+    #[inline]
+    fn links(&self, vertex: u32) -> impl Iterator<Item = u32> + '_ {
+        let essential = usize::from(self.essential[vertex as usize]);
+        self.slots[vertex as usize * self.stride..][..essential].iter().copied()
+    }
+
+    fn prefetch_links(&self, _: u32) {}
 }

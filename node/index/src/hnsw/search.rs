@@ -4,8 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::mem::take;
 
-use parking_lot::Mutex;
-
 use super::super::codes::CodeKind;
 use super::super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::super::neighbor::from_ordered;
@@ -14,28 +12,9 @@ use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, 
 use super::beam::{BeamSize, SINGLE_STEPS, Scratch};
 use super::coded::{CodedDistance, ProductProbe, ScalarProbe};
 use super::format::{FrozenLayer, Graph};
-use super::layer::{Bounds, Layer, Probe, QueryDistance};
+use super::layer::Layer;
+use super::query_distance::{Bounds, Probe, QueryDistance};
 use super::{coarse_codes, near_copies};
-
-/// Buffers of finished searches, for reuse. It contains at most [`ScratchPool::KEPT_MAX`], and no more than the highest number of parallel
-/// searches. Each has one bit per row, plus the heaps.
-#[derive(Debug, Default)]
-pub(super) struct ScratchPool(Mutex<Vec<Scratch>>);
-
-impl ScratchPool {
-    const KEPT_MAX: usize = 16;
-
-    pub(super) fn take(&self) -> Scratch {
-        self.0.lock().pop().unwrap_or_default()
-    }
-
-    pub(super) fn put_back(&self, scratch: Scratch) {
-        let mut pool = self.0.lock();
-        if pool.len() < Self::KEPT_MAX {
-            pool.push(scratch);
-        }
-    }
-}
 
 impl Graph {
     /// Returns the `k` nearest vectors of accepted rows that a beam of `ef` (at least `k`) finds, nearest first. For several equal

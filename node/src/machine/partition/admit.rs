@@ -15,7 +15,7 @@ use flotilla_storage::{Fault, SegmentView, WriteCount};
 use super::PartitionMachine;
 use crate::machine::command::RequestId;
 use crate::machine::dedup::WindowId;
-use crate::machine::{Rejection, Reply};
+use crate::machine::{RejectedRecord, Rejection, Reply};
 
 /// The new and the repeated parts of a command, by deduplication window.
 pub(super) struct AdmittedItems<T> {
@@ -127,3 +127,6 @@ impl PartitionMachine {
         Ok(())
     }
 }
+
+/// The rejected items of a command, each with its position.
+pub(super) type RejectedItems = Vec<(u32, RejectedRecord)>;

@@ -29,7 +29,7 @@ use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
 use super::PartitionMachine;
-use super::admit::AdmittedItems;
+use super::admit::{AdmittedItems, RejectedItems};
 use super::patch::find_row;
 use super::record_condition::RecordCondition;
 use crate::machine::command::{RequestId, WriteCondition};
@@ -70,9 +70,6 @@ fn to_items<T>(changes: impl Iterator<Item = (Vec<u8>, T)>) -> Vec<CommandItem<T
     };
     (0..).zip(changes).map(item).collect()
 }
-
-/// The rejected items of a command, each with its position.
-pub(super) type RejectedItems = Vec<(u32, RejectedRecord)>;
 
 impl PartitionMachine {
     /// Writes each row if its condition holds. With `record_condition`, an existing record must also match it.

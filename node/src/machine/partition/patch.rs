@@ -21,8 +21,7 @@ use flotilla_storage::row::StoredVector;
 use flotilla_storage::{Fault, StoredRow, View};
 
 use super::PartitionMachine;
-use super::admit::AdmittedItems;
-use super::conditional::RejectedItems;
+use super::admit::{AdmittedItems, RejectedItems};
 use crate::machine::command::{PatchRow, PayloadRules, RequestId, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
 use crate::machine::{RejectedRecord, Rejection, Reply};

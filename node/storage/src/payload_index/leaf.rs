@@ -10,21 +10,18 @@ use flotilla_model::fulltext::Analyzer;
 use flotilla_model::schema::FieldType;
 use tantivy::fastfield::Column;
 use tantivy::index::InvertedIndexReader;
-use tantivy::postings::{BlockSegmentPostings, TermInfo};
-use tantivy::schema::{Field, IndexRecordOption};
+use tantivy::schema::Field;
 use tantivy::{SegmentReader, TantivyError, Term};
 
 use super::fields::{DeclaredField, IndexLayout};
 use super::numbers::{AcceptedValues, scan};
 use super::outdated_words;
 use super::points::Points;
+use super::postings::{TERM_COST, add_term};
 use super::terms::KeywordTerms;
 use super::text_index::{TextIndex, WordMatches};
 use crate::TermCounts;
 use crate::evaluate::{FilterIndex, PartialMatch};
-
-/// Cost of reading a term, in column values read.
-pub(super) const TERM_COST: u64 = 16;
 
 /// The readers of a segment's declared fields.
 pub(super) struct FieldIndexes {
@@ -343,48 +340,4 @@ where
     let Some(column) = column else { return Some(Bitset::new(rows.len())) };
     let passes = |row: &u32| column.values_for_doc(*row).any(|value| wanted.accepts(value));
     Some(Bitset::with_rows(rows.len(), rows.iter().filter(passes)))
-}
-
-pub(super) fn add_term(terms: &InvertedIndexReader, term: &Term, found: &mut Bitset) -> tantivy::Result<()> {
-    match terms.get_term_info(term)? {
-        Some(info) => Postings::new(terms).add(&info, found),
-        None => Ok(()),
-    }
-}
-
-/// Reads several posting lists with one reused buffer.
-pub(super) struct Postings<'a> {
-    terms: &'a InvertedIndexReader,
-    open: Option<BlockSegmentPostings>,
-}
-
-impl<'a> Postings<'a> {
-    pub(super) fn new(terms: &'a InvertedIndexReader) -> Postings<'a> {
-        Postings { terms, open: None }
-    }
-
-    pub(super) fn add(&mut self, info: &TermInfo, found: &mut Bitset) -> tantivy::Result<()> {
-        self.for_each(info, |row| {
-            found.insert(row);
-        })
-    }
-
-    /// Passes each row of the list to `visit`, ascending.
-    pub(super) fn for_each(&mut self, info: &TermInfo, mut visit: impl FnMut(u32)) -> tantivy::Result<()> {
-        let blocks = match &mut self.open {
-            Some(blocks) => {
-                self.terms.reset_block_postings_from_terminfo(info, blocks)?;
-                blocks
-            }
-            None => {
-                let blocks = self.terms.read_block_postings_from_terminfo(info, IndexRecordOption::Basic)?;
-                self.open.insert(blocks)
-            }
-        };
-        while !blocks.docs().is_empty() {
-            blocks.docs().iter().copied().for_each(&mut visit);
-            blocks.advance();
-        }
-        Ok(())
-    }
 }

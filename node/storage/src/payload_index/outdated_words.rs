@@ -11,7 +11,7 @@ use flotilla_index::Bitset;
 use tantivy::{Index, SegmentReader, Term};
 
 use super::fields::IndexLayout;
-use super::leaf::add_term;
+use super::postings::add_term;
 
 /// Returns the second term of the hidden rows of the field with this ordinal.
 pub(super) fn current_term(ordinal: u64) -> u64 {

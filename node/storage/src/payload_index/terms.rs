@@ -18,8 +18,8 @@ use tantivy::schema::Field;
 use tantivy::{SegmentReader, Term};
 
 use super::fields::DeclaredField;
-use super::leaf::{Postings, TERM_COST, add_term};
 use super::numbers::{AcceptedValues, scan};
+use super::postings::{Postings, TERM_COST, add_term};
 use crate::cancellation;
 
 /// Maximum number of terms in a range for which posting lists are used; for more, the column is scanned.

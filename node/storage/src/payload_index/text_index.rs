@@ -30,7 +30,7 @@ use tantivy::{DocSet as _, SegmentReader, TERMINATED, TantivyError, Term};
 
 use super::automaton::ExpansionAutomaton;
 use super::fields::DeclaredField;
-use super::leaf::{Postings, add_term};
+use super::postings::{Postings, add_term};
 use crate::text::{TermOccurrences, TermQuery, TermStats, TopWords};
 use crate::{Fault, cancellation};
 

@@ -11,7 +11,7 @@ use flotilla_index::{RowLists, inverted};
 use flotilla_model::schema::VectorForm;
 
 use super::SealedSegment;
-use super::draft::DraftOptions;
+use super::draft_options::DraftOptions;
 use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, ends_name, inverted_name, norms_name, part_name, rows_name, sums_name};
 use super::parts::{MappedPart, VectorParts};

@@ -7,25 +7,23 @@
 //! **Memory.** Values are streamed through buffers, and most vectors are [linked](super::column_writer) instead of copied. Only a
 //! few integers per row stay in memory.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_env::fs;
-use flotilla_index::Progress;
 use flotilla_model::ids::LogIndex;
-use flotilla_model::schema::FieldType;
 
 use super::column_writer::ColumnWriter;
+use super::draft_options::DraftOptions;
 use super::expiry_times::EXPIRIES;
 use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, SegmentHeader};
 use super::{SealedSegment, keys};
 use crate::growing::ChunkList;
-use crate::shape::{Shapes, VectorShape};
-use crate::{Compression, Fault, payload_index};
+use crate::shape::VectorShape;
+use crate::{Fault, payload_index};
 
 /// Number of rows between two checks for cancellation.
 const CANCEL_CHECK_ROWS: u32 = 1_024;
@@ -99,30 +97,6 @@ pub(crate) struct Draft {
     /// Position of each source's first row in the new segment.
     starts: Vec<u32>,
     rows: u32,
-}
-
-/// Parameters for writing a draft.
-pub(crate) struct DraftOptions<'a> {
-    /// Folder of the new segment.
-    pub dir: &'a Path,
-    /// Number of the new segment.
-    pub number: u64,
-    /// The collection's vectors.
-    pub shapes: &'a Shapes,
-    /// The fields to index.
-    pub fields: &'a BTreeMap<String, FieldType>,
-    /// Compression of the payloads.
-    pub compression: Compression,
-    /// See [`Options::part_bytes_min`](crate::Options::part_bytes_min).
-    pub part_bytes_min: u64,
-    /// Cancels the work.
-    pub progress: &'a Progress,
-}
-
-impl DraftOptions<'_> {
-    pub(super) fn check_cancelled(&self) -> Result<(), Fault> {
-        if self.progress.is_cancelled() { Err(Fault::Cancelled) } else { Ok(()) }
-    }
 }
 
 impl Draft {

@@ -8,10 +8,6 @@ use flotilla_env::{fs, task};
 use flotilla_index::Progress;
 use flotilla_model::ids::LogIndex;
 
-#[cfg(not(feature = "sim"))]
-use self::copy_deletions as copy_deletions_unless_planted;
-#[cfg(feature = "sim")]
-use super::planted::copy_deletions_unless_planted;
 use super::{DurableMachine, FrozenState, Options, RetiredSegment, State, Store, segment_dir};
 use crate::Fault;
 use crate::manifest::{Manifest, SegmentEntry};
@@ -316,7 +312,7 @@ impl Store {
         };
         sealed.retain(|segment| !change.removed.contains(&segment.number()));
         if let Some((segment, draft)) = &change.added {
-            copy_deletions_unless_planted(segment, draft.as_ref());
+            copy_deletions(segment, draft.as_ref());
             sealed.push(Arc::clone(segment));
         }
         let segments = sealed.iter().map(|segment| SegmentEntry::of(segment, next.applied));
@@ -333,7 +329,7 @@ impl Store {
     fn swap(&self, sealed: Vec<Arc<SealedSegment>>, durable: &DurableMachine, change: &SegmentChange) {
         let mut state = self.state.lock();
         if let Some((segment, draft)) = &change.added {
-            copy_deletions_unless_planted(segment, draft.as_ref());
+            copy_deletions(segment, draft.as_ref());
         }
         let old = std::mem::replace(&mut state.sealed, sealed);
         let is_dropped =
@@ -382,7 +378,11 @@ impl Store {
 }
 
 /// Copies the deletion marks of the source rows to the new segment.
-pub(super) fn copy_deletions(segment: &SealedSegment, draft: Option<&Draft>) {
+fn copy_deletions(segment: &SealedSegment, draft: Option<&Draft>) {
+    #[cfg(feature = "sim")]
+    if flotilla_env::planted::has(flotilla_env::planted::Bug::TombstonesDropped) {
+        return;
+    }
     for (row, mark) in draft.into_iter().flat_map(Draft::marks) {
         segment.mark(row, mark);
     }

@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{Datatype, Distance, VectorForm, VectorSpec};
+use flotilla_proto::convert::vector_to_wire;
+use flotilla_proto::v1;
+use flotilla_proto::v1::example::Kind;
 
 use super::candidate::Candidate;
-use super::input::Example;
 use super::similarity::{normalize, similarity_of_score};
+use crate::ids::PointId;
 
 /// Shortest length of a difference of vectors. The direction of a shorter one is only a rounding error.
 const LENGTH_MIN: f32 = 1e-6;
@@ -133,6 +136,30 @@ fn difference(spec: &VectorSpec, vectors: &[Vector], positive: usize) -> Option<
     }
     let length = sum.iter().map(|value| value * value).sum::<f32>().sqrt();
     (length > LENGTH_MIN).then_some(Vector::Dense(sum))
+}
+
+/// A vector, or the vector of a point.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Example {
+    Vector(Vector),
+    Point(PointId),
+}
+
+impl Example {
+    pub(super) fn key(&self) -> Option<&Key> {
+        match self {
+            Example::Vector(_) => None,
+            Example::Point(id) => Some(&id.0),
+        }
+    }
+
+    pub(super) fn into_wire(self) -> v1::Example {
+        let kind = match self {
+            Example::Vector(vector) => Kind::Vector(vector_to_wire(vector)),
+            Example::Point(id) => Kind::Key(id.to_wire()),
+        };
+        v1::Example { kind: Some(kind) }
+    }
 }
 
 #[cfg(test)]

@@ -3,16 +3,13 @@
 use std::fmt;
 
 use flotilla_model::record::{Key, Vector};
-use flotilla_proto::convert::vector_to_wire;
-use flotilla_proto::v1;
-use flotilla_proto::v1::example::Kind;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::diversity::Diversity;
-use super::examples::{ExampleQuery, Objective};
+use super::examples::{Example, ExampleQuery, Objective};
 use super::fusion::{Fusion, RANK_CONSTANT_DEFAULT};
 use crate::filter::OneOrMany;
 use crate::ids::PointId;
@@ -58,30 +55,6 @@ impl QueryInput {
             QueryInput::Examples(query) => query.examples.iter().filter_map(Example::key).collect(),
             _ => Vec::new(),
         }
-    }
-}
-
-/// A vector, or the vector of a point.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Example {
-    Vector(Vector),
-    Point(PointId),
-}
-
-impl Example {
-    pub(super) fn key(&self) -> Option<&Key> {
-        match self {
-            Example::Vector(_) => None,
-            Example::Point(id) => Some(&id.0),
-        }
-    }
-
-    pub(super) fn into_wire(self) -> v1::Example {
-        let kind = match self {
-            Example::Vector(vector) => Kind::Vector(vector_to_wire(vector)),
-            Example::Point(id) => Kind::Key(id.to_wire()),
-        };
-        v1::Example { kind: Some(kind) }
     }
 }
 

@@ -6,8 +6,9 @@ use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::v1;
 use prost::Message;
 
+use super::examples::Example;
 use super::formula::Formula;
-use super::input::{Example, QueryInput};
+use super::input::QueryInput;
 use super::stage::{Scoring, Stage};
 use super::vector_search::VectorSearch;
 use super::{QueryPlan, QueryRequest, with_selected_parts};

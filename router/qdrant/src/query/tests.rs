@@ -2,9 +2,8 @@
 
 use flotilla_model::schema::{Distance, IndexKind, VectorSpec};
 
-use super::examples::Objective;
+use super::examples::{Example, Objective};
 use super::fusion::Fusion;
-use super::input::Example;
 use super::*;
 
 fn request(json: &str) -> QueryRequest {

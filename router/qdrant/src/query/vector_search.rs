@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::SearchParams;
 use super::candidate::{Candidate, RecordReader};
-use super::input::Example;
+use super::examples::Example;
 use super::similarity::normalize;
 use crate::backend::Backend;
 use crate::call::NoShardKey;

@@ -17,11 +17,10 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 use tonic::Status;
 
-use super::{get_once, scan};
+use super::get_once;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::CallError;
-use crate::nodes::placement::CollectionView;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 use crate::request::scope::ScopedRequest;
@@ -96,10 +95,10 @@ pub(crate) async fn convert(
 }
 
 /// The keys of the existing records of some UUIDs, by their canonical key.
-struct StoredNotations(BTreeMap<Key, BTreeSet<Key>>);
+pub(crate) struct StoredNotations(BTreeMap<Key, BTreeSet<Key>>);
 
 impl StoredNotations {
-    async fn read(context: ReadContext<'_>, uuids: Vec<Key>) -> Result<StoredNotations, Status> {
+    pub(crate) async fn read(context: ReadContext<'_>, uuids: Vec<Key>) -> Result<StoredNotations, Status> {
         let mut found: BTreeMap<Key, BTreeSet<Key>> = BTreeMap::new();
         let mut views = context.router.placement.views_after(context.view, context.deadline);
         let mut view = context.view.clone();
@@ -135,61 +134,17 @@ impl StoredNotations {
     }
 
     /// Returns the keys of each UUID with several records.
-    fn duplicates(&self) -> impl Iterator<Item = &BTreeSet<Key>> {
+    pub(crate) fn duplicates(&self) -> impl Iterator<Item = &BTreeSet<Key>> {
         self.0.values().filter(|keys| keys.len() > 1)
     }
 }
 
-fn describe_duplicate(keys: &BTreeSet<Key>) -> String {
+pub(crate) fn describe_duplicate(keys: &BTreeSet<Key>) -> String {
     let quoted: Vec<String> = keys.iter().map(|key| format!("`{key}`")).collect();
     format!(
         "the keys {} are the same UUID, but have separate records: delete all but one, each by its exact key",
         quoted.join(" and ")
     )
-}
-
-/// Adds the UUIDs with several records to `response`. Reads all text keys of a collection with [`KeyRule::AnyNotation`].
-pub(crate) async fn find_duplicates(
-    router: &Router,
-    view: &CollectionView,
-    response: &mut v1::VerifyResponse,
-    deadline: Deadline,
-) -> Result<(), Status> {
-    if KeyRule::of(view.id) == KeyRule::Canonical {
-        return Ok(());
-    }
-    let context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
-    let mut request = v1::ScanRequest {
-        collection: view.spec.name.clone(),
-        limit: BATCH_MAX as u32,
-        // All notations sort after this character.
-        from_key: Some(key_to_wire(&"/".into())),
-        ..Default::default()
-    };
-    loop {
-        let page = scan::scan(router, request.clone(), deadline).await?;
-        let keys = page.records.iter().map(|record| decode_key("record", record));
-        let mut keys: Vec<Key> = keys.collect::<Result<_, _>>().map_err(invalid)?;
-        keys.retain(|key| !key.is_canonical());
-        let records = StoredNotations::read(context, keys.clone()).await?;
-        // Counts each UUID once: in the page with the first of its other notations.
-        let is_first = |duplicate: &&BTreeSet<Key>| {
-            duplicate
-                .iter()
-                .find(|key| !key.is_canonical())
-                .is_some_and(|key| keys.binary_search(key).is_ok())
-        };
-        for duplicate in records.duplicates().filter(is_first) {
-            response.duplicate_key_count += 1;
-            if response.duplicate_keys.len() < CONFLICTS_MAX {
-                response.duplicate_keys.push(describe_duplicate(duplicate));
-            }
-        }
-        if page.next.is_empty() {
-            return Ok(());
-        }
-        request.next = page.next;
-    }
 }
 
 fn visit_key(key: &mut v1::Key, role: KeyRole, visit: &mut KeyVisitor<'_>) {
