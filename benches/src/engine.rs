@@ -226,7 +226,7 @@ mod tests {
         let args = files(folder.path());
         let inner: Vec<u8> = (0..64).flat_map(|_| [30i64, 31, 32]).flat_map(i64::to_le_bytes).collect();
         std::fs::write(folder.path().join("t.npy"), npy("<i8", 64, 3, inner)).unwrap();
-        let filter = Some(r#"{"row": {"gte": 30, "lt": 33}}"#.to_owned());
+        let filter = Some("30 <= row < 33".to_owned());
         let args = EngineArgs { records: Some(records), filter, ..args };
         let mut input = Input::read(&args).unwrap();
         let lines = super::super::segment::measure_segment(&args, &mut input).unwrap();

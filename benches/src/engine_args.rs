@@ -62,7 +62,7 @@ pub struct EngineArgs {
     /// Measure a sealed segment with these records (.parquet, .jsonl; one per vector). Field types are inferred.
     #[arg(long, value_name = "FILE")]
     pub records: Option<PathBuf>,
-    /// Search only records that match this filter, as text or JSON. The truth must belong to the same filter.
+    /// Search only records that match this filter. The truth must belong to the same filter.
     #[arg(long, value_name = "FILTER", requires = "records")]
     pub filter: Option<String>,
 }

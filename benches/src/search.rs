@@ -65,7 +65,7 @@ pub struct BenchSearchArgs {
     /// Number of concurrent connections
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     clients: u32,
-    /// Filter as text or JSON; the truth must belong to the same filter
+    /// Filter as text; the truth must belong to the same filter
     #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse)]
     filter: Option<Filter>,
     /// Timed passes over the queries

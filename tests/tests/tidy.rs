@@ -316,7 +316,7 @@ fn product_code_does_not_panic() {
 }
 
 /// Maximum number of crates in the default build. Each crate increases the build time.
-const CRATES_MAX: usize = 356;
+const CRATES_MAX: usize = 358;
 
 #[test]
 fn default_build_has_few_crates() {

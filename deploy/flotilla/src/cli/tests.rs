@@ -113,8 +113,8 @@ fn client_commands_share_their_options() {
 
 #[test]
 fn documented_commands_parse() {
-    let pages =
-        std::fs::read_dir(BOOK).unwrap().map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap());
+    let paths = std::fs::read_dir(BOOK).unwrap().map(|entry| entry.unwrap().path());
+    let pages = paths.filter(|path| path.is_file()).map(|path| std::fs::read_to_string(path).unwrap());
     let mut count = 0;
     for page in pages.chain([README.to_owned()]) {
         let blocks = page.split("```").skip(1).step_by(2);
