@@ -230,8 +230,9 @@ async fn disconnected_replica_rejects_bounded_reads() {
     let rejection = async {
         loop {
             match isolated.count(cluster.target_with(Bounded, 200, 0), Duration::from_millis(400)).await {
-                Err(status) => return status,
-                Ok(_) => clock::sleep(Duration::from_millis(20)).await,
+                // On a busy machine, the call can time out before the answer arrives.
+                Err(status) if status.code() != Code::Cancelled => return status,
+                _ => clock::sleep(Duration::from_millis(20)).await,
             }
         }
     };
