@@ -81,9 +81,9 @@ fn long_words_are_found_and_longer_ones_are_errors() {
     assert!(keys.len() == 3 && warning.contains("more than 255 bytes"), "{keys:?} {warning}");
     let all = fixture.run(&["search", "--text-field", "t", "--text", &too_long, "--text-operator", "all"]);
     assert!(all.code != Some(0) && all.stderr.contains("at most 255 bytes, got one of 256"), "{all:?}");
-    for test in ["match", "match_any", "phrase"] {
-        for filter in [json!({"t": {test: too_long}}), json!({"not": {"t": {test: too_long}}})] {
-            let refused = fixture.run(&["delete", "--yes", "--filter", &filter.to_string()]);
+    for test in ["match", "match any", "phrase"] {
+        for filter in [format!("t {test} '{too_long}'"), format!("t not {test} '{too_long}'")] {
+            let refused = fixture.run(&["delete", "--yes", "--filter", &filter]);
             assert!(refused.code != Some(0) && refused.stderr.contains("at most 255 bytes"), "{refused:?}");
         }
     }
