@@ -328,8 +328,8 @@ pub struct DivergenceChecker {
     options: Options,
     on_divergent: OnDivergent,
     divergences: Option<IntCounterVec>,
-    /// Partition -> log index at which its replicas were last equal.
-    equal: Mutex<BTreeMap<PartitionId, LogIndex>>,
+    /// The log index at which the replicas of each partition were last equal, and their nodes.
+    equal: Mutex<BTreeMap<PartitionId, (LogIndex, Vec<NodeId>)>>,
 }
 
 impl DivergenceChecker {
@@ -374,27 +374,31 @@ impl DivergenceChecker {
             }
             for replica in replicas {
                 clock::sleep(share.max(PAUSE_MIN)).await;
-                if let Err(error) = self.check_partition(&replica, replica.group.replica_nodes()).await {
+                // With a silent node, no comparison would be complete, and each one would wake the partition again.
+                let mut nodes = replica.group.replica_nodes();
+                nodes.retain(|node| !replica.peers.contacts().is_silent(*node));
+                if let Err(error) = self.check_partition(&replica, nodes).await {
                     tracing::debug!(partition = replica.id.0, %error, "could not compare the replicas of a partition");
                 }
             }
         }
     }
 
-    /// Compares the replicas of one partition, if this node leads it and it has changed since its replicas were last equal.
+    /// Compares the replicas of one partition, if this node leads it. Skips replicas that have not changed since they were last equal.
     pub(crate) async fn check_partition(
         &self,
         replica: &Replica,
         nodes: Vec<NodeId>,
     ) -> Result<(), ApiError> {
-        let is_unchanged =
-            self.equal.lock().get(&replica.id).is_some_and(|index| *index == replica.store.view().at);
+        let is_unchanged = self.equal.lock().get(&replica.id).is_some_and(|(index, compared)| {
+            *index == replica.store.view().at && nodes.iter().all(|node| compared.contains(node))
+        });
         if nodes.len() < 2 || is_unchanged || !replica.group.is_leader() {
             return Ok(());
         }
         let first = replica.compare_digests_from(&*self.source, nodes.clone(), false, DIGEST_TIMEOUT).await?;
         if first.is_equal() {
-            self.equal.lock().insert(replica.id, first.index);
+            self.equal.lock().insert(replica.id, (first.index, nodes.clone()));
         }
         let suspects = first.divergent();
         if suspects.is_empty() {
