@@ -17,8 +17,8 @@ import time
 from pathlib import Path
 
 CASES = ("idle", "dead", "backups", "elections")
-# The replicas of a partition compare their digests once after its last entry, within 60 s. That wakes the partition.
-SETTLE_SECONDS = 100
+# The replicas of a partition compare their digests once after its last entry, within two rounds of 60 s. That wakes the partition.
+SETTLE_SECONDS = 170
 ELECTION_SECONDS_MAX = 120
 
 
