@@ -3,8 +3,8 @@
 //! A new replica receives the log in parts, and uses the last membership in each part at once. If its node was a member before, it is
 //! a voter in some of them, perhaps the only one. It would then elect itself without the later entries.
 //!
-//! So the first append sets a *floor*: a log id that follows all these memberships. Below its floor, the replica starts no election,
-//! and votes for no candidate. The floor is stored with the vote, which is durable before the first entry.
+//! So the first append sets a *floor*: a log id that follows all these memberships. Below its floor, the replica starts no election.
+//! It votes for no candidate below the floor. The floor is stored with the vote, which is durable before the first entry.
 
 use std::sync::{Arc, OnceLock};
 
