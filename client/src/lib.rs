@@ -47,11 +47,11 @@ mod backups;
 mod client;
 mod cluster;
 mod collections;
-mod combine;
 mod credentials;
 mod error;
 mod hosts;
 mod pipeline;
+mod query;
 mod read_options;
 mod records;
 mod replace;
@@ -63,7 +63,6 @@ mod write;
 pub use aggregate::{Aggregate, AggregateResult, Aggregation, AggregationResult, Bucket, Unit};
 pub use client::{Client, Options, OwnedServer};
 pub use collections::Collection;
-pub use combine::CombinedSearch;
 pub use credentials::Credentials;
 pub use error::{Error, ErrorKind};
 pub use filter::Filter;
@@ -81,6 +80,7 @@ pub use flotilla_proto::v1::{
 };
 pub use flotilla_security::Secret;
 pub use hosts::Hosts;
+pub use query::{Query, Source, Stage};
 pub use read_options::{Consistency, ReadOptions, ReadPreference, Tokens};
 pub use records::{
     Count, CountResult, DeleteResult, Get, GetResult, RecordParts, Scan, ScanPage, UpsertResult,

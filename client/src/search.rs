@@ -15,7 +15,7 @@ use crate::{Client, Error, ReadOptions, ReadPreference, Result};
 /// and allows at most 100 examples in total. Results exclude records given as examples by key.
 #[derive(Clone, Debug, Default)]
 pub struct RecommendQuery {
-    wire: v1::Recommend,
+    pub(crate) wire: v1::Recommend,
 }
 
 impl RecommendQuery {
@@ -47,12 +47,18 @@ impl RecommendQuery {
         self.wire.negative.push(example(v1::example::Kind::Vector(vector_to_wire(Vector::Dense(values)))));
         self
     }
+
+    /// Sets how the examples determine the scores. Default: by their average vector.
+    pub fn strategy(mut self, strategy: v1::RecommendStrategy) -> RecommendQuery {
+        self.wire.strategy = strategy.into();
+        self
+    }
 }
 
 /// Full-text query on one field declared as text. By default, records match if they contain at least one of the words.
 #[derive(Clone, Debug, Default)]
 pub struct TextQuery {
-    wire: v1::TextQuery,
+    pub(crate) wire: v1::TextQuery,
 }
 
 impl TextQuery {
@@ -117,13 +123,19 @@ impl Fusion {
 /// How to highlight the words found.
 #[derive(Clone, Debug, Default)]
 pub struct Highlight {
-    wire: v1::Highlight,
+    pub(crate) wire: v1::Highlight,
 }
 
 impl Highlight {
     /// One fragment of at most 150 characters, with `<em>` and `</em>` around each word found.
     pub fn new() -> Highlight {
         Highlight::default()
+    }
+
+    /// Marks these words instead of those of the full-text queries. A search by vector needs them.
+    pub fn text(mut self, text: TextQuery) -> Highlight {
+        self.wire.text = Some(text.wire);
+        self
     }
 
     /// Maximum number of fragments: 1 to 100.
@@ -152,7 +164,7 @@ fn example(kind: v1::example::Kind) -> v1::Example {
 /// A search by vector, by examples, by words, or by a combination of both.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
-    pub(crate) wire: v1::SearchRequest,
+    wire: v1::SearchRequest,
     read: ReadOptions,
 }
 
@@ -194,9 +206,21 @@ impl Search {
         self
     }
 
-    /// Adds an aggregation over the returned hits; see [`SearchResult::results`].
+    /// Adds an aggregation over all matches; see [`SearchResult::results`].
     pub fn aggregate(mut self, name: &str, aggregation: Aggregation) -> Search {
         self.wire.aggregations.insert(name.to_owned(), aggregation.into_wire());
+        self
+    }
+
+    /// Restricts the aggregations to the returned hits.
+    pub fn aggregate_only_hits(mut self) -> Search {
+        self.wire.aggregation_scope = v1::AggregationScope::Hits.into();
+        self
+    }
+
+    /// Counts all matches; see [`SearchResult::total`].
+    pub fn with_total(mut self) -> Search {
+        self.wire.with_total = true;
         self
     }
 
@@ -340,6 +364,12 @@ pub struct SearchResult {
     pub text_plan: Option<v1::TextPlan>,
     /// Results by the name that the request gave to each aggregation. Empty without aggregations.
     pub results: BTreeMap<String, AggregationResult>,
+    /// The number of records that would be hits without any limit, if requested.
+    pub total: Option<u64>,
+    /// Whether the total and the aggregations cover only the best 10,000 records of a stage.
+    pub matches_truncated: bool,
+    /// The time and the number of hits of each stage, if requested with `explain`. Each stage precedes its inputs.
+    pub stages: Vec<v1::StagePlan>,
 }
 
 impl Client {
@@ -392,6 +422,9 @@ impl SearchResult {
             plans: response.plans,
             text_plan: response.text_plan,
             results: results_from_response(response.results)?,
+            total: response.total,
+            matches_truncated: response.matches_truncated,
+            stages: response.stages,
         })
     }
 }

@@ -130,7 +130,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.v1.Records/ScanStream", Read),
     ("flotilla.v1.Records/Upsert", Write),
     ("flotilla.v1.Records/UpsertStream", Write),
-    ("flotilla.v1.Search/Combine", Read),
+    ("flotilla.v1.Search/Query", Read),
     ("flotilla.v1.Search/Search", Read),
     ("flotilla.v1.Search/SearchBatch", Read),
     // Standard services that the server also provides.

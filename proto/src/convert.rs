@@ -13,6 +13,8 @@ mod fulltext;
 mod group_selection;
 mod patch;
 mod placement;
+mod query;
+mod query_source;
 mod record;
 mod record_hash;
 mod search;
@@ -44,10 +46,11 @@ pub use patch::{
 pub use placement::{
     map_from_wire, map_to_wire, node_from_wire, node_to_wire, placement_from_wire, placement_to_wire,
 };
+pub use query::query_from_wire;
 pub use record::{
     key_from_wire, key_to_wire, record_from_wire, record_to_wire, value_from_wire, value_to_wire,
     vector_from_wire, vector_to_wire, write_mode_from_wire,
 };
 pub use record_hash::record_hash;
-pub use search::check_search_effort;
+pub use search::{check_search_effort, query_from_search};
 pub use tenant::{limits_from_wire, limits_to_wire, tenancy_from_wire, tenancy_to_wire};

@@ -184,6 +184,15 @@ pub struct SearchResponse {
     /// Results of the aggregations, by name.
     #[prost(btree_map = "string, message", tag = "7")]
     pub results: BTreeMap<String, v1::AggregationResult>,
+    /// The number of all matches.
+    #[prost(uint64, optional, tag = "8")]
+    pub total: Option<u64>,
+    /// Whether the total and the aggregations lack matches.
+    #[prost(bool, tag = "9")]
+    pub matches_truncated: bool,
+    /// The execution of each stage.
+    #[prost(message, repeated, tag = "10")]
+    pub stages: Vec<v1::StagePlan>,
 }
 
 /// [`v1::SearchBatchResponse`].
@@ -271,6 +280,7 @@ mod tests {
         };
         let value = || Some(v1::Value { kind: Some(v1::value::Kind::Integer(-4)) });
         let plans = vec![v1::PartitionPlan { partition: 7, ..Default::default() }];
+        let stages = vec![v1::StagePlan { hits: 2, ..Default::default() }];
         let text_plan = Some(v1::TextPlan { records: 9, ..Default::default() });
         let results = BTreeMap::from([("sum".to_owned(), v1::AggregationResult::default())]);
         let expected = v1::SearchBatchResponse {
@@ -282,6 +292,9 @@ mod tests {
                 groups_truncated: true,
                 text_plan: text_plan.clone(),
                 results: results.clone(),
+                total: Some(0),
+                matches_truncated: true,
+                stages: stages.clone(),
             }],
         };
         let response = SearchBatchResponse {
@@ -293,6 +306,9 @@ mod tests {
                 groups_truncated: true,
                 text_plan,
                 results,
+                total: Some(0),
+                matches_truncated: true,
+                stages,
             }],
         };
         assert_eq!(response.encode_to_vec(), expected.encode_to_vec());

@@ -1,6 +1,7 @@
 //! Searches and aggregations: requests that rank or summarize the records of all partitions.
 
 pub mod aggregate;
-pub(crate) mod combine;
+mod execute;
 pub mod search;
 pub(crate) mod search_batch;
+mod shared_calls;

@@ -9,14 +9,12 @@ mod search;
 pub mod server;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use flotilla_proto::v1;
 use tonic::{Request, Status};
 
 use crate::Router;
 use crate::nodes::placement::CollectionView;
-use crate::nodes::task::run_cancellable;
 
 /// Implements the public services.
 ///
@@ -27,19 +25,6 @@ use crate::nodes::task::run_cancellable;
 pub struct PublicApi(pub(crate) Arc<Router>);
 
 impl PublicApi {
-    /// Runs a long computation of another API on a thread for blocking work. Requests its [cancellation](flotilla_model::cancellation)
-    /// if the returned future is dropped, or at the deadline. Without a `timeout`, the default of the router applies.
-    ///
-    /// # Errors
-    /// `DEADLINE_EXCEEDED`, or `INTERNAL` if the computation panics.
-    pub async fn compute<T: Send + 'static>(
-        &self,
-        timeout: Option<Duration>,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Status> {
-        self.0.admission.within(timeout).enforce(run_cancellable(work)).await
-    }
-
     /// Returns the schema and the partitions of a collection from the placement map. Calls no node, and does not count as a request
     /// of the caller's tenant.
     ///

@@ -11,6 +11,7 @@ mod hit_records;
 mod http_port;
 mod pipeline;
 mod prefixes;
+mod queries;
 mod search_batch;
 mod search_by_example;
 mod search_pages;

@@ -40,6 +40,7 @@ async fn copies_in_groups_and_highlights_are_limited() {
     upsert(&rest, vec![json!({"t": "a ".repeat(2_500)}); 250]);
     let text = Some(v1::TextQuery { field: "t".into(), query: "a".into(), ..Default::default() });
     let highlight = Some(v1::Highlight {
+        text: None,
         fragments: 100,
         length: 10_000,
         before: Some("<".repeat(64)),

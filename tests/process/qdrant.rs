@@ -303,6 +303,31 @@ fn errors_have_the_codes_and_texts_of_qdrant() {
             422,
             "prefetch.limit: value 20000 invalid, must be at most 10000",
         ),
+        (
+            "POST /collections/c/points/query",
+            r#"{"prefetch": {"query": [1, 2]}, "query": {"rrf": {"k": 0}}}"#,
+            422,
+            "query.rrf.k: value 0 invalid",
+        ),
+        (
+            "POST /collections/c/points/query",
+            r#"{"prefetch": {"query": [1, 2]}, "query": {"rrf": {"weights": [1, 2]}}}"#,
+            400,
+            "length (2) does not match number of prefetches (1)",
+        ),
+        ("POST /collections/c/points/query", r#"{"query": {"fusion": "dbsf"}}"#, 400, "without prefetches"),
+        (
+            "POST /collections/c/points/query",
+            r#"{"query": {"nearest": [1, 2], "mmr": {"diversity": 1.5}}}"#,
+            422,
+            "query.mmr.diversity: value 1.5 invalid",
+        ),
+        (
+            "POST /collections/c/points/query",
+            r#"{"query": {"nearest": [1, 2], "mmr": {}}, "limit": 1001}"#,
+            422,
+            "query.mmr.candidates_limit: value 1001 invalid, must be at most 1000",
+        ),
         ("POST /collections/c/points/query", copies.as_str(), 422, "filter: too large"),
         (
             "POST /collections/c/points/query/groups",

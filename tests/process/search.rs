@@ -242,6 +242,7 @@ async fn check_aggregations(client: &Api) {
                 ("sum".to_owned(), aggregation("n", sum.clone())),
             ]
             .into(),
+            aggregation_scope: v1::AggregationScope::Hits.into(),
             fields: vec!["n".into(), "none".into()],
             offset: 5,
             ..exact(name, &direction(1), 60)

@@ -104,6 +104,8 @@ impl Api {
         aggregate: RecordsClient.aggregate(AggregateRequest) -> AggregateResponse;
         /// Returns the nearest records.
         search: SearchClient.search(SearchRequest) -> SearchResponse;
+        /// Runs a query of several stages.
+        query: SearchClient.query(QueryRequest) -> SearchResponse;
         /// Runs several searches.
         search_batch: SearchClient.search_batch(SearchBatchRequest) -> SearchBatchResponse;
         /// Returns the placement map.

@@ -11,6 +11,7 @@ use flotilla_client::{
 };
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Vector};
+use flotilla_proto::v1;
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};
@@ -33,14 +34,11 @@ use crate::{field_arg, filter_arg, json, vector_file};
   flotilla search --collection docs --text 'upload fail' --text-field subject --prefix --fuzzy 1 --text-operator all
   flotilla search --collection docs --key 42 --text 'disk full' --text-field subject --fusion weighted
 
-Filters are text or JSON. Text filters support and, or, not, parentheses, = != < <= > >=, ~ (a pattern with * and ?), in (..),
+Filters support and, or, not, parentheses, = != < <= > >=, ~ (a pattern with * and ?), in (..),
 between .. and .., is null, exists FIELD, match \"words\", match any \"words\", phrase \"words\", and key = .. for the record key.
 Fields with one of these names need backquotes:
   owner is null or 8 <= cpu < 64 and tags in (\"prod\", \"dmz\") and key != 7
 Datetimes are text such as \"2025-01-31 08:00\". A day, month or year, as in created = 2025, covers the whole period.
-In JSON filters, all entries of an object must match. \"and\", \"or\", \"not\", \"exists\" and \"keys\" are operators. Other
-names are fields, compared with a plain value or with eq, in, gt, gte, lt, lte, prefix, glob, match, match_any or phrase:
-  {\"or\":[{\"name\":{\"prefix\":\"web\"}},{\"not\":{\"exists\":\"owner\"}}]}
 
 Larger scores are better. The score is the cosine similarity, the dot product, or the negative Euclidean, Manhattan or
 Hamming distance. For --text it is BM25; for a hybrid search, --fusion combines both scores. For example,
@@ -91,7 +89,13 @@ pub struct SearchArgs {
     /// Show the payload of the hits
     #[arg(long)]
     with_payload: bool,
-    /// Show how each partition executed the search
+    /// Show only these payload fields, separated by commas
+    #[arg(long, value_name = "FIELD", value_delimiter = ',', value_parser = field_arg::parse, conflicts_with = "with_payload")]
+    fields: Vec<String>,
+    /// Also count all records that would be hits without the limit
+    #[arg(long)]
+    total: bool,
+    /// Show the time of each stage, and how each partition executed the search
     #[arg(long)]
     explain: bool,
     /// Output format
@@ -282,14 +286,17 @@ impl SearchArgs {
         };
         let request = if self.exact { request.exact() } else { request };
         let request = if self.with_payload { request.with_payload() } else { request };
+        let request = if self.total { request.with_total() } else { request };
+        let request = request.fields(&self.fields);
         if self.explain { request.explain() } else { request }
     }
 
     fn table(&self, result: &SearchResult, millis: f64) -> String {
         let coverage = output::format_coverage(&result.coverage);
+        let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
         let table = |hits: &[Hit]| {
             let rows = hits.iter().map(|hit| (&hit.record, Some(hit.score)));
-            format!("{}{}", output::records_table(rows, &[]), format_highlights(hits))
+            format!("{}{}", output::records_table(rows, &fields), format_highlights(hits))
         };
         let mut text = match &self.group_by {
             None => {
@@ -312,7 +319,14 @@ impl SearchArgs {
         if result.groups_truncated {
             text.push_str("a partition stopped early: groups may be missing or incomplete\n");
         }
+        if let Some(total) = result.total {
+            let bound = if result.matches_truncated { "at least " } else { "" };
+            text.push_str(&format!("{bound}{} in total\n", output::counted(total, "matching record")));
+        }
         if self.explain {
+            if result.stages.len() > 1 {
+                text.push_str(&format!("\n{}", format_stages(&result.stages)));
+            }
             text.push_str(&format!("\n{}", output::plans_table(&result.plans)));
             if let Some(plan) = &result.text_plan {
                 text.push_str(&format!("\n{}", output::words_table(plan)));
@@ -324,7 +338,7 @@ impl SearchArgs {
     fn document(&self, result: &SearchResult, millis: f64) -> serde_json::Value {
         let hit = |hit: &Hit| {
             let mut json = json!({"key": json::key_to(&hit.record.key), "score": hit.score});
-            if self.with_payload {
+            if self.with_payload || !self.fields.is_empty() {
                 json["payload"] = json::payload_to(&hit.record.payload);
             }
             if !hit.highlights.is_empty() {
@@ -346,7 +360,15 @@ impl SearchArgs {
         } else {
             document["hits"] = result.hits.iter().map(hit).collect();
         }
+        if let Some(total) = result.total {
+            document["total"] = total.into();
+            document["matches_truncated"] = result.matches_truncated.into();
+        }
         if self.explain {
+            let stages = result.stages.iter();
+            document["stages"] = stages
+                .map(|stage| json!({"kind": stage.kind, "depth": stage.depth, "hits": stage.hits, "micros": stage.micros}))
+                .collect();
             document["plans"] = output::plans_json(&result.plans);
             if let Some(plan) = &result.text_plan {
                 document["words"] = output::words_json(plan);
@@ -354,6 +376,16 @@ impl SearchArgs {
         }
         document
     }
+}
+
+/// Shows the stages as a tree, each above its inputs.
+fn format_stages(stages: &[v1::StagePlan]) -> String {
+    let lines = stages.iter().map(|stage| {
+        let found = output::counted(stage.hits, if stage.kind == "group" { "group" } else { "hit" });
+        let indent = "  ".repeat(stage.depth as usize);
+        format!("{indent}{}: {found} in {:.1} ms\n", stage.kind, stage.micros as f64 / 1e3)
+    });
+    lines.collect()
 }
 
 /// Lists the highlighted fragments by record key.

@@ -278,7 +278,7 @@ impl shard_server::Shard for ShardService {
         request: Request<shard::SearchBatchRequest>,
     ) -> Result<Response<shard::SearchBatchResponse>, Status> {
         let timeout = time_left(&request);
-        let shard::SearchBatchRequest { target, searches } = request.into_inner();
+        let shard::SearchBatchRequest { target, searches, view } = request.into_inner();
         check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len()).map_err(invalid)?;
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timers: Vec<_> = searches.iter().map(|_| self.start_timer("read", target.as_ref())).collect();
@@ -287,7 +287,7 @@ impl shard_server::Shard for ShardService {
         let responses = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
             let searches = searches.into_iter().map(|request| search_with_cache_key(request, &replica));
-            let terms = ReadTerms { at: 0, fresh, owned: &owned };
+            let terms = ReadTerms { at: view, fresh, owned: &owned };
             let results = replica.search_batch(searches.collect::<Result<_, _>>()?, terms).await?;
             let mut responses = Vec::with_capacity(results.len());
             for (output, found) in outputs.into_iter().zip(&results) {

@@ -1,4 +1,4 @@
-//! Formulas compute the score of a hit from its scores in several searches and from its payload. [`parse`] reads their text form.
+//! Formulas compute the score of a hit from its scores in several stages and from its payload. [`parse`] reads their text form.
 
 mod parser;
 
@@ -30,7 +30,7 @@ const FUNCTIONS: [NamedFunction; 7] = [
 pub enum Expression {
     /// A number.
     Constant(f64),
-    /// The score in the search with this index.
+    /// The score in the input with this index.
     Score(usize),
     /// The only value of a field, which must be a number.
     Number(FieldPath),
@@ -98,8 +98,8 @@ pub struct FieldPath {
 pub struct ScoredRecord<'a> {
     /// The record with its payload.
     pub record: &'a Record,
-    /// The scores, each with the index of its search.
-    pub scores: &'a [(usize, f32)],
+    /// The scores, each with the index of its input.
+    pub scores: &'a [(usize, f64)],
     /// Values for records without a score or a field, by the name of the variable.
     pub defaults: &'a Payload,
 }
@@ -202,7 +202,7 @@ impl Decay {
 }
 
 impl ScoredRecord<'_> {
-    /// Returns the score of a search. If it did not find the point, returns the default, or else 0.
+    /// Returns the score of an input. If it did not find the point, returns the default, or else 0.
     fn score(&self, index: usize) -> f64 {
         let score = self.scores.iter().find(|(search, _)| *search == index);
         let default = || {
@@ -210,7 +210,17 @@ impl ScoredRecord<'_> {
             let names = if index == 0 { &names[..] } else { &names[..1] };
             names.iter().find_map(|name| number(self.defaults.get(name)?))
         };
-        score.map(|(_, score)| f64::from(*score)).or_else(default).unwrap_or(0.0)
+        score.map(|(_, score)| *score).or_else(default).unwrap_or(0.0)
+    }
+
+    /// Returns the places that can contain the value of a field, in the order of precedence. A default is either nested like the
+    /// field, or has its dotted path as the name.
+    fn places<'a>(&'a self, path: &'a FieldPath) -> [(&'a Payload, &'a [String]); 3] {
+        [
+            (&self.record.payload, &path.steps),
+            (self.defaults, &path.steps),
+            (self.defaults, std::slice::from_ref(&path.text)),
+        ]
     }
 
     /// Returns the only value of a field, or its default.
@@ -220,9 +230,9 @@ impl ScoredRecord<'_> {
         kind: &str,
         read: fn(&Value) -> Option<f64>,
     ) -> Result<f64, String> {
-        for payload in [&self.record.payload, self.defaults] {
+        for (payload, steps) in self.places(path) {
             let mut values = Vec::new();
-            visit_values(payload, &path.steps, &mut |value| {
+            visit_values(payload, steps, &mut |value| {
                 values.push(read(value));
                 false
             });
@@ -239,8 +249,8 @@ impl ScoredRecord<'_> {
     /// Returns the first geographic point of a field, or its default.
     fn position(&self, path: &FieldPath) -> Result<Point, String> {
         let mut found = None;
-        for payload in [&self.record.payload, self.defaults] {
-            visit_points(payload, &path.steps, &mut |point| {
+        for (payload, steps) in self.places(path) {
+            visit_points(payload, steps, &mut |point| {
                 found = Some(point);
                 true
             });

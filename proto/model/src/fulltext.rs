@@ -24,6 +24,7 @@ mod words;
 pub use self::phrase::{PhrasePositions, count_phrases, phrase_ends};
 pub use self::query::{Clause, MatchMode, QueryWord, TextQuery, check_text_field};
 pub use self::term_expansion::{EditDistances, TermExpansion};
+pub(crate) use self::words::is_run_part;
 pub use self::words::{RunPart, WordSpan, fold_part, hides_parts, without_long_words, words};
 use crate::Violation;
 pub use crate::analyzer::Analyzer;

@@ -132,10 +132,24 @@ pub const COLLECTIONS_MAX: usize = 10_000;
 pub const ALIASES_MAX: usize = 64;
 /// Vectors that a collection can have in its lifetime, including the dropped ones.
 pub const VECTOR_SLOTS_MAX: usize = 256;
-/// Searches that one request combines.
-pub const COMBINED_SEARCHES_MAX: usize = 64;
+/// Stages of one query.
+pub const QUERY_STAGES_MAX: usize = 256;
+/// Levels of the stages of a query.
+pub const QUERY_DEPTH_MAX: usize = 32;
+/// Hits of all inputs of a query together.
+pub const QUERY_HITS_MAX: usize = 200_000;
+/// Size of the filters that the stages of a query inherit from later stages, in bytes.
+pub const INHERITED_FILTER_BYTES_MAX: usize = 16 << 20;
+/// Inputs of one stage.
+pub const STAGE_INPUTS_MAX: usize = 64;
+/// Hits of an input without a limit.
+pub const INPUT_LIMIT_DEFAULT: u32 = 100;
+/// Hits from which a stage selects diverse ones. It reads the vectors of all of them.
+pub const DIVERSIFIED_HITS_MAX: usize = 1_000;
+/// Named conditions of a formula.
+pub const FORMULA_CONDITIONS_MAX: usize = 1_000;
 /// Size of the text of a formula, in bytes.
-pub const FORMULA_BYTES_MAX: usize = 4_096;
+pub const FORMULA_BYTES_MAX: usize = 65_536;
 /// Maximum number of partitions per collection.
 pub const PARTITIONS_MAX: u32 = 256;
 /// Valid numbers of voting replicas per partition.

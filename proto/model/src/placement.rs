@@ -226,7 +226,12 @@ impl Replacements {
 impl CollectionPlacement {
     /// Returns the partition that owns `key`. `None` means that the map is damaged.
     pub fn partition_of(&self, key: &Key) -> Option<&Partition> {
-        self.partitions.get(usize::from(*self.slots.get(self.spec.strategy.slot(key))?))
+        self.partitions.get(self.ordinal_of(key)?)
+    }
+
+    /// Returns the index of the partition that owns `key`.
+    pub fn ordinal_of(&self, key: &Key) -> Option<usize> {
+        self.slots.get(self.spec.strategy.slot(key)).map(|ordinal| usize::from(*ordinal))
     }
 
     /// Returns whether the partition at index `ordinal` can own keys that start with `prefix`.

@@ -20,10 +20,10 @@ impl Violation {
     /// Prepends `prefix` to the path of the field. Checks of nested values can thus build the full path only if they fail.
     pub fn with_prefix(mut self, prefix: impl Into<String>) -> Violation {
         let mut path: String = prefix.into();
-        if !self.field.is_empty() {
+        if !path.is_empty() && !self.field.is_empty() {
             path.push('.');
-            path.push_str(&self.field);
         }
+        path.push_str(&self.field);
         self.field = path;
         self
     }

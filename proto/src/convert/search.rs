@@ -1,85 +1,159 @@
-//! Checks the options of a search that control its effort.
+//! Converts a `SearchRequest`, the short form of a query, to the query tree.
+
+use std::sync::Arc;
 
 use flotilla_model::Violation;
-use flotilla_model::limits::{EF_MAX, OVERSAMPLING_MAX};
-use flotilla_model::schema::TargetRecall;
+use flotilla_model::limits::{FUSION_WEIGHT_MAX, INPUT_LIMIT_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX};
+use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
+use flotilla_model::query::{Effort, Operation, Page, Query, Source, Stage};
+use flotilla_model::schema::{CollectionSpec, TargetRecall};
 
+use super::query::{
+    QueryReader, check_threshold, checked_limit, grouped_page, offset_page, without_examples,
+};
+use super::query_source::{checked_candidates, checked_vector, recommend_from_wire, vector_field};
 use crate::v1;
 
+/// Converts a search. It becomes a source or, for a hybrid search, the fusion of two sources.
+///
+/// # Errors
+/// A violation with the field, its limit and its value.
+pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> Result<Query, Violation> {
+    let limit = checked_limit(request.limit.unwrap_or(LIMIT_DEFAULT))?;
+    let page = page_of(request, limit, spec)?;
+    let effort = check_search_effort(request)?;
+    check_threshold(request.score_threshold)?;
+    let mut reader = QueryReader::new(spec);
+    let filter = request.filter.as_ref().map(|filter| reader.filter(filter)).transpose()?;
+    let filters: Vec<_> = filter.map(Arc::new).into_iter().collect();
+    let has_vector = request.vector.is_some() || request.recommend.is_some();
+    let mut inputs = Vec::new();
+    let operation = match (request.sample_seed, &request.fusion, &request.text) {
+        (Some(_), _, text) if has_vector || text.is_some() => {
+            return Err(Violation::new("sample_seed", "cannot be combined with vector, recommend or text"));
+        }
+        (_, Some(fusion), Some(text)) if has_vector => {
+            let limit = candidates_of(fusion, request.offset + limit as u32)?;
+            let by_vector = vector_source(request, effort, spec)?;
+            let text_filters = filters.iter().cloned().chain(without_examples(&by_vector)).collect();
+            for (source, filters) in [(by_vector, filters.clone()), (reader.text_input(text)?, text_filters)]
+            {
+                let operation = Operation::Source(source);
+                inputs.push(Stage {
+                    path: String::new(),
+                    operation,
+                    inputs: Vec::new(),
+                    filters,
+                    limit,
+                    threshold: None,
+                });
+            }
+            Operation::Fuse(fusion_of(fusion)?)
+        }
+        (_, Some(_), _) => {
+            return Err(Violation::new("fusion", "requires text and also vector or recommend"));
+        }
+        (_, None, Some(_)) if has_vector => {
+            return Err(Violation::new(
+                "text",
+                "cannot be combined with vector or recommend, unless fusion is set",
+            ));
+        }
+        (_, None, Some(text)) => Operation::Source(reader.text(text)?),
+        (Some(seed), None, None) => Operation::Source(Source::Sample(seed)),
+        (None, None, None) => Operation::Source(vector_source(request, effort, spec)?),
+    };
+    let root =
+        Stage { path: String::new(), operation, inputs, filters, limit, threshold: request.score_threshold };
+    reader.finish(root, page, request.highlight.as_ref())
+}
+
 /// Checks the ranges of `ef`, `target_recall` and `oversampling`, and rejects invalid combinations.
-pub fn check_search_effort(request: &v1::SearchRequest) -> Result<(), Violation> {
-    if request.ef > EF_MAX {
-        return Err(Violation::range("ef", 0, EF_MAX, request.ef));
+pub fn check_search_effort(request: &v1::SearchRequest) -> Result<Effort, Violation> {
+    let candidates = checked_candidates(request.ef, request.oversampling)?;
+    if request.exact && request.oversampling.is_some() {
+        return Err(Violation::new("oversampling", "cannot be combined with exact"));
     }
-    if let Some(times) = request.oversampling {
-        let reject = |reason: String| Err(Violation::new("oversampling", reason));
-        // The range does not contain NaN.
-        if !(1.0..=OVERSAMPLING_MAX).contains(&times) {
-            return reject(format!("must be 1 to {OVERSAMPLING_MAX}, got {times}"));
+    let Some(share) = request.target_recall else {
+        return Ok(if request.exact { Effort::Exact } else { candidates });
+    };
+    TargetRecall::from_field("target_recall", share)?;
+    let other = match (request.oversampling, request.ef, request.exact) {
+        (None, 0, false) => return Ok(Effort::TargetRecall(share)),
+        (Some(times), ..) => format!("oversampling, which is {times}"),
+        (None, 0, true) => "exact".to_owned(),
+        (None, ef, _) => format!("ef, which is {ef}: both determine the search effort"),
+    };
+    Err(Violation::new("target_recall", format!("cannot be combined with {other}")))
+}
+
+fn page_of(request: &v1::SearchRequest, limit: usize, spec: &CollectionSpec) -> Result<Page, Violation> {
+    match (request.group_by.as_str(), request.group_size, request.offset) {
+        ("", 0, offset) => offset_page(offset, limit),
+        ("", size, _) => Err(Violation::new("group_size", format!("is {size}, but requires group_by"))),
+        (field, size, 0) => {
+            grouped_page(&v1::Grouping { field: field.to_owned(), size, ..Default::default() }, limit, spec)
         }
-        if request.exact {
-            return reject("cannot be combined with exact".to_owned());
+        (_, _, offset) => Err(Violation::new("offset", format!("is {offset}, but must be 0 with group_by"))),
+    }
+}
+
+fn vector_source(
+    request: &v1::SearchRequest,
+    effort: Effort,
+    spec: &CollectionSpec,
+) -> Result<Source, Violation> {
+    let field = vector_field(&request.vector_name, effort, spec);
+    match (&request.vector, &request.recommend) {
+        (None, None) => Err(Violation::new("vector", "is missing: a search needs vector, text or recommend")),
+        (Some(_), Some(_)) => {
+            Err(Violation::new("recommend", "cannot be combined with vector: set only one of them"))
         }
-    }
-    let Some(target) = request.target_recall else { return Ok(()) };
-    TargetRecall::from_field("target_recall", target)?;
-    let reject = |reason: String| Err(Violation::new("target_recall", reason));
-    if let Some(times) = request.oversampling {
-        return reject(format!("cannot be combined with oversampling, which is {times}"));
-    }
-    match (request.ef, request.exact) {
-        (0, false) => Ok(()),
-        (0, true) => reject("cannot be combined with exact".to_owned()),
-        (ef, _) => {
-            reject(format!("cannot be combined with ef, which is {ef}: both determine the search effort"))
+        (Some(vector), None) => {
+            let field = field?;
+            checked_vector("vector", Some(vector), &field.spec).map(|vector| Source::Nearest(field, vector))
+        }
+        (None, Some(recommend)) => {
+            let field = field?;
+            recommend_from_wire(recommend, &field.spec).map(|examples| Source::Examples(field, examples))
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn oversampling_is_checked() {
-        let check = |times: f32, exact, target_recall| {
-            let oversampling = Some(times);
-            let request =
-                v1::SearchRequest { oversampling, exact, target_recall, ef: 0, ..Default::default() };
-            check_search_effort(&request).map_err(|violation| (violation.field, violation.description))
-        };
-        for times in [1.0, 2.5, 100.0] {
-            assert_eq!(check(times, false, None), Ok(()));
-        }
-        for times in [0.0, 0.999, -1.0, 100.1, f32::NAN, f32::INFINITY] {
-            let (field, description) = check(times, false, None).unwrap_err();
-            assert!(
-                field == "oversampling" && description.contains(&format!("got {times}")),
-                "{description}"
-            );
-        }
-        assert_eq!(check(2.0, true, None).unwrap_err().0, "oversampling");
-        assert_eq!(check(2.0, false, Some(0.9)).unwrap_err().0, "target_recall");
+/// Returns the limit of both inputs of a hybrid search. `end` is the number of requested hits, including skipped ones.
+fn candidates_of(fusion: &v1::Fusion, end: u32) -> Result<usize, Violation> {
+    match fusion.candidates {
+        // Must not depend on the page, because all pages of a query need the same ranking.
+        0 => Ok(INPUT_LIMIT_DEFAULT as usize),
+        requested if (end..=LIMIT_MAX).contains(&requested) => Ok(requested as usize),
+        requested => Err(Violation::range("fusion.candidates", end, LIMIT_MAX, requested)),
     }
+}
 
-    #[test]
-    fn target_recall_is_checked() {
-        let check = |target: f32, ef, exact| {
-            let request = v1::SearchRequest { target_recall: Some(target), ef, exact, ..Default::default() };
-            check_search_effort(&request).map_err(|violation| (violation.field, violation.description))
-        };
-        for target in [f32::MIN_POSITIVE, 0.95, 1.0] {
-            assert_eq!(check(target, 0, false), Ok(()));
-        }
-        for target in [0.0, -0.5, 1.000_001, f32::NAN, f32::INFINITY] {
-            let (field, description) = check(target, 0, false).unwrap_err();
-            assert!(
-                field == "target_recall" && description.contains(&format!("got {target}")),
-                "{description}"
-            );
-        }
-        assert!(check(0.9, 64, false).unwrap_err().1.contains("64"));
-        assert!(check(0.9, 0, true).unwrap_err().1.contains("exact"));
-        assert_eq!(check(0.9, EF_MAX + 1, false).unwrap_err().0, "ef");
+fn fusion_of(fusion: &v1::Fusion) -> Result<Fusion, Violation> {
+    let method = match v1::FusionKind::try_from(fusion.kind) {
+        Ok(v1::FusionKind::Unspecified | v1::FusionKind::Rrf) => FusionMethod::Rank(RANK_CONSTANT_DEFAULT),
+        Ok(v1::FusionKind::Weighted) => FusionMethod::Weighted,
+        Err(_) => return Err(Violation::range("fusion.kind", 0, 2, fusion.kind)),
+    };
+    let mut weights = Vec::new();
+    for (location, weight) in
+        [("fusion.vector_weight", fusion.vector_weight), ("fusion.text_weight", fusion.text_weight)]
+    {
+        weights.push(match weight {
+            None => 1.0,
+            Some(weight) if method != FusionMethod::Weighted => {
+                return Err(Violation::new(
+                    location,
+                    format!("is {weight}, but is only valid with the kind weighted"),
+                ));
+            }
+            Some(weight @ 0.0..=FUSION_WEIGHT_MAX) => f64::from(weight),
+            Some(weight) => return Err(Violation::range(location, 0, FUSION_WEIGHT_MAX, weight)),
+        });
     }
+    if weights == [0.0, 0.0] {
+        return Err(Violation::new("fusion.text_weight", "is 0, and so is vector_weight: set one above 0"));
+    }
+    Ok(Fusion { method, weights, can_grow: true })
 }

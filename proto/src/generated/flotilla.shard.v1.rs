@@ -249,6 +249,9 @@ pub struct SearchBatchRequest {
     /// their `target` and `view` are ignored
     #[prost(message, repeated, tag = "2")]
     pub searches: ::prost::alloc::vec::Vec<SearchRequest>,
+    /// log index of the view to search; 0: the current state
+    #[prost(uint64, tag = "3")]
+    pub view: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchBatchResponse {

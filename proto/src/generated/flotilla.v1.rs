@@ -2457,8 +2457,8 @@ pub mod aggregation_result {
         Buckets(Buckets),
     }
 }
-/// A search by vector, by examples (`recommend`) or by words (`text`). With `fusion`, a hybrid search by words and by a vector or
-/// examples.
+/// The short form of a QueryRequest: a search by vector, by examples (`recommend`) or by words (`text`). With `fusion`, a hybrid
+/// search by words and by a vector or examples.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchRequest {
     #[prost(string, tag = "1")]
@@ -2501,7 +2501,7 @@ pub struct SearchRequest {
     /// instead of vector: examples of wanted and unwanted records
     #[prost(message, optional, tag = "14")]
     pub recommend: ::core::option::Option<Recommend>,
-    /// Dotted path of a field: return groups of hits with the same value instead of single hits. Not with offset or fusion.
+    /// Dotted path of a field: return groups of hits with the same value instead of single hits. Not with offset.
     #[prost(string, tag = "15")]
     pub group_by: ::prost::alloc::string::String,
     /// Hits per group, 1 to 100; 0: 3. With group_by, `limit` is the number of groups, and limit * group_size is at most 10,000.
@@ -2517,15 +2517,21 @@ pub struct SearchRequest {
     /// hybrid search: merges the hits by vector and by text
     #[prost(message, optional, tag = "19")]
     pub fusion: ::core::option::Option<Fusion>,
-    /// only with text: return passages that contain the words found
+    /// return passages that contain the words found
     #[prost(message, optional, tag = "20")]
     pub highlight: ::core::option::Option<Highlight>,
-    /// aggregations over the records of the returned hits, by name
+    /// by name
     #[prost(btree_map = "string, message", tag = "21")]
     pub aggregations: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         Aggregation,
     >,
+    /// the records that the aggregations cover
+    #[prost(enumeration = "AggregationScope", tag = "25")]
+    pub aggregation_scope: i32,
+    /// return the number of all matches
+    #[prost(bool, tag = "26")]
+    pub with_total: bool,
     /// Only for quantized vectors: re-rank limit * oversampling candidates with the full vectors, 1 to 100 and at most 65,536
     /// candidates. Absent: a default for the quantization. Not with exact or target_recall.
     #[prost(float, optional, tag = "23")]
@@ -2592,12 +2598,15 @@ pub struct Highlight {
     /// text to insert after each word found, at most 64 bytes; absent: `</em>`
     #[prost(string, optional, tag = "4")]
     pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// the words to mark; absent: those of all full-text queries of the request
+    #[prost(message, optional, tag = "5")]
+    pub text: ::core::option::Option<TextQuery>,
 }
 /// Searches by examples, at most 100 in total. The hits do not include records that are given as examples by key. The call returns
 /// NOT_FOUND if such a record does not exist.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Recommend {
-    /// find records similar to these; at least one
+    /// find records similar to these; at least one for the average vector
     #[prost(message, repeated, tag = "1")]
     pub positive: ::prost::alloc::vec::Vec<Example>,
     /// and dissimilar to these
@@ -2669,6 +2678,32 @@ pub struct SearchResponse {
         ::prost::alloc::string::String,
         AggregationResult,
     >,
+    /// with with_total: the number of all matches
+    #[prost(uint64, optional, tag = "8")]
+    pub total: ::core::option::Option<u64>,
+    /// The total and the aggregations cover only the best 10,000 records of a stage with a score threshold, a sparse vector, or words
+    /// with a prefix or edits.
+    #[prost(bool, tag = "9")]
+    pub matches_truncated: bool,
+    /// with explain: each stage, followed by its inputs
+    #[prost(message, repeated, tag = "10")]
+    pub stages: ::prost::alloc::vec::Vec<StagePlan>,
+}
+/// How the router executed a stage of a query.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StagePlan {
+    /// nearest, text, scan, sample, examples, fuse, formula, rescore, diversify or group
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// 0 for the last stage, 1 for its inputs, and so on
+    #[prost(uint32, tag = "2")]
+    pub depth: u32,
+    /// number of hits or groups that it returned
+    #[prost(uint64, tag = "3")]
+    pub hits: u64,
+    /// Time including that of its inputs, in microseconds. Inputs that share their calls to the nodes report the same time.
+    #[prost(uint64, tag = "4")]
+    pub micros: u64,
 }
 /// Statistics of a full-text query over all partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2753,84 +2788,352 @@ pub struct SearchBatchResponse {
     #[prost(message, repeated, tag = "1")]
     pub responses: ::prost::alloc::vec::Vec<SearchResponse>,
 }
-/// Combines the hits of several searches of one collection into one list. Each search reads the state at its own start.
+/// A query: a tree of stages, with at most 256 stages on 32 levels. Errors contain the path of the stage, such as
+/// `stage.fuse.inputs\[1\].limit`.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CombineRequest {
+pub struct QueryRequest {
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// 1 to 64 searches, without group_by; together they return at most 10,000 hits. They use the collection, the read options and
-    /// the parts of records of this request.
-    #[prost(message, repeated, tag = "2")]
-    pub searches: ::prost::alloc::vec::Vec<SearchRequest>,
-    /// number of hits: 1 to 10,000; absent: 10
-    #[prost(uint32, optional, tag = "6")]
-    pub limit: ::core::option::Option<u32>,
-    /// number of hits to skip
-    #[prost(uint32, tag = "7")]
-    pub offset: u32,
-    /// return only hits with at least this combined score
-    #[prost(float, optional, tag = "8")]
-    pub score_threshold: ::core::option::Option<f32>,
+    /// the last stage; its hits are the result
+    #[prost(message, optional, tag = "2")]
+    pub stage: ::core::option::Option<QueryStage>,
     /// return the whole payload of each hit
-    #[prost(bool, tag = "9")]
+    #[prost(bool, tag = "5")]
     pub with_payload: bool,
     /// return the vectors of each hit
-    #[prost(bool, tag = "10")]
+    #[prost(bool, tag = "6")]
     pub with_vectors: bool,
     /// return only these payload fields: at most 64 dotted paths; overrides with_payload
-    #[prost(string, repeated, tag = "11")]
+    #[prost(string, repeated, tag = "7")]
     pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(message, optional, tag = "12")]
+    /// return passages that contain the words found
+    #[prost(message, optional, tag = "8")]
+    pub highlight: ::core::option::Option<Highlight>,
+    /// by name
+    #[prost(btree_map = "string, message", tag = "9")]
+    pub aggregations: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Aggregation,
+    >,
+    /// the records that the aggregations cover
+    #[prost(enumeration = "AggregationScope", tag = "10")]
+    pub aggregation_scope: i32,
+    /// return the number of all matches
+    #[prost(bool, tag = "11")]
+    pub with_total: bool,
+    /// return the time of each stage, and an execution plan for each partition
+    #[prost(bool, tag = "12")]
+    pub explain: bool,
+    #[prost(message, optional, tag = "13")]
     pub read: ::core::option::Option<ReadOptions>,
-    /// absent: rank_fusion with its defaults
-    #[prost(oneof = "combine_request::Scoring", tags = "3, 4, 5")]
-    pub scoring: ::core::option::Option<combine_request::Scoring>,
+    /// absent: the first hits
+    #[prost(oneof = "query_request::Page", tags = "3, 4")]
+    pub page: ::core::option::Option<query_request::Page>,
 }
-/// Nested message and enum types in `CombineRequest`.
-pub mod combine_request {
-    /// absent: rank_fusion with its defaults
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Scoring {
-        #[prost(message, tag = "3")]
-        RankFusion(super::RankFusion),
+/// Nested message and enum types in `QueryRequest`.
+pub mod query_request {
+    /// absent: the first hits
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Page {
+        /// number of hits to skip; offset + stage.limit is at most 10,000
+        #[prost(uint32, tag = "3")]
+        Offset(u32),
+        /// return groups of hits; stage.limit is their number
         #[prost(message, tag = "4")]
-        DistributionFusion(super::DistributionFusion),
-        #[prost(message, tag = "5")]
-        Formula(super::Formula),
+        Group(super::Grouping),
     }
 }
-/// Reciprocal rank fusion (Cormack et al., SIGIR 2009): each search contributes 1 / (k + rank / weight). Ranks start at 1.
+/// A step of a query. It returns a list of hits, best first.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueryStage {
+    /// applies to this stage and to all its inputs
+    #[prost(message, optional, tag = "8")]
+    pub filter: ::core::option::Option<Filter>,
+    /// Number of hits: 1 to 10,000, and at most 200,000 for all inputs together. Absent: 10 for the last stage, 100 for an input.
+    #[prost(uint32, optional, tag = "9")]
+    pub limit: ::core::option::Option<u32>,
+    /// return only hits with at least this score
+    #[prost(float, optional, tag = "10")]
+    pub score_threshold: ::core::option::Option<f32>,
+    #[prost(oneof = "query_stage::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<query_stage::Kind>,
+}
+/// Nested message and enum types in `QueryStage`.
+pub mod query_stage {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        /// finds records in the collection
+        #[prost(message, tag = "1")]
+        Source(super::Source),
+        #[prost(message, tag = "2")]
+        Fuse(super::Fuse),
+        #[prost(message, tag = "3")]
+        Formula(super::Formula),
+        #[prost(message, tag = "4")]
+        Rescore(super::Rescore),
+        #[prost(message, tag = "5")]
+        Diversify(::prost::alloc::boxed::Box<super::Diversify>),
+    }
+}
+/// A way to score and order records.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Source {
+    #[prost(oneof = "source::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<source::Kind>,
+}
+/// Nested message and enum types in `Source`.
+pub mod source {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Nearest(super::Nearest),
+        #[prost(message, tag = "2")]
+        Text(super::TextQuery),
+        #[prost(message, tag = "3")]
+        Scan(super::ScanOrder),
+        #[prost(message, tag = "4")]
+        Sample(super::Sample),
+        #[prost(message, tag = "5")]
+        Examples(super::Examples),
+    }
+}
+/// The records that are nearest to a vector. See Distance for the scores.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Nearest {
+    /// empty: the only vector of the collection, or "default"
+    #[prost(string, tag = "1")]
+    pub vector_name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub vector: ::core::option::Option<crate::vector_message::VectorMessage>,
+    /// absent: by the target recall of the collection
+    #[prost(message, optional, tag = "3")]
+    pub effort: ::core::option::Option<Effort>,
+}
+/// How thoroughly to search a vector index.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct Effort {
+    #[prost(oneof = "effort::Kind", tags = "1, 2, 3")]
+    pub kind: ::core::option::Option<effort::Kind>,
+}
+/// Nested message and enum types in `Effort`.
+pub mod effort {
+    #[derive(Clone, Copy, PartialEq, ::prost::Message)]
+    pub struct Candidates {
+        /// as in SearchRequest
+        #[prost(uint32, tag = "1")]
+        pub ef: u32,
+        /// as in SearchRequest
+        #[prost(float, optional, tag = "2")]
+        pub oversampling: ::core::option::Option<f32>,
+    }
+    #[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Candidates(Candidates),
+        /// share of the true nearest records to find, above 0 and at most 1
+        #[prost(float, tag = "2")]
+        TargetRecall(f32),
+        /// compare every vector instead of searching the index
+        #[prost(bool, tag = "3")]
+        Exact(bool),
+    }
+}
+/// Records in the order of a scan; the fields are as in ScanRequest. All have the score 1.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanOrder {
+    #[prost(string, tag = "1")]
+    pub order_by: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub descending: bool,
+    #[prost(message, optional, tag = "3")]
+    pub order_from: ::core::option::Option<Value>,
+}
+/// A uniform random sample. The same seed selects the same records. The scores are the random numbers, 0 to 1.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sample {
+    #[prost(uint64, tag = "1")]
+    pub seed: u64,
+}
+/// Records by their similarity to at most 100 examples, without the examples that are given by key. Except for the average vector,
+/// the router searches for at least 1,000 records near each wanted example, and then compares them exactly with all examples.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Examples {
+    /// as in Nearest
+    #[prost(string, tag = "1")]
+    pub vector_name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub effort: ::core::option::Option<Effort>,
+    #[prost(oneof = "examples::Objective", tags = "3, 4")]
+    pub objective: ::core::option::Option<examples::Objective>,
+}
+/// Nested message and enum types in `Examples`.
+pub mod examples {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Objective {
+        #[prost(message, tag = "3")]
+        Recommend(super::Recommend),
+        #[prost(message, tag = "4")]
+        Discover(super::Discover),
+    }
+}
+/// Records on the positive side of pairs of examples. With a target, the score is the number of pairs with the positive example
+/// nearer than the negative one, minus that of the other pairs, plus the similarity to the target scaled to 0 to 1. Without a
+/// target (a context search), each pair with the negative example nearer contributes -1 to 0.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Discover {
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<Example>,
+    #[prost(message, repeated, tag = "2")]
+    pub context: ::prost::alloc::vec::Vec<discover::Pair>,
+}
+/// Nested message and enum types in `Discover`.
+pub mod discover {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Pair {
+        #[prost(message, optional, tag = "1")]
+        pub positive: ::core::option::Option<super::Example>,
+        #[prost(message, optional, tag = "2")]
+        pub negative: ::core::option::Option<super::Example>,
+    }
+}
+/// Merges the hits of several stages. The score of a record is the sum of their contributions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Fuse {
+    /// 1 to 64. If all are sources without a limit, the router requests more hits from them as later pages and groups require.
+    #[prost(message, repeated, tag = "1")]
+    pub inputs: ::prost::alloc::vec::Vec<QueryStage>,
+    /// absent: rank with its defaults
+    #[prost(oneof = "fuse::Method", tags = "2, 3, 4")]
+    pub method: ::core::option::Option<fuse::Method>,
+}
+/// Nested message and enum types in `Fuse`.
+pub mod fuse {
+    /// absent: rank with its defaults
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Method {
+        #[prost(message, tag = "2")]
+        Rank(super::RankFusion),
+        #[prost(message, tag = "3")]
+        Distribution(super::DistributionFusion),
+        #[prost(message, tag = "4")]
+        Weighted(super::WeightedFusion),
+    }
+}
+/// Reciprocal rank fusion (Cormack et al., SIGIR 2009): each input contributes 1 / (k + rank / weight). Ranks start at 1.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RankFusion {
     /// absent: 60
     #[prost(uint32, optional, tag = "1")]
     pub k: ::core::option::Option<u32>,
-    /// one for each search, 0 or more; empty: 1 for all
+    /// one for each input, 0 or more; empty: 1 for all
     #[prost(float, repeated, tag = "2")]
     pub weights: ::prost::alloc::vec::Vec<f32>,
 }
-/// Each search contributes its score, scaled so that 0 and 1 are three standard deviations below and above its mean score.
+/// Each input contributes its score, scaled so that 0 and 1 are three standard deviations below and above its mean score.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DistributionFusion {}
-/// Computes the score from the scores of the searches and from the payload.
+/// Each input contributes its weight times its score, scaled to 0 to 1: by the maximum for a text, else by minimum and maximum.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WeightedFusion {
+    /// one for each input, 0 to 1,000,000, at least one above 0; empty: 1 for all
+    #[prost(float, repeated, tag = "1")]
+    pub weights: ::prost::alloc::vec::Vec<f32>,
+}
+/// Computes the score of each hit of the inputs from its scores and from its payload. The order uses 64-bit numbers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Formula {
-    /// For example `$score + 0.2 * exp_decay(datetime(published), datetime('2026-12-01'), 604800) + 0.1 * $in_stock`. At most 4,096
-    /// bytes. The page `Combining searches` of the documentation lists the functions.
-    #[prost(string, tag = "1")]
+    /// 1 to 64
+    #[prost(message, repeated, tag = "1")]
+    pub inputs: ::prost::alloc::vec::Vec<QueryStage>,
+    /// For example `$score + 0.2 * exp_decay(datetime(published), datetime('2026-12-01'), 604800) + 0.1 * $in_stock`. At most 65,536
+    /// bytes. The page `Queries of several stages` of the documentation lists the functions.
+    #[prost(string, tag = "2")]
     pub expression: ::prost::alloc::string::String,
-    /// by name; `$name` is 1 if the condition holds, else 0
-    #[prost(btree_map = "string, message", tag = "2")]
+    /// by name, at most 1,000; `$name` is 1 if the condition holds, else 0
+    #[prost(btree_map = "string, message", tag = "3")]
     pub conditions: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         Filter,
     >,
     /// values for records without a field, by dotted path, or without a score, such as `$score\[1\]`
-    #[prost(btree_map = "string, message", tag = "3")]
+    #[prost(btree_map = "string, message", tag = "4")]
     pub defaults: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         Value,
     >,
+}
+/// Scores the hits of the inputs again, and omits those that `by` does not find. Vectors are compared exactly.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Rescore {
+    /// 1 to 64
+    #[prost(message, repeated, tag = "1")]
+    pub inputs: ::prost::alloc::vec::Vec<QueryStage>,
+    #[prost(message, optional, tag = "2")]
+    pub by: ::core::option::Option<Source>,
+    /// omits the hits of the inputs that do not match
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+}
+/// Maximal marginal relevance (Carbonell and Goldstein, SIGIR 1998): selects hits with high scores that are not similar to each
+/// other. They keep their scores, and are in the order of their selection.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Diversify {
+    /// with a limit of at most 1,000
+    #[prost(message, optional, boxed, tag = "1")]
+    pub input: ::core::option::Option<::prost::alloc::boxed::Box<QueryStage>>,
+    /// the vector to compare, as in Nearest; hits without it are omitted
+    #[prost(string, tag = "2")]
+    pub vector_name: ::prost::alloc::string::String,
+    /// 0 (only the score counts) to 1; absent: 0.5
+    #[prost(float, optional, tag = "3")]
+    pub diversity: ::core::option::Option<f32>,
+}
+/// Groups the hits of the last stage by the value of a field. The limits of all other stages are multiplied by `size`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Grouping {
+    /// dotted path
+    #[prost(string, tag = "1")]
+    pub field: ::prost::alloc::string::String,
+    /// hits per group, 1 to 100; 0: 3. stage.limit * size is at most 10,000
+    #[prost(uint32, tag = "2")]
+    pub size: u32,
+    /// booleans and floats form no groups
+    #[prost(bool, tag = "3")]
+    pub only_texts_and_integers: bool,
+}
+/// A record is a match of a query if it would be a hit without any limit. A search by dense vector matches all records with that
+/// vector that pass the filter and the score threshold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AggregationScope {
+    /// matches
+    Unspecified = 0,
+    /// all matches
+    Matches = 1,
+    /// only the records in the response, each once
+    Hits = 2,
+}
+impl AggregationScope {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "AGGREGATION_SCOPE_UNSPECIFIED",
+            Self::Matches => "AGGREGATION_SCOPE_MATCHES",
+            Self::Hits => "AGGREGATION_SCOPE_HITS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "AGGREGATION_SCOPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "AGGREGATION_SCOPE_MATCHES" => Some(Self::Matches),
+            "AGGREGATION_SCOPE_HITS" => Some(Self::Hits),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2903,6 +3206,10 @@ pub enum RecommendStrategy {
     Unspecified = 0,
     /// The query vector is p + (p - n), where p and n are the means of the positive and of the negative examples.
     AverageVector = 1,
+    /// The similarity to the nearest example, scaled to 0 to 1; negative if that example is a negative one.
+    BestScore = 2,
+    /// the similarities to the positive examples minus those to the negative ones
+    SumScores = 3,
 }
 impl RecommendStrategy {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2913,6 +3220,8 @@ impl RecommendStrategy {
         match self {
             Self::Unspecified => "RECOMMEND_STRATEGY_UNSPECIFIED",
             Self::AverageVector => "RECOMMEND_STRATEGY_AVERAGE_VECTOR",
+            Self::BestScore => "RECOMMEND_STRATEGY_BEST_SCORE",
+            Self::SumScores => "RECOMMEND_STRATEGY_SUM_SCORES",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2920,6 +3229,8 @@ impl RecommendStrategy {
         match value {
             "RECOMMEND_STRATEGY_UNSPECIFIED" => Some(Self::Unspecified),
             "RECOMMEND_STRATEGY_AVERAGE_VECTOR" => Some(Self::AverageVector),
+            "RECOMMEND_STRATEGY_BEST_SCORE" => Some(Self::BestScore),
+            "RECOMMEND_STRATEGY_SUM_SCORES" => Some(Self::SumScores),
             _ => None,
         }
     }
@@ -3062,10 +3373,10 @@ pub mod search_client {
                 .insert(GrpcMethod::new("flotilla.v1.Search", "SearchBatch"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs several searches, and merges their hits by fusion or by a formula.
-        pub async fn combine(
+        /// Runs a query of several stages. All stages read the same state of each partition.
+        pub async fn query(
             &mut self,
-            request: impl tonic::IntoRequest<super::CombineRequest>,
+            request: impl tonic::IntoRequest<super::QueryRequest>,
         ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
             self.inner
                 .ready()
@@ -3076,12 +3387,9 @@ pub mod search_client {
                     )
                 })?;
             let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Search/Combine",
-            );
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Search/Query");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Search", "Combine"));
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Search", "Query"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -3112,10 +3420,10 @@ pub mod search_server {
             tonic::Response<super::SearchBatchResponse>,
             tonic::Status,
         >;
-        /// Runs several searches, and merges their hits by fusion or by a formula.
-        async fn combine(
+        /// Runs a query of several stages. All stages read the same state of each partition.
+        async fn query(
             &self,
-            request: tonic::Request<super::CombineRequest>,
+            request: tonic::Request<super::QueryRequest>,
         ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
     }
     /// Returns the same errors as the service Records.
@@ -3283,11 +3591,11 @@ pub mod search_server {
                     };
                     Box::pin(fut)
                 }
-                "/flotilla.v1.Search/Combine" => {
+                "/flotilla.v1.Search/Query" => {
                     #[allow(non_camel_case_types)]
-                    struct CombineSvc<T: Search>(pub Arc<T>);
-                    impl<T: Search> tonic::server::UnaryService<super::CombineRequest>
-                    for CombineSvc<T> {
+                    struct QuerySvc<T: Search>(pub Arc<T>);
+                    impl<T: Search> tonic::server::UnaryService<super::QueryRequest>
+                    for QuerySvc<T> {
                         type Response = super::SearchResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
@@ -3295,11 +3603,11 @@ pub mod search_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::CombineRequest>,
+                            request: tonic::Request<super::QueryRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Search>::combine(&inner, request).await
+                                <T as Search>::query(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -3310,7 +3618,7 @@ pub mod search_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = CombineSvc(inner);
+                        let method = QuerySvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

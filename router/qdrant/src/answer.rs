@@ -84,12 +84,7 @@ impl Answer {
             Answer::Parts(mut parts) => {
                 while let Some(part) = parts.next().await {
                     result.extend_from_slice(&part?);
-                    if result.len() > MESSAGE_BYTES_MAX {
-                        let text = format!(
-                            "the response has more than {MESSAGE_BYTES_MAX} bytes: request fewer points"
-                        );
-                        return Err(Failure::bad_input(text));
-                    }
+                    check_result_size(result.len())?;
                 }
             }
             Answer::Document(json) => result = json.into(),
@@ -119,6 +114,16 @@ impl Answer {
         };
         response(StatusCode::OK, kind, body)
     }
+}
+
+/// Rejects a result that does not fit into a gRPC message.
+pub(crate) fn check_result_size(bytes: usize) -> Result<(), Failure> {
+    if bytes > MESSAGE_BYTES_MAX {
+        return Err(Failure::bad_input(format!(
+            "the response has more than {MESSAGE_BYTES_MAX} bytes: request fewer points"
+        )));
+    }
+    Ok(())
 }
 
 /// Writes the parts of a result.

@@ -124,6 +124,7 @@ impl_calls! {
     aggregate = Records::aggregate, "flotilla.v1.Records/Aggregate",
         v1::AggregateRequest => v1::AggregateResponse, coverage;
     search = Search::search, "flotilla.v1.Search/Search", v1::SearchRequest => passed::SearchResponse, coverage;
+    query = Search::query, "flotilla.v1.Search/Query", v1::QueryRequest => passed::SearchResponse, coverage;
     search_batch = Search::search_batch, "flotilla.v1.Search/SearchBatch",
         v1::SearchBatchRequest => passed::SearchBatchResponse;
 }
@@ -175,15 +176,6 @@ impl Backend {
     pub(crate) async fn collection(&self, stored_name: &str) -> Result<CollectionView, Failure> {
         let message = v1::GetCollectionRequest { name: stored_name.to_owned() };
         Ok(self.api.collection(self.request("flotilla.v1.Collections/Get", message)?).await?)
-    }
-
-    /// Runs a long computation until the deadline: see [`PublicApi::compute`].
-    pub(crate) async fn compute<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Failure> {
-        let timeout = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        Ok(self.api.compute(timeout, work).await?)
     }
 
     fn request<M>(&self, method: &str, message: M) -> Result<Request<M>, Status> {

@@ -18,7 +18,7 @@ use crate::body::BodyReader;
 use crate::body_value::BodyValue;
 use crate::failure::Failure;
 use crate::metered::{Metered, limit_memory};
-use crate::selection::Selection;
+use crate::selection::{Selection, ShownGroup};
 use crate::target::TargetCollection;
 
 /// A call of an identified caller that may use the endpoint.
@@ -33,12 +33,19 @@ pub(crate) struct RestCall {
     pub(crate) reader: BodyReader,
     /// The right that the endpoint requires.
     pub(crate) right: Right,
-    /// For a gRPC call: encodes the hits of a simple search, which is faster than converting their JSON.
-    pub(crate) encode_hits: Option<HitsEncoder>,
+    /// For a gRPC call: encodes the results of queries without JSON.
+    pub(crate) hits_encoder: Option<HitsEncoder>,
 }
 
-/// Encodes the field `result` of a response with points.
-pub(crate) type HitsEncoder = fn(&[passed::Hit], &Selection) -> Result<Vec<u8>, Failure>;
+/// Encodes the field `result` of the responses to queries.
+#[derive(Clone, Copy)]
+pub(crate) struct HitsEncoder {
+    /// Encodes points. The results of several calls can be concatenated.
+    pub(crate) points: fn(&[passed::Hit], &Selection) -> Result<Vec<u8>, Failure>,
+    /// Appends the encoded points of one query to the response to a batch.
+    pub(crate) add_to_batch: fn(Vec<u8>, &mut Vec<u8>) -> Result<(), Failure>,
+    pub(crate) groups: fn(Vec<ShownGroup<'_>>) -> Vec<u8>,
+}
 
 /// The body of a call.
 pub(crate) enum CallBody {

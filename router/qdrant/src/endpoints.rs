@@ -213,7 +213,7 @@ impl RestServer {
             body: Mutex::new(CallBody::Json(body)),
             reader: self.reader,
             right: endpoint.right,
-            encode_hits: None,
+            hits_encoder: None,
         };
         endpoint.call(call, timeout).await
     }

@@ -62,16 +62,12 @@ struct GrpcMethod {
     endpoint: &'static str,
     /// Converts an encoded message.
     read: fn(Bytes) -> Result<EndpointRequest, Failure>,
-    /// Converts the JSON text of a result. The second parameter is the processing time in seconds.
-    write: fn(&[u8], f64) -> Result<Vec<u8>, Failure>,
+    /// `None` for queries, which [encode](hits) their results themselves.
+    write: Option<ResultConverter>,
 }
 
-const fn method<Q: RequestMessage, A: ResponseMessage>(
-    name: &'static str,
-    endpoint: &'static str,
-) -> GrpcMethod {
-    GrpcMethod { name, endpoint, read: read::<Q>, write: write::<A> }
-}
+/// Converts the JSON text of a result. The second parameter is the processing time in seconds.
+type ResultConverter = fn(&[u8], f64) -> Result<Vec<u8>, Failure>;
 
 fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
     Q::decode(message).map(Q::into_request).map_err(Failure::bad_input)
@@ -87,30 +83,32 @@ fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failur
 
 /// Defines the methods. Each line contains the name, the endpoint, the request and the response.
 macro_rules! methods {
-    ($($name:literal = $endpoint:literal, $request:ident => $response:ident;)*) => {
+    ($($name:literal = $endpoint:literal, $request:ty $(=> $response:ty)?;)*) => {
         const METHODS: &[GrpcMethod] = {
             use crate::messages::*;
-            &[$(method::<$request, $response>($name, $endpoint),)*]
+            &[$(GrpcMethod { name: $name, endpoint: $endpoint, read: read::<$request>, write: methods!(@write $($response)?) }),*]
         };
     };
+    (@write) => { None };
+    (@write $response:ty) => { Some(write::<$response>) };
 }
 
 // The most frequent ones first.
 methods! {
-    "qdrant.Points/Query" = "POST /collections/{name}/points/query", QueryPoints => QueryResponse;
-    "qdrant.Points/QueryBatch" = "POST /collections/{name}/points/query/batch", QueryBatchPoints => QueryBatchResponse;
-    "qdrant.Points/QueryGroups" = "POST /collections/{name}/points/query/groups", QueryPointGroups => QueryGroupsResponse;
-    "qdrant.Points/Search" = "POST /collections/{name}/points/search", SearchPoints => SearchResponse;
-    "qdrant.Points/SearchBatch" = "POST /collections/{name}/points/search/batch", SearchBatchPoints => SearchBatchResponse;
-    "qdrant.Points/SearchGroups" = "POST /collections/{name}/points/search/groups", SearchPointGroups => SearchGroupsResponse;
-    "qdrant.Points/Recommend" = "POST /collections/{name}/points/recommend", RecommendPoints => RecommendResponse;
+    "qdrant.Points/Query" = "POST /collections/{name}/points/query", QueryPoints;
+    "qdrant.Points/QueryBatch" = "POST /collections/{name}/points/query/batch", QueryBatchPoints;
+    "qdrant.Points/QueryGroups" = "POST /collections/{name}/points/query/groups", QueryPointGroups;
+    "qdrant.Points/Search" = "POST /collections/{name}/points/search", SearchPoints;
+    "qdrant.Points/SearchBatch" = "POST /collections/{name}/points/search/batch", SearchBatchPoints;
+    "qdrant.Points/SearchGroups" = "POST /collections/{name}/points/search/groups", SearchPointGroups;
+    "qdrant.Points/Recommend" = "POST /collections/{name}/points/recommend", RecommendPoints;
     "qdrant.Points/RecommendBatch" = "POST /collections/{name}/points/recommend/batch",
-        RecommendBatchPoints => RecommendBatchResponse;
+        RecommendBatchPoints;
     "qdrant.Points/RecommendGroups" = "POST /collections/{name}/points/recommend/groups",
-        RecommendPointGroups => RecommendGroupsResponse;
-    "qdrant.Points/Discover" = "POST /collections/{name}/points/discover", DiscoverPoints => DiscoverResponse;
+        RecommendPointGroups;
+    "qdrant.Points/Discover" = "POST /collections/{name}/points/discover", DiscoverPoints;
     "qdrant.Points/DiscoverBatch" = "POST /collections/{name}/points/discover/batch",
-        DiscoverBatchPoints => DiscoverBatchResponse;
+        DiscoverBatchPoints;
     "qdrant.Points/Upsert" = "PUT /collections/{name}/points", EncodedUpsert => PointsOperationResponse;
     "qdrant.Points/Get" = "POST /collections/{name}/points", GetPoints => GetResponse;
     "qdrant.Points/Scroll" = "POST /collections/{name}/points/scroll", ScrollPoints => ScrollResponse;
@@ -224,7 +222,7 @@ impl MethodCall {
             body: Mutex::new(CallBody::Message(body, size)),
             reader: server.reader,
             right: endpoint.right,
-            encode_hits: Some(hits::encode),
+            hits_encoder: Some(hits::ENCODER),
         };
         let result = match endpoint.call(call, timeout).await? {
             Answer::Encoded(points) => {
@@ -232,7 +230,8 @@ impl MethodCall {
             }
             answer => answer.into_result().await?,
         };
-        let write = || (method.write)(&result, started.elapsed().as_secs_f64());
+        let convert = method.write.ok_or_else(|| Failure::internal("the result is not encoded"))?;
+        let write = || convert(&result, started.elapsed().as_secs_f64());
         Ok(tonic::Response::new(RequestAccount::compute(result.len(), write).await?))
     }
 }

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use flotilla_proto::convert::decode_key;
-use flotilla_proto::v1;
+use flotilla_proto::{passed, v1};
 
-use crate::answer::{Answer, ResultWriter};
+use crate::answer::{Answer, ResultWriter, check_result_size};
 use crate::backend::Backend;
+use crate::call::HitsEncoder;
 use crate::failure::Failure;
 use crate::ids::ShownId;
 use crate::selection::Selection;
@@ -79,6 +80,25 @@ impl PointList {
             writer.write(part).await?;
         }
         Ok(())
+    }
+
+    /// Returns the points for a gRPC response.
+    pub(crate) async fn encode(mut self, encoder: HitsEncoder) -> Result<Vec<u8>, Failure> {
+        let ListOptions { mut offset, mut limit, score, .. } = self.options;
+        let mut encoded = Vec::new();
+        while limit > 0 && !self.pages.is_finished {
+            let records = self.pages.next(offset.saturating_add(limit)).await?;
+            let skipped = offset.min(records.len());
+            let shown = records.into_iter().skip(skipped).take(limit);
+            let hits: Vec<_> = shown
+                .map(|record| passed::Hit { record, score: score.unwrap_or(0.0), ..Default::default() })
+                .collect();
+            offset -= skipped;
+            limit -= hits.len();
+            encoded.extend((encoder.points)(&hits, &self.selection)?);
+            check_result_size(encoded.len())?;
+        }
+        Ok(encoded)
     }
 
     /// Returns the next part of the JSON text.

@@ -1,5 +1,7 @@
 //! The parts of points that a response contains: `with_payload` and `with_vector`.
 
+use crate::payload::ShownValue;
+use flotilla_proto::passed;
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -179,6 +181,11 @@ impl Selection {
         }
     }
 
+    /// Returns the point of a hit, with its score.
+    pub(crate) fn hit(&self, hit: &passed::Hit) -> Result<ShownPoint<'_>, Failure> {
+        Ok(ShownPoint { score: Some(hit.score), ..self.point(&hit.record)? })
+    }
+
     /// Returns the point for the response, with the requested parts.
     pub(crate) fn point(&self, encoded: &[u8]) -> Result<ShownPoint<'_>, Failure> {
         let mut record = record_from_encoded(|| "record".to_owned(), encoded).map_err(Failure::internal)?;
@@ -243,13 +250,23 @@ impl OrderField {
     }
 }
 
+/// The best points with the same value, in a response.
+#[derive(Serialize)]
+pub(crate) struct ShownGroup<'a> {
+    pub(crate) id: ShownValue<'a>,
+    pub(crate) hits: Vec<ShownPoint<'a>>,
+    /// The point of another collection that has the value as its id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lookup: Option<ShownPoint<'a>>,
+}
+
 /// A point in a response.
 pub(crate) struct ShownPoint<'a> {
     record: Record,
     selection: &'a Selection,
     /// Only in results of a query.
     pub(crate) score: Option<f32>,
-    order_value: Option<OrderValue>,
+    pub(crate) order_value: Option<OrderValue>,
 }
 
 impl ShownPoint<'_> {
@@ -270,7 +287,7 @@ impl ShownPoint<'_> {
 /// A number by which points are sorted, or a datetime in microseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
-enum OrderValue {
+pub(crate) enum OrderValue {
     Integer(i128),
     Float(f64),
 }

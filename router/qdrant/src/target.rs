@@ -87,12 +87,6 @@ impl VectorField<'_> {
         matches!(self.spec.distance, Distance::Euclidean | Distance::Manhattan | Distance::Hamming)
     }
 
-    /// Converts a score of Flotilla to that of Qdrant, or back.
-    pub(crate) fn convert_score(&self, score: f32) -> f32 {
-        // A subtraction, because `-score` would be -0.0 for equal vectors.
-        if self.has_distances() { 0.0 - score } else { score }
-    }
-
     /// Whether it is a zero vector with the distance cosine. Qdrant stores such vectors, Flotilla does not.
     pub(crate) fn is_without_direction(&self, vector: &Vector) -> bool {
         self.spec.distance == Distance::Cosine

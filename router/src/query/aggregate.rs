@@ -21,7 +21,7 @@ use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
 
 /// A partial result, its decoded form and its part of the response together take about this multiple of its encoded size.
-const RESULT_FACTOR: usize = 4;
+pub(super) const RESULT_FACTOR: usize = 4;
 
 /// Computes the aggregations of a request.
 pub async fn aggregate(
@@ -84,15 +84,18 @@ async fn attempt(
         let partial = PartialResult::decode(&response.value.counted, aggregations).map_err(invalid_result)?;
         merged.merge(partial).map_err(invalid_result)?;
     }
-    let warnings =
-        ignored_values(aggregations, &merged.aggregations).into_iter().map(ignored_warning).collect();
+    let warnings = ignored_warnings(aggregations, &merged);
     let mut response = aggregate_response_to_wire(aggregations, merged).map_err(invalid)?;
     response.coverage =
         Some(v1::Coverage { warnings, ..context.router.finish_coverage("aggregate", coverage)? });
     Ok(response)
 }
 
-/// Describes the values of a field that are not part of its metrics.
+/// Describes the values of each field that are not part of its metrics.
+pub(super) fn ignored_warnings(aggregations: &[NamedAggregation], result: &PartialResult) -> Vec<String> {
+    ignored_values(aggregations, &result.aggregations).into_iter().map(ignored_warning).collect()
+}
+
 fn ignored_warning((field, count): (&str, u64)) -> String {
     match count {
         1 => format!("the metrics of `{field}` ignore 1 value that is not a number"),

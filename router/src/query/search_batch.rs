@@ -19,7 +19,8 @@ use tonic::Status;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::task::run_on_task;
-use crate::query::search::{SharedCalls, search_with_calls};
+use crate::query::search::run;
+use crate::query::shared_calls::SharedCalls;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 
@@ -66,17 +67,17 @@ async fn run_searches(
 ) -> Result<Vec<passed::SearchResponse>, Status> {
     let (router, scope, shared) = (&*router, &*scope, SharedCalls::default());
     let shared = (searches.len() > 1).then_some(&shared);
-    let run = |(n, message): (usize, v1::SearchRequest)| async move {
-        let search = |message, deadline| search_with_calls(router, message, deadline, shared);
+    let running = searches.into_iter().map(|(n, message)| async move {
+        let search = |message, deadline| run(router, message, deadline, shared);
         let result = router.run_as(Operation::read("search"), scope, message, deadline, search).await;
         result.map_err(|status| {
             rewrite_status(&status, |text| format!("searches[{n}]: {text}"), "", str::to_owned)
         })
-    };
-    join_all(searches.into_iter().map(run)).await.into_iter().collect()
+    });
+    join_all(running).await.into_iter().collect()
 }
 
-pub(crate) fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {
+fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {
     if searches.is_empty() || searches.len() > SEARCHES_MAX {
         return Err(Violation::range("searches", 1, format!("{SEARCHES_MAX} searches"), searches.len()));
     }

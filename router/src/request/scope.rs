@@ -130,6 +130,7 @@ impl ScopedResponse for passed::SearchResponse {
 
     fn remove_plan(&mut self) {
         self.plans.clear();
+        self.stages.clear();
         self.text_plan = None;
     }
 }
@@ -195,7 +196,6 @@ macro_rules! impl_scoped_request {
 impl_scoped_request!(
     in v1:
     AggregateRequest.collection.filter,
-    CombineRequest.collection,
     CountRequest.collection.filter,
     DeleteCollectionRequest.name {
         const RESOLVES_ALIAS: bool = false;
@@ -213,6 +213,15 @@ impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequ
 impl_scoped_request!(
     in v1:
     SearchRequest.collection.filter {
+        fn explain_mut(&mut self) -> Option<&mut bool> {
+            Some(&mut self.explain)
+        }
+    },
+    QueryRequest.collection {
+        fn filter(&self) -> Option<&v1::Filter> {
+            self.stage.as_ref()?.filter.as_ref()
+        }
+
         fn explain_mut(&mut self) -> Option<&mut bool> {
             Some(&mut self.explain)
         }

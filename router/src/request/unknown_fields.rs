@@ -55,6 +55,31 @@ impl<'a> RequestFields<'a> {
         fields
     }
 
+    /// Adds the fields of the checked stages of a query.
+    pub(crate) fn and_stage(mut self, stage: &'a v1::QueryStage) -> RequestFields<'a> {
+        use v1::query_stage::Kind;
+        let (inputs, source, late_filter) = match &stage.kind {
+            Some(Kind::Source(source)) => (&[][..], Some(source), None),
+            Some(Kind::Rescore(rescore)) => {
+                (&rescore.inputs[..], rescore.by.as_ref(), rescore.filter.as_ref())
+            }
+            Some(Kind::Fuse(fuse)) => (&fuse.inputs[..], None, None),
+            Some(Kind::Formula(formula)) => (&formula.inputs[..], None, None),
+            Some(Kind::Diversify(diversify)) => {
+                (diversify.input.as_deref().map_or(&[][..], std::slice::from_ref), None, None)
+            }
+            None => return self,
+        };
+        for filter in stage.filter.iter().chain(late_filter) {
+            self.filter.get_or_insert(filter);
+            self.add_filter(filter, false);
+        }
+        if let Some(v1::source::Kind::Scan(scan)) = source.and_then(|source| source.kind.as_ref()) {
+            self.add(&scan.order_by, false);
+        }
+        inputs.iter().fold(self, RequestFields::and_stage)
+    }
+
     /// Adds these dotted paths; empty ones have no effect.
     pub(crate) fn and(mut self, paths: impl IntoIterator<Item = &'a String>) -> RequestFields<'a> {
         paths.into_iter().for_each(|path| self.add(path, false));

@@ -20,12 +20,12 @@ impl Search for PublicApi {
             .await
     }
 
-    async fn combine(
+    async fn query(
         &self,
-        request: Request<v1::CombineRequest>,
+        request: Request<v1::QueryRequest>,
     ) -> Result<Response<passed::SearchResponse>, Status> {
-        let work = |message, deadline| crate::query::combine::combine(&self.0, message, deadline);
-        self.0.run(Operation::read("combine"), request, work).await
+        let work = |message, deadline| crate::query::search::run(&self.0, message, deadline, None);
+        self.0.run(Operation::read("query"), request, work).await
     }
 
     async fn search_batch(

@@ -135,7 +135,8 @@ async fn search_returns_only_hits_that_are_aggregated() {
     harness.fake.fault("aggregate", Fault::Refuse(ApiError::DataLoss("gone".into())));
     let aggregations = request("all", wire("", Kind::Metric(Metric::Count.into()))).aggregations;
     let read = Some(v1::ReadOptions { partial: v1::PartialResults::Allow.into(), ..Default::default() });
-    let search = v1::SearchRequest { aggregations, read, ..nearest(0.0, 50) };
+    let aggregation_scope = v1::AggregationScope::Hits.into();
+    let search = v1::SearchRequest { aggregations, aggregation_scope, read, ..nearest(0.0, 50) };
     let response = harness.search.search(search).await.unwrap().into_inner();
     assert_eq!(response.coverage.unwrap().missing.len(), 1);
     let hits = flotilla_proto::convert::value_to_wire(&(response.hits.len() as i64).into());

@@ -87,7 +87,7 @@ async fn invalid_examples_are_rejected() {
             like(vec![by_key(1), by_key(77)], vec![]),
             "recommend.positive[1]: record `77` has no vector `default`",
         ),
-        (unknown_strategy, "recommend.strategy: must be 0 to 1, got 9"),
+        (unknown_strategy, "recommend.strategy: must be 0 to 3, got 9"),
         (both, "recommend: cannot be combined with vector"),
     ];
     for (request, message) in invalid_requests {

@@ -287,8 +287,30 @@ async fn invalid_text_search_is_rejected() {
             "fusion.vector_weight: must be 0 to 1000000, got NaN",
         ),
         (
-            v1::SearchRequest { fusion: Some(v1::Fusion::default()), group_by: "cpu".into(), ..both() },
-            "group_by: is not supported in a hybrid search (vector and text together)",
+            v1::SearchRequest {
+                fusion: Some(v1::Fusion { text_weight: Some(0.0), ..weighted(0.0) }),
+                ..both()
+            },
+            "fusion.text_weight: is 0, and so is vector_weight",
+        ),
+        (
+            v1::SearchRequest {
+                fusion: Some(v1::Fusion { text_weight: Some(1e9), ..weighted(1.0) }),
+                ..both()
+            },
+            "fusion.text_weight: must be 0 to 1000000, got 1000000000",
+        ),
+        (
+            v1::SearchRequest { fusion: Some(v1::Fusion { kind: 1, ..weighted(1.0) }), ..both() },
+            "fusion.vector_weight: is 1, but is only valid with the kind weighted",
+        ),
+        (
+            v1::SearchRequest { fusion: Some(v1::Fusion { kind: 7, ..Default::default() }), ..both() },
+            "fusion.kind: must be 0 to 2, got 7",
+        ),
+        (
+            v1::SearchRequest { fusion: Some(v1::Fusion { candidates: 4, ..Default::default() }), ..both() },
+            "fusion.candidates: must be 5 to 10000, got 4",
         ),
         (
             v1::SearchRequest { highlight: Some(v1::Highlight::default()), ..nearest(1.0, 5) },

@@ -1,8 +1,8 @@
 //! Changes of the vectors and fields of a collection while nodes fail and records move, and reads that combine all partitions.
 
 use flotilla_client::{
-    AliasChange, Client, CollectionChange, CollectionSpec, CombinedSearch, Count, Distance, FieldType, Get,
-    IndexKind, Key, Patch, Record, RecordParts, Scan, Search, VectorSpec, filter,
+    AliasChange, Client, CollectionChange, CollectionSpec, Count, Distance, FieldType, Get, IndexKind, Key,
+    Patch, Query, Record, RecordParts, Scan, Search, Source, Stage, VectorSpec, filter,
 };
 use flotilla_model::schema::VectorForm;
 use flotilla_proto::v1;
@@ -184,15 +184,11 @@ async fn weights_samples_and_combined_searches_cover_all_partitions() {
         [98, 99, 100].map(Key::Number)
     );
 
-    let best = async |combined: CombinedSearch| {
-        let hit = client.combine("c", combined).await.unwrap().hits.remove(0);
-        (hit.record.key, hit.score)
-    };
-    let three = || CombinedSearch::new([search(&[3]), search(&[5]), search(&[5])]);
-    assert_eq!(best(three().rank_fusion(1, &[])).await, (Key::Number(5), 1.0));
-    assert_eq!(
-        best(three().formula("10 * $small - n", &[("small", filter::lt("n", 4))], &[])).await,
-        (Key::Number(3), 7.0)
-    );
+    let inputs = [3, 5, 5].map(|index| Stage::new(Source::nearest("", vec![(index, 1.0)])));
+    let formula = Stage::formula(inputs.clone(), "10 * $small - n", &[("small", filter::lt("n", 4))], &[]);
+    for (stage, key, score) in [(Stage::rank_fusion(inputs, 1, &[]), 5, 1.0), (formula, 3, 7.0)] {
+        let hit = client.query("c", Query::new(stage)).await.unwrap().hits.remove(0);
+        assert_eq!((hit.record.key, hit.score), (Key::Number(key), score));
+    }
     server.terminate().unwrap();
 }

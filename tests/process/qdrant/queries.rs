@@ -100,6 +100,27 @@ fn prefetches_are_combined_as_in_qdrant() {
             }),
             &[(3, 1.0), (2, 0.841), (4, 0.841)],
         ),
+        // A prefetch that only filters, beside one that searches.
+        (
+            json!({"prefetch": [{"filter": odd, "limit": 999_999_999}, nearest(180.0, 1)], "query": [6, 0], "using": "e", "limit": 3}),
+            &[(6, 0.0), (5, 1.0), (3, 3.0)],
+        ),
+        // A formula sees distances, and the constant scores of other queries.
+        (
+            json!({
+                "prefetch": [{"query": [0, 0], "using": "e", "limit": 2}, {"query": {"sample": "random"}}, {"limit": 0}],
+                "query": {"formula": {"sum": ["$score", "$score[1]", "$score[2]"]}},
+                "limit": 3,
+            }),
+            &[(2, 3.0), (1, 2.0), (3, 1.0)],
+        ),
+        (
+            json!({
+                "prefetch": {"query": {"nearest": 1, "mmr": {"diversity": 0.0}}, "lookup_from": {"collection": "d", "vector": "e"}, "limit": 1},
+                "query": {"fusion": "rrf"},
+            }),
+            &[(2, 0.5)],
+        ),
         // A point as a query, with all forms of vectors.
         (json!({"query": 1, "limit": 1}), &[(2, 0.985)]),
         (json!({"query": 1, "using": "m", "limit": 1}), &[(2, 1.985)]),
@@ -255,6 +276,11 @@ fn results_are_grouped() {
     let lists = json!([{"query": [1, 0], "limit": 4, "offset": 9}, filtered]);
     let fused = json!({"prefetch": lists, "query": {"fusion": "rrf"}, "group_by": "g", "group_size": 2});
     assert_eq!(groups("query/groups", fused), expected);
+    // The limit of a prefetch is multiplied by the size of a group.
+    let prefetch =
+        json!({"query": [1, 0], "filter": {"must": {"key": "g", "match": {"value": "x"}}}, "limit": 1});
+    let one = json!({"prefetch": prefetch, "query": {"fusion": "rrf"}, "group_by": "g", "group_size": 3, "limit": 1});
+    assert_eq!(groups("query/groups", one), [(json!("x"), vec![json!(1), json!(3), json!(5)])]);
     assert_eq!(groups("query/groups", json!({"group_by": "n", "limit": 1})), [(json!(1), vec![json!(1)])]);
 
     let lookup = json!({"query": [1, 0], "group_by": "g", "group_size": 1, "with_payload": ["n"], "with_lookup": "names"});

@@ -112,7 +112,40 @@ impl Client {
         let limit = Some(keys.len() as u32);
         let collection = self.work.collection.clone();
         let words = v1::SearchRequest { collection, text: Some(text), limit, ..Default::default() };
-        self.search_for_keys("search-words", keys, words).await;
+        // Two of three searches also find the same records by vector, and fuse both lists. One of them has groups.
+        let fused = v1::SearchRequest {
+            vector: api::search("", unit_vector(self.id << 32 | self.serial, super::DIMS), 1).vector,
+            exact: true,
+            filter: Some(filter_by_keys(&keys)),
+            fusion: Some(v1::Fusion::default()),
+            ..words.clone()
+        };
+        let search = match self.serial % 3 {
+            0 => words,
+            1 => fused,
+            _ => v1::SearchRequest { group_by: "value".into(), group_size: super::BATCH_MAX as u32, ..fused },
+        };
+        self.search_for_keys("search-words", keys, search).await;
+    }
+
+    /// Checks the hits of a fusion of two lists with the same records, and the values of its groups.
+    fn check_fusion(&self, response: &v1::SearchResponse) {
+        // A warning reports that the inputs have read different states.
+        let has_one_state = response.coverage.as_ref().is_some_and(|coverage| coverage.warnings.is_empty());
+        let hits = response.hits.iter().chain(response.groups.iter().flat_map(|group| &group.hits));
+        // A single list contributes at most 1 / 61.
+        for hit in hits.filter(|hit| has_one_state && hit.score < 1.0 / 60.0) {
+            self.report_invalid_answer(format!("only one input of a fusion has found a record: {hit:?}"));
+        }
+        for group in &response.groups {
+            let values = group
+                .hits
+                .iter()
+                .map(|hit| hit.record.as_ref().and_then(|record| record.payload.get("value")));
+            if values.into_iter().any(|value| value != group.value.as_ref()) {
+                self.report_invalid_answer(format!("a hit does not have the value of its group: {group:?}"));
+            }
+        }
     }
 
     /// Sends a search that must return exactly the records of `keys`.
@@ -120,13 +153,19 @@ impl Client {
         keys.sort_by_key(|key| api::sort_key(&wire_key(*key)));
         let read = self.random_partial_option();
         let request = v1::SearchRequest { with_payload: true, with_vectors: true, read, ..search };
+        let is_fused = request.fusion.is_some();
         let invoked = self.recorder.now();
         let response = self.api().search(request).await;
         let result = match response
-            .and_then(|response| Ok((require_complete(response.coverage)?, response.hits)))
+            .and_then(|response| Ok((require_complete(response.coverage.clone())?, response)))
         {
-            Ok((coverage, hits)) => {
-                let mut records: Vec<v1::Record> = hits.into_iter().filter_map(|hit| hit.record).collect();
+            Ok((coverage, response)) => {
+                if is_fused {
+                    self.check_fusion(&response);
+                }
+                let hits =
+                    response.hits.into_iter().chain(response.groups.into_iter().flat_map(|group| group.hits));
+                let mut records: Vec<v1::Record> = hits.filter_map(|hit| hit.record).collect();
                 records.sort_by_key(|record| record.key.as_ref().map(api::sort_key));
                 Ok(CallAnswer {
                     coverage,

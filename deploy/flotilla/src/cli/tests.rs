@@ -212,7 +212,13 @@ fn documented_limits_are_correct() {
         MESSAGE_BYTES_MAX as u64,
         ALIASES_MAX as u64,
         VECTOR_SLOTS_MAX as u64,
-        COMBINED_SEARCHES_MAX as u64,
+        QUERY_STAGES_MAX as u64,
+        QUERY_DEPTH_MAX as u64,
+        STAGE_INPUTS_MAX as u64,
+        QUERY_HITS_MAX as u64,
+        INHERITED_FILTER_BYTES_MAX as u64,
+        DIVERSIFIED_HITS_MAX as u64,
+        FORMULA_CONDITIONS_MAX as u64,
         FORMULA_BYTES_MAX as u64,
     ];
     assert_eq!(documented, limits);

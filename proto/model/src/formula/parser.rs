@@ -7,13 +7,14 @@
 //! operand  = number | "(" sum ")" | "$score" [ "[" integer "]" ] | "$" name | path | function
 //! function = ( "abs" | "sqrt" | "exp" | "ln" | "log10" | "acosh" ) "(" sum ")"
 //!          | ( "min" | "max" ) "(" sum { "," sum } ")"
+//!          | "div" "(" sum "," sum [ "," number ] ")"
 //!          | "datetime" "(" ( path | "'" text "'" ) ")"
 //!          | "distance" "(" path "," number "," number ")"
 //!          | ( "lin_decay" | "exp_decay" | "gauss_decay" ) "(" sum "," sum "," number [ "," number ] ")"
 //! path     = ( letter | "_" ) { letter | digit | "_" | "." } | "`" { any character but "`" } "`"
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{DecayKind, Expression, FieldPath};
@@ -30,21 +31,30 @@ const LOCATION: &str = "formula.expression";
 pub struct ParsedFormula {
     /// The formula.
     pub expression: Expression,
-    /// Whether it reads fields or conditions.
-    pub needs_payload: bool,
+    /// The dotted paths of the fields that it reads outside of conditions.
+    pub fields: BTreeSet<String>,
+    /// Whether it contains a condition, which can read any field.
+    pub has_conditions: bool,
 }
 
-/// Parses a formula over the scores of this number of searches. `$name` refers to one of `conditions`.
+/// Parses a formula over the scores of this number of inputs. `$name` refers to one of `conditions`.
 ///
 /// # Errors
 /// The text is too long or invalid; the description contains the position.
 pub fn parse(
     text: &str,
-    searches: usize,
+    inputs: usize,
     conditions: &BTreeMap<String, Arc<CompiledFilter>>,
 ) -> Result<ParsedFormula, Violation> {
     check_max(LOCATION, "bytes", FORMULA_BYTES_MAX, text.len())?;
-    let mut parser = FormulaParser { rest: text, searches, conditions, depth: 0, needs_payload: false };
+    let mut parser = FormulaParser {
+        rest: text,
+        inputs,
+        conditions,
+        depth: 0,
+        fields: BTreeSet::new(),
+        has_conditions: false,
+    };
     let parsed = parser.sum().and_then(|expression| match parser.rest.trim_start() {
         "" => Ok(expression),
         _ => Err("expected an operator or the end".to_owned()),
@@ -52,15 +62,16 @@ pub fn parse(
     let column = text.chars().count() - parser.rest.trim_start().chars().count() + 1;
     let expression =
         parsed.map_err(|reason| Violation::new(LOCATION, format!("character {column}: {reason}")))?;
-    Ok(ParsedFormula { expression, needs_payload: parser.needs_payload })
+    Ok(ParsedFormula { expression, fields: parser.fields, has_conditions: parser.has_conditions })
 }
 
 struct FormulaParser<'a> {
     rest: &'a str,
-    searches: usize,
+    inputs: usize,
     conditions: &'a BTreeMap<String, Arc<CompiledFilter>>,
     depth: usize,
-    needs_payload: bool,
+    fields: BTreeSet<String>,
+    has_conditions: bool,
 }
 
 fn negated(operand: Expression) -> Expression {
@@ -125,17 +136,15 @@ impl<'a> FormulaParser<'a> {
     fn variable(&mut self) -> Result<Expression, String> {
         let name = self.take_while(|c| c.is_alphanumeric() || c == '_');
         if name != "score" {
-            self.needs_payload = true;
+            self.has_conditions = true;
             let condition = self.conditions.get(name).cloned().map(Expression::Condition);
             return condition.ok_or_else(|| format!("formula.conditions does not contain `{name}`"));
         }
         if self.accept(&['[']).is_none() {
             return Ok(Expression::Score(0));
         }
-        let index =
-            self.take_while(|c| c.is_ascii_digit()).parse().ok().filter(|index| *index < self.searches);
-        let index =
-            index.ok_or_else(|| format!("expected the index of a search, below {}", self.searches))?;
+        let index = self.take_while(|c| c.is_ascii_digit()).parse().ok().filter(|index| *index < self.inputs);
+        let index = index.ok_or_else(|| format!("expected the index of an input, below {}", self.inputs))?;
         self.require(']').map(|()| Expression::Score(index))
     }
 
@@ -150,6 +159,13 @@ impl<'a> FormulaParser<'a> {
             "gauss_decay" => DecayKind::Gaussian,
             "min" => return self.list().map(Expression::Minimum),
             "max" => return self.list().map(Expression::Maximum),
+            "div" => {
+                let dividend = Box::new(self.sum()?);
+                self.require(',')?;
+                let divisor = Box::new(self.sum()?);
+                let by_zero = self.accept(&[',']).map(|_| self.number()).transpose()?;
+                return Ok(Expression::Quotient { dividend, divisor, by_zero });
+            }
             "datetime" if self.accept(&['\'']).is_some() => {
                 let text = self.take_while(|c| c != '\'');
                 self.require('\'')?;
@@ -179,7 +195,7 @@ impl<'a> FormulaParser<'a> {
     }
 
     fn field(&mut self, path: &str) -> FieldPath {
-        self.needs_payload = true;
+        self.fields.insert(path.to_owned());
         FieldPath::new(path)
     }
 
@@ -276,7 +292,7 @@ mod tests {
         for (formula, expected) in [
             ("1 +", "character 4: expected a number, a field, a variable or a function"),
             ("price 2", "character 7: expected an operator or the end"),
-            ("$score[2]", "character 9: expected the index of a search, below 2"),
+            ("$score[2]", "character 9: expected the index of an input, below 2"),
             ("$other", "character 7: formula.conditions does not contain `other`"),
             ("sin(1)", "character 5: unknown function `sin`"),
             ("1 / (price - 4)", "`div` has no finite result"),

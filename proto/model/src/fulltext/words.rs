@@ -131,7 +131,7 @@ fn has_separate_chars(word: &str) -> bool {
 }
 
 /// Whether a term is a character or a pair of characters from a run without spaces.
-pub(super) fn is_run_part(term: &str) -> bool {
+pub(crate) fn is_run_part(term: &str) -> bool {
     term.chars().next().is_some_and(is_unspaced)
 }
 

@@ -140,10 +140,10 @@ pub mod search_client {
                 .insert(GrpcMethod::new("flotilla.v1.Search", "SearchBatch"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs several searches, and merges their hits by fusion or by a formula.
-        pub async fn combine(
+        /// Runs a query of several stages. All stages read the same state of each partition.
+        pub async fn query(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::CombineRequest>,
+            request: impl tonic::IntoRequest<crate::v1::QueryRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::passed::SearchResponse>,
             tonic::Status,
@@ -157,12 +157,9 @@ pub mod search_client {
                     )
                 })?;
             let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Search/Combine",
-            );
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Search/Query");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Search", "Combine"));
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Search", "Query"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -196,10 +193,10 @@ pub mod search_server {
             tonic::Response<crate::passed::SearchBatchResponse>,
             tonic::Status,
         >;
-        /// Runs several searches, and merges their hits by fusion or by a formula.
-        async fn combine(
+        /// Runs a query of several stages. All stages read the same state of each partition.
+        async fn query(
             &self,
-            request: tonic::Request<crate::v1::CombineRequest>,
+            request: tonic::Request<crate::v1::QueryRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::passed::SearchResponse>,
             tonic::Status,
@@ -370,13 +367,11 @@ pub mod search_server {
                     };
                     Box::pin(fut)
                 }
-                "/flotilla.v1.Search/Combine" => {
+                "/flotilla.v1.Search/Query" => {
                     #[allow(non_camel_case_types)]
-                    struct CombineSvc<T: Search>(pub Arc<T>);
-                    impl<
-                        T: Search,
-                    > tonic::server::UnaryService<crate::v1::CombineRequest>
-                    for CombineSvc<T> {
+                    struct QuerySvc<T: Search>(pub Arc<T>);
+                    impl<T: Search> tonic::server::UnaryService<crate::v1::QueryRequest>
+                    for QuerySvc<T> {
                         type Response = crate::passed::SearchResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
@@ -384,11 +379,11 @@ pub mod search_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::CombineRequest>,
+                            request: tonic::Request<crate::v1::QueryRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Search>::combine(&inner, request).await
+                                <T as Search>::query(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -399,7 +394,7 @@ pub mod search_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = CombineSvc(inner);
+                        let method = QuerySvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -9,20 +9,16 @@ use serde_json::{Map, Number, Value};
 use super::response::ResponseMessage;
 use crate::ids::PointId;
 use crate::messages::facet_value::Variant as FacetKind;
-use crate::messages::group_id::Kind as GroupKind;
 use crate::messages::order_value::Variant as OrderKind;
 use crate::messages::point_id::PointIdOptions;
 use crate::messages::value::Kind;
 use crate::messages::vectors_output::VectorsOptions;
 use crate::messages::{
-    self, BatchResult, CountResponse, CountResult, DenseVector, DiscoverBatchResponse, DiscoverResponse,
-    FacetHit, FacetResponse, FacetValue, GetResponse, GroupId, GroupsResult, ListValue, MultiDenseVector,
-    NamedVectorsOutput, OrderValue, PointGroup, PointsOperationResponse, QueryBatchResponse,
-    QueryGroupsResponse, QueryResponse, RecommendBatchResponse, RecommendGroupsResponse, RecommendResponse,
-    RetrievedPoint, ScoredPoint, ScrollResponse, SearchBatchResponse, SearchGroupsResponse,
-    SearchMatrixOffsets, SearchMatrixOffsetsResponse, SearchMatrixPair, SearchMatrixPairs,
-    SearchMatrixPairsResponse, SearchResponse, SparseVector, Struct, UpdateBatchResponse, UpdateStatus,
-    VectorOutput, VectorsOutput, vector_output,
+    self, CountResponse, CountResult, DenseVector, FacetHit, FacetResponse, FacetValue, GetResponse,
+    ListValue, MultiDenseVector, NamedVectorsOutput, OrderValue, PointsOperationResponse, RetrievedPoint,
+    ScrollResponse, SearchMatrixOffsets, SearchMatrixOffsetsResponse, SearchMatrixPair, SearchMatrixPairs,
+    SearchMatrixPairsResponse, SparseVector, Struct, UpdateBatchResponse, UpdateStatus, VectorOutput,
+    VectorsOutput, vector_output,
 };
 use crate::vectors::NamedVectors;
 
@@ -30,31 +26,16 @@ use crate::vectors::NamedVectors;
 #[derive(Deserialize)]
 pub(super) struct PointResult {
     id: PointId,
-    version: Option<u64>,
-    score: Option<f32>,
     payload: Option<Map<String, Value>>,
     vector: Option<NamedVectors>,
     order_value: Option<Number>,
 }
 
-/// A list of points, for example the answer to a query.
+/// A page of points.
 #[derive(Deserialize)]
 pub(super) struct PointsResult {
     points: Vec<PointResult>,
     next_page_offset: Option<PointId>,
-}
-
-impl From<PointResult> for ScoredPoint {
-    fn from(point: PointResult) -> ScoredPoint {
-        ScoredPoint {
-            id: Some(id_message(point.id)),
-            payload: payload_message(point.payload.unwrap_or_default()),
-            score: point.score.unwrap_or_default(),
-            version: point.version.unwrap_or_default(),
-            vectors: point.vector.map(vectors_message),
-            order_value: point.order_value.map(order_message),
-        }
-    }
 }
 
 impl From<PointResult> for RetrievedPoint {
@@ -135,37 +116,6 @@ fn order_message(value: Number) -> OrderValue {
     OrderValue { variant: Some(kind) }
 }
 
-/// The result of a query with groups.
-#[derive(Deserialize)]
-pub(super) struct GroupedResult {
-    groups: Vec<GroupResult>,
-}
-
-#[derive(Deserialize)]
-struct GroupResult {
-    id: Value,
-    hits: Vec<PointResult>,
-    lookup: Option<PointResult>,
-}
-
-impl From<GroupedResult> for GroupsResult {
-    fn from(result: GroupedResult) -> GroupsResult {
-        let group = |GroupResult { id, hits, lookup }| {
-            let kind = match id {
-                Value::String(text) => GroupKind::StringValue(text),
-                id => match (id.as_u64(), id.as_i64()) {
-                    (Some(number), _) => GroupKind::UnsignedValue(number),
-                    (None, Some(number)) => GroupKind::IntegerValue(number),
-                    (None, None) => GroupKind::StringValue(id.to_string()),
-                },
-            };
-            let id = Some(GroupId { kind: Some(kind) });
-            PointGroup { id, hits: converted(hits), lookup: lookup.map(RetrievedPoint::from) }
-        };
-        GroupsResult { groups: result.groups.into_iter().map(group).collect() }
-    }
-}
-
 /// The nearest points of a sample, as pairs.
 #[derive(Deserialize)]
 pub(super) struct PairsResult {
@@ -205,12 +155,8 @@ impl From<MatrixResult> for SearchMatrixOffsets {
     }
 }
 
-fn converted<T: From<PointResult>>(points: Vec<PointResult>) -> Vec<T> {
-    points.into_iter().map(T::from).collect()
-}
-
-fn converted_lists(results: Vec<Vec<PointResult>>) -> Vec<BatchResult> {
-    results.into_iter().map(|points| BatchResult { result: converted(points) }).collect()
+fn converted(points: Vec<PointResult>) -> Vec<RetrievedPoint> {
+    points.into_iter().map(RetrievedPoint::from).collect()
 }
 
 /// Implements responses with the members `result` and `time`. Each line contains the message, the type of the result in JSON, and the
@@ -229,18 +175,6 @@ macro_rules! impl_results {
 
 impl_results! {
     GetResponse = Vec<PointResult>, points => converted(points);
-    SearchResponse = Vec<PointResult>, points => converted(points);
-    QueryResponse = PointsResult, result => converted(result.points);
-    QueryBatchResponse = Vec<PointsResult>, results =>
-        converted_lists(results.into_iter().map(|result| result.points).collect());
-    QueryGroupsResponse = GroupedResult, result => Some(result.into());
-    SearchBatchResponse = Vec<Vec<PointResult>>, results => converted_lists(results);
-    SearchGroupsResponse = GroupedResult, result => Some(result.into());
-    RecommendResponse = Vec<PointResult>, points => converted(points);
-    RecommendBatchResponse = Vec<Vec<PointResult>>, results => converted_lists(results);
-    RecommendGroupsResponse = GroupedResult, result => Some(result.into());
-    DiscoverResponse = Vec<PointResult>, points => converted(points);
-    DiscoverBatchResponse = Vec<Vec<PointResult>>, results => converted_lists(results);
     PointsOperationResponse = WriteResult, result => Some(result.into());
     CountResponse = CountedResult, result => Some(CountResult { count: result.count });
     SearchMatrixPairsResponse = PairsResult, result => Some(result.into());
@@ -328,13 +262,12 @@ mod tests {
         let id = "3cfb3c22-acc7-468c-a6bc-ef9bcbaaa19b";
         let payload = json!({"n": 5, "x": [2.5, null, u64::MAX], "o": {"b": true, "t": "a"}});
         let sparse = json!({"indices": [3, 7], "values": [1.0, 0.5]});
-        let named = json!({"id": id, "version": 2, "score": 0.25, "payload": payload, "vector": {"": [1.0], "w": sparse}});
-        let response: QueryResponse =
-            message(json!({"points": [named, {"id": 7, "version": 3, "score": 1.0}]}));
+        let named = json!({"id": id, "payload": payload, "vector": {"": [1.0], "w": sparse}});
+        let response: GetResponse = message(json!([named, {"id": 7}]));
         assert_eq!(response.time, 0.5);
         let [first, second] = response.result.as_slice() else { panic!("{response:?}") };
         let uuid = messages::PointId { point_id_options: Some(PointIdOptions::Uuid(id.to_owned())) };
-        assert_eq!((first.id.as_ref(), first.version, first.score), (Some(&uuid), 2, 0.25));
+        assert_eq!(first.id, Some(uuid));
         let inner = BTreeMap::from([
             ("b".to_owned(), kind(Kind::BoolValue(true))),
             ("t".to_owned(), kind(Kind::StringValue("a".to_owned()))),
@@ -374,26 +307,6 @@ mod tests {
         let expected =
             Some(messages::PointId { point_id_options: Some(PointIdOptions::Uuid(id.to_owned())) });
         assert_eq!((&page.result[0].id, &page.next_page_offset), (&expected, &expected));
-    }
-
-    #[test]
-    fn groups_contain_their_points() {
-        let hit = json!({"id": 1, "version": 2, "score": 0.5});
-        let groups = json!({"groups": [
-            {"id": 7, "hits": [hit], "lookup": {"id": 7, "payload": {}}},
-            {"id": -7, "hits": []},
-            {"id": "a", "hits": []},
-        ]});
-        let groups = message::<QueryGroupsResponse>(groups).result.unwrap().groups;
-        let ids = groups.iter().map(|group| group.id.clone().and_then(|id| id.kind));
-        let expected = [
-            GroupKind::UnsignedValue(7),
-            GroupKind::IntegerValue(-7),
-            GroupKind::StringValue("a".to_owned()),
-        ];
-        assert!(ids.eq(expected.map(Some)));
-        assert_eq!((groups[0].hits.len(), groups[0].hits[0].score), (1, 0.5));
-        assert_eq!((groups[0].lookup.is_some(), groups[1].lookup.is_some()), (true, false));
     }
 
     #[test]

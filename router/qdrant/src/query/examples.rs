@@ -1,142 +1,26 @@
-//! Queries by several examples: recommendations, discovery and context searches. They compare each point with all examples.
+//! Translates queries by examples.
 //!
-//! An index only finds the points that are nearest to a single vector. So the query first searches for the points that are nearest to each
-//! wanted example, and then compares all of them exactly with all examples.
+//! Flotilla reads the examples itself, with two exceptions: points of another collection (`lookup_from`), and an average with the
+//! distance cosine that contains vectors of the request. Flotilla scales all examples to unit length, Qdrant only those of points.
 
 use std::collections::BTreeMap;
 
+use flotilla_model::limits::EXAMPLES_MAX;
+use flotilla_model::query::examples::dense_mean;
+use flotilla_model::query::similarity::normalize;
 use flotilla_model::record::{Key, Vector};
-use flotilla_model::schema::{Datatype, Distance, VectorForm, VectorSpec};
+use flotilla_model::schema::{Distance, VectorForm};
 use flotilla_proto::convert::vector_to_wire;
 use flotilla_proto::v1;
-use flotilla_proto::v1::example::Kind;
+use flotilla_proto::v1::examples::Objective;
+use serde::Deserialize;
 
-use super::candidate::Candidate;
-use super::similarity::{normalize, similarity_of_score};
+use super::reader::RecordReader;
+use crate::backend::Backend;
+use crate::call::NoShardKey;
+use crate::failure::Failure;
 use crate::ids::PointId;
-
-/// Shortest length of a difference of vectors. The direction of a shorter one is only a rounding error.
-const LENGTH_MIN: f32 = 1e-6;
-
-/// A query by several examples.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct ExampleQuery {
-    pub(super) objective: Objective,
-    pub(super) examples: Vec<Example>,
-}
-
-/// How to compute the score of a point from its similarities to the examples.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Objective {
-    /// The best similarity. The score is negative if it belongs to a negative example. The first `positive` examples are positive.
-    BestScore { positive: usize },
-    /// The similarities to the positive examples minus those to the negative ones.
-    SumScores { positive: usize },
-    /// The number of pairs with the positive example nearer than the negative one, minus the number of other pairs; then the similarity
-    /// to the first example. The pairs follow it.
-    Discovery,
-    /// The differences of all pairs in which the negative example is nearer.
-    Context,
-}
-
-impl ExampleQuery {
-    /// Returns the vectors for the searches that find candidates. `vectors` are those of the examples. The result is empty if the query
-    /// only looks for distant points, which the index cannot find.
-    pub(super) fn sources(&self, spec: &VectorSpec, vectors: &[Vector]) -> Vec<Vector> {
-        let is_wanted = |index: usize| match self.objective {
-            Objective::BestScore { positive } | Objective::SumScores { positive } => index < positive,
-            Objective::Discovery => index == 0 || index % 2 == 1,
-            Objective::Context => index.is_multiple_of(2),
-        };
-        let wanted = vectors.iter().enumerate().filter(|(index, _)| is_wanted(*index));
-        let mut sources: Vec<Vector> = wanted.map(|(_, vector)| vector.clone()).collect();
-        if let Objective::BestScore { positive } | Objective::SumScores { positive } = self.objective
-            && positive < vectors.len()
-        {
-            sources.extend(difference(spec, vectors, positive));
-        }
-        sources
-    }
-
-    /// Scores the points of several lists, one for each example. Leaves out points that are not in all lists. Only lists for a sparse
-    /// vector lack points: those that have no index in common with the example.
-    pub(super) fn score(&self, spec: &VectorSpec, lists: Vec<Vec<Candidate>>) -> Vec<Candidate> {
-        let missing = if spec.form == VectorForm::Sparse { 0.0 } else { f32::NAN };
-        let count = lists.len();
-        let mut compared: BTreeMap<Key, (u64, Vec<f32>)> = BTreeMap::new();
-        for (index, list) in lists.into_iter().enumerate() {
-            for Candidate { key, score, version } in list {
-                let (oldest, similarities) =
-                    compared.entry(key).or_insert_with(|| (version, vec![missing; count]));
-                *oldest = version.min(*oldest);
-                similarities[index] = similarity_of_score(spec.distance, score);
-            }
-        }
-        let complete =
-            compared.into_iter().filter(|(_, (_, similarities))| !similarities.iter().any(|s| s.is_nan()));
-        let scored = complete.map(|(key, (version, similarities))| {
-            let score = self.objective.score(&similarities);
-            Candidate { key, score, version }
-        });
-        scored.collect()
-    }
-}
-
-impl Objective {
-    fn score(self, similarities: &[f32]) -> f32 {
-        let pairs = |similarities: &[f32]| similarities.as_chunks::<2>().0.to_vec();
-        match self {
-            Objective::BestScore { positive } => {
-                let (positive, negative) = similarities.split_at(positive);
-                let best =
-                    |similarities: &[f32]| similarities.iter().copied().fold(f32::NEG_INFINITY, f32::max);
-                let (positive, negative) = (best(positive), best(negative));
-                if positive > negative { scaled(positive) } else { -scaled(negative) }
-            }
-            Objective::SumScores { positive } => {
-                let (positive, negative) = similarities.split_at(positive);
-                positive.iter().sum::<f32>() - negative.iter().sum::<f32>()
-            }
-            Objective::Discovery => {
-                let Some((target, similarities)) = similarities.split_first() else { return 0.0 };
-                let rank = |[positive, negative]: [f32; 2]| {
-                    f32::from(positive > negative) - f32::from(positive < negative)
-                };
-                pairs(similarities).into_iter().map(rank).sum::<f32>() + scaled(*target)
-            }
-            Objective::Context => {
-                let loss = |[positive, negative]: [f32; 2]| {
-                    let difference = (positive - negative).min(0.0);
-                    difference / (1.0 - difference)
-                };
-                pairs(similarities).into_iter().map(loss).sum()
-            }
-        }
-    }
-}
-
-/// Scales a similarity to the range 0 to 1.
-fn scaled(similarity: f32) -> f32 {
-    (similarity / (1.0 + similarity.abs()) + 1.0) / 2.0
-}
-
-/// Returns the sum of the first `positive` vectors minus the other ones. Its nearest points have the best sum of scores. Returns `None` if
-/// the distance is not based on products.
-fn difference(spec: &VectorSpec, vectors: &[Vector], positive: usize) -> Option<Vector> {
-    let is_product = matches!(spec.distance, Distance::Cosine | Distance::Dot);
-    if spec.form != VectorForm::Dense(Datatype::F32) || !is_product {
-        return None;
-    }
-    let mut sum = vec![0.0; spec.dims as usize];
-    for (index, vector) in vectors.iter().enumerate() {
-        let mut vector = vector.clone();
-        normalize(spec.distance, &mut vector);
-        let sign = if index < positive { 1.0 } else { -1.0 };
-        sum.iter_mut().zip(vector.dense()?).for_each(|(sum, value)| *sum += sign * value);
-    }
-    let length = sum.iter().map(|value| value * value).sum::<f32>().sqrt();
-    (length > LENGTH_MIN).then_some(Vector::Dense(sum))
-}
+use crate::target::{TargetCollection, VectorField, collection_name};
 
 /// A vector, or the vector of a point.
 #[derive(Clone, Debug, PartialEq)]
@@ -145,93 +29,176 @@ pub(super) enum Example {
     Point(PointId),
 }
 
-impl Example {
-    pub(super) fn key(&self) -> Option<&Key> {
-        match self {
-            Example::Vector(_) => None,
-            Example::Point(id) => Some(&id.0),
-        }
-    }
+/// A query by examples.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ExampleQuery {
+    pub(super) kind: ExampleKind,
+    pub(super) examples: Vec<Example>,
+}
 
-    pub(super) fn into_wire(self) -> v1::Example {
-        let kind = match self {
-            Example::Vector(vector) => Kind::Vector(vector_to_wire(vector)),
-            Example::Point(id) => Kind::Key(id.to_wire()),
-        };
-        v1::Example { kind: Some(kind) }
+/// The meaning of the examples.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ExampleKind {
+    /// This number of positive examples precedes the negative ones.
+    Recommend(v1::RecommendStrategy, usize),
+    /// A target, followed by pairs.
+    Discovery,
+    /// Pairs of a positive and a negative example.
+    Context,
+}
+
+/// Another collection, which contains the vectors of examples.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct LookupLocation {
+    collection: String,
+    /// Name of the vector there.
+    vector: Option<String>,
+    #[serde(default, rename = "shard_key")]
+    _shard_key: NoShardKey,
+}
+
+impl LookupLocation {
+    /// Whether the points belong to another collection. They can then have the same ids as points of the result.
+    pub(super) fn is_outside(&self, searched: &TargetCollection) -> bool {
+        collection_name(&self.collection).is_ok_and(|name| name != searched.name)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use flotilla_model::schema::IndexKind;
-
-    use super::*;
-
-    fn query(objective: Objective) -> ExampleQuery {
-        ExampleQuery { objective, examples: Vec::new() }
-    }
-
-    /// Compares the points 1 to 6 with examples, all of them on a line. Returns the scores.
-    fn scores(objective: Objective, examples: &[f32]) -> Vec<f32> {
-        let spec = VectorSpec::new(1, Distance::Euclidean, IndexKind::Flat);
-        let list = |example: &f32| {
-            let point =
-                |key: u64| Candidate { key: key.into(), score: (key as f32 - example).abs(), version: key };
-            (1..=6).map(point).collect()
-        };
-        let scored = query(objective).score(&spec, examples.iter().map(list).collect());
-        scored.into_iter().map(|point| (point.score * 1e5).round() / 1e5).collect()
-    }
-
-    /// The expected scores are those of Qdrant's engine.
-    #[test]
-    fn scores_are_those_of_qdrant() {
-        for (objective, examples, expected) in [
-            (Objective::BestScore { positive: 1 }, &[1.0, 5.0][..], [0.5, 0.25, -0.1, -0.25, -0.5, -0.25]),
-            (Objective::BestScore { positive: 0 }, &[5.0], [-0.029_41, -0.05, -0.1, -0.25, -0.5, -0.25]),
-            (Objective::SumScores { positive: 1 }, &[1.0, 5.0], [16.0, 8.0, 0.0, -8.0, -16.0, -24.0]),
-            (Objective::Discovery, &[1.0, 2.0, 5.0], [1.5, 1.25, 1.1, -0.95, -0.970_59, -0.980_77]),
-            (Objective::Discovery, &[1.0, 2.0, 4.0], [1.5, 1.25, 0.1, -0.95, -0.970_59, -0.980_77]),
-            (Objective::Context, &[2.0, 5.0], [0.0, 0.0, 0.0, -0.75, -0.9, -0.9375]),
-        ] {
-            assert_eq!(scores(objective, examples), expected, "{objective:?} {examples:?}");
+impl ExampleQuery {
+    /// Returns the query for the points that are nearest to one example.
+    pub(super) fn nearest(example: Example) -> ExampleQuery {
+        ExampleQuery {
+            kind: ExampleKind::Recommend(v1::RecommendStrategy::AverageVector, 1),
+            examples: vec![example],
         }
-        // The losses of several pairs are added.
-        let similarities = [0.342_02, 1.0, 0.5, 1.0];
-        assert!((Objective::Context.score(&similarities) + 0.730_19).abs() < 1e-4);
     }
 
-    #[test]
-    fn points_without_a_common_index_have_the_similarity_0() {
-        let spec =
-            VectorSpec { form: VectorForm::Sparse, ..VectorSpec::new(0, Distance::Dot, IndexKind::Flat) };
-        let point = |key: u64, score| Candidate { key: key.into(), score, version: key };
-        let lists = || vec![vec![point(1, 1.0)], vec![point(3, 3.0)]];
-        let best = query(Objective::BestScore { positive: 1 });
-        assert_eq!(best.score(&spec, lists()), [point(1, 0.75), point(3, -0.875)]);
-        let dense = VectorSpec::new(2, Distance::Dot, IndexKind::Flat);
-        assert_eq!(best.score(&dense, lists()), [], "a point was deleted between two searches");
+    /// Returns the number of positive examples, if the query searches for their average.
+    pub(super) fn averaged(&self) -> Option<usize> {
+        match self.kind {
+            ExampleKind::Recommend(v1::RecommendStrategy::AverageVector, positive) => Some(positive),
+            _ => None,
+        }
     }
 
-    #[test]
-    fn candidates_are_near_the_wanted_examples() {
-        let vectors: Vec<Vector> =
-            [[1.0, 0.0], [0.0, 1.0], [1.0, 1.0]].map(|values| values.to_vec().into()).into();
-        let sources = |objective, distance| {
-            let spec = VectorSpec::new(2, distance, IndexKind::Flat);
-            query(objective).sources(&spec, &vectors)
+    /// Returns the ids of the examples that are points.
+    pub(super) fn points(&self) -> impl Iterator<Item = &PointId> {
+        self.examples.iter().filter_map(|example| match example {
+            Example::Point(id) => Some(id),
+            Example::Vector(_) => None,
+        })
+    }
+
+    /// Checks the number of examples, and their vectors.
+    pub(super) fn check(&self, field: VectorField<'_>) -> Result<(), Failure> {
+        match self.examples.len() {
+            _ if self.averaged() == Some(0) => {
+                return Err(Failure::bad_input(
+                    "At least one positive vector ID required with this strategy",
+                ));
+            }
+            0 => return Err(Failure::bad_input("At least one example required")),
+            1..=EXAMPLES_MAX => {}
+            count => {
+                return Err(Failure::invalid(
+                    "query",
+                    format!("{count} examples, must be at most {EXAMPLES_MAX}"),
+                ));
+            }
+        }
+        self.examples.iter().try_for_each(|example| match example {
+            Example::Vector(vector) => field.check("query", vector),
+            Example::Point(_) => Ok(()),
+        })
+    }
+
+    /// Whether the average depends on the lengths of vectors that Flotilla would scale.
+    pub(super) fn depends_on_lengths(&self, field: VectorField<'_>) -> bool {
+        self.averaged().is_some()
+            && field.spec.distance == Distance::Cosine
+            && matches!(field.spec.form, VectorForm::Dense(_))
+            && self.points().count() < self.examples.len()
+    }
+
+    /// Returns the same query with vectors instead of points.
+    pub(super) async fn with_vectors(
+        self,
+        reader: RecordReader<'_>,
+        field: VectorField<'_>,
+        lookup: Option<&LookupLocation>,
+    ) -> Result<ExampleQuery, Failure> {
+        let keys: Vec<Key> = self.points().map(|id| id.0.clone()).collect();
+        let mut found = match lookup {
+            Some(lookup) if !keys.is_empty() => lookup.vectors(reader.backend, field, &keys).await?,
+            _ => reader.vectors(field.stored, &keys).await?,
         };
-        let expected = |indexes: &[usize]| -> Vec<Vector> {
-            indexes.iter().map(|index| vectors[*index].clone()).collect()
+        found.values_mut().for_each(|vector| normalize(field.spec.distance, vector));
+        let averaged = self.averaged().filter(|_| self.depends_on_lengths(field));
+        let mut vectors = Vec::with_capacity(self.examples.len());
+        for example in self.examples {
+            vectors.push(match example {
+                Example::Vector(vector) => vector,
+                Example::Point(id) => id.find_in(&found).cloned().ok_or_else(|| {
+                    Failure::not_found(format!(
+                        "No point with id {} found that has the vector of the query",
+                        id.0
+                    ))
+                })?,
+            });
+        }
+        let Some(positive) = averaged else {
+            return Ok(ExampleQuery {
+                kind: self.kind,
+                examples: vectors.into_iter().map(Example::Vector).collect(),
+            });
         };
-        let sum = |positive| Objective::SumScores { positive };
-        assert_eq!(sources(sum(3), Distance::Dot), expected(&[0, 1, 2]));
-        assert_eq!(sources(sum(1), Distance::Euclidean), expected(&[0]));
-        assert_eq!(sources(sum(0), Distance::Euclidean), []);
-        assert_eq!(sources(sum(0), Distance::Dot), [Vector::Dense(vec![-2.0, -2.0])]);
-        assert_eq!(sources(sum(2), Distance::Dot), expected(&[0, 1]), "the examples cancel each other out");
-        assert_eq!(sources(Objective::Discovery, Distance::Cosine), expected(&[0, 1]));
-        assert_eq!(sources(Objective::Context, Distance::Cosine), expected(&[0, 2]));
+        let mean = dense_mean(&vectors[..positive], &vectors[positive..], false);
+        Ok(ExampleQuery::nearest(Example::Vector(Vector::Dense(
+            mean.into_iter().map(|value| value as f32).collect(),
+        ))))
+    }
+
+    pub(super) fn into_wire(self) -> Objective {
+        let mut examples = self.examples.into_iter().map(Example::into_wire);
+        if let ExampleKind::Recommend(strategy, positive) = self.kind {
+            let positive = examples.by_ref().take(positive).collect();
+            return Objective::Recommend(v1::Recommend {
+                positive,
+                negative: examples.collect(),
+                strategy: strategy.into(),
+            });
+        }
+        let target = if self.kind == ExampleKind::Discovery { examples.next() } else { None };
+        let mut context = Vec::new();
+        while let Some(positive) = examples.next() {
+            context.push(v1::discover::Pair { positive: Some(positive), negative: examples.next() });
+        }
+        Objective::Discover(v1::Discover { target, context })
+    }
+}
+
+impl LookupLocation {
+    /// Reads the vectors of points, and checks them for the searched field.
+    async fn vectors(
+        &self,
+        backend: &Backend,
+        searched: VectorField<'_>,
+        keys: &[Key],
+    ) -> Result<BTreeMap<Key, Vector>, Failure> {
+        let collection = TargetCollection::open(backend, &self.collection).await?;
+        let field = collection.vector(self.vector.as_deref().unwrap_or_default())?;
+        let vectors = RecordReader { backend, collection: &collection }.vectors(field.stored, keys).await?;
+        vectors.values().try_for_each(|vector| searched.check("lookup_from", vector))?;
+        Ok(vectors)
+    }
+}
+
+impl Example {
+    fn into_wire(self) -> v1::Example {
+        let kind = match self {
+            Example::Vector(vector) => v1::example::Kind::Vector(vector_to_wire(vector)),
+            Example::Point(id) => v1::example::Kind::Key(id.to_wire()),
+        };
+        v1::Example { kind: Some(kind) }
     }
 }

@@ -1,118 +1,226 @@
-//! Formulas: compute the score of a point from the scores of its prefetches and from its payload.
-
-mod expression;
+//! Translates a formula to the text form of Flotilla's formulas.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::fmt::Display;
 
-use flotilla_model::cancellation;
-use flotilla_model::formula::{Expression, ScoredRecord};
-use flotilla_model::limits::{BATCH_MAX, PROJECTION_MAX};
-use flotilla_model::record::{Key, Payload, Record};
+use flotilla_model::formula::Expression;
+use flotilla_model::record::Value as PayloadValue;
 use flotilla_model::schema::CollectionSpec;
-use flotilla_proto::convert::record_from_encoded;
+use flotilla_proto::convert::value_to_wire;
 use flotilla_proto::v1;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
-use self::expression::ExpressionParser;
-use super::candidate::{Candidate, RecordReader};
-use super::fusion::RankedList;
+use super::stage::ScoreForm;
 use crate::failure::Failure;
+use crate::filter::{FilterJson, condition_count};
+use crate::json_path::JsonPath;
 use crate::payload::PayloadJson;
 
-/// By key: the oldest version of a point, and its scores with the indexes of their prefetches.
-type PrefetchedPoints = BTreeMap<Key, (u64, Vec<(usize, f32)>)>;
+/// Maximum number of expressions in a formula, including the conditions within filters.
+const EXPRESSIONS_MAX: usize = 1_000;
 
-/// A formula.
-pub(super) struct Formula {
-    expression: Expression,
-    /// Values for points without a score or a field, by the name of the variable.
-    defaults: Payload,
-    /// Whether the formula reads payloads.
-    needs_payload: bool,
-    /// The fields that the formula reads; empty: all fields.
-    fields: Vec<String>,
+/// Returns the formula without its inputs. `scores` describes the scores of each prefetch.
+pub(super) fn translate(
+    formula: &Value,
+    defaults: Option<PayloadJson>,
+    scores: &[ScoreForm],
+    spec: &CollectionSpec,
+) -> Result<v1::Formula, Failure> {
+    let (score_defaults, defaults): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        defaults.unwrap_or_default().0.into_iter().partition(|(name, _)| name.starts_with("$score"));
+    let defaults = defaults.iter().map(|(name, value)| (name.clone(), value_to_wire(value))).collect();
+    let formula_wire = v1::Formula { defaults, ..Default::default() };
+    let mut writer = FormulaWriter { spec, scores, score_defaults, wire: formula_wire, count: 0 };
+    let expression = writer.expression(formula)?;
+    Ok(v1::Formula { expression, ..writer.wire })
 }
 
-impl Formula {
-    /// Parses a formula.
-    pub(super) fn new(
-        formula: &Value,
-        defaults: Option<PayloadJson>,
-        spec: &CollectionSpec,
-    ) -> Result<Formula, Failure> {
-        let mut parser = ExpressionParser::new(spec);
-        let expression = parser.parse(formula)?;
-        let ExpressionParser { fields, has_conditions, .. } = parser;
-        let needs_payload = has_conditions || !fields.is_empty();
-        let has_selection = !has_conditions && fields.len() <= PROJECTION_MAX;
-        let fields = if has_selection { fields.into_iter().collect() } else { Vec::new() };
-        Ok(Formula { expression, defaults: defaults.unwrap_or_default().0, needs_payload, fields })
-    }
+/// Writes expressions, and collects their conditions and defaults. Each result is an operand that needs no further parentheses.
+struct FormulaWriter<'a> {
+    spec: &'a CollectionSpec,
+    scores: &'a [ScoreForm],
+    /// The scores in Qdrant's form for points that a prefetch did not find.
+    score_defaults: BTreeMap<String, PayloadValue>,
+    wire: v1::Formula,
+    count: usize,
+}
 
-    /// Computes the scores of all points in the lists.
-    pub(super) async fn score(
-        self: &Arc<Self>,
-        reader: RecordReader<'_>,
-        lists: Vec<RankedList>,
-    ) -> Result<Vec<Candidate>, Failure> {
-        let mut points: PrefetchedPoints = BTreeMap::new();
-        for (index, list) in lists.into_iter().enumerate() {
-            for Candidate { key, score, version } in list.points {
-                let (oldest, scores) = points.entry(key).or_insert_with(|| (version, Vec::new()));
-                *oldest = version.min(*oldest);
-                scores.push((index, score));
+#[derive(Deserialize)]
+struct DistanceJson {
+    origin: Origin,
+    to: JsonPath,
+}
+
+#[derive(Deserialize)]
+struct Origin {
+    lon: f64,
+    lat: f64,
+}
+
+impl FormulaWriter<'_> {
+    /// Writes a number, the name of a variable, a condition, or an object with the name of an operation.
+    fn expression(&mut self, json: &Value) -> Result<String, Failure> {
+        self.add(1)?;
+        match json {
+            Value::Number(number) => Ok(constant(number.as_f64().unwrap_or_default())),
+            Value::String(name) => match name.strip_prefix("$score") {
+                Some(index) => self.score(index).ok_or_else(|| invalid(format!("invalid variable `{name}`"))),
+                None => field(&JsonPath::parse(name).map_err(invalid)?),
+            },
+            Value::Object(members) => {
+                let mut entries = members.iter();
+                let operation = match (entries.next(), entries.next()) {
+                    (Some((name, argument)), None) => self.operation(name, argument)?,
+                    _ => None,
+                };
+                operation.map_or_else(|| self.condition(json), Ok)
             }
+            _ => Err(invalid(format!("{json} is not an expression"))),
         }
-        let keys: Vec<Key> = points.keys().cloned().collect();
-        let points = Arc::new(points);
-        let fields = self.fields.clone();
-        let parts = v1::GetRequest { with_payload: fields.is_empty(), fields, ..Default::default() };
-        let mut scored = Vec::with_capacity(keys.len());
-        for keys in keys.chunks(BATCH_MAX) {
-            let records: Vec<Record> = if self.needs_payload {
-                let encoded = reader.records(keys, &parts).await?;
-                let decoded =
-                    encoded.iter().map(|record| record_from_encoded(|| "record".to_owned(), record));
-                decoded.collect::<Result<_, _>>().map_err(Failure::internal)?
-            } else {
-                keys.iter().cloned().map(Record::new).collect()
-            };
-            // The conditions of a formula can take seconds for a single large payload.
-            let formula = self.clone();
-            let points = points.clone();
-            scored.extend(reader.backend.compute(move || formula.score_records(records, &points)).await??);
-        }
-        Ok(scored)
     }
 
-    /// Computes the scores of these records. Omits records after a cancellation.
-    fn score_records(
-        &self,
-        records: Vec<Record>,
-        points: &PrefetchedPoints,
-    ) -> Result<Vec<Candidate>, Failure> {
-        let mut scored = Vec::with_capacity(records.len());
-        for record in records.into_iter().take_while(|_| !cancellation::is_requested()) {
-            let Some((oldest, scores)) = points.get(&record.key) else { continue };
-            let version = if self.needs_payload { record.version } else { *oldest };
-            let score = self.evaluate(&record, scores)?;
-            scored.push(Candidate { key: record.key, score, version });
+    /// Adds expressions or conditions to their number.
+    fn add(&mut self, count: usize) -> Result<(), Failure> {
+        self.count += count;
+        match self.count {
+            0..=EXPRESSIONS_MAX => Ok(()),
+            _ => Err(invalid(format!("more than {EXPRESSIONS_MAX} expressions and conditions"))),
         }
-        Ok(scored)
     }
 
-    fn evaluate(&self, record: &Record, scores: &[(usize, f32)]) -> Result<f32, Failure> {
-        let point = ScoredRecord { record, scores, defaults: &self.defaults };
-        let score = self.expression.value(&point).map(|score| score as f32);
-        match score {
-            Ok(score) if score.is_finite() => Ok(score),
-            Ok(_) => {
-                Err(Failure::bad_input(format!("formula: the score of point {} is not finite", record.key)))
+    /// Writes the score of a prefetch in Qdrant's form. `index` is the text after `$score`.
+    fn score(&mut self, index: &str) -> Option<String> {
+        let index: usize =
+            if index.is_empty() { 0 } else { index.strip_prefix('[')?.strip_suffix(']')?.parse().ok()? };
+        let name = format!("$score[{index}]");
+        let default = self
+            .score_defaults
+            .get(&name)
+            .or_else(|| self.score_defaults.get("$score").filter(|_| index == 0));
+        let default = match default {
+            Some(PayloadValue::Float(float)) => *float,
+            default => default.and_then(PayloadValue::integer).unwrap_or(0) as f64,
+        };
+        let (text, wire_default) = match self.scores.get(index) {
+            None => return Some(constant(default)),
+            Some(ScoreForm::Same) => (name.clone(), default),
+            Some(ScoreForm::Negated) => (format!("(0 - {name})"), -default),
+            // Flotilla's scores of scans and samples are 0 to 1. The default is below them.
+            Some(ScoreForm::Constant(score)) => (
+                format!(
+                    "({} + min(0, {name}) * {})",
+                    constant(f64::from(*score)),
+                    constant(f64::from(*score) - default)
+                ),
+                -1.0,
+            ),
+        };
+        self.wire.defaults.insert(name, value_to_wire(&PayloadValue::Float(wire_default)));
+        Some(text)
+    }
+
+    fn condition(&mut self, json: &Value) -> Result<String, Failure> {
+        let filter: FilterJson = serde_json::from_value(json!({"must": [json]}))?;
+        let Some(filter) = filter.convert(self.spec)? else { return Ok(constant(1.0)) };
+        self.add(condition_count(&filter))?;
+        let name = format!("c{}", self.wire.conditions.len());
+        self.wire.conditions.insert(name.clone(), filter);
+        Ok(format!("${name}"))
+    }
+
+    /// Writes an operation. Returns `None` if there is none with this name.
+    fn operation(&mut self, name: &str, argument: &Value) -> Result<Option<String>, Failure> {
+        Ok(Some(match name {
+            _ if Expression::function(name).is_some() => format!("{name}({})", self.expression(argument)?),
+            "sum" => format!("({})", self.list(name, argument, " + ", Some("0"))?),
+            "mult" => format!("({})", self.list(name, argument, " * ", Some("1"))?),
+            "max" | "min" => format!("{name}({})", self.list(name, argument, ", ", None)?),
+            "div" => {
+                let by_zero = argument["by_zero_default"]
+                    .as_f64()
+                    .map(|number| format!(", {number:e}"))
+                    .unwrap_or_default();
+                format!(
+                    "div({}, {}{by_zero})",
+                    self.expression(&argument["left"])?,
+                    self.expression(&argument["right"])?
+                )
             }
-            Err(reason) => Err(Failure::bad_input(format!("formula: point {}: {reason}", record.key))),
-        }
+            "pow" => format!(
+                "({} ^ {})",
+                self.expression(&argument["base"])?,
+                self.expression(&argument["exponent"])?
+            ),
+            "datetime" => match argument.as_str().and_then(Expression::datetime) {
+                Some(Expression::Constant(seconds)) => constant(seconds),
+                _ => return Err(invalid(format!("{argument} is not a datetime"))),
+            },
+            "datetime_key" => {
+                format!(
+                    "datetime({})",
+                    field(&JsonPath::parse(argument.as_str().unwrap_or_default()).map_err(invalid)?)?
+                )
+            }
+            "geo_distance" => {
+                let DistanceJson { origin, to } = DistanceJson::deserialize(argument)?;
+                format!("distance({}, {:e}, {:e})", field(&to)?, origin.lat, origin.lon)
+            }
+            "lin_decay" | "exp_decay" | "gauss_decay" => {
+                let x = self.expression(&argument["x"])?;
+                let target = if argument["target"].is_null() {
+                    constant(0.0)
+                } else {
+                    self.expression(&argument["target"])?
+                };
+                let scale = number(argument, "scale", 1.0)?;
+                format!("{name}({x}, {target}, {scale:e}, {:e})", number(argument, "midpoint", 0.5)?)
+            }
+            _ => return Ok(None),
+        }))
     }
+
+    /// Writes the operands of the operation `name`. `neutral` replaces an empty list.
+    fn list(
+        &mut self,
+        name: &str,
+        json: &Value,
+        separator: &str,
+        neutral: Option<&str>,
+    ) -> Result<String, Failure> {
+        let list = json.as_array().ok_or_else(|| invalid(format!("`{name}` needs a list")))?;
+        if list.is_empty() {
+            return neutral
+                .map(str::to_owned)
+                .ok_or_else(|| invalid(format!("`{name}` needs at least one operand")));
+        }
+        let operands: Vec<String> =
+            list.iter().map(|json| self.expression(json)).collect::<Result<_, _>>()?;
+        Ok(operands.join(separator))
+    }
+}
+
+fn constant(number: f64) -> String {
+    if number.is_sign_negative() { format!("({number:e})") } else { format!("{number:e}") }
+}
+
+fn field(path: &JsonPath) -> Result<String, Failure> {
+    let dotted = path.dotted().filter(|dotted| !dotted.contains('`'));
+    dotted
+        .map(|dotted| format!("`{dotted}`"))
+        .ok_or_else(|| invalid(format!("the path `{path}` is not supported")))
+}
+
+/// Returns a member that is a constant.
+fn number(object: &Value, name: &str, default: f64) -> Result<f64, Failure> {
+    match &object[name] {
+        Value::Null => Ok(default),
+        value => value.as_f64().ok_or_else(|| invalid(format!("`{name}` must be a number"))),
+    }
+}
+
+fn invalid(reason: impl Display) -> Failure {
+    Failure::bad_input(format!("formula: {reason}"))
 }
 
 #[cfg(test)]

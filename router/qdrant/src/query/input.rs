@@ -2,34 +2,31 @@
 
 use std::fmt;
 
-use flotilla_model::record::{Key, Vector};
+use flotilla_model::record::Vector;
+use flotilla_proto::v1::RecommendStrategy;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::diversity::Diversity;
-use super::examples::{Example, ExampleQuery, Objective};
-use super::fusion::{Fusion, RANK_CONSTANT_DEFAULT};
+use super::examples::{Example, ExampleKind, ExampleQuery};
 use crate::filter::OneOrMany;
 use crate::ids::PointId;
 use crate::payload::PayloadJson;
 use crate::scroll::OrderBy;
 use crate::vectors::{VectorJson, read_list, sparse_vector};
 
+/// The parameter `k` of reciprocal rank fusion if the request has none.
+const RANK_CONSTANT_DEFAULT: u32 = 2;
+
 /// A query.
 #[derive(Debug)]
 pub(super) enum QueryInput {
     Vector(Vector),
-    /// The vector of this point, without the point itself.
-    Point(PointId),
     /// The points that are nearest to the example, but not similar to each other.
     Diverse(Example, Diversity),
-    /// The mean of examples.
-    Mean {
-        positive: Vec<Example>,
-        negative: Vec<Example>,
-    },
+    /// The vector of this point, without the point itself.
+    Point(PointId),
     Examples(ExampleQuery),
     OrderBy(OrderBy),
     /// Random points.
@@ -43,19 +40,24 @@ pub(super) enum QueryInput {
     Unsupported(&'static str),
 }
 
-impl QueryInput {
-    /// Returns the keys of the points in the query.
-    pub(super) fn example_keys(&self) -> Vec<&Key> {
-        match self {
-            QueryInput::Point(id) => vec![&id.0],
-            QueryInput::Diverse(example, _) => example.key().into_iter().collect(),
-            QueryInput::Mean { positive, negative } => {
-                positive.iter().chain(negative).filter_map(Example::key).collect()
-            }
-            QueryInput::Examples(query) => query.examples.iter().filter_map(Example::key).collect(),
-            _ => Vec::new(),
-        }
-    }
+/// The parameters of `mmr`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
+pub(super) struct Diversity {
+    /// From 0 (only the similarity to the query counts) to 1.
+    pub(super) diversity: Option<f32>,
+    pub(super) candidates_limit: Option<usize>,
+}
+
+/// How to compute the scores of a combined list.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Fusion {
+    /// Each list adds `1 / (rank / weight + k - 1)`. Ranks start at 1.
+    ReciprocalRank {
+        k: u32,
+        /// One for each list; empty: all lists have the weight 1.
+        weights: Vec<f32>,
+    },
+    DistributionBased,
 }
 
 impl<'de> Deserialize<'de> for Example {
@@ -150,21 +152,22 @@ impl From<RecommendInput> for QueryInput {
     fn from(RecommendInput { positive, negative, strategy }: RecommendInput) -> QueryInput {
         let [positive, negative] =
             [positive, negative].map(|examples| examples.map_or_else(Vec::new, |examples| examples.0));
-        let objective = match strategy.unwrap_or_default() {
-            Strategy::AverageVector => return QueryInput::Mean { positive, negative },
-            Strategy::BestScore => Objective::BestScore { positive: positive.len() },
-            Strategy::SumScores => Objective::SumScores { positive: positive.len() },
+        let strategy = match strategy.unwrap_or_default() {
+            Strategy::AverageVector => RecommendStrategy::AverageVector,
+            Strategy::BestScore => RecommendStrategy::BestScore,
+            Strategy::SumScores => RecommendStrategy::SumScores,
         };
-        QueryInput::Examples(ExampleQuery { objective, examples: [positive, negative].concat() })
+        let kind = ExampleKind::Recommend(strategy, positive.len());
+        QueryInput::Examples(ExampleQuery { kind, examples: [positive, negative].concat() })
     }
 }
 
 impl From<DiscoverInput> for QueryInput {
     fn from(DiscoverInput { target, context }: DiscoverInput) -> QueryInput {
-        let objective = if target.is_some() { Objective::Discovery } else { Objective::Context };
+        let kind = if target.is_some() { ExampleKind::Discovery } else { ExampleKind::Context };
         let pairs = context.map_or_else(Vec::new, |context| context.0);
         let pairs = pairs.into_iter().flat_map(|pair| [pair.positive, pair.negative]);
-        QueryInput::Examples(ExampleQuery { objective, examples: target.into_iter().chain(pairs).collect() })
+        QueryInput::Examples(ExampleQuery { kind, examples: target.into_iter().chain(pairs).collect() })
     }
 }
 

@@ -1,16 +1,19 @@
 //! Distance matrices: the nearest points of each point in a random sample. All of them belong to the sample.
 
+use std::hash::{BuildHasher as _, RandomState};
+
+use flotilla_model::limits::PARTITION_SEARCHES_MAX;
 use flotilla_model::record::{Key, Vector};
-use flotilla_proto::v1;
+use flotilla_proto::convert::{decode_key, key_to_wire, vector_to_wire};
+use flotilla_proto::{passed, v1};
 use serde::{Deserialize, Serialize};
 
-use super::candidate::{Candidate, RecordReader};
-use super::stage::is_one_of;
-use super::vector_search::VectorSearch;
+use super::reader::RecordReader;
+use super::stage::ScoreForm;
 use crate::answer::Answer;
 use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::Failure;
-use crate::filter::{FilterJson, has_vector, restricted};
+use crate::filter::{FilterJson, has_vector, keys, restricted};
 use crate::ids::ShownId;
 
 const SAMPLE_DEFAULT: usize = 10;
@@ -36,7 +39,8 @@ struct MatrixRequest {
 struct NearestPoints {
     /// The sample, by id.
     sample: Vec<Key>,
-    nearest: Vec<Vec<Candidate>>,
+    /// For each point of the sample, the ids and scores of its nearest points.
+    nearest: Vec<Vec<(Key, f32)>>,
 }
 
 #[derive(Serialize)]
@@ -85,33 +89,57 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     }
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let using = request.using.unwrap_or_default();
-    let search = VectorSearch::new(&collection, &using, None, None, None, None)?;
+    let field = collection.vector(&using)?;
+    let search = v1::SearchRequest { collection: collection.name.clone(), ..Default::default() };
+    let sample_search = v1::SearchRequest {
+        filter: restricted(filter, has_vector(field.stored.to_owned())),
+        limit: Some(sample as u32),
+        sample_seed: Some(RandomState::new().hash_one(sample)),
+        ..search.clone()
+    };
+    let sampled: Vec<Key> =
+        call.backend.search(sample_search).await?.hits.iter().map(key_of).collect::<Result<_, _>>()?;
     let reader = RecordReader { backend: &call.backend, collection: &collection };
-    let filter = restricted(filter, has_vector(search.field.stored.to_owned()));
-    let sampled: Vec<Key> = reader.sample(filter, sample).await?.into_iter().map(|point| point.key).collect();
-    let vectors = reader.vectors(search.field.stored, &sampled).await?;
-    let (sample, vectors): (Vec<Key>, Vec<Vector>) = vectors.into_iter().unzip();
+    let (sample, vectors): (Vec<Key>, Vec<Vector>) =
+        reader.vectors(field.stored, &sampled).await?.into_iter().unzip();
     let limit = limit.min(sample.len());
-    let request = v1::SearchRequest {
-        filter: Some(is_one_of(&sample)),
+    let search = v1::SearchRequest {
+        vector_name: field.stored.to_owned(),
+        filter: Some(keys(sample.iter().map(key_to_wire).collect())),
         exact: true,
         // Each point finds itself, too.
-        limit: Some(u32::try_from(limit + 1).unwrap_or(u32::MAX)),
-        ..search.request.clone()
+        limit: Some(limit as u32 + 1),
+        ..search
     };
-    let mut nearest = search.run_each(&call.backend, &request, &vectors).await?;
-    for (point, nearest) in sample.iter().zip(&mut nearest) {
-        nearest.retain(|other| other.key != *point);
-        nearest.truncate(limit);
+    let mut nearest = Vec::with_capacity(sample.len());
+    for vectors in vectors.chunks(PARTITION_SEARCHES_MAX) {
+        let searches = vectors.iter().map(|vector| v1::SearchRequest {
+            vector: Some(vector_to_wire(vector.clone())),
+            ..search.clone()
+        });
+        let batch = v1::SearchBatchRequest { searches: searches.collect() };
+        for response in call.backend.search_batch(batch).await?.responses {
+            let mut others = Vec::with_capacity(response.hits.len());
+            for hit in &response.hits {
+                others.push((key_of(hit)?, ScoreForm::of(field).convert(hit.score)));
+            }
+            others.retain(|(key, _)| *key != sample[nearest.len()]);
+            others.truncate(limit);
+            nearest.push(others);
+        }
     }
     Ok(NearestPoints { sample, nearest })
+}
+
+fn key_of(hit: &passed::Hit) -> Result<Key, Failure> {
+    decode_key("record", &hit.record).map_err(Failure::internal)
 }
 
 impl NearestPoints {
     fn pairs(&self) -> ShownPairs<'_> {
         let mut pairs = Vec::new();
         for (point, nearest) in self.sample.iter().zip(&self.nearest) {
-            for Candidate { key, score, .. } in nearest {
+            for (key, score) in nearest {
                 pairs.push(ShownPair { a: ShownId(point), b: ShownId(key), score: *score });
             }
         }
@@ -122,11 +150,11 @@ impl NearestPoints {
         let ids = self.sample.iter().map(ShownId).collect();
         let mut matrix = ShownMatrix { offsets_row: vec![], offsets_col: vec![], scores: vec![], ids };
         for (row, nearest) in self.nearest.iter().enumerate() {
-            for other in nearest {
-                if let Ok(column) = self.sample.binary_search(&other.key) {
+            for (key, score) in nearest {
+                if let Ok(column) = self.sample.binary_search(key) {
                     matrix.offsets_row.push(row);
                     matrix.offsets_col.push(column);
-                    matrix.scores.push(other.score);
+                    matrix.scores.push(*score);
                 }
             }
         }
@@ -142,7 +170,7 @@ mod tests {
 
     #[test]
     fn both_forms_contain_the_nearest_points() {
-        let point = |key: u64, score| Candidate { key: key.into(), score, version: 1 };
+        let point = |key: u64, score| (Key::from(key), score);
         let points = NearestPoints {
             sample: vec![1.into(), 3.into(), "a".into()],
             nearest: vec![vec![point(3, 0.5)], vec![point(1, 0.5)], vec![point(1, 0.25), point(3, 0.125)]],

@@ -1,9 +1,10 @@
 //! Tests how queries are read and divided into calls.
 
-use flotilla_model::schema::{Distance, IndexKind, VectorSpec};
+use flotilla_proto::v1::RecommendStrategy::{AverageVector, BestScore, SumScores};
 
-use super::examples::{Example, Objective};
-use super::fusion::Fusion;
+use super::examples::{Example, ExampleKind};
+use super::input::{Fusion, QueryInput};
+use super::stage::ScoreForm;
 use super::*;
 
 fn request(json: &str) -> QueryRequest {
@@ -37,30 +38,32 @@ fn all_forms_of_a_query_are_read() {
             "{json}"
         );
     }
-    for (json, objective, examples) in [
+    for (json, kind, examples) in [
         (
             r#"{"recommend": {"positive": [7], "strategy": "best_score"}}"#,
-            Objective::BestScore { positive: 1 },
+            ExampleKind::Recommend(BestScore, 1),
             1,
         ),
         (
             r#"{"recommend": {"positive": [7], "negative": [[1, 0]], "strategy": "sum_scores"}}"#,
-            Objective::SumScores { positive: 1 },
+            ExampleKind::Recommend(SumScores, 1),
             2,
         ),
         (
             r#"{"discover": {"target": 7, "context": [{"positive": 8, "negative": 9}]}}"#,
-            Objective::Discovery,
+            ExampleKind::Discovery,
             3,
         ),
-        (r#"{"context": {"positive": "a", "negative": [1, 0]}}"#, Objective::Context, 2),
+        (r#"{"context": {"positive": "a", "negative": [1, 0]}}"#, ExampleKind::Context, 2),
     ] {
         let query = request(&format!("{{\"query\": {json}}}")).query;
         let Some(QueryInput::Examples(query)) = query else { panic!("{json}") };
-        assert_eq!((query.objective, query.examples.len()), (objective, examples), "{json}");
+        assert_eq!((query.kind, query.examples.len()), (kind, examples), "{json}");
     }
     let mean = request(r#"{"query": {"recommend": {"positive": [7]}}}"#).query;
-    assert!(matches!(mean, Some(QueryInput::Mean { positive, .. }) if positive.len() == 1));
+    assert!(
+        matches!(mean, Some(QueryInput::Examples(query)) if query.kind == ExampleKind::Recommend(AverageVector, 1))
+    );
     let boost = request(r#"{"query": {"formula": {"sum": ["$score", 1]}, "defaults": {"a": 1}}}"#).query;
     assert!(matches!(boost, Some(QueryInput::Formula { defaults: Some(_), .. })));
     assert!(matches!(request(r#"{"query": {"sample": "random"}}"#).query, Some(QueryInput::Sample)));
@@ -108,24 +111,25 @@ fn older_searches_become_queries() {
     }
     let recommend = r#"{"positive": [7, [1, 0.5]], "limit": 3, "using": "image", "filter": {"must": []}}"#;
     let query = QueryRequest::from(serde_json::from_str::<RecommendRequest>(recommend).unwrap());
-    assert!(matches!(query.query, Some(QueryInput::Mean { positive, .. }) if positive.len() == 2));
+    assert!(
+        matches!(query.query, Some(QueryInput::Examples(query)) if query.kind == ExampleKind::Recommend(AverageVector, 2))
+    );
     assert_eq!((query.using.as_deref(), query.limit), (Some("image"), Some(3)));
     let discover = r#"{"context": [{"positive": 7, "negative": 8}], "limit": 3, "shard_key": null}"#;
     let query = QueryRequest::from(serde_json::from_str::<DiscoverRequest>(discover).unwrap());
-    assert!(
-        matches!(query.query, Some(QueryInput::Examples(query)) if query.objective == Objective::Context)
-    );
+    assert!(matches!(query.query, Some(QueryInput::Examples(query)) if query.kind == ExampleKind::Context));
     let error = serde_json::from_str::<SearchRequest>(r#"{"vector": [1]}"#).unwrap_err().to_string();
     assert!(error.contains("missing field `limit`"), "{error}");
 }
 
+fn plan(call: PlannedCall<'_>) -> QueryPlan<'_> {
+    QueryPlan { call, scores: ScoreForm::Same, selection: Selection::new(None, None, false) }
+}
+
 #[test]
 fn searches_are_split_by_count_and_hits() {
-    let spec = VectorSpec::new(2, Distance::Dot, IndexKind::Flat);
     let search = |limit| {
-        let request = v1::SearchRequest { limit: Some(limit), ..Default::default() };
-        let field = VectorField { stored: "default", spec: &spec };
-        QueryPlan::Search(Box::new(request), field, Selection::new(None, None, false))
+        plan(PlannedCall::Search(Box::new(v1::SearchRequest { limit: Some(limit), ..Default::default() })))
     };
     let sizes = |limits: &[u32]| -> Vec<usize> {
         split_queries(limits.iter().map(|limit| search(*limit)).collect()).iter().map(Vec::len).collect()
@@ -133,6 +137,6 @@ fn searches_are_split_by_count_and_hits() {
     assert_eq!(sizes(&[]), Vec::<usize>::new());
     assert_eq!(sizes(&[5_000, 5_000, 1, 9_999, 2]), [2, 2, 1]);
     assert_eq!(sizes(&[1; 1_001]), [1_000, 1]);
-    let mixed = vec![search(1), search(1), QueryPlan::Empty, QueryPlan::Empty, search(1)];
+    let mixed = vec![search(1), search(1), plan(PlannedCall::None), plan(PlannedCall::None), search(1)];
     assert_eq!(split_queries(mixed).iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 1, 1]);
 }

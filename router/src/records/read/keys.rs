@@ -223,7 +223,9 @@ impl_contains_keys!(
     CountRequest { filter },
     GetRequest { keys },
     Patch { key },
+    QueryRequest { stage },
     Recommend { positive, negative },
+    Rescore { inputs, by, filter },
     SearchRequest { filter, recommend },
 );
 
@@ -236,11 +238,39 @@ impl ContainsKeys for v1::ScanRequest {
     }
 }
 
-/// Each of the searches converts its own keys.
-impl ContainsKeys for v1::CombineRequest {
+impl ContainsKeys for v1::QueryStage {
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
-        if let Some(v1::combine_request::Scoring::Formula(formula)) = &mut self.scoring {
-            formula.conditions.values_mut().for_each(|filter| filter.visit_uuids(visit));
+        use v1::query_stage::Kind;
+        self.filter.visit_uuids(visit);
+        match &mut self.kind {
+            Some(Kind::Source(source)) => source.visit_uuids(visit),
+            Some(Kind::Fuse(fuse)) => fuse.inputs.visit_uuids(visit),
+            Some(Kind::Rescore(rescore)) => rescore.visit_uuids(visit),
+            Some(Kind::Diversify(diversify)) => {
+                diversify.input.iter_mut().for_each(|input| input.visit_uuids(visit))
+            }
+            Some(Kind::Formula(formula)) => {
+                formula.inputs.visit_uuids(visit);
+                formula.conditions.values_mut().for_each(|filter| filter.visit_uuids(visit));
+            }
+            None => {}
+        }
+    }
+}
+
+impl ContainsKeys for v1::Source {
+    fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
+        let Some(v1::source::Kind::Examples(examples)) = &mut self.kind else { return };
+        match &mut examples.objective {
+            Some(v1::examples::Objective::Recommend(recommend)) => recommend.visit_uuids(visit),
+            Some(v1::examples::Objective::Discover(discover)) => {
+                discover.target.visit_uuids(visit);
+                for pair in &mut discover.context {
+                    pair.positive.visit_uuids(visit);
+                    pair.negative.visit_uuids(visit);
+                }
+            }
+            None => {}
         }
     }
 }

@@ -135,7 +135,7 @@ struct Scan {
 
 /// The position of a record in the sort order. All records of one scan use the same variant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum RecordPosition {
+pub(crate) enum RecordPosition {
     /// The record's key, in a scan by key.
     Key(Key),
     /// The opaque sort position that the nodes return, in a scan by a field.
@@ -499,7 +499,7 @@ impl Cursors {
 
 /// Checks a node's page after `last`. A page out of order would lose records, and an empty page that is not the last one would
 /// cause an endless loop: both are rejected.
-fn check_page(
+pub(crate) fn check_page(
     response: shard::ScanResponse,
     last: Option<&RecordPosition>,
     is_ordered: bool,

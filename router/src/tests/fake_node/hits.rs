@@ -141,11 +141,11 @@ pub(super) async fn search_batch(
     node: &super::FakeNode,
     request: tonic::Request<shard::SearchBatchRequest>,
 ) -> Result<shard::SearchBatchResponse, tonic::Status> {
-    node.receive("search_batch", &request, request.get_ref().target.as_ref(), 0).await?;
-    let shard::SearchBatchRequest { target, searches } = request.into_inner();
+    node.receive("search_batch", &request, request.get_ref().target.as_ref(), request.get_ref().view).await?;
+    let shard::SearchBatchRequest { target, searches, view } = request.into_inner();
     let mut responses = Vec::new();
     for search in searches {
-        let request = tonic::Request::new(shard::SearchRequest { target: target.clone(), ..search });
+        let request = tonic::Request::new(shard::SearchRequest { target: target.clone(), view, ..search });
         responses.push(shard::shard_server::Shard::search(node, request).await?.into_inner());
     }
     Ok(shard::SearchBatchResponse { responses })

@@ -27,7 +27,6 @@ const RECORD_LISTS: [(&str, &str); 6] = [
 /// Messages that the server copies while it checks them or sends them to a partition, with the number of copies.
 const COPIED_MESSAGES: [(&str, usize); 11] = [
     (".flotilla.v1.AggregateRequest", 1),
-    (".flotilla.v1.CombineRequest", 1),
     (".flotilla.v1.CountRequest", 1),
     (".flotilla.v1.DeleteRequest", 1),
     (".flotilla.v1.Filter", 1),
@@ -35,6 +34,7 @@ const COPIED_MESSAGES: [(&str, usize); 11] = [
     (".flotilla.v1.PatchMatching", PATCH_COPIES),
     (".flotilla.v1.PatchRequest", 1),
     (".flotilla.v1.PayloadChange", PATCH_COPIES),
+    (".flotilla.v1.QueryRequest", 1),
     (".flotilla.v1.ScanRequest", 1),
     (".flotilla.v1.SearchRequest", 1),
 ];

@@ -1,5 +1,11 @@
 //! Compares scores with those of Qdrant's engine.
 
+use std::sync::Arc;
+
+use flotilla_model::filter::CompiledFilter;
+use flotilla_model::query::formula::Formula;
+use flotilla_model::record::Record;
+use flotilla_proto::convert::{filter_from_wire, value_from_wire};
 use serde_json::json;
 
 use super::*;
@@ -26,15 +32,27 @@ fn records() -> Vec<Record> {
     (1..=6).map(record).collect()
 }
 
-fn parse(formula: &Value, defaults: Value) -> Result<Formula, Failure> {
-    Formula::new(formula, Some(serde_json::from_value(defaults).unwrap()), &CollectionSpec::default())
+/// Translates a formula over one prefetch with this form of scores, and parses it as the router does.
+fn parse(formula: &Value, defaults: Value, scores: ScoreForm) -> Result<Formula, Failure> {
+    let spec = CollectionSpec::default();
+    let wire = translate(formula, Some(serde_json::from_value(defaults).unwrap()), &[scores], &spec)?;
+    let conditions = wire.conditions.into_iter().map(|(name, filter)| {
+        (name, Arc::new(CompiledFilter::new(&filter_from_wire(filter).unwrap(), &spec).unwrap()))
+    });
+    let parsed = flotilla_model::formula::parse(&wire.expression, 1, &conditions.collect())
+        .map_err(Failure::bad_input)?;
+    let defaults = wire.defaults.into_iter().map(|(name, value)| (name, value_from_wire("", value).unwrap()));
+    Ok(Formula { parsed, defaults: defaults.collect() })
 }
 
 /// Returns the scores of all points. The first prefetch found all of them with the score `1 / id`.
 fn scores(formula: &Value, defaults: Value) -> Result<Vec<f32>, Failure> {
-    let formula = parse(formula, defaults)?;
-    let score = |(record, index): (&Record, f32)| formula.evaluate(record, &[(0, 1.0 / index)]);
-    records().iter().zip([1.0, 2.0, 3.0, 4.0, 5.0, 6.0]).map(score).collect()
+    let formula = parse(formula, defaults, ScoreForm::Same)?;
+    let scores = records()
+        .into_iter()
+        .zip(1..)
+        .map(|(record, id)| formula.score(&record, &[(0, 1.0 / f64::from(id))]));
+    scores.map(|score| score.map(|score| score as f32).map_err(Failure::bad_input)).collect()
 }
 
 fn decay(kind: &str, mut parameters: Value) -> Value {
@@ -114,13 +132,13 @@ fn invalid_formulas_are_rejected() {
         (many, "more than 1000 expressions"),
         (json!({"sum": [filter, filter]}), "more than 1000 expressions"),
         // The errors below depend on the points.
-        (json!("missing"), "formula: point 1: no value found for `missing`"),
+        (json!("missing"), "formula: record `1`: no value found for `missing`"),
         (json!("s"), "the value of `s` is not a number"),
         (json!("l"), "`l` has 2 values"),
         (json!({"datetime_key": "n"}), "the value of `n` is not a datetime"),
         (json!({"div": {"left": 1, "right": 0}}), "`div` has no finite result"),
         (json!({"sqrt": -1}), "`sqrt` has no finite result"),
-        (json!({"mult": [1e38, 1e38]}), "the score of point 1 is not finite"),
+        (json!({"mult": [1e38, 1e38]}), "record `1`: the score is not finite"),
     ] {
         let failure = scores(&formula, json!({})).unwrap_err();
         assert!(failure.code.as_u16() == 400 && failure.text.contains(text), "{formula}: {failure:?}");
@@ -128,10 +146,28 @@ fn invalid_formulas_are_rejected() {
 }
 
 #[test]
+fn scores_have_the_form_of_qdrant() {
+    let record = Record::new(1);
+    for (form, score, expected) in [
+        (ScoreForm::Negated, -2.0, 2.0),
+        (ScoreForm::Constant(1.0), 0.25, 1.0),
+        (ScoreForm::Constant(0.0), 1.0, 0.0),
+    ] {
+        for (defaults, default) in
+            [(json!({}), 0.0), (json!({"$score": 7}), 7.0), (json!({"$score[0]": -0.5}), -0.5)]
+        {
+            let formula = parse(&json!("$score"), defaults, form).unwrap();
+            assert_eq!(formula.score(&record, &[(0, score)]), Ok(expected), "{form:?}");
+            assert_eq!(formula.score(&record, &[]), Ok(default), "{form:?}");
+        }
+    }
+}
+
+#[test]
 fn only_the_required_fields_are_read() {
     let fields = |formula: Value| {
-        let formula = parse(&formula, json!({})).unwrap();
-        (formula.needs_payload, formula.fields)
+        let formula = parse(&formula, json!({}), ScoreForm::Same).unwrap();
+        (formula.needs_payload(), formula.fields())
     };
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     assert_eq!(fields(json!("$score")), (false, vec![]));

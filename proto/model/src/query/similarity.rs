@@ -1,24 +1,23 @@
-//! Similarities of vectors, as Qdrant computes them for all queries that compare several of them. A larger similarity is better.
+//! Similarities of vectors, for the stages that compare several of them. A larger similarity is better.
 //!
-//! The similarity for Euclidean distances is the negative square. Responses contain the distance itself.
+//! The similarity for Euclidean distances is the negative square. The score is the negative distance itself.
 
-use flotilla_model::record::Vector;
-use flotilla_model::schema::Distance;
+use crate::record::Vector;
+use crate::schema::Distance;
 
 /// Number of partial sums of a product. Several additions can then run at the same time.
 const LANES: usize = 8;
 
-/// Returns the similarity of a point with this score in a response.
-pub(super) fn similarity_of_score(distance: Distance, score: f32) -> f32 {
+/// Returns the similarity of a hit with this score.
+pub fn similarity_of_score(distance: Distance, score: f32) -> f32 {
     match distance {
-        Distance::Cosine | Distance::Dot => score,
+        Distance::Cosine | Distance::Dot | Distance::Manhattan | Distance::Hamming => score,
         Distance::Euclidean => -score * score,
-        Distance::Manhattan | Distance::Hamming => -score,
     }
 }
 
 /// Returns the similarity of two vectors of the same form. With the distance cosine, both are [normalized](normalize).
-pub(super) fn similarity(distance: Distance, a: &Vector, b: &Vector) -> f32 {
+pub fn similarity(distance: Distance, a: &Vector, b: &Vector) -> f32 {
     match (a, b) {
         (Vector::Dense(a), Vector::Dense(b)) => dense_similarity(distance, a, b),
         (Vector::Sparse(a), Vector::Sparse(b)) => sparse_product(a, b),
@@ -33,7 +32,7 @@ pub(super) fn similarity(distance: Distance, a: &Vector, b: &Vector) -> f32 {
 }
 
 /// Scales a vector to unit length if the distance is cosine.
-pub(super) fn normalize(distance: Distance, vector: &mut Vector) {
+pub fn normalize(distance: Distance, vector: &mut Vector) {
     let scale = |values: &mut Vec<f32>| {
         let length = product(values, values).sqrt();
         if length > 0.0 {
@@ -98,7 +97,7 @@ mod tests {
         ] {
             assert_eq!(similarity(distance, &a, &b), expected, "{distance:?} {a:?} {b:?}");
         }
-        assert_eq!(similarity_of_score(Distance::Euclidean, 5.0), -25.0);
+        assert_eq!(similarity_of_score(Distance::Euclidean, -5.0), -25.0);
         assert_eq!(similarity_of_score(Distance::Cosine, 0.5), 0.5);
     }
 

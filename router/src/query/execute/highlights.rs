@@ -22,7 +22,7 @@ use flotilla_proto::{shard, v1};
 /// The checked highlight options.
 #[derive(Clone, Debug)]
 pub(super) struct HighlightOptions {
-    fragments: usize,
+    pub(super) fragments: usize,
     length: usize,
     before: String,
     after: String,
@@ -325,7 +325,7 @@ mod tests {
     }
 
     fn highlight(fragments: u32, length: u32) -> v1::Highlight {
-        v1::Highlight { fragments, length, before: Some("[".into()), after: Some("]".into()) }
+        v1::Highlight { fragments, length, before: Some("[".into()), after: Some("]".into()), text: None }
     }
 
     #[test]

@@ -15,50 +15,41 @@ use flotilla_model::fulltext::{Analyzer, Clause, QueryWord, TermExpansion, TextQ
 use flotilla_model::limits::TEXT_EXPANSIONS_MAX;
 use flotilla_proto::convert::{clause_to_wire, expansion_to_wire};
 use flotilla_proto::{shard, v1};
-use tonic::Status;
 
-use super::scatter::{PartitionViews, call_each_partition};
-use crate::nodes::coverage::PartitionResponse;
-use crate::nodes::fanout::CallError;
-use crate::request::read_context::ReadContext;
+use super::views::{Interruption, PinnedViews};
 
 /// The result of the first phase.
+#[derive(Clone)]
 pub(super) struct TextStatistics {
     /// The word weights for the search.
     pub(super) scoring: shard::TextScoring,
-    /// The views that answered.
-    pub(super) views: PartitionViews,
     /// The plan for `explain`.
     pub(super) plan: v1::TextPlan,
 }
 
 /// Expands and weighs the words of `query`.
 pub(super) async fn compute_word_weights(
-    context: ReadContext<'_>,
+    views: &mut PinnedViews<'_>,
     query: &TextQuery,
-) -> Result<TextStatistics, CallError> {
+) -> Result<TextStatistics, Interruption> {
     let mut clauses: Vec<Clause> = query.words.iter().map(exact_clause).collect();
     let mut request = shard::TextStatsRequest { field: query.field.clone(), ..Default::default() };
     let mut cut = false;
-    let mut views: Option<PartitionViews> = None;
     // The expansions, each with its clause.
     let expanded: Vec<(usize, &TermExpansion)> =
         (0..).zip(&query.words).flat_map(|(n, word)| word.expansions().map(move |part| (n, part))).collect();
     if !expanded.is_empty() {
         let expansions = expanded.iter().map(|(_, expansion)| expansion_to_wire(expansion)).collect();
         let list_request = shard::TextStatsRequest { expand: expansions, ..request.clone() };
-        let responses = call_partitions(context, &list_request, None).await?;
+        let responses = call_partitions(views, &list_request).await?;
         for (position, (n, expansion)) in expanded.iter().enumerate() {
-            let lists = responses
-                .iter()
-                .filter_map(|response| response.as_ref().ok()?.value.expansions.get(position));
+            let lists = responses.iter().filter_map(|response| response.expansions.get(position));
             let max = TEXT_EXPANSIONS_MAX / expanded.len();
             cut |= select_expansions(expansion, query.analyzer, lists, max, &mut clauses[*n]);
         }
-        views = Some(views_of(&responses));
     }
     request.clauses = clauses.iter().map(clause_to_wire).collect();
-    let responses = call_partitions(context, &request, views.as_ref()).await?;
+    let responses = call_partitions(views, &request).await?;
     let totals = WordTotals::new(&responses, clauses.len());
     for (clause, containing) in clauses.iter_mut().zip(&totals.containing) {
         clause.weight = bm25::weight(totals.records, *containing);
@@ -73,28 +64,26 @@ pub(super) async fn compute_word_weights(
     });
     let plan = v1::TextPlan { records: totals.records, mean_length, words: words.collect(), truncated: cut };
     let scoring = shard::TextScoring { clauses: clauses.iter().map(clause_to_wire).collect(), mean_length };
-    Ok(TextStatistics { scoring, views: views_of(&responses), plan })
+    Ok(TextStatistics { scoring, plan })
 }
 
-/// Multiplies each value of a sparse query by the inverse document frequency of its index, over all partitions. Uses `views` if
-/// there are any. Returns the views that answered.
+/// Multiplies each value of a sparse query by the inverse document frequency of its index, over all partitions.
 pub(super) async fn weigh_sparse_query(
-    context: ReadContext<'_>,
+    views: &mut PinnedViews<'_>,
     vector: String,
     query: &mut v1::Vector,
-    views: Option<&PartitionViews>,
-) -> Result<PartitionViews, CallError> {
+) -> Result<(), Interruption> {
     let mut indices = query.indices.clone();
     indices.sort_unstable();
     let request = shard::TextStatsRequest { vector, indices, ..Default::default() };
-    let responses = call_partitions(context, &request, views).await?;
+    let responses = call_partitions(views, &request).await?;
     let totals = WordTotals::new(&responses, request.indices.len());
     for (index, value) in query.indices.iter().zip(&mut query.values) {
         let containing =
             request.indices.binary_search(index).map_or(0, |position| totals.containing[position]);
         *value *= bm25::weight(totals.records, containing) as f32;
     }
-    Ok(views_of(&responses))
+    Ok(())
 }
 
 fn exact_clause(word: &QueryWord) -> Clause {
@@ -143,15 +132,12 @@ struct WordTotals {
 }
 
 impl WordTotals {
-    fn new(
-        responses: &[Result<PartitionResponse<shard::TextStatsResponse>, Status>],
-        clauses: usize,
-    ) -> WordTotals {
+    fn new(responses: &[shard::TextStatsResponse], clauses: usize) -> WordTotals {
         let mut totals = WordTotals { containing: vec![0; clauses], ..WordTotals::default() };
-        for response in responses.iter().flatten() {
-            totals.records = totals.records.saturating_add(response.value.records);
-            totals.words = totals.words.saturating_add(response.value.words);
-            for (sum, more) in totals.containing.iter_mut().zip(&response.value.containing) {
+        for response in responses {
+            totals.records = totals.records.saturating_add(response.records);
+            totals.words = totals.words.saturating_add(response.words);
+            for (sum, more) in totals.containing.iter_mut().zip(&response.containing) {
                 *sum = sum.saturating_add(*more);
             }
         }
@@ -159,29 +145,17 @@ impl WordTotals {
     }
 }
 
-fn views_of(responses: &[Result<PartitionResponse<shard::TextStatsResponse>, Status>]) -> PartitionViews {
-    let view = |response: &Result<PartitionResponse<shard::TextStatsResponse>, Status>| match response {
-        Ok(response) => Ok((response.node, response.value.log_index)),
-        Err(status) => Err(status.clone()),
-    };
-    responses.iter().map(view).collect()
-}
-
-/// Sends the same request to each partition. With `views`, uses them and skips the partitions that failed before.
 async fn call_partitions(
-    context: ReadContext<'_>,
+    views: &mut PinnedViews<'_>,
     request: &shard::TextStatsRequest,
-    views: Option<&PartitionViews>,
-) -> Result<Vec<Result<PartitionResponse<shard::TextStatsResponse>, Status>>, CallError> {
-    call_each_partition(context, views, |partition, log_index, replicas| {
-        context.call_by("text_stats", partition, replicas, move |mut shard, call| {
-            let message =
-                shard::TextStatsRequest { target: call.target(), view: log_index, ..request.clone() };
-            let message = call.request(message);
-            async move { shard.text_stats(message).await }
-        })
-    })
-    .await
+) -> Result<Vec<shard::TextStatsResponse>, Interruption> {
+    let requests = views.for_each_partition(request);
+    let responses = views.call("text_stats", &requests, |request, view, mut shard, call| {
+        let message =
+            call.request(shard::TextStatsRequest { target: call.target(), view, ..(*request).clone() });
+        async move { shard.text_stats(message).await }
+    });
+    Ok(responses.await?.into_iter().flatten().collect())
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ struct WaitingSearch {
 
 impl SharedCalls {
     /// Searches the current state of a partition.
-    pub(super) async fn search(
+    pub(crate) async fn search(
         &self,
         mut client: NodeClient,
         call: CallContext,
@@ -48,7 +48,7 @@ impl SharedCalls {
         let (searches, senders): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|search| (search.request, search.response_tx)).unzip();
         if searches.len() > 1 {
-            let message = shard::SearchBatchRequest { target: call.target(), searches };
+            let message = shard::SearchBatchRequest { target: call.target(), searches, view: 0 };
             let responses = client.search_batch(call.request(message)).await;
             let responses = responses.map(|response| response.into_inner().responses).unwrap_or_default();
             // A search that was canceled has dropped its receiver.

@@ -7,28 +7,27 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::query::Candidate;
 use flotilla_model::record::Key;
 
-use crate::nodes::merge::CandidateHit;
-
 /// Factor by which the number of hits grows from one part of the ranking to the next.
-const GROWTH: u32 = 4;
+const GROWTH: usize = 4;
 
 /// Returns the number of hits to search for the part after one with `count` hits.
-pub(super) fn next_count(count: u32) -> u32 {
-    count.saturating_mul(GROWTH).min(LIMIT_MAX)
+pub(super) fn next_count(count: usize) -> usize {
+    count.saturating_mul(GROWTH).min(LIMIT_MAX as usize)
 }
 
 /// The ranking of a query, from its first hit on.
 #[derive(Debug, Default)]
 pub(super) struct Ranking {
-    hits: Vec<CandidateHit>,
+    hits: Vec<Candidate>,
     keys: BTreeSet<Key>,
 }
 
 impl Ranking {
     /// Appends the hits that the ranking does not contain yet, up to a total of `len_max`.
-    pub(super) fn append(&mut self, hits: Vec<CandidateHit>, len_max: usize) {
+    pub(super) fn append(&mut self, hits: Vec<Candidate>, len_max: usize) {
         for hit in hits {
             if self.hits.len() >= len_max {
                 break;
@@ -45,16 +44,16 @@ impl Ranking {
     }
 
     /// Returns the hits. The first hits of a part can be nearer than the last ones of the previous part.
-    pub(super) fn into_hits(self) -> Vec<CandidateHit> {
+    pub(super) fn into_hits(self) -> Vec<Candidate> {
         self.hits
     }
 
-    /// Returns the hits with distances that never decrease: a hit has at least the distance of those before it.
-    pub(super) fn into_sorted_hits(mut self) -> Vec<CandidateHit> {
-        let mut furthest = f32::NEG_INFINITY;
+    /// Returns the hits with scores that never increase: a hit has at most the score of those before it.
+    pub(super) fn into_sorted_hits(mut self) -> Vec<Candidate> {
+        let mut lowest = f64::INFINITY;
         for hit in &mut self.hits {
-            furthest = furthest.max(hit.distance);
-            hit.distance = furthest;
+            lowest = lowest.min(hit.score);
+            hit.score = lowest;
         }
         self.hits
     }
@@ -64,12 +63,12 @@ impl Ranking {
 mod tests {
     use super::*;
 
-    fn hits(list: &[(u64, f32)]) -> Vec<CandidateHit> {
-        let hit = |(key, distance): &(u64, f32)| CandidateHit {
+    fn hits(list: &[(u64, f64)]) -> Vec<Candidate> {
+        let hit = |(key, distance): &(u64, f64)| Candidate {
             key: Key::Number(*key),
-            distance: *distance,
+            score: -*distance,
             version: 1,
-            source: 0,
+            partition: 0,
         };
         list.iter().map(hit).collect()
     }
@@ -85,6 +84,6 @@ mod tests {
         assert_eq!(ranking().len(), 4);
         assert_eq!(ranking().into_hits(), hits(&[(1, 0.1), (2, 0.5), (4, 0.2), (3, 0.7)]));
         assert_eq!(ranking().into_sorted_hits(), hits(&[(1, 0.1), (2, 0.5), (4, 0.5), (3, 0.7)]));
-        assert_eq!([1, 100, LIMIT_MAX / 2].map(next_count), [4, 400, LIMIT_MAX]);
+        assert_eq!([1, 100, 5_000].map(next_count), [4, 400, 10_000]);
     }
 }

@@ -1,0 +1,281 @@
+//! The query tree. Every API translates its requests to a [`Query`], and one executor in the router runs it.
+//!
+//! The leaves are [sources](Source), which find records in the collection. Every other [`Stage`] computes a list of hits from the
+//! lists of its inputs. The submodules contain these computations as pure functions.
+
+pub mod diversify;
+pub mod examples;
+pub mod formula;
+pub mod fuse;
+pub mod similarity;
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use self::diversify::Diversity;
+use self::examples::Examples;
+use self::formula::Formula;
+use self::fuse::Fusion;
+use crate::filter::Filter;
+use crate::fulltext::{MatchMode, TextQuery, has_too_long_word, is_run_part};
+use crate::group::GroupBy;
+use crate::limits::{DIVERSIFIED_HITS_MAX, LIMIT_MAX, QUERY_HITS_MAX};
+use crate::record::{Key, Value, Vector};
+use crate::schema::VectorSpec;
+
+/// A query that is valid for its collection.
+#[derive(Debug)]
+pub struct Query {
+    /// The last stage. Its limit is the number of hits or groups in the result.
+    pub root: Stage,
+    /// The part of the last stage's hits to return.
+    pub page: Page,
+    /// The words to highlight; empty if the request has no highlights.
+    pub highlighted: Vec<Text>,
+    /// Sentences about the parts of the request that the query ignores.
+    pub warnings: Vec<String>,
+}
+
+/// The form of a result.
+#[derive(Debug)]
+pub enum Page {
+    /// Single hits, after this number of skipped ones.
+    Offset(usize),
+    /// The best groups of hits.
+    Groups(Grouping),
+}
+
+/// Groups of hits with the same value of a field.
+#[derive(Debug)]
+pub struct Grouping {
+    /// Dotted path.
+    pub field: String,
+    /// Finds the groups of a record.
+    pub by: GroupBy,
+    /// Maximum number of hits in a group.
+    pub size: usize,
+    /// Whether booleans and floats form no groups.
+    pub only_texts_and_integers: bool,
+}
+
+/// A node of the tree. It returns at most `limit` hits, best first.
+#[derive(Debug)]
+pub struct Stage {
+    /// The path of the stage in the request, for errors.
+    pub path: String,
+    /// The computation.
+    pub operation: Operation,
+    /// None for a source, one for [`Operation::Diversify`], and at least one otherwise.
+    pub inputs: Vec<Stage>,
+    /// The filters that each hit matches: first those of all later stages, then its own.
+    pub filters: Vec<Arc<Filter>>,
+    /// Maximum number of hits.
+    pub limit: usize,
+    /// Minimum score.
+    pub threshold: Option<f32>,
+}
+
+/// The computation of a stage.
+#[derive(Debug)]
+pub enum Operation {
+    /// Searches the collection.
+    Source(Source),
+    /// Searches only the hits of the inputs that match the filter.
+    Rescore(Source, Option<Filter>),
+    /// Adds up the contributions of the inputs.
+    Fuse(Fusion),
+    /// Computes new scores.
+    Formula(Arc<Formula>),
+    /// Selects hits that differ from each other.
+    Diversify(Diversity),
+}
+
+/// A way to score and order records.
+#[derive(Debug)]
+pub enum Source {
+    /// By the distance to a vector.
+    Nearest(VectorField, Vector),
+    /// By BM25.
+    Text(Text),
+    /// In the order of a field or of the keys. All records have the score 1.
+    Scan(ScanOrder),
+    /// By a random number that depends on this seed and on the key.
+    Sample(u64),
+    /// By the similarity to several examples.
+    Examples(VectorField, Examples),
+    /// Finds no records. Replaces a text without words.
+    Nothing,
+}
+
+/// The searched vector of a collection.
+#[derive(Clone, Debug)]
+pub struct VectorField {
+    /// Its name in the collection.
+    pub name: String,
+    /// Its definition.
+    pub spec: VectorSpec,
+    /// How thoroughly to search its index.
+    pub effort: Effort,
+}
+
+/// How thoroughly to search a vector index.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Effort {
+    /// With these numbers of candidates.
+    Candidates {
+        /// Candidates of a graph, or lists of clusters; 0: by the target recall of the collection.
+        ef: u32,
+        /// Candidates to re-rank with the full vectors, per hit; `None`: the default of the quantization.
+        oversampling: Option<f32>,
+    },
+    /// So that the search finds this share of the nearest records.
+    TargetRecall(f32),
+    /// Without the index.
+    Exact,
+}
+
+/// The words of a full-text search.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Text {
+    /// The words as the request contains them.
+    pub input: String,
+    /// The analyzed words.
+    pub query: TextQuery,
+}
+
+/// The order of a scan.
+#[derive(Clone, Debug, Default)]
+pub struct ScanOrder {
+    /// Dotted path; empty: by key.
+    pub field: String,
+    /// Whether the greatest value is first.
+    pub is_descending: bool,
+    /// Values that precede this one in the order do not count.
+    pub start: Option<Value>,
+}
+
+/// A hit of a stage, without its record.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Candidate {
+    /// The record's key.
+    pub key: Key,
+    /// Larger is better.
+    pub score: f64,
+    /// The record's version in the searched view, or 0 if unknown.
+    pub version: u64,
+    /// The position of the record's partition in the collection.
+    pub partition: usize,
+}
+
+impl Candidate {
+    /// The order of hits: by descending score, then by key. Both zeros are equal.
+    pub fn order(&self, other: &Candidate) -> Ordering {
+        (other.score + 0.0).total_cmp(&(self.score + 0.0)).then_with(|| self.key.cmp(&other.key))
+    }
+}
+
+impl Query {
+    /// Creates a query. For groups, multiplies the limit of each input by the size of a group, as far as the limits allow.
+    pub fn new(mut root: Stage, page: Page) -> Query {
+        if let Page::Groups(grouping) = &page {
+            let limit_max = (QUERY_HITS_MAX / root.stage_count()).min(LIMIT_MAX as usize);
+            root.widen_inputs(grouping.size, limit_max);
+        }
+        Query { root, page, highlighted: Vec::new(), warnings: Vec::new() }
+    }
+}
+
+impl Grouping {
+    /// Whether records with this value form a group.
+    pub fn allows(&self, value: &Value) -> bool {
+        !self.only_texts_and_integers || matches!(value, Value::Int(_) | Value::Unsigned(_) | Value::Text(_))
+    }
+}
+
+impl Stage {
+    /// Returns the name of the operation in an execution plan.
+    pub fn kind(&self) -> &'static str {
+        match &self.operation {
+            Operation::Source(Source::Nearest(..)) => "nearest",
+            Operation::Source(Source::Text(_) | Source::Nothing) => "text",
+            Operation::Source(Source::Scan(_)) => "scan",
+            Operation::Source(Source::Sample(_)) => "sample",
+            Operation::Source(Source::Examples(..)) => "examples",
+            Operation::Rescore(..) => "rescore",
+            Operation::Fuse(_) => "fuse",
+            Operation::Formula(_) => "formula",
+            Operation::Diversify(_) => "diversify",
+        }
+    }
+
+    /// Returns the source that scores the hits, if there is one.
+    pub fn source(&self) -> Option<&Source> {
+        match &self.operation {
+            Operation::Source(source) | Operation::Rescore(source, _) => Some(source),
+            Operation::Fuse(_) | Operation::Formula(_) | Operation::Diversify(_) => None,
+        }
+    }
+
+    /// Whether the score reaches the threshold. It is rounded as in a response, so the score of a hit is a threshold that keeps it.
+    pub fn accepts(&self, score: f64) -> bool {
+        self.threshold.is_none_or(|threshold| score as f32 >= threshold)
+    }
+
+    fn stage_count(&self) -> usize {
+        1 + self.inputs.iter().map(Stage::stage_count).sum::<usize>()
+    }
+
+    fn widen_inputs(&mut self, factor: usize, limit_max: usize) {
+        let input_max = match self.operation {
+            Operation::Diversify(_) => limit_max.min(DIVERSIFIED_HITS_MAX),
+            _ => limit_max,
+        };
+        for input in &mut self.inputs {
+            input.limit = input.limit.max((input.limit * factor).min(input_max));
+            input.widen_inputs(factor, limit_max);
+        }
+    }
+}
+
+impl Text {
+    /// Returns a filter for the same records, if there is one. No filter matches by prefix or by edit distance, and filters treat
+    /// scripts without spaces differently.
+    pub fn to_filter(&self) -> Option<Filter> {
+        let TextQuery { field, words, has_omitted_words, match_mode, .. } = &self.query;
+        let is_plain =
+            words.iter().all(|word| word.expansions().next().is_none() && !is_run_part(word.terms.word()));
+        if !is_plain || *has_omitted_words || has_too_long_word(&self.input) {
+            return None;
+        }
+        Some(match match_mode {
+            MatchMode::Phrase => Filter::Phrase(field.clone(), self.input.clone()),
+            _ => Filter::Match {
+                field: field.clone(),
+                query: self.input.clone(),
+                any: *match_mode == MatchMode::Any,
+            },
+        })
+    }
+}
+
+impl Source {
+    /// Returns the searched vector, if the scores are those of a search for a single vector.
+    pub fn nearest_field(&self) -> Option<&VectorField> {
+        match self {
+            Source::Nearest(field, _) => Some(field),
+            Source::Examples(field, examples) if examples.is_average() => Some(field),
+            _ => None,
+        }
+    }
+
+    /// Returns the keys of the examples, which are never hits.
+    pub fn excluded(&self) -> Vec<Key> {
+        match self {
+            Source::Examples(_, examples) => examples.keys(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

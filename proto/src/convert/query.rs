@@ -1,0 +1,396 @@
+//! Converts a `QueryRequest` to the query tree, and checks it against its collection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::fulltext::{has_too_long_word, words};
+use flotilla_model::group::{GroupBy, group_size};
+use flotilla_model::limits::{
+    DIVERSIFIED_HITS_MAX, FORMULA_CONDITIONS_MAX, FUSION_WEIGHT_MAX, INHERITED_FILTER_BYTES_MAX,
+    INPUT_LIMIT_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, QUERY_DEPTH_MAX, QUERY_HITS_MAX, QUERY_STAGES_MAX,
+    STAGE_INPUTS_MAX, TEXT_WORD_BYTES_MAX, TEXT_WORDS_MAX,
+};
+use flotilla_model::query::diversify::{DIVERSITY_DEFAULT, Diversity};
+use flotilla_model::query::formula::Formula;
+use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
+use flotilla_model::query::{Grouping, Operation, Page, Query, Source, Stage, Text};
+use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_model::{Violation, formula};
+use prost::Message as _;
+
+use super::filter::filter_from_wire;
+use super::fulltext::text_query_from_wire;
+use super::query_source::{examples_from_wire, nearest_from_wire, scan_from_wire};
+use super::record::value_from_wire;
+use crate::v1;
+use crate::v1::fuse::Method;
+use crate::v1::query_stage::Kind;
+
+/// Converts a query.
+///
+/// # Errors
+/// A violation with the path of the offending stage.
+pub fn query_from_wire(request: &v1::QueryRequest, spec: &CollectionSpec) -> Result<Query, Violation> {
+    let stage = request.stage.as_ref().ok_or_else(|| Violation::new("stage", "is missing"))?;
+    let mut reader = QueryReader::new(spec);
+    let root = reader.stage(stage, "stage".to_owned(), &Ancestors::default())?;
+    let page = match &request.page {
+        None => Page::Offset(0),
+        Some(v1::query_request::Page::Offset(offset)) => offset_page(*offset, root.limit)?,
+        Some(v1::query_request::Page::Group(grouping)) => {
+            let page = grouped_page(grouping, root.limit, spec);
+            page.map_err(|violation| violation.with_prefix("group"))?
+        }
+    };
+    reader.finish(root, page, request.highlight.as_ref())
+}
+
+/// Converts the stages of one query, and limits their total size.
+pub(super) struct QueryReader<'a> {
+    spec: &'a CollectionSpec,
+    stages: usize,
+    /// The sum of the limits of all inputs.
+    hits: usize,
+    inherited_bytes: usize,
+    /// The full-text queries, without duplicates.
+    texts: Vec<Text>,
+    /// Whether the request has a full-text query, with or without words.
+    has_text: bool,
+    warnings: Vec<String>,
+}
+
+/// The stages that consume the hits of a stage, directly or indirectly.
+#[derive(Clone, Default)]
+struct Ancestors {
+    count: usize,
+    filters: Vec<Arc<Filter>>,
+    /// The encoded size of the filters.
+    filter_bytes: usize,
+}
+
+impl<'a> QueryReader<'a> {
+    pub(super) fn new(spec: &'a CollectionSpec) -> QueryReader<'a> {
+        QueryReader {
+            spec,
+            stages: 0,
+            hits: 0,
+            inherited_bytes: 0,
+            texts: Vec::new(),
+            has_text: false,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Returns the query, with the words to highlight and the warnings.
+    pub(super) fn finish(
+        mut self,
+        root: Stage,
+        page: Page,
+        highlight: Option<&v1::Highlight>,
+    ) -> Result<Query, Violation> {
+        match highlight.map(|highlight| &highlight.text) {
+            None => self.texts.clear(),
+            Some(None) if self.has_text => {}
+            Some(None) => {
+                return Err(Violation::new("highlight", "requires text, in the query or in highlight.text"));
+            }
+            Some(Some(text)) => {
+                self.texts.clear();
+                self.text(text).map_err(|violation| violation.with_prefix("highlight"))?;
+            }
+        }
+        Ok(Query { highlighted: self.texts, warnings: self.warnings, ..Query::new(root, page) })
+    }
+
+    fn stage(
+        &mut self,
+        wire: &v1::QueryStage,
+        path: String,
+        ancestors: &Ancestors,
+    ) -> Result<Stage, Violation> {
+        let (limit, mut lineage) =
+            self.common_fields(wire, ancestors).map_err(|violation| violation.with_prefix(&path))?;
+        let kind = wire
+            .kind
+            .as_ref()
+            .ok_or_else(|| Violation::new(&path, "is empty: set a source or another kind"))?;
+        let mut operation =
+            self.operation(kind, &path, ancestors).map_err(|violation| violation.with_prefix(&path))?;
+        if let Operation::Rescore(source, _) = &operation {
+            // The examples must not take places in the inputs.
+            lineage.filters.extend(without_examples(source));
+        }
+        let mut inputs = Vec::new();
+        for (name, input) in inputs_of(kind).map_err(|violation| violation.with_prefix(&path))? {
+            inputs.push(self.stage(input, format!("{path}.{name}"), &lineage)?);
+        }
+        match &mut operation {
+            Operation::Diversify(diversity) => adapt_to_input(diversity, &inputs[0])?,
+            // Each filter is valid, but together they can be too large.
+            Operation::Source(_) if lineage.filters.len() > 1 => {
+                let all = Filter::All(lineage.filters.iter().map(|filter| Filter::clone(filter)).collect());
+                CompiledFilter::new(&all, self.spec).map_err(|violation| violation.with_prefix(&path))?;
+            }
+            _ => {}
+        }
+        Ok(Stage {
+            path,
+            operation,
+            inputs,
+            filters: lineage.filters,
+            limit,
+            threshold: wire.score_threshold,
+        })
+    }
+
+    /// Checks the fields that all kinds of stages have. Returns the limit, and the ancestors of the stage's inputs.
+    fn common_fields(
+        &mut self,
+        wire: &v1::QueryStage,
+        ancestors: &Ancestors,
+    ) -> Result<(usize, Ancestors), Violation> {
+        self.stages += 1;
+        check_max("", "stages in the query", QUERY_STAGES_MAX, self.stages)?;
+        check_max("", "levels of stages", QUERY_DEPTH_MAX, ancestors.count + 1)?;
+        check_threshold(wire.score_threshold)?;
+        let is_input = ancestors.count > 0;
+        let limit =
+            checked_limit(wire.limit.unwrap_or(if is_input { INPUT_LIMIT_DEFAULT } else { LIMIT_DEFAULT }))?;
+        self.hits += if is_input { limit } else { 0 };
+        check_max("limit", "hits of all inputs", QUERY_HITS_MAX, self.hits)?;
+        self.inherited_bytes += ancestors.filter_bytes;
+        check_max(
+            "",
+            "bytes of inherited filters in all stages",
+            INHERITED_FILTER_BYTES_MAX,
+            self.inherited_bytes,
+        )?;
+        let mut lineage = Ancestors { count: ancestors.count + 1, ..ancestors.clone() };
+        if let Some(filter) = &wire.filter {
+            lineage.filters.push(Arc::new(self.filter(filter)?));
+            lineage.filter_bytes += filter.encoded_len();
+        }
+        Ok((limit, lineage))
+    }
+
+    fn operation(&mut self, kind: &Kind, path: &str, ancestors: &Ancestors) -> Result<Operation, Violation> {
+        Ok(match kind {
+            Kind::Source(v1::Source { kind: Some(v1::source::Kind::Text(text)) }) if ancestors.count > 0 => {
+                return self
+                    .text_input(text)
+                    .map(Operation::Source)
+                    .map_err(|violation| violation.with_prefix("source"));
+            }
+            Kind::Source(source) => Operation::Source(self.source(Some(source), path, "source")?),
+            Kind::Rescore(rescore) => {
+                let filter = rescore.filter.as_ref().map(|filter| self.filter(filter)).transpose();
+                let filter = filter.map_err(|violation| violation.with_prefix("rescore"))?;
+                Operation::Rescore(self.source(rescore.by.as_ref(), path, "rescore.by")?, filter)
+            }
+            Kind::Fuse(fuse) => Operation::Fuse(fusion_from_wire(fuse)?),
+            Kind::Formula(formula) => Operation::Formula(Arc::new(formula_from_wire(formula, self.spec)?)),
+            Kind::Diversify(diversify) => {
+                let diversity = diversity_from_wire(diversify, self.spec);
+                Operation::Diversify(diversity.map_err(|violation| violation.with_prefix("diversify"))?)
+            }
+        })
+    }
+
+    /// Converts the source in the field `name` of the stage at `path`.
+    fn source(&mut self, wire: Option<&v1::Source>, path: &str, name: &str) -> Result<Source, Violation> {
+        use v1::source::Kind;
+        let source = match wire.and_then(|wire| wire.kind.as_ref()) {
+            None => Err(Violation::new("", "is empty: set nearest, text, scan, sample or examples")),
+            Some(Kind::Nearest(nearest)) => {
+                nearest_from_wire(nearest, self.spec).map_err(|violation| violation.with_prefix("nearest"))
+            }
+            Some(Kind::Text(text)) => self.text(text),
+            Some(Kind::Scan(scan)) => {
+                scan_from_wire(scan, self.spec).map_err(|violation| violation.with_prefix("scan"))
+            }
+            Some(Kind::Sample(sample)) => Ok(Source::Sample(sample.seed)),
+            Some(Kind::Examples(examples)) => {
+                examples_from_wire(examples, &format!("{path}.{name}.examples"), self.spec)
+                    .map_err(|violation| violation.with_prefix("examples"))
+            }
+        };
+        source.map_err(|violation| violation.with_prefix(name))
+    }
+
+    pub(super) fn filter(&self, wire: &v1::Filter) -> Result<Filter, Violation> {
+        let filter = filter_from_wire(wire.clone())?;
+        CompiledFilter::new(&filter, self.spec)?;
+        Ok(filter)
+    }
+
+    /// Converts a full-text query, and adds warnings about the words that it ignores.
+    pub(super) fn text(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
+        let text = Text { input: wire.query.clone(), query: text_query_from_wire(wire, self.spec)? };
+        self.has_text = true;
+        if text.query.has_omitted_words {
+            self.warnings.push(format!(
+                "the text query has more than {TEXT_WORDS_MAX} different words: the search used only the first ones. In Chinese, \
+                 Japanese, Korean and similar scripts, each pair of characters is a word"
+            ));
+        }
+        if has_too_long_word(&text.input) {
+            self.warnings.push(format!(
+                "the text query has a word of more than {TEXT_WORD_BYTES_MAX} bytes: the search used only the other words"
+            ));
+        }
+        if !self.texts.contains(&text) {
+            self.texts.push(text.clone());
+        }
+        Ok(Source::Text(text))
+    }
+
+    /// Like [`QueryReader::text`], for an input of another stage. A text without words finds no records instead of failing the
+    /// query, because it is usually the input of a user.
+    pub(super) fn text_input(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
+        if has_too_long_word(&wire.query) || words(&wire.query).next().is_some() {
+            return self.text(wire);
+        }
+        // The other options must be valid with any text.
+        text_query_from_wire(&v1::TextQuery { query: "word".to_owned(), ..wire.clone() }, self.spec)?;
+        self.has_text = true;
+        self.warnings.push("the text query contains no word: the search used only the vector".to_owned());
+        Ok(Source::Nothing)
+    }
+}
+
+/// Returns the inputs of a stage, each with its path below the stage.
+fn inputs_of(kind: &Kind) -> Result<Vec<(String, &v1::QueryStage)>, Violation> {
+    let (name, inputs) = match kind {
+        Kind::Source(_) => return Ok(Vec::new()),
+        Kind::Diversify(diversify) => {
+            let input =
+                diversify.input.as_deref().ok_or_else(|| Violation::new("diversify.input", "is missing"))?;
+            return Ok(vec![("diversify.input".to_owned(), input)]);
+        }
+        Kind::Fuse(fuse) => ("fuse.inputs", &fuse.inputs),
+        Kind::Formula(formula) => ("formula.inputs", &formula.inputs),
+        Kind::Rescore(rescore) => ("rescore.inputs", &rescore.inputs),
+    };
+    if !(1..=STAGE_INPUTS_MAX).contains(&inputs.len()) {
+        return Err(Violation::range(name, 1, format!("{STAGE_INPUTS_MAX} stages"), inputs.len()));
+    }
+    Ok(inputs.iter().enumerate().map(|(index, input)| (format!("{name}[{index}]"), input)).collect())
+}
+
+/// Returns the filter that excludes the examples of a source, if it has any.
+pub(super) fn without_examples(source: &Source) -> Option<Arc<Filter>> {
+    let keys = source.excluded();
+    (!keys.is_empty()).then(|| Arc::new(Filter::Not(Box::new(Filter::Keys(keys)))))
+}
+
+pub(super) fn checked_limit(limit: u32) -> Result<usize, Violation> {
+    match limit {
+        1..=LIMIT_MAX => Ok(limit as usize),
+        _ => Err(Violation::range("limit", 1, LIMIT_MAX, limit)),
+    }
+}
+
+pub(super) fn check_threshold(threshold: Option<f32>) -> Result<(), Violation> {
+    if threshold.is_some_and(f32::is_nan) {
+        return Err(Violation::new("score_threshold", "is NaN, but must be a number"));
+    }
+    Ok(())
+}
+
+pub(super) fn offset_page(offset: u32, limit: usize) -> Result<Page, Violation> {
+    let end = u64::from(offset) + limit as u64;
+    if end > u64::from(LIMIT_MAX) {
+        return Err(Violation::range("offset + limit", 1, LIMIT_MAX, end));
+    }
+    Ok(Page::Offset(offset as usize))
+}
+
+pub(super) fn grouped_page(
+    wire: &v1::Grouping,
+    limit: usize,
+    spec: &CollectionSpec,
+) -> Result<Page, Violation> {
+    Ok(Page::Groups(Grouping {
+        field: wire.field.clone(),
+        by: GroupBy::new(&wire.field, spec)?,
+        size: group_size(wire.size, limit as u32)? as usize,
+        only_texts_and_integers: wire.only_texts_and_integers,
+    }))
+}
+
+fn fusion_from_wire(fuse: &v1::Fuse) -> Result<Fusion, Violation> {
+    let (method, location, weights) = match &fuse.method {
+        None => (FusionMethod::Rank(RANK_CONSTANT_DEFAULT), "", &[][..]),
+        Some(Method::Distribution(_)) => (FusionMethod::Distribution, "", &[][..]),
+        Some(Method::Rank(rank)) => (
+            FusionMethod::Rank(rank.k.unwrap_or(RANK_CONSTANT_DEFAULT)),
+            "fuse.rank.weights",
+            &rank.weights[..],
+        ),
+        Some(Method::Weighted(weighted)) => {
+            (FusionMethod::Weighted, "fuse.weighted.weights", &weighted.weights[..])
+        }
+    };
+    let count = fuse.inputs.len();
+    if !weights.is_empty() && weights.len() != count {
+        let reason = format!("must contain one weight for each of {count} inputs, got {}", weights.len());
+        return Err(Violation::new(location, reason));
+    }
+    let weight_max = if method == FusionMethod::Weighted { FUSION_WEIGHT_MAX } else { f32::MAX };
+    // The range does not contain NaN.
+    if let Some(weight) = weights.iter().find(|weight| !(0.0..=weight_max).contains(*weight)) {
+        return Err(Violation::range(location, 0, weight_max, weight));
+    }
+    if method == FusionMethod::Weighted && !weights.is_empty() && weights.iter().all(|weight| *weight == 0.0)
+    {
+        return Err(Violation::new(location, "are all 0: set one above 0"));
+    }
+    let weights =
+        (0..count).map(|index| weights.get(index).map_or(1.0, |weight| f64::from(*weight))).collect();
+    let can_grow =
+        fuse.inputs.iter().all(|input| input.limit.is_none() && matches!(input.kind, Some(Kind::Source(_))));
+    Ok(Fusion { method, weights, can_grow })
+}
+
+fn formula_from_wire(wire: &v1::Formula, spec: &CollectionSpec) -> Result<Formula, Violation> {
+    check_max("formula.conditions", "conditions", FORMULA_CONDITIONS_MAX, wire.conditions.len())?;
+    let mut conditions = BTreeMap::new();
+    for (name, filter) in &wire.conditions {
+        let location = format!("formula.conditions[{name}]");
+        let filter = filter_from_wire(filter.clone()).and_then(|filter| CompiledFilter::new(&filter, spec));
+        let filter = filter.map_err(|violation| violation.with_prefix(&location))?;
+        if filter.uses_vectors() {
+            return Err(Violation::new(location, "cannot contain has_vector"));
+        }
+        conditions.insert(name.clone(), Arc::new(filter));
+    }
+    let mut defaults = BTreeMap::new();
+    for (name, value) in &wire.defaults {
+        defaults.insert(name.clone(), value_from_wire("formula.defaults", value.clone())?);
+    }
+    Ok(Formula { parsed: formula::parse(&wire.expression, wire.inputs.len(), &conditions)?, defaults })
+}
+
+fn diversity_from_wire(wire: &v1::Diversify, spec: &CollectionSpec) -> Result<Diversity, Violation> {
+    let (name, vector) = spec.vector(&wire.vector_name)?;
+    let diversity = wire.diversity.unwrap_or(DIVERSITY_DEFAULT);
+    if !(0.0..=1.0).contains(&diversity) {
+        return Err(Violation::range("diversity", 0, 1, diversity));
+    }
+    Ok(Diversity {
+        vector_name: name.to_owned(),
+        distance: vector.distance,
+        diversity,
+        has_vector_scores: false,
+    })
+}
+
+fn adapt_to_input(diversity: &mut Diversity, input: &Stage) -> Result<(), Violation> {
+    if input.limit > DIVERSIFIED_HITS_MAX {
+        return Err(Violation::range(format!("{}.limit", input.path), 1, DIVERSIFIED_HITS_MAX, input.limit));
+    }
+    let searched = input.source().and_then(Source::nearest_field);
+    diversity.has_vector_scores = searched.is_some_and(|field| field.name == diversity.vector_name);
+    Ok(())
+}

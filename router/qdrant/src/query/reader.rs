@@ -1,0 +1,66 @@
+//! Reads points by their ids, for the parts of a query that concern another collection or that precede it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::record::{Key, Vector};
+use flotilla_model::schema::VectorSpec;
+use flotilla_proto::convert::{key_to_wire, record_from_encoded};
+use flotilla_proto::v1;
+
+use crate::backend::Backend;
+use crate::failure::Failure;
+use crate::target::TargetCollection;
+
+/// Maximum number of components of all vectors that a part of a query reads. They take 64 MiB.
+const VECTOR_VALUES_MAX: usize = 16 << 20;
+/// Maximum size of the vectors that one call reads, in bytes.
+const VECTOR_BYTES_PER_CALL: usize = 32 << 20;
+
+/// Reads records of a collection.
+#[derive(Clone, Copy)]
+pub(super) struct RecordReader<'a> {
+    pub(super) backend: &'a Backend,
+    pub(super) collection: &'a TargetCollection,
+}
+
+impl RecordReader<'_> {
+    /// Returns the records with these keys that exist, in the same order. `parts` selects their parts.
+    pub(super) async fn records(self, keys: &[Key], parts: &v1::GetRequest) -> Result<Vec<Bytes>, Failure> {
+        let mut records = Vec::with_capacity(keys.len());
+        for keys in keys.chunks(BATCH_MAX) {
+            let request = v1::GetRequest {
+                collection: self.collection.name.clone(),
+                keys: keys.iter().map(key_to_wire).collect(),
+                ..parts.clone()
+            };
+            records.extend(self.backend.get(request).await?.records);
+        }
+        Ok(records)
+    }
+
+    /// Returns the vectors of points, by key. `name` is the stored name of the vector. Leaves out points without it.
+    pub(super) async fn vectors(self, name: &str, keys: &[Key]) -> Result<BTreeMap<Key, Vector>, Failure> {
+        let record_bytes: usize = self.collection.vectors.values().map(VectorSpec::bytes_max).sum();
+        let keys_per_call = (VECTOR_BYTES_PER_CALL / record_bytes.max(1)).clamp(1, BATCH_MAX);
+        let parts = v1::GetRequest { with_vectors: true, ..Default::default() };
+        let (mut vectors, mut value_count) = (BTreeMap::new(), 0);
+        for keys in keys.chunks(keys_per_call) {
+            for record in self.records(keys, &parts).await? {
+                let mut record =
+                    record_from_encoded(|| "record".to_owned(), &record).map_err(Failure::internal)?;
+                let Some(vector) = record.vectors.remove(name) else { continue };
+                value_count += vector.value_count();
+                if value_count > VECTOR_VALUES_MAX {
+                    return Err(Failure::bad_input(format!(
+                        "the vectors of {} points have more than {VECTOR_VALUES_MAX} components in total: use a lower limit",
+                        vectors.len() + 1
+                    )));
+                }
+                vectors.insert(record.key, vector);
+            }
+        }
+        Ok(vectors)
+    }
+}

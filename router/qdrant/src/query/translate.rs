@@ -1,0 +1,406 @@
+//! Translates a query with its prefetches to Flotilla's query tree, and checks it as far as possible without a call.
+
+use std::hash::{BuildHasher as _, RandomState};
+
+use flotilla_model::limits::{DIVERSIFIED_HITS_MAX, EF_MAX, LIMIT_MAX, OVERSAMPLING_MAX};
+use flotilla_model::record::Vector;
+use flotilla_proto::convert::vector_to_wire;
+use flotilla_proto::v1;
+use flotilla_proto::v1::query_stage::Kind;
+use flotilla_proto::v1::source::Kind as SourceKind;
+use prost::Message;
+
+use super::examples::{Example, ExampleQuery, LookupLocation};
+use super::formula;
+use super::input::{Diversity, Fusion, QueryInput};
+use super::request::{QueryRequest, SearchParams};
+use super::stage::{PendingExamples, ScoreForm, Stage};
+use crate::failure::Failure;
+use crate::filter::{all, any, keys, not, restricted};
+use crate::ids::PointId;
+use crate::list_memory::{ListMemory, take_memory};
+use crate::scroll::{LIMIT_DEFAULT, ordered_scan};
+use crate::selection::Selection;
+use crate::target::{TargetCollection, VectorField};
+
+/// Maximum number of prefetches of a query, including nested ones.
+const PREFETCHES_MAX: usize = 64;
+/// Maximum number of points that all prefetches of a query can find.
+const PREFETCHED_POINTS_MAX: usize = 100_000;
+
+impl QueryRequest {
+    /// Returns the last stage, and the parts of points that the result shows. The limit of the stage can be 0 or above the maximum.
+    pub(super) fn translate(
+        mut self,
+        collection: &TargetCollection,
+    ) -> Result<(Stage<'_>, Selection), Failure> {
+        let _memory = ListMemory::limit();
+        let mut selection = Selection::new(self.with_payload.take(), self.with_vector.take(), false);
+        let mut translator = Translator { collection, prefetches: 0, prefetched_points: 0 };
+        Ok((translator.stage(self, 0, &mut selection)?, selection))
+    }
+}
+
+/// Translates the parts of one query, and limits their total size.
+struct Translator<'a> {
+    collection: &'a TargetCollection,
+    prefetches: usize,
+    prefetched_points: usize,
+}
+
+/// The members of a query that describe a search by vector.
+struct VectorOptions<'a> {
+    field: VectorField<'a>,
+    effort: v1::Effort,
+    lookup: Option<LookupLocation>,
+    threshold: Option<f32>,
+}
+
+impl<'a> Translator<'a> {
+    /// Translates the query or a prefetch. `inherited_bytes` is the size of the filters of the queries around it. An order by a field
+    /// extends the selection.
+    fn stage(
+        &mut self,
+        request: QueryRequest,
+        inherited_bytes: usize,
+        selection: &mut Selection,
+    ) -> Result<Stage<'a>, Failure> {
+        let QueryRequest { query, prefetch, using, lookup_from, params, score_threshold: threshold, .. } =
+            request;
+        let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
+        let end = request.offset.unwrap_or(0).saturating_add(limit);
+        let mut filter = request.filter.unwrap_or_default().convert(self.collection)?;
+        let filter_bytes = inherited_bytes + filter.as_ref().map_or(0, Message::encoded_len);
+        let inputs =
+            self.prefetches(prefetch.map_or_else(Vec::new, |prefetches| prefetches.0), filter_bytes)?;
+        let options = VectorOptions::new(self.collection, using.as_deref(), params, lookup_from, threshold);
+        let mut stage = match query {
+            None if !inputs.is_empty() => {
+                return Err(Failure::bad_input("cannot have prefetches without a query"));
+            }
+            None => all_points(1.0),
+            Some(QueryInput::OrderBy(order_by)) => {
+                let (scan, ordered) = ordered_scan(self.collection, None, selection.clone(), order_by)?;
+                *selection = ordered;
+                let order = v1::ScanOrder {
+                    order_by: scan.order_by,
+                    descending: scan.descending,
+                    order_from: scan.order_from,
+                };
+                let mut source = Stage::source(SourceKind::Scan(order), ScoreForm::Constant(1.0));
+                source.wire.filter = scan.filter;
+                among(inputs, source, end, Condition::AfterInputs)
+            }
+            Some(QueryInput::Sample) => {
+                let sample = v1::Sample { seed: RandomState::new().hash_one(limit) };
+                among(
+                    inputs,
+                    Stage::source(SourceKind::Sample(sample), ScoreForm::Constant(1.0)),
+                    end,
+                    Condition::InInputs,
+                )
+            }
+            Some(QueryInput::Vector(vector)) => {
+                let options = options?;
+                options.field.check_dimensions(&vector)?;
+                if options.field.is_left_out(&vector) {
+                    // All points have the score 0 for a vector without direction. An empty sparse vector finds no points.
+                    if threshold.is_some_and(|threshold| threshold >= 0.0)
+                        || matches!(vector, Vector::Sparse(_))
+                    {
+                        return Ok(all_points(0.0).with_limit(0));
+                    }
+                    among(inputs, all_points(0.0), end, Condition::InInputs)
+                } else {
+                    among(inputs, options.nearest(vector)?, end, Condition::InInputs)
+                }
+            }
+            Some(QueryInput::Point(id)) => {
+                let source = options?.examples(ExampleQuery::nearest(Example::Point(id)), self.collection)?;
+                among(inputs, source, end, Condition::InInputs)
+            }
+            Some(QueryInput::Examples(query)) => {
+                among(inputs, options?.examples(query, self.collection)?, end, Condition::InInputs)
+            }
+            Some(QueryInput::Diverse(example, diversity)) => {
+                diverse(inputs, options?, example, diversity, end, self.collection)?
+            }
+            Some(QueryInput::Fusion(fusion)) => with_threshold(fused(inputs, fusion)?, threshold),
+            Some(QueryInput::Formula { formula, defaults }) => {
+                check_lists("Formula", &inputs)?;
+                let forms: Vec<ScoreForm> = inputs.iter().map(|input| input.scores).collect();
+                let formula = formula::translate(&formula, defaults, &forms, self.collection)?;
+                with_threshold(
+                    Stage::new(inputs, ScoreForm::Same, |inputs| {
+                        Kind::Formula(v1::Formula { inputs, ..formula })
+                    }),
+                    threshold,
+                )
+            }
+            Some(QueryInput::Unsupported(feature)) => return Err(Failure::unsupported(feature)),
+        };
+        if let Some(condition) = stage.wire.filter.take() {
+            filter = restricted(filter, condition);
+        }
+        stage.wire.filter = filter;
+        Ok(stage.with_limit(limit))
+    }
+
+    fn prefetches(
+        &mut self,
+        requests: Vec<QueryRequest>,
+        filter_bytes: usize,
+    ) -> Result<Vec<Stage<'a>>, Failure> {
+        let mut stages = Vec::new();
+        for request in requests {
+            self.prefetches += 1;
+            if self.prefetches > PREFETCHES_MAX {
+                return Err(Failure::invalid(
+                    "prefetch",
+                    format!("a query has at most {PREFETCHES_MAX} prefetches"),
+                ));
+            }
+            // The router sends a copy of the filter for each prefetch.
+            if !take_memory(filter_bytes) {
+                return Err(Failure::invalid("filter", "too large for a query with so many prefetches"));
+            }
+            let mut keys_only = Selection::new(None, None, false);
+            // Only the whole query has an offset, as in Qdrant.
+            let stage = self.stage(QueryRequest { offset: None, ..request }, filter_bytes, &mut keys_only)?;
+            let limit = if is_filter(&stage) { 0 } else { stage.wire.limit.unwrap_or(0) };
+            if limit > LIMIT_MAX {
+                return Err(Failure::invalid(
+                    "prefetch.limit",
+                    format!("value {limit} invalid, must be at most {LIMIT_MAX}"),
+                ));
+            }
+            self.prefetched_points += limit as usize;
+            if self.prefetched_points > PREFETCHED_POINTS_MAX {
+                let reason =
+                    format!("{} in total, must be at most {PREFETCHED_POINTS_MAX}", self.prefetched_points);
+                return Err(Failure::invalid("prefetch.limit", reason));
+            }
+            stages.push(if stage.wire.limit == Some(0) { no_points() } else { stage });
+        }
+        Ok(stages)
+    }
+}
+
+impl<'a> VectorOptions<'a> {
+    fn new(
+        collection: &'a TargetCollection,
+        using: Option<&str>,
+        params: Option<SearchParams>,
+        lookup: Option<LookupLocation>,
+        threshold: Option<f32>,
+    ) -> Result<VectorOptions<'a>, Failure> {
+        let field = collection.vector(using.unwrap_or_default())?;
+        let SearchParams { hnsw_ef, exact, quantization, idf } = params.unwrap_or_default();
+        if idf.is_some() {
+            return Err(Failure::unsupported("The parameter `idf` is"));
+        }
+        if hnsw_ef == Some(0) {
+            return Err(Failure::invalid("params.hnsw_ef", "value 0 invalid, must be 1 or larger"));
+        }
+        let oversampling = quantization.and_then(|quantization| quantization.oversampling);
+        let oversampling = oversampling.filter(|_| field.spec.index.quantization().is_some());
+        let kind = match exact {
+            Some(true) => v1::effort::Kind::Exact(true),
+            _ => v1::effort::Kind::Candidates(v1::effort::Candidates {
+                ef: hnsw_ef.unwrap_or(0).min(EF_MAX),
+                oversampling: oversampling.map(|times| times.clamp(1.0, OVERSAMPLING_MAX)),
+            }),
+        };
+        Ok(VectorOptions { field, effort: v1::Effort { kind: Some(kind) }, lookup, threshold })
+    }
+
+    fn nearest(self, vector: Vector) -> Result<Stage<'a>, Failure> {
+        self.field.check("query", &vector)?;
+        let vector_name = self.field.stored.to_owned();
+        let nearest =
+            v1::Nearest { vector_name, vector: Some(vector_to_wire(vector)), effort: Some(self.effort) };
+        Ok(self.source(SourceKind::Nearest(nearest), ScoreForm::of(self.field)))
+    }
+
+    fn examples(self, query: ExampleQuery, collection: &TargetCollection) -> Result<Stage<'a>, Failure> {
+        query.check(self.field)?;
+        let scores = if query.averaged().is_some() { ScoreForm::of(self.field) } else { ScoreForm::Same };
+        let examples = v1::Examples {
+            vector_name: self.field.stored.to_owned(),
+            effort: Some(self.effort),
+            objective: None,
+        };
+        if self.lookup.is_none() && !query.depends_on_lengths(self.field) {
+            let examples = v1::Examples { objective: Some(query.into_wire()), ..examples };
+            return Ok(self.source(SourceKind::Examples(examples), scores));
+        }
+        let mut stage = self.source(SourceKind::Examples(examples), scores);
+        // Flotilla receives only vectors, so it cannot exclude their points.
+        let points: Vec<v1::Key> = query.points().map(PointId::to_wire).collect();
+        if !points.is_empty() && !self.lookup.as_ref().is_some_and(|lookup| lookup.is_outside(collection)) {
+            stage.wire.filter = Some(not(keys(points)));
+        }
+        stage.pending.push(PendingExamples {
+            path: Vec::new(),
+            query,
+            field: self.field,
+            lookup: self.lookup,
+        });
+        Ok(stage)
+    }
+
+    fn source(&self, kind: SourceKind, scores: ScoreForm) -> Stage<'a> {
+        // Qdrant omits points with exactly this score, except in fusions and formulas.
+        let threshold = self.threshold.map(|threshold| scores.convert(threshold).next_up().min(f32::MAX));
+        with_threshold(Stage::source(kind, scores), threshold)
+    }
+}
+
+fn with_threshold(mut stage: Stage<'_>, threshold: Option<f32>) -> Stage<'_> {
+    stage.wire.score_threshold = threshold;
+    stage
+}
+
+/// Returns the points in the order of their ids, all with this score.
+fn all_points<'a>(score: f32) -> Stage<'a> {
+    Stage::source(SourceKind::Scan(v1::ScanOrder::default()), ScoreForm::Constant(score))
+}
+
+/// Returns a prefetch that finds nothing. A stage cannot have the limit 0.
+fn no_points<'a>() -> Stage<'a> {
+    let mut stage = all_points(0.0).with_limit(1);
+    stage.wire.filter = Some(any(Vec::new()));
+    stage
+}
+
+/// Whether a prefetch only selects points by a filter, and has a limit above that of a search. Clients use it to filter a search.
+fn is_filter(prefetch: &Stage<'_>) -> bool {
+    matches!(prefetch.wire.kind, Some(Kind::Source(v1::Source { kind: Some(SourceKind::Scan(_)) })))
+        && prefetch.wire.limit.is_some_and(|limit| limit > LIMIT_MAX)
+}
+
+/// Where the filter of a source applies if it scores the points of prefetches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    /// The points that do not match take no places in the prefetches.
+    InInputs,
+    AfterInputs,
+}
+
+/// Restricts a source to the points of the prefetches, if there are any. `count` is the number of points that the query needs.
+fn among<'a>(
+    prefetches: Vec<Stage<'a>>,
+    mut source: Stage<'a>,
+    count: usize,
+    condition: Condition,
+) -> Stage<'a> {
+    let (filters, mut inputs): (Vec<_>, Vec<_>) = prefetches.into_iter().partition(is_filter);
+    if !filters.is_empty() {
+        let filters =
+            filters.into_iter().map(|prefetch| prefetch.wire.filter.unwrap_or_else(|| all(Vec::new())));
+        let mut filtered = source.clone();
+        filtered.wire.filter = restricted(filtered.wire.filter, any(filters.collect()));
+        if inputs.is_empty() {
+            return filtered;
+        }
+        // Of the points that match a filter, only the best ones can be in the result.
+        inputs.push(filtered.with_limit(count.clamp(1, LIMIT_MAX as usize)));
+    }
+    let Some(Kind::Source(by)) = source.wire.kind.take_if(|_| !inputs.is_empty()) else { return source };
+    let filter = source.wire.filter.take_if(|_| condition == Condition::AfterInputs);
+    let mut stage = Stage::new(inputs, source.scores, |inputs| {
+        Kind::Rescore(v1::Rescore { inputs, by: Some(by), filter })
+    });
+    stage.wire = v1::QueryStage { kind: stage.wire.kind, ..source.wire };
+    stage.pending.append(&mut source.pending);
+    stage
+}
+
+/// Translates a query with `mmr`. `count` is the number of points that it needs.
+fn diverse<'a>(
+    prefetches: Vec<Stage<'a>>,
+    options: VectorOptions<'a>,
+    example: Example,
+    Diversity { diversity, candidates_limit }: Diversity,
+    count: usize,
+    collection: &TargetCollection,
+) -> Result<Stage<'a>, Failure> {
+    if let Some(diversity) = diversity.filter(|diversity| !(0.0..=1.0).contains(diversity)) {
+        return Err(Failure::invalid(
+            "query.mmr.diversity",
+            format!("value {diversity} invalid, must be from 0 to 1"),
+        ));
+    }
+    let count = candidates_limit.unwrap_or(count);
+    if count > DIVERSIFIED_HITS_MAX {
+        let reason = format!("value {count} invalid, must be at most {DIVERSIFIED_HITS_MAX}");
+        return Err(Failure::invalid("query.mmr.candidates_limit", reason));
+    }
+    let vector_name = options.field.stored.to_owned();
+    let source = match example {
+        Example::Vector(vector) => options.nearest(vector)?,
+        point => options.examples(ExampleQuery::nearest(point), collection)?,
+    };
+    let scores = source.scores;
+    let input = if count == 0 {
+        no_points()
+    } else {
+        among(prefetches, source, count, Condition::InInputs).with_limit(count)
+    };
+    Ok(Stage::new(vec![input], scores, |mut inputs| {
+        Kind::Diversify(Box::new(v1::Diversify { input: inputs.pop().map(Box::new), vector_name, diversity }))
+    }))
+}
+
+/// Checks the prefetches of a query that needs the score of each point.
+fn check_lists(query_name: &str, prefetches: &[Stage<'_>]) -> Result<(), Failure> {
+    if prefetches.is_empty() {
+        return Err(Failure::bad_input(format!("cannot apply {query_name} without prefetches")));
+    }
+    match prefetches.iter().find(|prefetch| is_filter(prefetch)).and_then(|prefetch| prefetch.wire.limit) {
+        Some(limit) => Err(Failure::invalid(
+            "prefetch.limit",
+            format!("value {limit} invalid, must be at most {LIMIT_MAX} for this query"),
+        )),
+        None => Ok(()),
+    }
+}
+
+fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Failure> {
+    check_lists("Fusion", &prefetches)?;
+    let method = match fusion {
+        Fusion::ReciprocalRank { k: 0, .. } => {
+            return Err(Failure::invalid("query.rrf.k", "value 0 invalid, must be 1 or larger"));
+        }
+        Fusion::ReciprocalRank { weights, .. }
+            if !weights.is_empty() && weights.len() != prefetches.len() =>
+        {
+            return Err(Failure::bad_input(format!(
+                "RRF weights length ({}) does not match number of prefetches ({})",
+                weights.len(),
+                prefetches.len()
+            )));
+        }
+        // Qdrant's ranks start at 0, and its lists with a negative weight contribute nothing.
+        Fusion::ReciprocalRank { k, weights } => v1::fuse::Method::Rank(v1::RankFusion {
+            k: Some(k - 1),
+            weights: weights.into_iter().map(|weight| weight.max(0.0)).collect(),
+        }),
+        Fusion::DistributionBased => {
+            prefetches = prefetches.into_iter().map(without_random_scores).collect();
+            v1::fuse::Method::Distribution(v1::DistributionFusion {})
+        }
+    };
+    Ok(Stage::new(prefetches, ScoreForm::Same, |inputs| {
+        Kind::Fuse(v1::Fuse { inputs, method: Some(method) })
+    }))
+}
+
+/// Gives all points of a prefetch the same score if they have it in Qdrant. The scores of Flotilla's samples differ.
+fn without_random_scores(prefetch: Stage<'_>) -> Stage<'_> {
+    let ScoreForm::Constant(score) = prefetch.scores else { return prefetch };
+    let limit = prefetch.wire.limit.unwrap_or(1) as usize;
+    let formula = v1::Formula { expression: score.to_string(), ..Default::default() };
+    Stage::new(vec![prefetch], ScoreForm::Same, |inputs| Kind::Formula(v1::Formula { inputs, ..formula }))
+        .with_limit(limit)
+}

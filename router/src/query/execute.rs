@@ -1,0 +1,158 @@
+//! The executor of the [query tree](flotilla_model::query). It runs one attempt of a query, with one placement map.
+//!
+//! 1. The [stages](stage) run from the sources to the root. They exchange keys and scores, but no records. The first call to a
+//!    partition pins its [view](views), and all later calls read that view.
+//! 2. The [page] selects the hits or [groups] of the response.
+//! 3. The router fetches the [records] of these hits, once. A single partition returns them with its search.
+//! 4. It adds the [highlights], and the total and the aggregations ([`summary`]).
+//!
+//! If a node has lost a view, another replica returns the records, because a record with the same version is the same record. If
+//! a hit has changed in the meantime, the attempt fails. The router never drops a hit silently.
+
+mod diversify;
+mod examples;
+mod execution;
+mod formula;
+mod fuse;
+mod groups;
+mod highlights;
+mod node_search;
+mod output;
+mod page;
+mod ranking;
+mod records;
+mod scan;
+mod stage;
+mod summary;
+mod text;
+mod views;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::query::{Candidate, Page};
+use flotilla_model::record::Key;
+use flotilla_model::schema::check_max;
+use flotilla_port::budget::RequestAccount;
+use flotilla_proto::convert::decode_record;
+use flotilla_proto::passed;
+use prost::Message as _;
+use tonic::Status;
+
+pub(super) use self::execution::Attempt;
+use self::execution::Execution;
+use self::groups::HitGroup;
+use self::highlights::Highlighter;
+pub(crate) use self::output::Output;
+pub(super) use self::views::Interruption;
+use self::views::invalid_response;
+use crate::nodes::task::TimeSlice;
+
+/// Warning for a query that could not keep its views.
+const CHANGED_VIEWS: &str = "the collection changed too fast to keep one state for the whole query: its later stages read a newer state";
+
+/// Runs one attempt of a query.
+pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchResponse, Interruption> {
+    let mut execution = Execution::new(attempt)?;
+    // The rare steps are boxed, so that plain searches do not reserve space for them.
+    let (hits, groups) = match &attempt.query.page {
+        Page::Offset(offset) => (page::hits(&mut execution, *offset).await?, Vec::new()),
+        Page::Groups(grouping) => {
+            let groups = Box::pin(groups::find(&mut execution, grouping)).await?;
+            (distinct_hits(&groups), groups)
+        }
+    };
+    // A single source computes its hits in one call, so a newer view is as good as the pinned one.
+    let mut is_mixed = execution.views.take_changed() && !attempt.query.root.inputs.is_empty();
+    let mut fetched = records::fetch(&mut execution, hits).await?;
+    execution.views.take_changed();
+    if attempt.output.with_total || !attempt.output.aggregations.is_empty() {
+        Box::pin(summary::add(&mut execution, &fetched)).await?;
+        is_mixed |= execution.views.take_changed();
+        // The aggregations lack the hits of partitions that no longer respond.
+        fetched.retain(|(hit, _)| execution.views.is_available(hit.partition));
+    }
+    if is_mixed {
+        // A node keeps only its newest views. Under many writes, further attempts of a long query would lose them, too.
+        if attempt.is_first {
+            return Err(Interruption::ViewLost);
+        }
+        execution.warnings.push(CHANGED_VIEWS.to_owned());
+    }
+    match attempt.query.page {
+        Page::Offset(_) => {
+            execution.response.hits = fetched.into_iter().map(|(hit, record)| to_hit(&hit, record)).collect()
+        }
+        Page::Groups(_) => execution.response.groups = with_records(groups, fetched)?,
+    }
+    if execution.output.highlight.is_some() {
+        Box::pin(add_highlights(&mut execution)).await?;
+    }
+    Ok(execution.finish()?)
+}
+
+fn to_hit(hit: &Candidate, record: Bytes) -> passed::Hit {
+    passed::Hit { record, score: hit.score as f32, highlights: Vec::new() }
+}
+
+/// Returns the hits of all groups, each once.
+fn distinct_hits(groups: &[HitGroup]) -> Vec<Candidate> {
+    let hits = groups.iter().flat_map(|group| &group.hits);
+    let by_key: BTreeMap<&Key, &Candidate> = hits.map(|hit| (&hit.key, hit)).collect();
+    by_key.into_values().cloned().collect()
+}
+
+/// Adds the records to the groups. Omits the hits without one, because their partitions no longer respond.
+fn with_records(
+    groups: Vec<HitGroup>,
+    fetched: Vec<(Candidate, Bytes)>,
+) -> Result<Vec<passed::HitGroup>, Interruption> {
+    let records: BTreeMap<Key, Bytes> = fetched.into_iter().map(|(hit, record)| (hit.key, record)).collect();
+    let grouped = groups.iter().flat_map(|group| &group.hits).filter_map(|hit| records.get(&hit.key));
+    let copied_bytes =
+        grouped.map(Bytes::len).sum::<usize>().saturating_sub(records.values().map(Bytes::len).sum());
+    check_max("group_by", "bytes of records that belong to several groups", MESSAGE_BYTES_MAX, copied_bytes)?;
+    RequestAccount::reserve_for_response(2 * copied_bytes).map_err(Status::from)?;
+    let mut result = Vec::with_capacity(groups.len());
+    for HitGroup { value, hits } in groups {
+        let hits: Vec<_> =
+            hits.iter().filter_map(|hit| Some(to_hit(hit, records.get(&hit.key)?.clone()))).collect();
+        if !hits.is_empty() {
+            result.push(passed::HitGroup { value: Some(value), hits });
+        }
+    }
+    Ok(result)
+}
+
+/// Adds the highlights to the hits, and reduces their whole payloads to the requested parts.
+async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruption> {
+    let Some(options) = execution.output.highlight.clone() else { return Ok(()) };
+    let mut highlighters = Vec::new();
+    for text in &execution.query.highlighted {
+        highlighters.push(Highlighter::new(
+            &options,
+            &text.query,
+            &execution.word_weights(&text.query).await?,
+        ));
+    }
+    let passed::SearchResponse { hits, groups, .. } = &mut execution.response;
+    let mut all_hits: Vec<&mut passed::Hit> = hits.iter_mut().collect();
+    all_hits.extend(groups.iter_mut().flat_map(|group| &mut group.hits));
+    let mut slice = TimeSlice::start();
+    let mut total_bytes = 0;
+    for hit in all_hits {
+        slice.yield_if_over().await;
+        let mut record = decode_record("records", &hit.record).map_err(invalid_response)?;
+        let passages = highlighters.iter().flat_map(|highlighter| highlighter.passages(&record.payload));
+        hit.highlights = passages.take(options.fragments).collect();
+        let bytes: usize = hit.highlights.iter().map(|passage| size_of::<String>() + passage.len()).sum();
+        total_bytes += bytes;
+        check_max("highlight", "bytes of passages", MESSAGE_BYTES_MAX, total_bytes)?;
+        // The response contains a copy.
+        RequestAccount::reserve_for_response(2 * bytes).map_err(Status::from)?;
+        record.payload = execution.output.visible_payload(record.payload);
+        hit.record = record.encode_to_vec().into();
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Sources with examples: reads the vectors of the examples, and compares records with all of them.
+
+use flotilla_model::Violation;
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
+use flotilla_model::query::examples::{Example, Examples};
+use flotilla_model::query::{Candidate, Effort, ScanOrder, VectorField};
+use flotilla_model::record::Vector;
+use flotilla_model::schema::{VectorForm, check_max};
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::{filter_to_wire, key_to_wire};
+use flotilla_proto::shard;
+use tonic::Status;
+
+use super::execution::Execution;
+use super::node_search::{self, NodeSearch, RecordScope};
+use super::records::{decode, read};
+use super::scan;
+use super::views::Interruption;
+
+/// Number of candidates for each requested hit, if a query can only estimate which records are the best.
+const CANDIDATES_PER_HIT: usize = 10;
+/// Minimum number of these candidates.
+const CANDIDATES_MIN: usize = 1_000;
+
+/// Returns the number of candidates that is usually enough for `count` hits.
+pub(super) fn estimated_candidates(count: usize) -> usize {
+    (count * CANDIDATES_PER_HIT).clamp(CANDIDATES_MIN, LIMIT_MAX as usize)
+}
+
+/// Returns the vector of each example. All are required, even if the response may be partial: without one of them, the search would
+/// be a different one.
+///
+/// # Errors
+/// `NOT_FOUND` for the first example whose record does not exist. A violation if a record has no such vector.
+pub(super) async fn read_vectors(
+    execution: &mut Execution<'_>,
+    field: &VectorField,
+    examples: &Examples,
+) -> Result<Vec<Vector>, Interruption> {
+    let placement = execution.views.context.view;
+    let keys = examples.keys();
+    let mut located = Vec::with_capacity(keys.len());
+    for key in &keys {
+        let partition = placement
+            .ordinal_of(key)
+            .ok_or_else(|| Status::internal("the placement map has no partition for a key"))?;
+        located.push((partition, key));
+    }
+    let parts = shard::GetRequest { with_vectors: true, ..Default::default() };
+    let records = read(execution, &parts, &located).await?;
+    if let Some(status) = located.iter().find_map(|(partition, _)| execution.views.error_of(*partition)) {
+        return Err(status.clone().into());
+    }
+    let mut vectors = Vec::with_capacity(examples.examples.len());
+    for (name, example) in &examples.examples {
+        vectors.push(match example {
+            Example::Vector(vector) => vector.clone(),
+            Example::Key(key) => {
+                let record = records
+                    .get(key)
+                    .ok_or_else(|| Status::from(ApiError::NotFound("record", key.to_string())))?;
+                decode(record)?.vectors.remove(&field.name).ok_or_else(|| {
+                    Violation::new(name, format!("record `{key}` has no vector `{}`", field.name))
+                        .with_prefix(&examples.path)
+                })?
+            }
+        });
+    }
+    Ok(vectors)
+}
+
+/// Returns records of the scope with their scores for the examples, best first. They include the best `count` in most cases.
+pub(super) async fn compare(
+    execution: &mut Execution<'_>,
+    field: &VectorField,
+    examples: &Examples,
+    mut scope: RecordScope,
+    count: usize,
+) -> Result<Vec<Candidate>, Interruption> {
+    let vectors = read_vectors(execution, field, examples).await?;
+    match scope.listed_records() {
+        Some(listed) => check_max(&examples.path, "hits of the inputs", LIMIT_MAX as usize, listed)?,
+        None => {
+            scope = RecordScope::default()
+                .among(&find_candidates(execution, field, examples, &vectors, scope, count).await?)
+        }
+    }
+    let mut lists = search_each(execution, field, examples, &vectors, &scope, LIMIT_MAX as usize).await?;
+    // A search in a sparse vector only finds the records that have an index in common with the query.
+    if field.spec.form == VectorForm::Sparse {
+        // The hits of the search follow, so they replace these scores.
+        lists[0].splice(..0, scan_with_vector(execution, field, examples, scope, LIMIT_MAX as usize).await?);
+    }
+    let mut hits = examples.objective.score_lists(&field.spec, lists);
+    hits.sort_unstable_by(Candidate::order);
+    Ok(hits)
+}
+
+/// Returns at most [`LIMIT_MAX`] records that probably contain the best `count`.
+async fn find_candidates(
+    execution: &mut Execution<'_>,
+    field: &VectorField,
+    examples: &Examples,
+    vectors: &[Vector],
+    scope: RecordScope,
+    count: usize,
+) -> Result<Vec<Candidate>, Interruption> {
+    let wanted = examples.objective.candidate_vectors(&field.spec, vectors);
+    // The index does not find distant records. All records are equally probable.
+    let needs_scan = wanted.is_empty() || field.spec.form == VectorForm::Sparse;
+    let mut limit = LIMIT_MAX as usize / (wanted.len() + usize::from(needs_scan));
+    if field.effort != Effort::Exact && !wanted.is_empty() {
+        limit = limit.min(estimated_candidates(count));
+    }
+    let mut candidates = search_each(execution, field, examples, &wanted, &scope, limit).await?.concat();
+    if needs_scan {
+        candidates.extend(scan_with_vector(execution, field, examples, scope, limit).await?);
+    }
+    Ok(candidates)
+}
+
+/// Returns the hits for each of the vectors, without the examples.
+async fn search_each(
+    execution: &mut Execution<'_>,
+    field: &VectorField,
+    examples: &Examples,
+    vectors: &[Vector],
+    scope: &RecordScope,
+    limit: usize,
+) -> Result<Vec<Vec<Candidate>>, Interruption> {
+    let limit = scope.listed_records().map_or(limit, |listed| listed.clamp(1, limit));
+    let mut lists = Vec::with_capacity(vectors.len());
+    for vectors in vectors.chunks(PARTITION_SEARCHES_MAX) {
+        let mut searches = Vec::with_capacity(vectors.len());
+        for vector in vectors {
+            let mut search = NodeSearch::nearest(execution, field, vector.clone()).await?;
+            search.without = examples.keys().iter().map(key_to_wire).collect();
+            search.set_scope(scope.clone());
+            search.set_limit(limit);
+            searches.push(search);
+        }
+        lists.extend(node_search::search_all(execution, &searches).await?);
+    }
+    Ok(lists)
+}
+
+/// Returns the first records that have the vector and are not examples, with the score 0.
+async fn scan_with_vector(
+    execution: &mut Execution<'_>,
+    field: &VectorField,
+    examples: &Examples,
+    mut scope: RecordScope,
+    count: usize,
+) -> Result<Vec<Candidate>, Interruption> {
+    let conditions =
+        [Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))];
+    scope.filters.extend(conditions.iter().map(filter_to_wire));
+    let records = scan::first_records(execution, &ScanOrder::default(), &scope, count).await?;
+    Ok(records.into_iter().map(|record| Candidate { score: 0.0, ..record }).collect())
+}

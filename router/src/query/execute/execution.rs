@@ -1,0 +1,154 @@
+//! The state that the steps of one attempt share.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::fulltext::TextQuery;
+use flotilla_model::ids::PartitionId;
+use flotilla_model::query::Query;
+use flotilla_model::record::Key;
+use flotilla_proto::{passed, shard, v1};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::output::{CheckedOutput, Output};
+use super::text::compute_word_weights;
+use super::views::{Interruption, PinnedViews};
+use crate::query::shared_calls::SharedCalls;
+use crate::request::read_context::ReadContext;
+
+/// Warning for a text query with a prefix or edits that matches too many words.
+const OMITTED_WORDS: &str = "a word of the text query matches too many words: the search used only the most frequent ones, so \
+                             hits may be missing";
+
+/// The arguments of one attempt of a query.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt<'a> {
+    pub(crate) context: ReadContext<'a>,
+    pub(crate) query: &'a Query,
+    pub(crate) output: Output<'a>,
+    /// The calls of the other searches of a batch.
+    pub(crate) shared: Option<&'a SharedCalls>,
+    /// Whether no earlier attempt has lost a view.
+    pub(crate) is_first: bool,
+}
+
+/// A running attempt.
+pub(super) struct Execution<'a> {
+    pub(super) query: &'a Query,
+    pub(super) output: CheckedOutput<'a>,
+    pub(super) views: PinnedViews<'a>,
+    pub(super) shared: Option<&'a SharedCalls>,
+    /// The encoded records that a partition returned with its hits.
+    pub(super) records: HashMap<Key, Bytes>,
+    /// The parts of the response that are complete.
+    pub(super) response: passed::SearchResponse,
+    pub(super) warnings: Vec<String>,
+    /// The word weights of each full-text query so far.
+    word_weights: Vec<(&'a TextQuery, shard::TextScoring)>,
+    /// The number of stages that have begun and not ended.
+    depth: u32,
+}
+
+/// A stage that has begun.
+pub(super) struct StageTimer {
+    /// Its position in the plan.
+    position: usize,
+    started: Instant,
+}
+
+impl<'a> Execution<'a> {
+    pub(super) fn new(attempt: Attempt<'a>) -> Result<Execution<'a>, Violation> {
+        Ok(Execution {
+            query: attempt.query,
+            output: CheckedOutput::new(attempt.output, &attempt.context.view.spec)?,
+            views: PinnedViews::new(attempt.context),
+            shared: attempt.shared,
+            records: HashMap::new(),
+            response: passed::SearchResponse::default(),
+            warnings: attempt.query.warnings.clone(),
+            word_weights: Vec::new(),
+            depth: 0,
+        })
+    }
+
+    /// Returns the expanded words of a full-text query with their weights. Only the first use of a query calls the partitions.
+    pub(super) async fn word_weights(
+        &mut self,
+        query: &'a TextQuery,
+    ) -> Result<shard::TextScoring, Interruption> {
+        if let Some((_, scoring)) = self.word_weights.iter().find(|(known, _)| *known == query) {
+            return Ok(scoring.clone());
+        }
+        let statistics = compute_word_weights(&mut self.views, query).await?;
+        if statistics.plan.truncated {
+            self.warnings.push(OMITTED_WORDS.to_owned());
+        }
+        if self.output.requested.explain {
+            self.response.text_plan.get_or_insert(statistics.plan);
+        }
+        self.word_weights.push((query, statistics.scoring.clone()));
+        Ok(statistics.scoring)
+    }
+
+    /// Adds a stage to the plan. The stages that begin before its end are its inputs. Returns `None` without `explain`.
+    pub(super) fn begin_stage(&mut self, kind: &str) -> Option<StageTimer> {
+        if !self.output.requested.explain {
+            return None;
+        }
+        let position = self.response.stages.len();
+        self.response.stages.push(v1::StagePlan {
+            kind: kind.to_owned(),
+            depth: self.depth,
+            ..Default::default()
+        });
+        self.depth += 1;
+        Some(StageTimer { position, started: Instant::now() })
+    }
+
+    /// Records the result of a stage.
+    pub(super) fn end_stage(&mut self, timer: Option<StageTimer>, hits: usize) {
+        let Some(StageTimer { position, started }) = timer else { return };
+        let plan = &mut self.response.stages[position];
+        plan.hits = hits as u64;
+        plan.micros = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.depth = plan.depth;
+    }
+
+    /// Adds a stage without inputs that has run since `started`, together with others.
+    pub(super) fn add_stage(&mut self, kind: &str, started: Instant, hits: usize) {
+        let timer = self.begin_stage(kind);
+        self.end_stage(timer.map(|timer| StageTimer { started, ..timer }), hits);
+    }
+
+    /// Adds the plan of a search in `partition` to those of the earlier ones.
+    pub(super) fn add_partition_plan(&mut self, partition: PartitionId, plan: Option<v1::PartitionPlan>) {
+        if !self.output.requested.explain {
+            return;
+        }
+        let plan = plan.unwrap_or_default();
+        let Some(sum) = self.response.plans.iter_mut().find(|sum| sum.partition == partition.0) else {
+            return self.response.plans.push(v1::PartitionPlan { partition: partition.0, ..plan });
+        };
+        sum.plan = format!("{},{}", sum.plan, plan.plan);
+        sum.rounds += plan.rounds;
+        sum.ef = sum.ef.max(plan.ef);
+        sum.visited += plan.visited;
+        sum.distances += plan.distances;
+        sum.unindexed += plan.unindexed;
+        sum.micros += plan.micros;
+        sum.waited_micros += plan.waited_micros;
+    }
+
+    /// Returns the response with its coverage.
+    pub(super) fn finish(self) -> Result<passed::SearchResponse, Status> {
+        let mut coverage = self.views.coverage()?;
+        for warning in self.warnings {
+            if !coverage.warnings.contains(&warning) {
+                coverage.warnings.push(warning);
+            }
+        }
+        Ok(passed::SearchResponse { coverage: Some(coverage), ..self.response })
+    }
+}

@@ -1,0 +1,53 @@
+//! The stage that scores the hits of its inputs with a formula.
+
+use std::sync::Arc;
+
+use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::query::Candidate;
+use flotilla_model::query::formula::{Formula, FormulaInput, join};
+use flotilla_model::record::Record;
+use flotilla_model::{Violation, cancellation};
+use flotilla_proto::shard;
+
+use super::execution::Execution;
+use super::records::{decode, read_hits};
+use super::views::Interruption;
+use crate::nodes::task::run_cancellable;
+
+/// Returns the hits of all lists with their new scores, best first. `path` is that of the stage.
+pub(super) async fn score(
+    execution: &mut Execution<'_>,
+    formula: &Arc<Formula>,
+    path: &str,
+    lists: Vec<Vec<Candidate>>,
+) -> Result<Vec<Candidate>, Interruption> {
+    let parts = shard::GetRequest { with_payload: true, fields: formula.fields(), ..Default::default() };
+    let mut remaining = join(lists);
+    let mut scored = Vec::with_capacity(remaining.len());
+    while !remaining.is_empty() {
+        let inputs: Vec<FormulaInput> = remaining.drain(..remaining.len().min(BATCH_MAX)).collect();
+        let hits: Vec<&Candidate> = inputs.iter().map(|input| &input.hit).collect();
+        let mut records =
+            if formula.needs_payload() { Some(read_hits(execution, &parts, &hits).await?) } else { None };
+        let formula = formula.clone();
+        // The conditions of a formula can take seconds for a single large payload.
+        let hits = run_cancellable(move || -> Result<Vec<Candidate>, Violation> {
+            let mut scored = Vec::with_capacity(inputs.len());
+            for FormulaInput { hit, scores } in
+                inputs.into_iter().take_while(|_| !cancellation::is_requested())
+            {
+                let record = match records.as_mut().map(|records| records.remove(&hit.key)) {
+                    None => Record::new(hit.key.clone()),
+                    Some(Some(record)) => decode(&record)?,
+                    // Its partition no longer responds.
+                    Some(None) => continue,
+                };
+                scored.push(Candidate { score: formula.score(&record, &scores)?, ..hit });
+            }
+            Ok(scored)
+        });
+        scored.extend(hits.await?.map_err(|violation| violation.with_prefix(path))?);
+    }
+    scored.sort_unstable_by(Candidate::order);
+    Ok(scored)
+}

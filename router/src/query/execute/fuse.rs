@@ -1,0 +1,102 @@
+//! The stage that merges the hits of its inputs.
+//!
+//! **Pages.** If the inputs have no limits of their own, all pages share one [`Ranking`], so that they neither repeat nor omit
+//! records. Its first part merges the best hits of each input, 100 by default, and keeps as many. Further parts merge longer lists.
+//!
+//! **Missing scores.** A hit of one input may also match another one without being among its best hits. Weighted fusion needs all
+//! scores, so the router requests the missing ones for these records.
+
+use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, unscored};
+use flotilla_model::query::{Candidate, Stage};
+
+use super::execution::Execution;
+use super::node_search::{self, NodeSearch, RecordScope};
+use super::ranking::{Ranking, next_count};
+use super::views::Interruption;
+
+/// The hits of a fusion, which consist of one or more parts.
+pub(super) struct FusedRanking<'a> {
+    fusion: &'a Fusion,
+    stage: &'a Stage,
+    /// The limit of each input for the next part; `None` if the ranking is complete.
+    limits: Option<Vec<usize>>,
+    first_part: Vec<Candidate>,
+    /// Empty as long as there is only one part.
+    ranking: Ranking,
+}
+
+impl<'a> FusedRanking<'a> {
+    pub(super) fn new(fusion: &'a Fusion, stage: &'a Stage) -> FusedRanking<'a> {
+        let limits = Some(stage.inputs.iter().map(|input| input.limit).collect());
+        FusedRanking { fusion, stage, limits, first_part: Vec::new(), ranking: Ranking::default() }
+    }
+
+    /// Returns the limits of the inputs if another part is necessary for `count` hits.
+    pub(super) fn next_limits(&self, count: usize) -> Option<Vec<usize>> {
+        self.limits.clone().filter(|_| self.first_part.len() + self.ranking.len() < count)
+    }
+
+    /// Merges the hits that the inputs returned for [`FusedRanking::next_limits`]. `searches` are those of the inputs.
+    pub(super) async fn add_part(
+        &mut self,
+        execution: &mut Execution<'_>,
+        mut lists: Vec<RankedList>,
+        searches: &[Option<NodeSearch>],
+    ) -> Result<(), Interruption> {
+        let limits = self.limits.take().unwrap_or_default();
+        let longest = limits.iter().copied().max().unwrap_or(0);
+        let can_grow =
+            self.fusion.can_grow && longest < LIMIT_MAX as usize && lists.iter().any(|list| list.is_cut);
+        if self.fusion.method == FusionMethod::Weighted {
+            let scored = self.missing_scores(execution, &lists, searches).await?;
+            add_scores(&mut lists, scored, can_grow);
+            for list in &mut lists {
+                list.hits.retain(|hit| execution.views.is_available(hit.partition));
+            }
+        }
+        let mut hits = self.fusion.fuse(lists);
+        // Behind the length of one list, the order depends on hits that the inputs have not returned yet.
+        let len_max = if can_grow { longest } else { usize::MAX };
+        if can_grow {
+            self.limits = Some(limits.into_iter().map(next_count).collect());
+        }
+        if self.first_part.is_empty() && self.ranking.len() == 0 {
+            hits.truncate(len_max);
+            self.first_part = hits;
+        } else {
+            self.ranking.append(std::mem::take(&mut self.first_part), usize::MAX);
+            self.ranking.append(hits, len_max);
+        }
+        Ok(())
+    }
+
+    pub(super) fn into_hits(self) -> Vec<Candidate> {
+        if self.ranking.len() == 0 { self.first_part } else { self.ranking.into_sorted_hits() }
+    }
+
+    /// Returns for each input its scores for the hits of the other inputs. Only node searches can compute them.
+    async fn missing_scores(
+        &self,
+        execution: &mut Execution<'_>,
+        lists: &[RankedList],
+        searches: &[Option<NodeSearch>],
+    ) -> Result<Vec<Vec<Candidate>>, Interruption> {
+        let mut scored = vec![Vec::new(); lists.len()];
+        for (index, (input, search)) in self.stage.inputs.iter().zip(searches).enumerate() {
+            let Some(search) = search else { continue };
+            // All hits match the filters that the input inherits.
+            let own_filters = &input.filters[self.stage.filters.len()..];
+            for hits in unscored(lists, index).chunks(LIMIT_MAX as usize) {
+                let mut search = search.clone();
+                search.set_scope(
+                    RecordScope::matching(own_filters.iter().map(|filter| &**filter))
+                        .among(hits.iter().copied()),
+                );
+                search.set_limit(hits.len());
+                scored[index].extend(node_search::search(execution, &search).await?);
+            }
+        }
+        Ok(scored)
+    }
+}

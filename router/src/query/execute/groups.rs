@@ -1,0 +1,226 @@
+//! The last step of a query with groups.
+//!
+//! **By the nodes**, if the last stage is a node search. Each partition returns its nearest groups, as many as the request wants.
+//! These lists contain the nearest groups of the whole collection: a group that precedes another one in the partition of its best hit
+//! precedes it everywhere. The other hits of a winning group may be in partitions that did not return the group. So the router calls
+//! each partition that may have more groups a second time, for the winning groups that it did not return.
+//!
+//! **By the router** otherwise. It reads the field of the stage's hits in their order, until the groups are full.
+
+use std::collections::BTreeMap;
+
+use flotilla_model::Violation;
+use flotilla_model::group::GroupKey;
+use flotilla_model::limits::{BATCH_MAX, LIMIT_MAX};
+use flotilla_model::query::{Candidate, Grouping, Operation, Stage};
+use flotilla_model::record::Value;
+use flotilla_proto::convert::{value_from_wire, value_to_wire};
+use flotilla_proto::{shard, v1};
+
+use super::examples::estimated_candidates;
+use super::execution::Execution;
+use super::node_search::{NodeSearch, call_partitions, partition_hits};
+use super::ranking::next_count;
+use super::records::{decode, read_hits};
+use super::stage::{self, is_node_search};
+use super::views::{Interruption, invalid_response};
+use crate::nodes::merge::{self, Group};
+
+/// The best hits with the same value.
+pub(super) struct HitGroup {
+    pub(super) value: v1::Value,
+    pub(super) hits: Vec<Candidate>,
+}
+
+/// Returns the best groups of the last stage.
+pub(super) async fn find<'a>(
+    execution: &mut Execution<'a>,
+    grouping: &Grouping,
+) -> Result<Vec<HitGroup>, Interruption> {
+    let root = &execution.query.root;
+    let timer = execution.begin_stage("group");
+    let mut groups = None;
+    if root.source().is_some_and(is_node_search) {
+        groups = Some(group_in_nodes(execution, root, grouping).await?);
+    }
+    let groups = match groups.filter(|groups| groups.iter().all(|group| is_allowed(grouping, &group.value))) {
+        Some(groups) => groups,
+        None => group_in_router(execution, root, grouping).await?,
+    };
+    execution.end_stage(timer, groups.len());
+    Ok(groups)
+}
+
+fn is_allowed(grouping: &Grouping, value: &v1::Value) -> bool {
+    value_from_wire("groups.value", value.clone()).is_ok_and(|value| grouping.allows(&value))
+}
+
+async fn group_in_nodes<'a>(
+    execution: &mut Execution<'a>,
+    root: &'a Stage,
+    grouping: &Grouping,
+) -> Result<Vec<HitGroup>, Interruption> {
+    let timer = execution.begin_stage(root.kind());
+    let scope = stage::scope_of(execution, root).await?;
+    let mut search = stage::prepare(execution, root, scope, root.limit).await?;
+    search.search.group_by.clone_from(&grouping.field);
+    search.search.group_size = grouping.size as u32;
+    let mut requests = execution.views.for_each_partition(&search);
+    requests.retain(|(partition, _)| search.scope.includes(*partition));
+    let mut lists = search_groups(execution, &requests, grouping).await?;
+    let winners =
+        merge::groups(lists.iter().map(|list| list.groups.clone()).collect(), root.limit, grouping.size);
+    let mut second_searches = Vec::new();
+    for list in lists.iter().filter(|list| list.groups.len() >= root.limit || list.is_cut) {
+        let others = winners.iter().filter(|winner| list.groups.iter().all(|group| group.key != winner.key));
+        let mut second_search = search.clone();
+        second_search.groups = others.map(|winner| winner.value.clone()).collect();
+        if !second_search.groups.is_empty() {
+            second_searches.push((list.partition, second_search));
+        }
+    }
+    let requests: Vec<_> = second_searches.iter().map(|(partition, search)| (*partition, search)).collect();
+    lists.extend(search_groups(execution, &requests, grouping).await?);
+    // The first response of a partition alone would be incomplete.
+    lists.retain(|list| execution.views.is_available(list.partition));
+    execution.response.groups_truncated = lists.iter().any(|list| list.is_cut);
+    let groups =
+        merge::groups(lists.into_iter().map(|list| list.groups).collect(), root.limit, grouping.size);
+    execution.end_stage(timer, groups.iter().map(|group| group.hits.len()).sum());
+    Ok(groups
+        .into_iter()
+        .map(|group| HitGroup { value: group.value, hits: search.candidates(group.hits) })
+        .collect())
+}
+
+/// The groups in one response of a partition.
+struct PartitionGroups {
+    partition: usize,
+    groups: Vec<Group>,
+    /// Whether the node stopped early.
+    is_cut: bool,
+}
+
+async fn search_groups(
+    execution: &mut Execution<'_>,
+    requests: &[(usize, &NodeSearch)],
+    grouping: &Grouping,
+) -> Result<Vec<PartitionGroups>, Interruption> {
+    let mut lists = Vec::with_capacity(requests.len());
+    for (partition, response) in call_partitions(execution, requests).await? {
+        let mut groups = Vec::with_capacity(response.groups.len());
+        for shard::PartialGroup { value, hits } in response.groups {
+            let value = value.unwrap_or_default();
+            let key = group_key(grouping, &value).map_err(invalid_response)?;
+            groups.push(Group { key, value, hits: partition_hits(partition, hits)? });
+        }
+        lists.push(PartitionGroups { partition, groups, is_cut: response.groups_truncated });
+    }
+    Ok(lists)
+}
+
+fn group_key(grouping: &Grouping, value: &v1::Value) -> Result<GroupKey, Violation> {
+    let key = grouping.by.key(&value_from_wire("groups.value", value.clone())?);
+    key.ok_or_else(|| Violation::new("groups.value", "is not a valid group value"))
+}
+
+async fn group_in_router<'a>(
+    execution: &mut Execution<'a>,
+    root: &'a Stage,
+    grouping: &Grouping,
+) -> Result<Vec<HitGroup>, Interruption> {
+    let result_hits = root.limit * grouping.size;
+    let (mut count, can_grow) = match &root.operation {
+        Operation::Fuse(fusion) if fusion.can_grow => (result_hits.max(root.inputs[0].limit), true),
+        Operation::Fuse(_) | Operation::Formula(_) => (usize::MAX, false),
+        // The selection of diverse hits does not rank the others.
+        Operation::Diversify(_) => (result_hits, false),
+        Operation::Source(_) | Operation::Rescore(..) => (estimated_candidates(result_hits), false),
+    };
+    let parts =
+        shard::GetRequest { with_payload: true, fields: vec![grouping.field.clone()], ..Default::default() };
+    let mut collector = GroupCollector::new(root.limit, grouping.size);
+    let mut collected = 0;
+    loop {
+        // The hits of a fusion begin with those of each shorter run.
+        let hits = stage::run(execution, root, count).await?;
+        let mut remaining: Vec<&Candidate> = hits.iter().skip(collected).collect();
+        let mut chunk_len = (2 * result_hits).min(BATCH_MAX);
+        while !remaining.is_empty() && !collector.is_complete() {
+            let chunk: Vec<&Candidate> = remaining.drain(..chunk_len.min(remaining.len())).collect();
+            let records = read_hits(execution, &parts, &chunk).await?;
+            for hit in chunk {
+                let Some(record) = records.get(&hit.key) else { continue };
+                let mut values = grouping.by.groups(&decode(record)?.payload);
+                values.retain(|_, value| grouping.allows(value));
+                collector.add(hit, values);
+            }
+            chunk_len = BATCH_MAX;
+        }
+        let lacks_groups = hits.len() >= count && collector.groups.len() < root.limit;
+        if !(lacks_groups && can_grow && count < LIMIT_MAX as usize) {
+            execution.response.groups_truncated =
+                lacks_groups && !matches!(root.operation, Operation::Diversify(_));
+            return Ok(collector.groups);
+        }
+        collected = hits.len();
+        count = next_count(count);
+    }
+}
+
+/// Forms groups of hits that are added in descending order.
+struct GroupCollector {
+    groups: Vec<HitGroup>,
+    positions: BTreeMap<GroupKey, usize>,
+    /// Maximum number of groups.
+    count: usize,
+    /// Maximum number of hits in a group.
+    size: usize,
+}
+
+impl GroupCollector {
+    fn new(count: usize, size: usize) -> GroupCollector {
+        GroupCollector { groups: Vec::new(), positions: BTreeMap::new(), count, size }
+    }
+
+    /// Adds a hit to all of its groups.
+    fn add(&mut self, hit: &Candidate, values: BTreeMap<GroupKey, Value>) {
+        for (key, value) in values {
+            match self.positions.get(&key).map(|position| &mut self.groups[*position].hits) {
+                Some(hits) if hits.len() < self.size => hits.push(hit.clone()),
+                None if self.positions.len() < self.count => {
+                    self.positions.insert(key, self.groups.len());
+                    self.groups.push(HitGroup { value: value_to_wire(&value), hits: vec![hit.clone()] });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.groups.len() == self.count && self.groups.iter().all(|group| group.hits.len() == self.size)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn best_hits_determine_the_groups() {
+        let mut collector = GroupCollector::new(2, 2);
+        for (key, values) in
+            [(1, &["a"][..]), (2, &["b", "a"]), (3, &["c"]), (4, &["a"]), (5, &[]), (6, &["b"])]
+        {
+            assert!(!collector.is_complete());
+            let hit = Candidate { key: key.into(), score: 1.0, version: key, partition: 0 };
+            let values =
+                values.iter().map(|value| (GroupKey::Text((*value).to_owned()), Value::from(*value)));
+            collector.add(&hit, values.collect());
+        }
+        assert!(collector.is_complete());
+        let versions =
+            collector.groups.iter().map(|group| group.hits.iter().map(|hit| hit.version).collect());
+        assert_eq!(versions.collect::<Vec<Vec<u64>>>(), [[1, 2], [2, 6]]);
+    }
+}

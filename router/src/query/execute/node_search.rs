@@ -1,0 +1,333 @@
+//! Searches that the nodes execute: by one vector, by words, or a sample. Each partition returns its best hits without their
+//! records, and the router merges these lists.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_model::filter::Filter;
+use flotilla_model::fulltext::MatchMode;
+use flotilla_model::limits::{FILTER_VALUES_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX};
+use flotilla_model::query::{Candidate, Effort, Text, VectorField};
+use flotilla_model::record::Vector;
+use flotilla_model::schema::VectorSpec;
+use flotilla_proto::convert::{filter_to_wire, key_from_wire, key_to_wire, vector_to_wire};
+use flotilla_proto::{shard, v1};
+use tonic::Status;
+
+use super::execution::Execution;
+use super::text::weigh_sparse_query;
+use super::views::{Interruption, invalid_response};
+use crate::nodes::merge::{self, CandidateHit};
+
+/// Maximum number of hits of all searches in one call to a node. They fit into a message even with the longest keys.
+const HITS_PER_CALL_MAX: usize = 2 * LIMIT_MAX as usize;
+
+/// The records that a search or a scan considers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RecordScope {
+    /// Conditions that all hold.
+    pub(super) filters: Vec<v1::Filter>,
+    /// Only these records, by partition. `None`: all records.
+    keys: Option<Arc<BTreeMap<usize, Vec<v1::Key>>>>,
+}
+
+impl RecordScope {
+    pub(super) fn matching<'a>(filters: impl IntoIterator<Item = &'a Filter>) -> RecordScope {
+        RecordScope { filters: filters.into_iter().map(filter_to_wire).collect(), keys: None }
+    }
+
+    /// Restricts the scope to the records of these hits.
+    pub(super) fn among<'a>(self, hits: impl IntoIterator<Item = &'a Candidate>) -> RecordScope {
+        let mut hits: Vec<&Candidate> = hits.into_iter().collect();
+        hits.sort_unstable_by_key(|hit| &hit.key);
+        hits.dedup_by_key(|hit| &hit.key);
+        let mut keys: BTreeMap<usize, Vec<v1::Key>> = BTreeMap::new();
+        for hit in hits {
+            keys.entry(hit.partition).or_default().push(key_to_wire(&hit.key));
+        }
+        RecordScope { keys: Some(Arc::new(keys)), ..self }
+    }
+
+    /// Returns the number of records, if the scope lists them.
+    pub(super) fn listed_records(&self) -> Option<usize> {
+        self.keys.as_ref().map(|keys| keys.values().map(Vec::len).sum())
+    }
+
+    /// Whether the partition can contain records of the scope.
+    pub(super) fn includes(&self, partition: usize) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.contains_key(&partition))
+    }
+
+    /// Returns the filter for a partition.
+    pub(super) fn filter_for(&self, partition: usize) -> Option<v1::Filter> {
+        use v1::filter::{Keys, Kind};
+        let mut filters = self.filters.clone();
+        if let Some(keys) = &self.keys {
+            let chunks = keys.get(&partition).into_iter().flat_map(|keys| keys.chunks(FILTER_VALUES_MAX));
+            let lists =
+                chunks.map(|keys| v1::Filter { kind: Some(Kind::Keys(Keys { keys: keys.to_vec() })) });
+            filters.push(joined(lists.collect(), |filters| Kind::Any(v1::filter::List { filters })));
+        }
+        (!filters.is_empty()).then(|| joined(filters, |filters| Kind::All(v1::filter::List { filters })))
+    }
+}
+
+/// Returns the only filter, or else a combination of them.
+fn joined(filters: Vec<v1::Filter>, combine: impl FnOnce(Vec<v1::Filter>) -> v1::filter::Kind) -> v1::Filter {
+    match <[v1::Filter; 1]>::try_from(filters) {
+        Ok([filter]) => filter,
+        Err(filters) => v1::Filter { kind: Some(combine(filters)) },
+    }
+}
+
+/// A search that is ready to be sent to the partitions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NodeSearch {
+    /// Without the filter.
+    pub(super) search: v1::SearchRequest,
+    pub(super) scope: RecordScope,
+    /// Records to exclude.
+    pub(super) without: Vec<v1::Key>,
+    /// Only these groups; empty: the best ones.
+    pub(super) groups: Vec<v1::Value>,
+    scoring: Option<shard::TextScoring>,
+    /// The searched vector; `None` for words and samples.
+    vector: Option<VectorSpec>,
+}
+
+impl NodeSearch {
+    pub(super) async fn nearest(
+        execution: &mut Execution<'_>,
+        field: &VectorField,
+        vector: Vector,
+    ) -> Result<NodeSearch, Interruption> {
+        let mut vector = vector_to_wire(vector);
+        if let Some(column) = execution.views.context.view.spec.idf_vectors.get(&field.name).cloned() {
+            Box::pin(weigh_sparse_query(&mut execution.views, column, &mut vector)).await?;
+        }
+        let mut search =
+            v1::SearchRequest { vector_name: field.name.clone(), vector: Some(vector), ..Default::default() };
+        match field.effort {
+            Effort::Candidates { ef, oversampling } => {
+                search.ef = ef;
+                search.oversampling = oversampling;
+            }
+            Effort::TargetRecall(share) => search.target_recall = Some(share),
+            Effort::Exact => search.exact = true,
+        }
+        Ok(NodeSearch { search, vector: Some(field.spec), ..NodeSearch::default() })
+    }
+
+    pub(super) async fn text<'a>(
+        execution: &mut Execution<'a>,
+        text: &'a Text,
+    ) -> Result<NodeSearch, Interruption> {
+        let operator = if text.query.match_mode == MatchMode::All {
+            v1::TextOperator::All
+        } else {
+            v1::TextOperator::Any
+        };
+        let wire = v1::TextQuery {
+            field: text.query.field.clone(),
+            query: text.input.clone(),
+            operator: operator.into(),
+            phrase: text.query.match_mode == MatchMode::Phrase,
+            ..Default::default()
+        };
+        let search = v1::SearchRequest { text: Some(wire), ..Default::default() };
+        Ok(NodeSearch {
+            search,
+            scoring: Some(execution.word_weights(&text.query).await?),
+            ..NodeSearch::default()
+        })
+    }
+
+    pub(super) fn sample(seed: u64) -> NodeSearch {
+        NodeSearch {
+            search: v1::SearchRequest { sample_seed: Some(seed), ..Default::default() },
+            ..NodeSearch::default()
+        }
+    }
+
+    /// Sets the records to consider. Listed records are compared exactly.
+    pub(super) fn set_scope(&mut self, scope: RecordScope) {
+        if scope.keys.is_some() && self.vector.is_some() {
+            self.search.exact = true;
+            self.search.ef = 0;
+            self.search.target_recall = None;
+            self.search.oversampling = None;
+        }
+        self.scope = scope;
+    }
+
+    pub(super) fn limit(&self) -> usize {
+        self.search.limit.unwrap_or(0) as usize
+    }
+
+    pub(super) fn set_limit(&mut self, limit: usize) {
+        debug_assert!((1..=LIMIT_MAX as usize).contains(&limit), "a node rejects the limit {limit}");
+        self.search.limit = Some(limit as u32);
+    }
+
+    /// Returns the request to a partition, without target and view.
+    fn request(&self, partition: usize, explain: bool) -> shard::SearchRequest {
+        shard::SearchRequest {
+            search: Some(v1::SearchRequest {
+                filter: self.scope.filter_for(partition),
+                explain,
+                ..self.search.clone()
+            }),
+            without: self.without.clone(),
+            groups: self.groups.clone(),
+            scoring: self.scoring.clone(),
+            ..Default::default()
+        }
+    }
+
+    /// Converts the distances of merged hits to scores.
+    pub(super) fn candidates(&self, hits: Vec<CandidateHit>) -> Vec<Candidate> {
+        let candidates = hits.into_iter().map(|CandidateHit { key, distance, version, source }| {
+            let score = self.vector.as_ref().map_or(-distance, |vector| vector.score(distance));
+            Candidate { key, score: f64::from(score), version, partition: source }
+        });
+        candidates.collect()
+    }
+}
+
+/// Converts the hits that a partition returned.
+pub(super) fn partition_hits(
+    partition: usize,
+    hits: Vec<shard::PartialHit>,
+) -> Result<Vec<CandidateHit>, Status> {
+    let mut converted = Vec::with_capacity(hits.len());
+    for hit in hits {
+        let key = key_from_wire("hits.key", hit.key).map_err(invalid_response)?;
+        converted.push(CandidateHit { key, distance: hit.distance, version: hit.version, source: partition });
+    }
+    Ok(converted)
+}
+
+/// Returns the best hits of a search. Stores the records that the partitions return with them.
+pub(super) async fn search(
+    execution: &mut Execution<'_>,
+    search: &NodeSearch,
+) -> Result<Vec<Candidate>, Interruption> {
+    let partitions = 0..execution.views.partition_count();
+    let requests: Vec<_> = partitions
+        .filter(|partition| search.scope.includes(*partition))
+        .map(|partition| (partition, search))
+        .collect();
+    let mut lists = Vec::with_capacity(requests.len());
+    for (partition, response) in call_partitions(execution, &requests).await? {
+        let hits = partition_hits(partition, response.hits)?;
+        let with_records = hits.iter().skip(search.search.offset as usize).zip(response.records);
+        execution.records.extend(with_records.map(|(hit, record)| (hit.key.clone(), record)));
+        lists.push(hits);
+    }
+    Ok(search.candidates(merge::hits(lists, 0, search.limit())))
+}
+
+/// Sends each search to its partition. Returns the responses of the partitions that answer.
+pub(super) async fn call_partitions(
+    execution: &mut Execution<'_>,
+    requests: &[(usize, &NodeSearch)],
+) -> Result<Vec<(usize, shard::SearchResponse)>, Interruption> {
+    let explain = execution.output.requested.explain;
+    let shared = execution.shared;
+    let requests: Vec<_> =
+        requests.iter().map(|&(partition, search)| (partition, (partition, search))).collect();
+    let responses =
+        execution.views.call("search", &requests, |(partition, search), view, mut shard, call| {
+            let request = search.request(*partition, explain);
+            async move {
+                match shared.filter(|_| view == 0) {
+                    // Boxed, so that single searches do not reserve space for it.
+                    Some(shared) => Box::pin(shared.search(shard, call, &request)).await,
+                    None => {
+                        shard
+                            .search(call.request(shard::SearchRequest {
+                                target: call.target(),
+                                view,
+                                ..request
+                            }))
+                            .await
+                    }
+                }
+            }
+        });
+    let responses = responses.await?;
+    let mut answered = Vec::with_capacity(responses.len());
+    for ((partition, _), response) in requests.iter().zip(responses) {
+        if let Some(mut response) = response {
+            execution.add_partition_plan(
+                execution.views.context.view.partitions[*partition].id,
+                response.plan.take(),
+            );
+            answered.push((*partition, response));
+        }
+    }
+    Ok(answered)
+}
+
+/// Returns the best hits of each search. Several searches share one call to each partition.
+pub(super) async fn search_all(
+    execution: &mut Execution<'_>,
+    mut searches: &[NodeSearch],
+) -> Result<Vec<Vec<Candidate>>, Interruption> {
+    let mut lists = Vec::with_capacity(searches.len());
+    while !searches.is_empty() {
+        let (batch, rest) = searches.split_at(batch_len(searches));
+        match batch {
+            [only] => lists.push(search(execution, only).await?),
+            _ => lists.extend(search_batch(execution, batch).await?),
+        }
+        searches = rest;
+    }
+    Ok(lists)
+}
+
+/// Returns how many of the first searches fit into one call; at least 1.
+fn batch_len(searches: &[NodeSearch]) -> usize {
+    let mut hits = 0;
+    let fitting = searches.iter().take(PARTITION_SEARCHES_MAX).take_while(|search| {
+        hits += search.limit().max(search.scope.listed_records().unwrap_or(0));
+        hits <= HITS_PER_CALL_MAX
+    });
+    fitting.count().max(1)
+}
+
+async fn search_batch(
+    execution: &mut Execution<'_>,
+    batch: &[NodeSearch],
+) -> Result<Vec<Vec<Candidate>>, Interruption> {
+    let explain = execution.output.requested.explain;
+    let mut requests: Vec<_> =
+        (0..execution.views.partition_count()).map(|partition| (partition, partition)).collect();
+    requests.retain(|(partition, _)| batch.iter().any(|search| search.scope.includes(*partition)));
+    let responses = execution.views.call("search", &requests, |partition, view, mut shard, call| {
+        let included = batch.iter().filter(|search| search.scope.includes(*partition));
+        let searches = included.map(|search| search.request(*partition, explain)).collect();
+        let message = call.request(shard::SearchBatchRequest { target: call.target(), searches, view });
+        async move { shard.search_batch(message).await }
+    });
+    let responses = responses.await?;
+    // For each search, the hits of each partition.
+    let mut lists = vec![Vec::new(); batch.len()];
+    for (&(partition, _), response) in requests.iter().zip(responses) {
+        let Some(response) = response else { continue };
+        let mut responses = response.responses.into_iter();
+        for (_, lists) in batch.iter().zip(&mut lists).filter(|(search, _)| search.scope.includes(partition))
+        {
+            let response =
+                responses.next().ok_or_else(|| invalid_response("a search of a batch has no response"))?;
+            execution
+                .add_partition_plan(execution.views.context.view.partitions[partition].id, response.plan);
+            lists.push(partition_hits(partition, response.hits)?);
+        }
+    }
+    Ok(batch
+        .iter()
+        .zip(lists)
+        .map(|(search, lists)| search.candidates(merge::hits(lists, 0, search.limit())))
+        .collect())
+}

@@ -1,0 +1,74 @@
+//! The page of a query without groups.
+//!
+//! An approximate vector search finds almost all of the nearest records. If it searches for more hits, it can find some that a
+//! shorter search missed, and ranks them among the first ones. A page that skips the first hits of a longer search would then repeat
+//! hits of the previous page and omit others. So all pages of the same size are parts of one [`Ranking`], which begins with the hits
+//! of the first page.
+
+use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::query::{Candidate, Effort, Operation, Source};
+use flotilla_model::schema::IndexKind;
+
+use super::execution::Execution;
+use super::node_search::{self, NodeSearch};
+use super::ranking::{Ranking, next_count};
+use super::stage::{self, Hits, is_node_search};
+
+/// Returns the hits of the last stage from `offset` on.
+pub(super) async fn hits(execution: &mut Execution<'_>, offset: usize) -> Hits {
+    let root = &execution.query.root;
+    let end = offset + root.limit;
+    let source = match &root.operation {
+        Operation::Source(source) if is_node_search(source) => source,
+        _ => return Ok(skip(stage::run(execution, root, end).await?, offset)),
+    };
+    let timer = execution.begin_stage(root.kind());
+    let mut search = stage::prepare(execution, root, stage::filtered_scope(root), end).await?;
+    let hits = if offset > 0 && is_approximate(source) {
+        // Boxed, so that first pages do not reserve space for it.
+        Box::pin(later_page(execution, search, offset)).await?
+    } else {
+        // Every hit of a single partition is in the response, so the search also returns the records.
+        if execution.views.partition_count() == 1 {
+            let parts = execution.output.record_parts();
+            search.search.offset = offset as u32;
+            search.search.with_payload = parts.with_payload;
+            search.search.with_vectors = parts.with_vectors;
+            search.search.fields = parts.fields;
+        }
+        skip(node_search::search(execution, &search).await?, offset)
+    };
+    execution.end_stage(timer, hits.len());
+    Ok(hits)
+}
+
+fn skip(mut hits: Vec<Candidate>, offset: usize) -> Vec<Candidate> {
+    hits.drain(..offset.min(hits.len()));
+    hits
+}
+
+fn is_approximate(source: &Source) -> bool {
+    source
+        .nearest_field()
+        .is_some_and(|field| field.effort != Effort::Exact && field.spec.index != IndexKind::Flat)
+}
+
+async fn later_page(execution: &mut Execution<'_>, mut search: NodeSearch, offset: usize) -> Hits {
+    let limit = execution.query.root.limit;
+    let mut ranking = Ranking::default();
+    let mut count = limit;
+    loop {
+        search.set_limit(count);
+        let hits = node_search::search(execution, &search).await?;
+        let is_complete = hits.len() < count;
+        ranking.append(hits, count);
+        if is_complete || ranking.len() >= offset + limit || count >= LIMIT_MAX as usize {
+            break;
+        }
+        count = next_count(count);
+    }
+    let hits = ranking.into_hits().into_iter().filter(|hit| execution.views.is_available(hit.partition));
+    let mut page: Vec<Candidate> = hits.skip(offset).take(limit).collect();
+    page.sort_by(Candidate::order);
+    Ok(page)
+}

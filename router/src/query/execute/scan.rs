@@ -1,0 +1,76 @@
+//! The source that returns records in the order of a field or of their keys.
+
+use flotilla_model::query::{Candidate, ScanOrder};
+use flotilla_proto::convert::{decode_key, decode_version, key_to_wire, value_to_wire};
+use flotilla_proto::shard;
+
+use super::execution::Execution;
+use super::node_search::RecordScope;
+use super::views::{Interruption, invalid_response};
+use crate::nodes::merge::{self, FetchedRecords, PageCapacity, PageStatus};
+use crate::records::read::scan::{RecordPosition, check_page};
+
+/// Returns the first `count` records of the scope, all with the score 1.
+pub(super) async fn first_records(
+    execution: &mut Execution<'_>,
+    order: &ScanOrder,
+    scope: &RecordScope,
+    count: usize,
+) -> Result<Vec<Candidate>, Interruption> {
+    let has_positions = !order.field.is_empty() || order.is_descending;
+    let partitions = 0..execution.views.partition_count();
+    let mut runs: Vec<FetchedRecords<RecordPosition, Candidate>> = partitions
+        .map(|partition| FetchedRecords { more: scope.includes(partition), ..Default::default() })
+        .collect();
+    let mut page = Vec::new();
+    let mut capacity = PageCapacity { records: count, bytes: usize::MAX };
+    while merge::page(&mut runs, &mut page, &mut capacity, |_| 0) == PageStatus::NeedsMore {
+        let last = page.last().map(|(position, _)| position);
+        // An even share of the remaining records, with a reserve.
+        let limit = (2 * capacity.records.div_ceil(runs.len()) + 8).min(capacity.records);
+        let mut requests = Vec::new();
+        for partition in
+            (0..runs.len()).filter(|partition| runs[*partition].records.is_empty() && runs[*partition].more)
+        {
+            let filter = scope.filter_for(partition);
+            requests.push((
+                partition,
+                shard::ScanRequest { filter, limit: limit as u32, ..request_after(order, last) },
+            ));
+        }
+        let responses = execution.views.call("scan", &requests, |request, view, mut shard, call| {
+            let message = call.request(shard::ScanRequest { target: call.target(), view, ..request.clone() });
+            async move { shard.scan(message).await }
+        });
+        let responses = responses.await?;
+        for (&(partition, _), response) in requests.iter().zip(responses) {
+            let run =
+                check_page(response.unwrap_or_default(), last, has_positions).map_err(invalid_response)?;
+            runs[partition].more = run.more;
+            for (position, record) in run.records {
+                let key = decode_key("record", &record).map_err(invalid_response)?;
+                let version = decode_version("record", &record).map_err(invalid_response)?;
+                runs[partition]
+                    .records
+                    .push_back((position, Candidate { key, score: 1.0, version, partition }));
+            }
+        }
+    }
+    Ok(page.into_iter().map(|(_, record)| record).collect())
+}
+
+/// Returns a request for the keys of the records after `last`.
+fn request_after(order: &ScanOrder, last: Option<&RecordPosition>) -> shard::ScanRequest {
+    let mut request = shard::ScanRequest {
+        order_by: order.field.clone(),
+        descending: order.is_descending,
+        order_from: order.start.as_ref().map(value_to_wire),
+        ..Default::default()
+    };
+    match last {
+        Some(RecordPosition::Key(key)) => request.after = Some(key_to_wire(key)),
+        Some(RecordPosition::Opaque(position)) => request.after_position.clone_from(position),
+        None => {}
+    }
+    request
+}

@@ -1,0 +1,191 @@
+//! Runs a stage: first its inputs, then its operation. Each operation is a pure function of the hits of the inputs and of the data
+//! that it reads in the pinned views.
+
+use flotilla_model::limits::PARTITION_SEARCHES_MAX;
+use flotilla_model::query::examples::{Examples, Objective, average};
+use flotilla_model::query::fuse::RankedList;
+use flotilla_model::query::{Candidate, Operation, Source, Stage};
+use flotilla_proto::convert::key_to_wire;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::execution::Execution;
+use super::node_search::{self, NodeSearch, RecordScope};
+use super::views::Interruption;
+use super::{diversify, examples, formula, fuse, scan};
+
+/// The hits of a stage.
+pub(super) type Hits = Result<Vec<Candidate>, Interruption>;
+
+/// Returns the best `count` hits of a stage.
+pub(super) fn run<'a, 'e>(
+    execution: &'e mut Execution<'a>,
+    stage: &'a Stage,
+    count: usize,
+) -> BoxFuture<'e, Hits> {
+    Box::pin(async move {
+        let timer = execution.begin_stage(stage.kind());
+        let mut hits = match &stage.operation {
+            Operation::Source(source) | Operation::Rescore(source, _) => {
+                let scope = scope_of(execution, stage).await?;
+                run_source(execution, stage, source, scope, count).await?
+            }
+            Operation::Fuse(fusion) => {
+                let mut ranking = fuse::FusedRanking::new(fusion, stage);
+                while let Some(limits) = ranking.next_limits(count) {
+                    let inputs = run_inputs(execution, stage, limits).await?;
+                    ranking.add_part(execution, inputs.lists, &inputs.searches).await?;
+                }
+                ranking.into_hits()
+            }
+            Operation::Formula(formula) => {
+                let lists = input_hits(execution, stage).await?;
+                formula::score(execution, formula, &stage.path, lists).await?
+            }
+            Operation::Diversify(diversity) => {
+                let hits = input_hits(execution, stage).await?.concat();
+                diversify::select(execution, diversity, &stage.path, hits, count).await?
+            }
+        };
+        hits.retain(|hit| execution.views.is_available(hit.partition) && stage.accepts(hit.score));
+        hits.truncate(count);
+        execution.end_stage(timer, hits.len());
+        Ok(hits)
+    })
+}
+
+/// Returns the records that the source of a stage considers. Runs the inputs, if there are any.
+pub(super) async fn scope_of<'a>(
+    execution: &mut Execution<'a>,
+    stage: &'a Stage,
+) -> Result<RecordScope, Interruption> {
+    match &stage.operation {
+        // The hits of the inputs match the filters of the stage.
+        Operation::Rescore(_, filter) => {
+            let lists = Box::pin(input_hits(execution, stage)).await?;
+            Ok(RecordScope::matching(filter).among(lists.iter().flatten()))
+        }
+        _ => Ok(filtered_scope(stage)),
+    }
+}
+
+pub(super) fn filtered_scope(stage: &Stage) -> RecordScope {
+    RecordScope::matching(stage.filters.iter().map(|filter| &**filter))
+}
+
+/// Whether the nodes can compute the hits of a source with one search.
+pub(super) fn is_node_search(source: &Source) -> bool {
+    matches!(source, Source::Text(_) | Source::Sample(_)) || source.nearest_field().is_some()
+}
+
+/// Returns the search for the source of a stage, which must be a [node search](is_node_search). Reads its examples and weighs its
+/// words.
+pub(super) async fn prepare<'a>(
+    execution: &mut Execution<'a>,
+    stage: &'a Stage,
+    scope: RecordScope,
+    count: usize,
+) -> Result<NodeSearch, Interruption> {
+    // Boxed, so that searches by vector do not reserve space for the other calls.
+    let mut search = match stage.source() {
+        Some(Source::Nearest(field, vector)) => NodeSearch::nearest(execution, field, vector.clone()).await?,
+        Some(Source::Text(text)) => Box::pin(NodeSearch::text(execution, text)).await?,
+        Some(Source::Sample(seed)) => NodeSearch::sample(*seed),
+        Some(Source::Examples(
+            field,
+            examples @ Examples { objective: Objective::Average(positive), .. },
+        )) => {
+            let vectors = Box::pin(examples::read_vectors(execution, field, examples)).await?;
+            let vector = average(&field.spec, &vectors[..*positive], &vectors[*positive..]);
+            let vector = vector.map_err(|violation| violation.with_prefix(&examples.path))?;
+            let mut search = NodeSearch::nearest(execution, field, vector).await?;
+            search.without = examples.keys().iter().map(key_to_wire).collect();
+            search
+        }
+        _ => return Err(tonic::Status::internal("the stage is not a search").into()),
+    };
+    search.search.score_threshold = stage.threshold;
+    search.set_scope(scope);
+    search.set_limit(count);
+    Ok(search)
+}
+
+async fn run_source<'a>(
+    execution: &mut Execution<'a>,
+    stage: &'a Stage,
+    source: &'a Source,
+    scope: RecordScope,
+    count: usize,
+) -> Hits {
+    match source {
+        Source::Nothing => Ok(Vec::new()),
+        Source::Scan(order) => scan::first_records(execution, order, &scope, count).await,
+        Source::Examples(field, examples) if !examples.is_average() => {
+            examples::compare(execution, field, examples, scope, count).await
+        }
+        Source::Nearest(..) | Source::Text(_) | Source::Sample(_) | Source::Examples(..) => {
+            let search = prepare(execution, stage, scope, count).await?;
+            node_search::search(execution, &search).await
+        }
+    }
+}
+
+/// The results of the inputs of a stage.
+struct Inputs {
+    lists: Vec<RankedList>,
+    /// For each input that is a node search, that search.
+    searches: Vec<Option<NodeSearch>>,
+}
+
+/// Returns the hits of each input, with its own limit.
+async fn input_hits<'a>(
+    execution: &mut Execution<'a>,
+    stage: &'a Stage,
+) -> Result<Vec<Vec<Candidate>>, Interruption> {
+    let limits = stage.inputs.iter().map(|input| input.limit).collect();
+    let inputs = run_inputs(execution, stage, limits).await?;
+    Ok(inputs.lists.into_iter().map(|list| list.hits).collect())
+}
+
+/// Runs the inputs with these limits. Consecutive node searches share their calls.
+async fn run_inputs<'a>(
+    execution: &mut Execution<'a>,
+    stage: &'a Stage,
+    limits: Vec<usize>,
+) -> Result<Inputs, Interruption> {
+    let mut found: Vec<Vec<Candidate>> = Vec::with_capacity(limits.len());
+    let mut searches = Vec::with_capacity(limits.len());
+    while let Some(next) = stage.inputs.get(found.len()) {
+        let started = Instant::now();
+        let mut batch = Vec::new();
+        for (input, limit) in stage.inputs.iter().zip(&limits).skip(found.len()) {
+            if batch.len() == PARTITION_SEARCHES_MAX
+                || !matches!(&input.operation, Operation::Source(source) if is_node_search(source))
+            {
+                break;
+            }
+            batch.push(prepare(execution, input, filtered_scope(input), *limit).await?);
+        }
+        if batch.is_empty() {
+            found.push(run(execution, next, limits[found.len()]).await?);
+            searches.push(None);
+            continue;
+        }
+        let lists = node_search::search_all(execution, &batch).await?;
+        for (hits, mut search) in lists.into_iter().zip(batch) {
+            execution.add_stage(stage.inputs[found.len()].kind(), started, hits.len());
+            // The filters can be large, and only the fusion needs the search again.
+            search.scope = RecordScope::default();
+            searches.push(Some(search));
+            found.push(hits);
+        }
+    }
+    let mut lists = Vec::with_capacity(found.len());
+    for ((mut hits, input), limit) in found.into_iter().zip(&stage.inputs).zip(limits) {
+        let is_cut = hits.len() >= limit;
+        // A partition can fail after its first inputs. Its hits would have only a part of their score.
+        hits.retain(|hit| execution.views.is_available(hit.partition));
+        lists.push(RankedList { hits, is_cut, is_text: matches!(input.source(), Some(Source::Text(_))) });
+    }
+    Ok(Inputs { lists, searches })
+}

@@ -1,0 +1,197 @@
+//! Calls to the partitions of a query. The first response of a partition pins its view: the node, and the log index of the state
+//! that it read. All later calls request that view, so that the stages of a query read the same records.
+
+use flotilla_model::Violation;
+use flotilla_model::ids::{LogIndex, NodeId};
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::{shard, v1};
+use tonic::{Code, Response, Status};
+
+use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
+use crate::nodes::fanout::{CallContext, CallError, ReplicaSelector};
+use crate::nodes::node_client::NodeClient;
+use crate::request::read_context::ReadContext;
+
+/// Why an attempt of a query ended without a result.
+#[derive(Debug)]
+pub(crate) enum Interruption {
+    /// Repeat the query with a newer placement map.
+    StalePlacement,
+    /// A node no longer has a pinned view: repeat the query.
+    ViewLost,
+    /// Return this status to the caller.
+    Failed(Status),
+}
+
+impl From<Status> for Interruption {
+    fn from(status: Status) -> Interruption {
+        Interruption::Failed(status)
+    }
+}
+
+impl From<Violation> for Interruption {
+    fn from(violation: Violation) -> Interruption {
+        Interruption::Failed(invalid(violation))
+    }
+}
+
+pub(super) fn invalid_response(reason: impl std::fmt::Display) -> Status {
+    ApiError::Internal(format!("a node sent an invalid response: {reason}")).into()
+}
+
+/// A response that was read from a view.
+pub(super) trait ViewResponse {
+    fn log_index(&self) -> LogIndex;
+}
+
+macro_rules! impl_view_response {
+    ($($message:ident),*) => {
+        $(impl ViewResponse for shard::$message {
+            fn log_index(&self) -> LogIndex {
+                self.log_index
+            }
+        })*
+    };
+}
+
+impl_view_response!(AggregateResponse, GetResponse, ScanResponse, SearchResponse, TextStatsResponse);
+
+impl ViewResponse for shard::SearchBatchResponse {
+    fn log_index(&self) -> LogIndex {
+        self.responses.first().map_or(0, |response| response.log_index)
+    }
+}
+
+#[derive(Clone, Debug)]
+enum PartitionState {
+    NotCalled,
+    Pinned(NodeId, LogIndex),
+    /// A call failed, and the caller allows partial results. The query ignores all hits of the partition.
+    Missing(Status),
+}
+
+/// The views of all partitions. A partition is identified by its position in the collection.
+pub(super) struct PinnedViews<'a> {
+    pub(super) context: ReadContext<'a>,
+    partitions: Vec<PartitionState>,
+    has_changed: bool,
+}
+
+impl<'a> PinnedViews<'a> {
+    pub(super) fn new(context: ReadContext<'a>) -> PinnedViews<'a> {
+        let partitions = vec![PartitionState::NotCalled; context.view.partitions.len()];
+        PinnedViews { context, partitions, has_changed: false }
+    }
+
+    pub(super) fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
+    /// Returns the error of a partition that did not answer a call.
+    pub(super) fn error_of(&self, partition: usize) -> Option<&Status> {
+        match &self.partitions[partition] {
+            PartitionState::Missing(status) => Some(status),
+            _ => None,
+        }
+    }
+
+    /// Whether the partition has answered all calls so far.
+    pub(super) fn is_available(&self, partition: usize) -> bool {
+        self.error_of(partition).is_none()
+    }
+
+    /// Returns whether a partition has answered from a newer view than its pinned one, since the last call of this method.
+    pub(super) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Returns the argument of [`PinnedViews::call`] that sends a request to all partitions.
+    pub(super) fn for_each_partition<M: Copy>(&self, request: M) -> Vec<(usize, M)> {
+        (0..self.partitions.len()).map(|partition| (partition, request)).collect()
+    }
+
+    /// Sends each request to its partition. `send` also receives the log index of the view, which is 0 in the first call. Returns
+    /// the responses in the order of the requests, and `None` for missing partitions.
+    pub(super) async fn call<'r, M: Sync, T: ViewResponse + Send, F>(
+        &mut self,
+        operation: &'static str,
+        requests: &'r [(usize, M)],
+        send: impl Fn(&'r M, LogIndex, NodeClient, CallContext) -> F + Sync,
+    ) -> Result<Vec<Option<T>>, Interruption>
+    where
+        F: Future<Output = Result<Response<T>, Status>> + Send,
+    {
+        let context = self.context;
+        let send = &send;
+        let mut calls = Vec::with_capacity(requests.len());
+        let mut called = Vec::with_capacity(requests.len());
+        let mut uses_views = false;
+        for (position, (partition, request)) in requests.iter().enumerate() {
+            let (replicas, view) = match self.partitions[*partition] {
+                PartitionState::NotCalled => (ReplicaSelector::AllowedBy(context.options), 0),
+                PartitionState::Pinned(node, view) => (ReplicaSelector::WithView(node, view), view),
+                PartitionState::Missing(_) => continue,
+            };
+            uses_views |= view != 0;
+            let id = context.view.partitions[*partition].id;
+            calls.push(
+                context.call_by(operation, id, replicas, move |shard, call| send(request, view, shard, call)),
+            );
+            called.push(position);
+        }
+        let results = context.gather(calls).await.map_err(|error| match error {
+            CallError::StaleView => Interruption::StalePlacement,
+            // The node has restarted, or the partition has another leader.
+            CallError::Failed(status)
+                if uses_views && matches!(status.code(), Code::Aborted | Code::NotFound) =>
+            {
+                Interruption::ViewLost
+            }
+            CallError::Failed(status) => Interruption::Failed(status),
+        })?;
+        let mut responses: Vec<Option<T>> = requests.iter().map(|_| None).collect();
+        for (position, result) in called.into_iter().zip(results) {
+            responses[position] = self.record(requests[position].0, result);
+        }
+        Ok(responses)
+    }
+
+    fn record<T: ViewResponse>(
+        &mut self,
+        partition: usize,
+        result: Result<PartitionResponse<T>, Status>,
+    ) -> Option<T> {
+        let state = &mut self.partitions[partition];
+        match (result, &*state) {
+            (_, PartitionState::Missing(_)) => None,
+            (Ok(PartitionResponse { value, node }), PartitionState::NotCalled) => {
+                *state = PartitionState::Pinned(node, value.log_index());
+                Some(value)
+            }
+            (Ok(PartitionResponse { value, .. }), PartitionState::Pinned(_, view)) => {
+                self.has_changed |= value.log_index() != *view;
+                Some(value)
+            }
+            (Err(status), _) => {
+                *state = PartitionState::Missing(status);
+                None
+            }
+        }
+    }
+
+    /// Returns the coverage of the query.
+    ///
+    /// # Errors
+    /// No partition answered.
+    pub(super) fn coverage(&self) -> Result<v1::Coverage, Status> {
+        let mut coverage = CoverageBuilder::default();
+        for (partition, state) in self.context.view.partitions.iter().zip(&self.partitions) {
+            match state {
+                PartitionState::NotCalled => {}
+                PartitionState::Pinned(node, view) => coverage.record_response(partition.id, *view, *node),
+                PartitionState::Missing(status) => coverage.record_missing(partition.id, status),
+            }
+        }
+        self.context.router.finish_coverage("search", coverage)
+    }
+}
