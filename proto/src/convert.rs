@@ -34,7 +34,7 @@ pub use encoded::{
     record_to_encoded, with_key,
 };
 pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
-pub use filter::{filter_from_wire, filter_to_wire};
+pub use filter::{check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire};
 pub use fulltext::{
     clause_to_wire, clauses_from_wire, expansion_to_wire, expansions_from_wire, text_query_from_wire,
 };

@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub(crate) mod datetime_warning;
+pub(crate) mod expressions;
 pub(crate) mod pattern_warning;
 pub(crate) mod read_context;
 pub(crate) mod request_ids;

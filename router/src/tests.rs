@@ -3,6 +3,7 @@
 mod aggregate;
 mod cluster;
 mod cluster_identity;
+mod expressions;
 pub(crate) mod fake_node;
 mod faults;
 mod groups;

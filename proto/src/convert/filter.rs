@@ -1,17 +1,36 @@
 //! Filters.
 
 use flotilla_model::Violation;
-use flotilla_model::filter::{Bounds, Filter};
-use flotilla_model::limits::FILTER_DEPTH_MAX;
+use flotilla_model::filter::{Bounds, Filter, text};
+use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX};
 use flotilla_model::schema::check_max;
 
 use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
 use crate::v1;
 use crate::v1::filter::Kind;
 
-/// Converts a filter. Rejects an empty one, and one nested deeper than [`FILTER_DEPTH_MAX`].
+/// Converts a filter, and parses its expressions. Rejects an empty filter, and one nested deeper than [`FILTER_DEPTH_MAX`].
 pub fn filter_from_wire(filter: v1::Filter) -> Result<Filter, Violation> {
+    check_expression_bytes(expression_bytes(&filter))?;
     nested(filter, 1)
+}
+
+/// Returns the total size of the expressions within a filter. An empty expression counts as one byte, so 0 means that the filter
+/// contains no expression.
+pub fn expression_bytes(filter: &v1::Filter) -> usize {
+    match &filter.kind {
+        Some(Kind::Expression(expression)) => expression.len().max(1),
+        Some(Kind::All(list) | Kind::Any(list)) => list.filters.iter().map(expression_bytes).sum(),
+        Some(Kind::AtLeast(test)) => test.filters.iter().map(expression_bytes).sum(),
+        Some(Kind::Not(part)) => expression_bytes(part),
+        Some(Kind::Element(test)) => test.filter.as_deref().map_or(0, expression_bytes),
+        _ => 0,
+    }
+}
+
+/// Rejects expressions with a total size above [`FILTER_TEXT_BYTES_MAX`].
+pub fn check_expression_bytes(bytes: usize) -> Result<(), Violation> {
+    check_max("filter.expression", "bytes", FILTER_TEXT_BYTES_MAX, bytes)
 }
 
 fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
@@ -28,6 +47,12 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
     };
     Ok(match filter.kind {
         None => return Err(Violation::new("filter", "a condition is needed")),
+        Some(Kind::Expression(expression)) => {
+            let parsed = text::parse(&expression)
+                .map_err(|error| Violation::new("filter.expression", error.to_string()))?;
+            // The parser does not count the levels above the expression.
+            nested(filter_to_wire(&parsed), depth)?
+        }
         Some(Kind::All(list)) => Filter::All(each(list)?),
         Some(Kind::Any(list)) => Filter::Any(each(list)?),
         Some(Kind::Not(part)) => Filter::Not(Box::new(nested(*part, depth + 1)?)),
@@ -190,5 +215,34 @@ mod tests {
     #[test]
     fn filter_without_a_kind_is_rejected() {
         assert!(filter_from_wire(v1::Filter::default()).is_err());
+    }
+
+    fn expression(text: &str) -> v1::Filter {
+        v1::Filter { kind: Some(Kind::Expression(text.to_owned())) }
+    }
+
+    fn all(filters: Vec<v1::Filter>) -> v1::Filter {
+        v1::Filter { kind: Some(Kind::All(v1::filter::List { filters })) }
+    }
+
+    #[test]
+    fn expressions_are_parsed_at_any_level() {
+        let negated = v1::Filter { kind: Some(Kind::Not(Box::new(expression("key = 7")))) };
+        let filter = filter_from_wire(all(vec![expression("a = 1 or exists b"), negated])).unwrap();
+        assert_eq!(Ok(filter), text::parse("(a = 1 or exists b) and not key = 7"));
+    }
+
+    #[test]
+    fn invalid_expressions_are_rejected() {
+        let error = filter_from_wire(expression("cpu == 8")).unwrap_err();
+        assert_eq!(error.to_string(), "filter.expression: column 5: use `=` for equality");
+        assert!(filter_from_wire(expression("")).is_err());
+
+        let half = expression(&format!("true{}", " ".repeat(FILTER_TEXT_BYTES_MAX / 2)));
+        let error = filter_from_wire(all(vec![half; 2])).unwrap_err();
+        assert_eq!(error.to_string(), "filter.expression: 1048584 bytes, the limit is 1048576");
+
+        let deep = (1..FILTER_DEPTH_MAX).fold(expression("a != 1"), |inner, _| all(vec![inner]));
+        assert_eq!(filter_from_wire(deep).unwrap_err().to_string(), "filter: 33 levels, the limit is 32");
     }
 }

@@ -102,7 +102,7 @@ pub struct Record {
 pub struct Filter {
     #[prost(
         oneof = "filter::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub kind: ::core::option::Option<filter::Kind>,
 }
@@ -335,6 +335,10 @@ pub mod filter {
         /// like range, but compares datetimes even if the field is not declared as datetime
         #[prost(message, tag = "22")]
         DatetimeRange(Range),
+        /// A filter in the text form of the commands, such as `cpu >= 8 and name ~ "web*"`. The server parses it, and its levels and
+        /// conditions count for the whole filter. All expressions of a request have at most 1 MiB together.
+        #[prost(string, tag = "23")]
+        Expression(::prost::alloc::string::String),
     }
 }
 /// Which partitions contributed to a response, and which are missing. Also contains warnings.

@@ -28,6 +28,7 @@ use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
+use crate::request::expressions;
 use crate::request::request_ids::RequestIds;
 use crate::request::scope::{RequestTarget, Scope, ScopedRequest, ScopedResponse};
 use crate::request::server_files::ServerFiles;
@@ -405,6 +406,7 @@ impl Router {
             };
             let is_read = matches!(class, Class::Read);
             let _permits = self.admit(scope, class, deadline).await?;
+            let _filter_memory = expressions::parse(&mut message)?;
             let query = self.slow_queries.observe(name, is_read, &mut message);
             self.bind(scope, &mut message, deadline).await?;
             // Boxed: each future around it would otherwise copy it once or twice.

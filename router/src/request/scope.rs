@@ -46,6 +46,9 @@ pub(crate) trait ScopedRequest {
         None
     }
 
+    /// Calls `visit` with each filter of the request, including conditions and the filters of nested searches.
+    fn visit_filters(&mut self, _visit: &mut dyn FnMut(&mut v1::Filter)) {}
+
     /// The flag that requests the execution plan, in a search.
     fn explain_mut(&mut self) -> Option<&mut bool> {
         None
@@ -178,6 +181,10 @@ macro_rules! impl_scoped_request {
 
             $(fn filter(&self) -> Option<&v1::Filter> {
                 self.$filter.as_ref()
+            }
+
+            fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+                self.$filter.iter_mut().for_each(visit);
             })?
 
             $($($methods)*)?
@@ -195,7 +202,14 @@ macro_rules! impl_scoped_request {
 impl_scoped_request!(
     in v1:
     AggregateRequest.collection.filter,
-    CombineRequest.collection,
+    CombineRequest.collection {
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            self.searches.iter_mut().for_each(|search| search.visit_filters(visit));
+            if let Some(v1::combine_request::Scoring::Formula(formula)) = &mut self.scoring {
+                formula.conditions.values_mut().for_each(visit);
+            }
+        }
+    },
     CountRequest.collection.filter,
     DeleteCollectionRequest.name {
         const RESOLVES_ALIAS: bool = false;
@@ -205,7 +219,15 @@ impl_scoped_request!(
     ScanRequest.collection.filter,
     UpdateCollectionRequest.name,
 );
-impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
+impl_scoped_request!(
+    in passed:
+    ReplaceRequest.collection.filter,
+    UpsertRequest.collection {
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            self.condition.iter_mut().for_each(visit);
+        }
+    },
+);
 impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
 impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
@@ -224,12 +246,26 @@ impl_scoped_request!(
                 _ => None,
             }
         }
+
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            if let Some(v1::delete_request::Target::Filter(filter)) = &mut self.target {
+                visit(filter);
+            }
+        }
     },
     PatchRequest.collection {
         fn filter(&self) -> Option<&v1::Filter> {
             match &self.target {
                 Some(v1::patch_request::Target::Matching(matching)) => matching.filter.as_ref(),
                 _ => None,
+            }
+        }
+
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            match &mut self.target {
+                Some(v1::patch_request::Target::Matching(matching)) => matching.filter.iter_mut().for_each(visit),
+                Some(v1::patch_request::Target::Patches(list)) => list.condition.iter_mut().for_each(visit),
+                None => {}
             }
         }
     },

@@ -12,6 +12,7 @@ use crate::query::aggregate;
 use crate::records::read::scan;
 use crate::records::{patch, read, replace, write};
 use crate::request::admission::Arrival;
+use crate::request::expressions;
 use crate::request::router::Operation;
 use crate::request::scope::{Scope, ScopedRequest};
 use crate::service::pipeline;
@@ -108,12 +109,15 @@ impl Records for PublicApi {
         let work = async {
             scope.authorize(&mut message)?;
             let tenant_permit = self.0.enter_tenant(&scope, deadline).await?;
-            Ok((scan::scan_stream(self.0.clone(), message).await?, tenant_permit))
+            let filter_memory = expressions::parse(&mut message)?;
+            Ok((scan::scan_stream(self.0.clone(), message).await?, tenant_permit, filter_memory))
         };
         let result = self.0.metrics.measure("scan_stream", work).await;
-        let (pages, tenant_permit) = result.map_err(|status| self.0.status_for_caller(&scope, status))?;
+        let (pages, tenant_permit, filter_memory) =
+            result.map_err(|status| self.0.status_for_caller(&scope, status))?;
         let pages = pages.map(move |page| {
             let _permit = &tenant_permit;
+            let _memory = &filter_memory;
             page.map_err(|status| scope.localize_status(status))
         });
         Ok(Response::new(Box::pin(pages)))
@@ -165,18 +169,20 @@ fn scoped_messages<'a, M: ScopedRequest + Send + 'a>(
     messages: Streaming<M>,
     check: ScopeCheck,
 ) -> impl Stream<Item = Result<M, Status>> + Unpin + 'a {
-    let state = (messages, Arrival::New);
-    Box::pin(futures::stream::try_unfold(state, move |(mut messages, arrival)| async move {
+    // The state keeps the memory of the expressions of a message until the next message.
+    let state = (messages, Arrival::New, None);
+    Box::pin(futures::stream::try_unfold(state, move |(mut messages, arrival, _)| async move {
         let Some(mut message) = messages.next().await.transpose()? else { return Ok(None) };
         if check == ScopeCheck::EveryMessage || arrival == Arrival::New {
             scope.authorize(&mut message)?;
         }
         router.count_message(scope, arrival).await?;
+        let filter_memory = expressions::parse(&mut message)?;
         #[cfg(feature = "sim")]
         if crate::planted_bug::are_aliases_unbound() {
-            return Ok(Some((message, (messages, Arrival::Admitted))));
+            return Ok(Some((message, (messages, Arrival::Admitted, filter_memory))));
         }
         router.bind(scope, &mut message, router.admission.within(None)).await?;
-        Ok(Some((message, (messages, Arrival::Admitted))))
+        Ok(Some((message, (messages, Arrival::Admitted, filter_memory))))
     }))
 }

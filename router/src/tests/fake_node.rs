@@ -314,6 +314,7 @@ impl FakeNode {
         partition: PartitionId,
         filter: Option<v1::Filter>,
     ) -> Result<(Vec<Record>, u64), Status> {
+        assert_eq!(filter.as_ref().map_or(0, flotilla_proto::convert::expression_bytes), 0, "{filter:?}");
         let filter = filter.map(filter_from_wire).transpose().map_err(invalid)?;
         let compiled =
             filter.map(|f| CompiledFilter::new(&f, &placement.spec)).transpose().map_err(invalid)?;
