@@ -58,6 +58,11 @@ pub fn glob(field: &str, pattern: &str) -> Filter {
     Filter::Glob(field.to_owned(), pattern.to_owned())
 }
 
+/// Like [`glob`], but upper and lower case are equal.
+pub fn glob_ignoring_case(field: &str, pattern: &str) -> Filter {
+    Filter::GlobIgnoringCase(field.to_owned(), pattern.to_owned())
+}
+
 /// The text contains all words of `query`, in any order.
 pub fn matches(field: &str, query: &str) -> Filter {
     Filter::Match { field: field.to_owned(), query: query.to_owned(), any: false }
@@ -196,6 +201,7 @@ mod tests {
                 "within_polygon(p, (0, 0, 0, 2, 2, 0))",
             ),
             (except("a", [1, 2]), "except(a, (1, 2))"),
+            (glob_ignoring_case("a", "web*"), "a ~* 'web*'"),
             (has_null("a"), "has_null(a)"),
             (value_count("a", 1, Some(3)), "value_count(a, 1, 3)"),
             (element("d", eq("d.gb", 8)), "element(d, d.gb = 8)"),

@@ -230,7 +230,8 @@ impl Vocabulary for ColumnArguments<'_> {
             | Filter::Except(name, _)
             | Filter::Range(name, _)
             | Filter::Prefix(name, _)
-            | Filter::Glob(name, _) => class_of(name) != Class::TimeText,
+            | Filter::Glob(name, _)
+            | Filter::GlobIgnoringCase(name, _) => class_of(name) != Class::TimeText,
             _ => true,
         };
         has_sql && CompiledFilter::new(condition, &spec(1)).is_ok()
@@ -350,6 +351,11 @@ impl Condition {
             Filter::Glob(name, pattern) => {
                 self.text.push_str(&format!("coalesce(typeof({name}) = 'text' and {name} glob ?, 0)"));
                 self.values.push(Sql::Text(glob(pattern)));
+            }
+            // SQLite converts only ASCII letters. The other letters of the texts and patterns are in lower case.
+            Filter::GlobIgnoringCase(name, pattern) => {
+                self.text.push_str(&format!("coalesce(typeof({name}) = 'text' and lower({name}) glob ?, 0)"));
+                self.values.push(Sql::Text(glob(&pattern.to_ascii_lowercase())));
             }
             _ => panic!("unexpected filter: {filter:?}"),
         }

@@ -26,7 +26,8 @@ const VERSION_WITH_LONG_WORDS: u8 = 5;
 
 /// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
 /// Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes of replication factors and of preferred leaders.
-pub const COMMAND_SET: u32 = 3;
+/// Set 4 adds patterns that ignore case.
+pub const COMMAND_SET: u32 = 4;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -143,6 +144,9 @@ pub enum Operation {
 impl Operation {
     /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
     pub fn command_set(&self) -> u32 {
+        if self.filter().or(self.condition()).is_some_and(has_pattern_ignoring_case) {
+            return 4;
+        }
         let is_new = matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. });
         u32::from(is_new || self.has_long_words())
     }
@@ -161,6 +165,15 @@ impl Operation {
         }
     }
 
+    /// Returns the condition on the single records of a write by keys.
+    fn condition(&self) -> Option<&Filter> {
+        match self {
+            Operation::Change { options, .. } => options.condition.as_ref(),
+            Operation::UpsertMatching { filter, .. } => Some(filter),
+            _ => None,
+        }
+    }
+
     fn filter_mut(&mut self) -> Option<&mut Filter> {
         match self {
             Operation::DeleteMatching { filter, .. }
@@ -168,6 +181,16 @@ impl Operation {
             | Operation::Replace(ReplacementStep::Begin { filter, .. }) => Some(filter),
             _ => None,
         }
+    }
+}
+
+fn has_pattern_ignoring_case(filter: &Filter) -> bool {
+    match filter {
+        Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => {
+            parts.iter().any(has_pattern_ignoring_case)
+        }
+        Filter::Not(part) | Filter::Element { filter: part, .. } => has_pattern_ignoring_case(part),
+        other => matches!(other, Filter::GlobIgnoringCase(..)),
     }
 }
 
@@ -293,5 +316,24 @@ mod tests {
         assert_eq!(Command::decode(&bytes).unwrap(), command);
         bytes[0] = VERSION;
         assert_eq!(Command::decode(&bytes).unwrap(), delete(format!("commit {}", " ".repeat(40))));
+    }
+
+    #[test]
+    fn patterns_that_ignore_case_wait_for_upgraded_replicas() {
+        for (text, expected) in [("a = 1 and b !~ '*x'", [0, 1, 1]), ("a = 1 and b !~* '*x'", [4, 4, 4])] {
+            let filter = flotilla_model::filter::text::parse(text).unwrap();
+            let options = PatchOptions { condition: Some(filter.clone()), change: None };
+            let operations = [
+                Operation::DeleteMatching { filter: filter.clone(), fields: BTreeMap::new(), layout: 0 },
+                Operation::Change { patches: Vec::new(), rules: PayloadRules::default(), options },
+                Operation::UpsertMatching {
+                    rows: Vec::new(),
+                    filter,
+                    fields: BTreeMap::new(),
+                    records_max: None,
+                },
+            ];
+            assert_eq!(operations.each_ref().map(Operation::command_set), expected, "{text}");
+        }
     }
 }

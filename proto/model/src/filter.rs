@@ -132,6 +132,8 @@ pub enum Filter {
     HasVector(String),
     /// Like [`Filter::Range`], but compares datetimes even if the field is not declared as `datetime`.
     DatetimeRange(String, Bounds),
+    /// Like [`Filter::Glob`], but upper and lower case are equal.
+    GlobIgnoringCase(String, String),
 }
 
 /// The bounds of a range.
@@ -302,14 +304,18 @@ fn compile(
             needs_pattern(field, "prefix", kind, spec)?;
             Ok(Predicate::Prefix(lower_if_text(kind, prefix)))
         })?,
-        Filter::Glob(field, pattern) => leaf(field, spec, |kind| {
-            needs_pattern(field, "glob", kind, spec)?;
-            let location = || format!("filter.{field}.glob");
-            check_max(&location(), "bytes", GLOB_BYTES_MAX, pattern.len())?;
-            let glob = Glob::new(&lower_if_text(kind, pattern))
-                .map_err(|error| Violation::new(location(), error.to_string()))?;
-            Ok(Predicate::Glob(glob))
-        })?,
+        Filter::Glob(field, pattern) | Filter::GlobIgnoringCase(field, pattern) => {
+            leaf(field, spec, |kind| {
+                let ignores_case = matches!(filter, Filter::GlobIgnoringCase(..));
+                let test = if ignores_case { "glob_ignoring_case" } else { "glob" };
+                needs_pattern(field, test, kind, spec)?;
+                let location = format!("filter.{field}.{test}");
+                check_max(&location, "bytes", GLOB_BYTES_MAX, pattern.len())?;
+                let glob = Glob::new(&lower_if_text(kind, pattern))
+                    .map_err(|error| Violation::new(location, error.to_string()))?;
+                Ok(Predicate::Glob(if ignores_case { glob.ignoring_case() } else { glob }))
+            })?
+        }
         Filter::Match { field, query, any: true } => {
             any_leaf(field, spec, |kind| match_any(field, query, kind))?
         }

@@ -93,6 +93,7 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
         }
         Some(Kind::Prefix(p)) => Filter::Prefix(p.field, p.prefix),
         Some(Kind::Glob(g)) => Filter::Glob(g.field, g.pattern),
+        Some(Kind::GlobIgnoringCase(g)) => Filter::GlobIgnoringCase(g.field, g.pattern),
         Some(Kind::Match(m)) => Filter::Match { field: m.field, query: m.query, any: m.any },
         Some(Kind::Phrase(p)) => Filter::Phrase(p.field, p.query),
         Some(Kind::Exists(e)) => Filter::Exists(e.field),
@@ -165,6 +166,9 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
         Filter::Glob(field, pattern) => {
             Kind::Glob(v1::filter::Glob { field: field.clone(), pattern: pattern.clone() })
         }
+        Filter::GlobIgnoringCase(field, pattern) => {
+            Kind::GlobIgnoringCase(v1::filter::Glob { field: field.clone(), pattern: pattern.clone() })
+        }
         Filter::Match { field, query, any } => {
             Kind::Match(v1::filter::Match { field: field.clone(), query: query.clone(), any: *any })
         }
@@ -203,6 +207,7 @@ mod tests {
             Filter::Range("e".into(), range),
             Filter::Prefix("f".into(), "p".into()),
             Filter::Glob("g".into(), "a*\\?".into()),
+            Filter::GlobIgnoringCase("g".into(), "A*".into()),
             Filter::Keys(vec![1.into(), "k".into()]),
             Filter::Match { field: "h".into(), query: "a b".into(), any: true },
             Filter::Phrase("i".into(), "a b".into()),

@@ -102,7 +102,7 @@ pub struct Record {
 pub struct Filter {
     #[prost(
         oneof = "filter::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub kind: ::core::option::Option<filter::Kind>,
 }
@@ -339,6 +339,9 @@ pub mod filter {
         /// conditions count for the whole filter. All expressions of a request have at most 1 MiB together.
         #[prost(string, tag = "23")]
         Expression(::prost::alloc::string::String),
+        /// like glob, but upper and lower case of each character are equal
+        #[prost(message, tag = "24")]
+        GlobIgnoringCase(Glob),
     }
 }
 /// Which partitions contributed to a response, and which are missing. Also contains warnings.

@@ -10,7 +10,7 @@ pub(crate) fn find(filter: &v1::Filter) -> Option<String> {
         Kind::Not(part) => find(part),
         Kind::AtLeast(test) => test.filters.iter().find_map(find),
         Kind::Element(test) => find(test.filter.as_ref()?),
-        Kind::Glob(test) => describe(&test.field, &test.pattern),
+        Kind::Glob(test) | Kind::GlobIgnoringCase(test) => describe(&test.field, &test.pattern),
         _ => None,
     }
 }

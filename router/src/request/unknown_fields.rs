@@ -113,7 +113,7 @@ impl<'a> RequestFields<'a> {
             Some(Kind::Range(test) | Kind::DatetimeRange(test)) => &test.field,
             Some(Kind::Prefix(test)) => &test.field,
             Some(Kind::Exists(test)) => &test.field,
-            Some(Kind::Glob(test)) => &test.field,
+            Some(Kind::Glob(test) | Kind::GlobIgnoringCase(test)) => &test.field,
             Some(Kind::Match(test)) => &test.field,
             Some(Kind::Phrase(test)) => &test.field,
             Some(Kind::Within(test)) => &test.field,

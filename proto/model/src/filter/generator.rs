@@ -4,7 +4,7 @@ use super::{Bounds, Filter};
 use crate::record::{Key, Value};
 
 /// The number of variants of [`Filter`] that contain no other filter.
-const LEAF_KINDS: usize = 17;
+const LEAF_KINDS: usize = 18;
 
 /// Returns the random arguments of conditions. A test chooses them so that they often match its records.
 pub trait Vocabulary {
@@ -123,6 +123,7 @@ impl<V: Vocabulary> FilterGenerator<'_, V> {
                 Filter::WithinPolygon(field, rings.collect())
             }
             15 => Filter::Keys(self.list(0, |generator| generator.vocabulary.key())),
+            16 => Filter::GlobIgnoringCase(field, self.vocabulary.pattern().to_ascii_uppercase()),
             _ => Filter::HasVector(self.vocabulary.vector()),
         }
     }

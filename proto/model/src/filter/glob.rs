@@ -1,7 +1,8 @@
 //! Patterns with wildcards: `*` matches any run of characters, including an empty one, `?` matches one character, and a backslash
 //! escapes the next character. A pattern matches the whole text: `web` matches only `web`.
 //!
-//! Characters are Unicode scalar values. Case folding, normalization and character classes are not supported.
+//! Characters are Unicode scalar values. Normalization and character classes are not supported. A pattern that
+//! ignores case compares single characters, so `?` keeps its meaning: `ß` equals `ẞ`, but not `ss`.
 //!
 //! To reject most texts quickly, the matcher first searches for the longest literal part of the pattern. It backtracks only to
 //! the latest `*`. In the worst case it compares each character of the text with each character of the pattern, so the length of
@@ -9,7 +10,9 @@
 
 use std::str::Chars;
 
+use caseless::Caseless as _;
 use memchr::memmem::Finder;
+use unicode_normalization::UnicodeNormalization as _;
 
 /// A compiled pattern.
 #[derive(Clone, Debug)]
@@ -17,11 +20,13 @@ pub struct Glob {
     steps: Vec<Step>,
     /// Finds the longest literal part of the pattern.
     literal: Box<Finder<'static>>,
+    /// Whether the steps contain folded characters, and texts are folded before the comparison.
+    ignores_case: bool,
 }
 
 impl PartialEq for Glob {
     fn eq(&self, other: &Glob) -> bool {
-        self.steps == other.steps
+        self.steps == other.steps && self.ignores_case == other.ignores_case
     }
 }
 
@@ -56,12 +61,36 @@ impl Glob {
                 char => steps.push(Step::Char(char)),
             }
         }
+        Ok(Glob::from_steps(steps, false))
+    }
+
+    fn from_steps(steps: Vec<Step>, ignores_case: bool) -> Glob {
         let literal = Box::new(Finder::new(&longest(&steps, |_| true)).into_owned());
-        Ok(Glob { steps, literal })
+        Glob { steps, literal, ignores_case }
+    }
+
+    /// Returns the same pattern, for which upper and lower case are equal.
+    pub fn ignoring_case(mut self) -> Glob {
+        for step in &mut self.steps {
+            if let Step::Char(char) = step {
+                *char = fold_char(*char);
+            }
+        }
+        Glob::from_steps(self.steps, true)
     }
 
     /// Returns whether the pattern matches the whole text.
     pub fn matches(&self, text: &str) -> bool {
+        if !self.ignores_case {
+            self.matches_exactly(text)
+        } else if text.is_ascii() {
+            self.matches_exactly(&text.to_ascii_lowercase())
+        } else {
+            self.matches_exactly(&text.chars().map(fold_char).collect::<String>())
+        }
+    }
+
+    fn matches_exactly(&self, text: &str) -> bool {
         if self.literal.find(text.as_bytes()).is_none() {
             return false;
         }
@@ -96,18 +125,19 @@ impl Glob {
         }
     }
 
-    /// Returns the literal prefix of the pattern.
+    /// Returns a text that every match starts with.
     pub fn literal_prefix(&self) -> String {
         let literal = |step: &Step| match step {
-            Step::Char(char) => Some(*char),
-            Step::AnyText | Step::AnyChar => None,
+            Step::Char(char) if !self.ignores_case => Some(*char),
+            Step::Char(_) | Step::AnyText | Step::AnyChar => None,
         };
         self.steps.iter().map_while(literal).collect()
     }
 
-    /// Returns the longest run of letters and digits that every match contains.
+    /// Returns the longest run of letters and digits that every match contains. If the pattern ignores case, a match
+    /// contains a run with the same [form](crate::fulltext::fold_part).
     pub fn longest_literal(&self) -> String {
-        longest(&self.steps, char::is_alphanumeric)
+        longest(&self.steps, if self.ignores_case { has_one_form } else { char::is_alphanumeric })
     }
 
     /// Returns the literal prefix if the pattern consists only of it and a final `*`.
@@ -116,6 +146,26 @@ impl Glob {
         let head = self.literal_prefix();
         (*last == Step::AnyText && head.chars().count() == before.len()).then_some(head)
     }
+}
+
+/// Returns the same character for all cases of a character: the simple case folding of Unicode. It never changes for existing
+/// characters, so all replicas agree.
+fn fold_char(char: char) -> char {
+    if char.is_ascii() {
+        return char.to_ascii_lowercase();
+    }
+    let folded = single(std::iter::once(char).default_case_fold());
+    folded.or_else(|| single(char.to_lowercase())).unwrap_or(char)
+}
+
+fn single(mut chars: impl Iterator<Item = char>) -> Option<char> {
+    chars.next().filter(|_| chars.next().is_none())
+}
+
+/// Returns whether all cases of a folded letter or digit have the same form in a text index. In Turkish, `I` has the form `ı`,
+/// also as a part of a ligature or a Roman numeral.
+fn has_one_form(folded: char) -> bool {
+    folded.is_alphanumeric() && std::iter::once(folded).nfkc().all(|part| part != 'i')
 }
 
 /// Returns the longest run of literal characters that satisfy `is_wanted`.
@@ -145,6 +195,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::fulltext::fold_part;
+    use crate::language::Language;
+    use crate::schema::FieldType;
 
     fn matches(pattern: &str, text: &str) -> bool {
         Glob::new(pattern).expect("a pattern").matches(text)
@@ -208,6 +261,50 @@ mod tests {
         }
         assert_eq!(Glob::new(r"a\"), Err(LoneBackslash));
         assert_eq!(Glob::new(r"\\\"), Err(LoneBackslash));
+    }
+
+    #[test]
+    fn patterns_can_ignore_case() {
+        for (pattern, text, expected) in [
+            ("web*", "WEB-01", true),
+            ("*ÄRGER", "viel ärger", true),
+            ("STRA?E", "Straße", true),
+            ("straße", "STRAẞE", true),
+            ("οδος", "ΟΔΟΣ", true),
+            ("k", "\u{212a}", true),
+            ("strasse", "Straße", false),
+            ("a", "Ä", false),
+            ("web", "WEB-01", false),
+        ] {
+            let glob = Glob::new(pattern).unwrap().ignoring_case();
+            assert_eq!(glob.matches(text), expected, "{pattern} and {text}");
+            assert_eq!(glob.literal_prefix(), "");
+        }
+        assert_ne!(Glob::new("a").unwrap().ignoring_case(), Glob::new("a").unwrap());
+    }
+
+    /// The text index relies on this to find the candidates of a pattern that ignores case.
+    #[test]
+    fn all_cases_of_a_letter_have_the_same_form() {
+        let turkish = Some(Language::Turkish);
+        let kinds = [
+            FieldType::Text,
+            FieldType::TextIn(Language::Turkish),
+            FieldType::TextIgnoringAccents(None),
+            FieldType::TextIgnoringAccents(turkish),
+        ];
+        for char in '\0'..=char::MAX {
+            let folded = fold_char(char);
+            if folded == char || !has_one_form(folded) {
+                continue;
+            }
+            assert!(char.is_alphanumeric(), "{char:?}");
+            assert_eq!(fold_char(folded), folded);
+            for analyzer in kinds.map(FieldType::analyzer) {
+                let form = fold_part(&char.to_string(), analyzer);
+                assert_eq!(form, fold_part(&folded.to_string(), analyzer), "{char:?}");
+            }
+        }
     }
 
     #[test]

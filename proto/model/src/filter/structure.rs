@@ -142,6 +142,7 @@ pub(super) fn check_within(list: &str, filter: &Filter) -> Result<(), Violation>
         | Filter::DatetimeRange(field, _)
         | Filter::Prefix(field, _)
         | Filter::Glob(field, _)
+        | Filter::GlobIgnoringCase(field, _)
         | Filter::Phrase(field, _)
         | Filter::WithinPolygon(field, _)
         | Filter::Exists(field)

@@ -9,7 +9,7 @@
 //! term      = "not" term | "(" filter ")" | condition
 //! condition = path ( "=" | "!=" | "<>" ) value
 //!           | path order value
-//!           | path ( "~" | "!~" ) text
+//!           | path ( "~" | "!~" | "~*" | "!~*" ) text
 //!           | path [ "not" ] "match" [ "all" | "any" ] text
 //!           | path [ "not" ] "phrase" text
 //!           | path [ "not" ] "in" "(" [ value { "," value } ] ")"
@@ -56,7 +56,7 @@
 //!   chain requires one value between both bounds, while `cpu >= 8 and cpu < 64` also matches if two values satisfy one half
 //!   each. Both signs of a chain point the same way.
 //! - **`~`** matches the whole text against a pattern ([`super::Glob`]). In patterns, `\*` and `\?` are escapes for these
-//!   characters. A pattern of literal characters and a final `*` becomes a [`Filter::Prefix`].
+//!   characters. A pattern of literal characters and a final `*` becomes a [`Filter::Prefix`]. **`~*`** ignores case.
 //! - **Points** ([`crate::geo`]): `within(f, lat, lon, radius_m)` matches points within a distance in metres.
 //!   `within_box(f, top, left, bottom, right)` matches points in a box.
 //! - **Keys** are integers from 0 to 2^64 - 1, or text. `key` without backquotes is always the key of the record, not a field.

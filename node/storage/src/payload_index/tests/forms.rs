@@ -100,11 +100,13 @@ fn patterns_find_parts_of_words_in_every_kind_of_text() {
             let chars: Vec<char> = text.chars().collect();
             for part in (1..4).flat_map(|len| chars.windows(len)) {
                 let pattern = format!("*{}*", part.iter().collect::<String>());
-                let filter = Filter::Glob("t".into(), pattern);
-                let filter = CompiledFilter::new(&filter, &spec(field_of(kind))).unwrap();
-                let found: Vec<u32> = index.matching(&filter, &row_of).unwrap().iter().collect();
-                assert!(!found.is_empty());
-                assert_eq!(found, naive(&filter, &payloads), "{kind:?}: {filter:?}");
+                let ignoring_case = Filter::GlobIgnoringCase("t".into(), pattern.to_ascii_uppercase());
+                for filter in [Filter::Glob("t".into(), pattern), ignoring_case] {
+                    let filter = CompiledFilter::new(&filter, &spec(field_of(kind))).unwrap();
+                    let found: Vec<u32> = index.matching(&filter, &row_of).unwrap().iter().collect();
+                    assert!(!found.is_empty());
+                    assert_eq!(found, naive(&filter, &payloads), "{kind:?}: {filter:?}");
+                }
             }
         }
     }

@@ -72,13 +72,17 @@ pub(super) enum Symbol {
     GreaterEqual,
     Like,
     Unlike,
+    LikeIgnoringCase,
+    UnlikeIgnoringCase,
     Open,
     Close,
     Comma,
 }
 
 /// The symbols. A longer symbol precedes its prefixes.
-const SYMBOLS: [(&str, Symbol); 12] = [
+const SYMBOLS: [(&str, Symbol); 14] = [
+    ("!~*", Symbol::UnlikeIgnoringCase),
+    ("~*", Symbol::LikeIgnoringCase),
     ("!=", Symbol::Unequal),
     ("<>", Symbol::Unequal),
     ("<=", Symbol::LessEqual),

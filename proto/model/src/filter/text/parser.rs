@@ -5,16 +5,17 @@
 //! of brackets and `not`s, which is limited, too.
 
 mod functions;
+mod pattern;
 
 use std::mem;
 
 use super::lexer::{FilterToken, Keyword, Lexer, Symbol, TokenKind, shorten};
 use super::printer::path_text;
 use super::{ParseError, line_and_column, literal};
-use crate::filter::{Bounds, Filter, Glob};
+use crate::filter::{Bounds, Filter};
 use crate::fulltext::{Analyzer, MatchMode, query_runs, query_words};
 use crate::geo::Region;
-use crate::limits::{FILTER_DEPTH_MAX, FILTER_NODES_MAX, FILTER_VALUES_MAX, GLOB_BYTES_MAX, NESTING_MAX};
+use crate::limits::{FILTER_DEPTH_MAX, FILTER_NODES_MAX, FILTER_VALUES_MAX, NESTING_MAX};
 use crate::record::{Key, Value};
 use crate::schema::{check_key, check_max};
 
@@ -168,10 +169,12 @@ impl<'a> Parser<'a> {
                 let value = self.parse_value(&field)?;
                 self.add_field_condition(start, symbol == Symbol::Unequal, Filter::Equal(field, value))
             }
-            TokenKind::Symbol(symbol @ (Symbol::Like | Symbol::Unlike)) => {
-                let filter = self.parse_pattern(field)?;
-                self.add_field_condition(start, symbol == Symbol::Unlike, filter)
-            }
+            TokenKind::Symbol(
+                symbol @ (Symbol::Like
+                | Symbol::Unlike
+                | Symbol::LikeIgnoringCase
+                | Symbol::UnlikeIgnoringCase),
+            ) => self.parse_pattern(start, symbol, field),
             TokenKind::Symbol(symbol) if is_comparison(symbol) => {
                 let bound = (symbol, self.parse_ordered_value(&field)?);
                 self.add_field_condition(start, false, Filter::Range(field, bounds([bound])))
@@ -378,22 +381,6 @@ impl<'a> Parser<'a> {
         self.add_field_condition(start, is_negated, filter)
     }
 
-    fn parse_pattern(&mut self, field: String) -> Result<Filter, ParseError> {
-        let TokenKind::Text(content) = self.token.kind else {
-            return Err(self.expected("a pattern in quotes, for example \"web*\""));
-        };
-        let start = self.advance()?.at;
-        let pattern = literal::pattern(start + 1, content)?;
-        let glob = Glob::new(&pattern).map_err(|error| ParseError::at(start, error.to_string()))?;
-        if let Some(prefix) = glob.as_prefix() {
-            return Ok(Filter::Prefix(field, prefix));
-        }
-        check_max("", "bytes", GLOB_BYTES_MAX, pattern.len()).map_err(|violation| {
-            ParseError::at(start, format!("the pattern has {}", violation.description))
-        })?;
-        Ok(Filter::Glob(field, pattern))
-    }
-
     /// Parses `( item, item )`, which may be empty.
     fn parse_list<T>(
         &mut self,
@@ -563,7 +550,8 @@ fn bounds<const N: usize>(ends: [Bound; N]) -> Bounds {
 }
 
 fn unexpected_after_field(field: &str, found: &FilterToken<'_>) -> ParseError {
-    const OTHERS: [(&str, &str); 12] = [
+    const OTHERS: [(&str, &str); 13] = [
+        ("ilike", "use `~*` for a pattern with * and ? that ignores case"),
         ("like", "use `~` for a pattern with * and ?"),
         ("glob", "use `~` for a pattern with * and ?"),
         ("matches", "use `~` for a pattern with * and ?"),

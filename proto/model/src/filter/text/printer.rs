@@ -41,6 +41,9 @@ fn write(text: &mut String, filter: &Filter, parent: Parent) -> fmt::Result {
         Filter::Range(field, bounds) => write_range(text, &path_text(field), bounds),
         Filter::Prefix(field, prefix) => write!(text, "{} ~ {}", path_text(field), prefix_text(prefix)),
         Filter::Glob(field, pattern) => write!(text, "{} ~ {}", path_text(field), pattern_text(pattern)),
+        Filter::GlobIgnoringCase(field, pattern) => {
+            write!(text, "{} ~* {}", path_text(field), pattern_text(pattern))
+        }
         Filter::Match { field, query, any } => {
             let quantifier = if *any { " any" } else { "" };
             write!(text, "{} match{quantifier} {}", path_text(field), quoted(query))
@@ -100,6 +103,9 @@ fn write_negated(text: &mut String, part: &Filter) -> fmt::Result {
         Filter::In(field, values) => write!(text, "{} not in {}", path_text(field), list(values, value_text)),
         Filter::Prefix(field, prefix) => write!(text, "{} !~ {}", path_text(field), prefix_text(prefix)),
         Filter::Glob(field, pattern) => write!(text, "{} !~ {}", path_text(field), pattern_text(pattern)),
+        Filter::GlobIgnoringCase(field, pattern) => {
+            write!(text, "{} !~* {}", path_text(field), pattern_text(pattern))
+        }
         Filter::Match { field, query, any } => {
             let quantifier = if *any { " any" } else { "" };
             write!(text, "{} not match{quantifier} {}", path_text(field), quoted(query))

@@ -243,6 +243,8 @@ fn patterns() {
         (r"name ~ '?\?\*\\'", glob("name", r"?\?\*\\")),
         (r"name ~ '?\u{2a}\u{e4}\n\''", glob("name", "?\\*ä\n'")),
         ("name !~ '*db?'", not(glob("name", "*db?"))),
+        ("name ~* 'Web*'", Filter::GlobIgnoringCase("name".into(), "Web*".into())),
+        ("name!~*'*db?'", not(Filter::GlobIgnoringCase("name".into(), "*db?".into()))),
     ]);
 }
 
