@@ -107,9 +107,17 @@ impl Aggregation {
         Aggregation::new(field, Kind::Percentiles(Percentiles { percents: percents.to_vec() }))
     }
 
-    /// Number of distinct values.
+    /// Number of distinct values. Above 4,096 it is an estimate, unless it is [exact](Aggregation::exact).
     pub fn cardinality(field: &str) -> Aggregation {
-        Aggregation::new(field, Kind::Cardinality(Cardinality {}))
+        Aggregation::new(field, Kind::Cardinality(Cardinality::default()))
+    }
+
+    /// Never estimates. The request fails if a count exceeds 1,000,000. Only for a cardinality.
+    pub fn exact(mut self) -> Aggregation {
+        if let Some(Kind::Cardinality(cardinality)) = &mut self.0.kind {
+            cardinality.exact = true;
+        }
+        self
     }
 
     /// One bucket per value. Returns the ten largest buckets by default.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::aggregate::{
-    Aggregation, AggregationKind, Datum, Group, Groups, NamedAggregation, PartialAggregation, PartialResult,
-    truncate_chars,
+    Aggregation, AggregationKind, Datum, DistinctMode, Group, Groups, NamedAggregation, PartialAggregation,
+    PartialResult, truncate_chars,
 };
 use flotilla_model::limits::GROUP_BYTES_MAX;
 use flotilla_model::record::{Payload, visit_values};
@@ -36,7 +36,10 @@ fn tally(records: &[&Payload], aggregation: &Aggregation) -> PartialAggregation 
                         datum.number().into_iter().for_each(|n| quantiles.add(n))
                     }
                     PartialAggregation::Distinct(distinct) => {
-                        datum.hash().into_iter().for_each(|hash| distinct.add(hash))
+                        datum.hash().into_iter().for_each(|hash| distinct.add(hash, DistinctMode::Estimated))
+                    }
+                    PartialAggregation::ExactDistinct(distinct) => {
+                        datum.hash().into_iter().for_each(|hash| distinct.add(hash, DistinctMode::Exact))
                     }
                     PartialAggregation::Groups(_) => {
                         aggregation.groups_of(datum, &mut |name| {

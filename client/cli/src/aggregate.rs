@@ -88,6 +88,9 @@ pub struct AggregateArgs {
     with_empty: bool,
     #[command(flatten)]
     metrics: MetricArgs,
+    /// Count distinct values exactly, up to 1,000,000, instead of estimating counts above 4,096
+    #[arg(long)]
+    exact_distinct: bool,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
@@ -270,6 +273,9 @@ impl AggregateArgs {
             if metrics.iter().all(|(other, _)| *other != name) {
                 metrics.push((name, metric.aggregation()));
             }
+        }
+        if self.exact_distinct {
+            return metrics.into_iter().map(|(name, metric)| (name, metric.exact())).collect();
         }
         metrics
     }

@@ -15,6 +15,7 @@ pub mod calendar;
 mod datum;
 pub mod distinct;
 mod empty_groups;
+mod exact_counts;
 mod group_selection;
 mod ignored_values;
 mod moments;
@@ -26,8 +27,9 @@ pub mod sum;
 
 pub use calendar::{DateIntervals, Unit};
 pub use datum::{Datum, GroupName, time_value, truncate_chars};
-pub use distinct::DistinctCounter;
+pub use distinct::{DistinctCounter, DistinctMode};
 pub use empty_groups::EmptyGroupBudget;
+pub use exact_counts::check_exact_counts;
 pub use ignored_values::ignored_values;
 pub use moments::Moments;
 pub use number_intervals::NumberIntervals;

@@ -76,6 +76,8 @@ pub const RANGES_MAX: usize = 256;
 pub const PERCENTS_MAX: usize = 64;
 /// Maximum number of groups that a partition counts for one aggregation.
 pub const GROUPS_MAX: usize = 1_000_000;
+/// Maximum result of an exact count of distinct values.
+pub const DISTINCT_VALUES_MAX: usize = 1_000_000;
 /// Maximum number of conditions on the groups of one aggregation.
 pub const HAVING_MAX: usize = 16;
 /// Maximum number of empty histogram buckets in a response.

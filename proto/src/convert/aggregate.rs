@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
 use flotilla_model::aggregate::{
-    Aggregation, AggregationKind, DateIntervals, EmptyGroupBudget, Field, Group, GroupName, Groups, Metric,
-    Moments, NamedAggregation, NumberIntervals, Order, PartialAggregation, PartialResult, Unit, ValueRange,
+    Aggregation, AggregationKind, DateIntervals, DistinctMode, EmptyGroupBudget, Field, Group, GroupName,
+    Groups, Metric, Moments, NamedAggregation, NumberIntervals, Order, PartialAggregation, PartialResult,
+    Unit, ValueRange, check_exact_counts,
 };
 use flotilla_model::filter::Scalar;
 use flotilla_model::limits::*;
@@ -126,7 +127,11 @@ fn kind_from_wire(
             return reject(format!("it needs numbers, the field is declared as {declared}"));
         }
         Some(WireKind::Percentiles(options)) => percents(location, options.percents)?,
-        Some(WireKind::Cardinality(_)) => AggregationKind::Cardinality,
+        Some(WireKind::Cardinality(options)) => AggregationKind::Cardinality(if options.exact {
+            DistinctMode::Exact
+        } else {
+            DistinctMode::Estimated
+        }),
         Some(WireKind::Terms(options)) => terms(location, options)?,
         Some(WireKind::Ranges(options)) => ranges(location, options, text_type)?,
         Some(WireKind::Histogram(Histogram { interval, offset, with_empty: _ })) => {
@@ -280,11 +285,12 @@ fn date_intervals(location: &str, options: DateHistogram) -> Result<AggregationK
 /// Converts the result to a response without coverage.
 ///
 /// # Errors
-/// The histograms have too many empty groups.
+/// The histograms have too many empty groups, or an exact count has too many distinct values.
 pub fn aggregate_response_to_wire(
     aggregations: &[NamedAggregation],
     partial: PartialResult,
 ) -> Result<v1::AggregateResponse, Violation> {
+    check_exact_counts(aggregations, &partial.aggregations)?;
     let results = results(aggregations, partial.aggregations, &mut EmptyGroupBudget::default())?;
     Ok(v1::AggregateResponse { count: partial.records, results, coverage: None })
 }
@@ -320,10 +326,12 @@ fn result_to_wire(
                 relative_error: quantiles.relative_error(),
             })
         }
-        (PartialAggregation::Distinct(distinct), _) => result::Kind::Cardinality(result::Cardinality {
-            value: distinct.count(),
-            relative_error: distinct.relative_error(),
-        }),
+        (PartialAggregation::Distinct(distinct) | PartialAggregation::ExactDistinct(distinct), _) => {
+            result::Kind::Cardinality(result::Cardinality {
+                value: distinct.count(),
+                relative_error: distinct.relative_error(),
+            })
+        }
         (PartialAggregation::Groups(groups), _) => {
             let groups = aggregation.insert_empty_groups(groups, budget)?;
             result::Kind::Buckets(buckets_to_wire(aggregation, groups, kind, budget)?)

@@ -2095,7 +2095,12 @@ pub mod aggregation {
     }
     /// The number of distinct values. Exact up to 4,096, beyond that estimated, with the standard error that the result contains.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Cardinality {}
+    pub struct Cardinality {
+        /// Never estimate: count up to 1,000,000 values in each bucket, and reject the request beyond that. Values count by their
+        /// 64-bit hashes; the probability that two of 1,000,000 collide is 3e-8.
+        #[prost(bool, tag = "1")]
+        pub exact: bool,
+    }
     /// One bucket for each distinct value: text of at most 1,024 bytes, numbers, booleans or datetimes.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Terms {

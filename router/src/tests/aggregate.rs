@@ -2,7 +2,7 @@
 
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1::aggregation::{
-    Having, Histogram, Kind, Metric, OrderBy, Percentiles, Range, Ranges, Terms, terms,
+    Cardinality, Having, Histogram, Kind, Metric, OrderBy, Percentiles, Range, Ranges, Terms, terms,
 };
 use tonic::Code;
 
@@ -140,4 +140,21 @@ async fn search_returns_only_hits_that_are_aggregated() {
     assert_eq!(response.coverage.unwrap().missing.len(), 1);
     let hits = flotilla_proto::convert::value_to_wire(&(response.hits.len() as i64).into());
     assert_eq!(response.results["all"].kind, Some(v1::aggregation_result::Kind::Value(hits)));
+}
+
+#[tokio::test]
+async fn distinct_values_are_counted_exactly_on_request() {
+    let mut harness = TestRouter::with_collection().await;
+    for first in (0..15_000).step_by(1_000) {
+        let records = (first..first + 1_000).map(|n| record(n).field("user", n as i64 % 9_000));
+        harness.records.upsert(upsert(records)).await.unwrap();
+    }
+    for exact in [true, false] {
+        let users = request("users", wire("user", Kind::Cardinality(Cardinality { exact })));
+        let mut results = harness.records.aggregate(users).await.unwrap().into_inner().results;
+        let kind = results.remove("users").unwrap().kind;
+        let Some(v1::aggregation_result::Kind::Cardinality(count)) = kind else { panic!("{kind:?}") };
+        assert_eq!(count.relative_error == 0.0, exact);
+        assert!(!exact || count.value == 9_000, "{count:?}");
+    }
 }

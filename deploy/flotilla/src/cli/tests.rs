@@ -189,6 +189,7 @@ fn documented_limits_are_correct() {
         AGGREGATION_DEPTH_MAX as u64,
         u64::from(TERMS_MAX),
         GROUPS_MAX as u64,
+        DISTINCT_VALUES_MAX as u64,
         RANGES_MAX as u64,
         HAVING_MAX as u64,
         PERCENTS_MAX as u64,

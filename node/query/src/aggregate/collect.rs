@@ -7,7 +7,8 @@
 use std::collections::hash_map::Entry;
 
 use flotilla_model::aggregate::{
-    Aggregation, AggregationKind, Datum, DistinctCounter, GroupName, Moments, NamedAggregation, Quantiles,
+    Aggregation, AggregationKind, Datum, DistinctCounter, DistinctMode, GroupName, Moments, NamedAggregation,
+    Quantiles,
 };
 use flotilla_model::limits::GROUPS_MAX;
 use flotilla_storage::{ColumnValue, Fault, cancellation};
@@ -44,7 +45,7 @@ pub(super) struct Collector<'a> {
 pub(super) enum Accumulators {
     Moments(Vec<Moments>),
     Quantiles(Vec<Quantiles>),
-    Distinct { counters: Vec<DistinctCounter>, terms: FxHashSet<(u32, u64)> },
+    Distinct { counters: Vec<DistinctCounter>, terms: FxHashSet<(u32, u64)>, mode: DistinctMode },
     Groups(GroupTable),
 }
 
@@ -92,8 +93,8 @@ impl<'a> Collector<'a> {
         let mut accumulators = match &aggregation.kind {
             AggregationKind::Metric(_) => Accumulators::Moments(Vec::new()),
             AggregationKind::Percentiles(_) => Accumulators::Quantiles(Vec::new()),
-            AggregationKind::Cardinality => {
-                Accumulators::Distinct { counters: Vec::new(), terms: FxHashSet::default() }
+            AggregationKind::Cardinality(mode) => {
+                Accumulators::Distinct { counters: Vec::new(), terms: FxHashSet::default(), mode: *mode }
             }
             AggregationKind::Terms { prefix, .. } if *prefix > 0 => {
                 let reader = field.and_then(|field| readers.field(field));
@@ -189,14 +190,14 @@ impl<'a> Collector<'a> {
                     number.into_iter().for_each(|number| quantiles[group as usize].add(number));
                 });
             }
-            (Accumulators::Distinct { counters, terms }, Some(reader)) => {
+            (Accumulators::Distinct { counters, terms, mode }, Some(reader)) => {
                 reader.for_each(rows, |group, cell| match cell {
                     ColumnValue::Term(term) => {
                         terms.insert((group, term));
                     }
                     cell => {
                         let hash = datum(cell).hash();
-                        hash.into_iter().for_each(|hash| counters[group as usize].add(hash));
+                        hash.into_iter().for_each(|hash| counters[group as usize].add(hash, *mode));
                     }
                 });
             }
@@ -234,7 +235,7 @@ impl Accumulators {
             Accumulators::Quantiles(list) => {
                 list.iter().map(|quantiles| size_of::<Quantiles>() + quantiles.bytes()).sum()
             }
-            Accumulators::Distinct { counters, terms } => {
+            Accumulators::Distinct { counters, terms, .. } => {
                 let bytes: usize =
                     counters.iter().map(|counter| size_of::<DistinctCounter>() + counter.bytes()).sum();
                 bytes + terms.len() * 24

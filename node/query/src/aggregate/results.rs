@@ -1,6 +1,8 @@
 //! Converts the intermediate results of collectors to results that can be merged with those of other segments.
 
-use flotilla_model::aggregate::{DistinctCounter, Group, GroupName, Groups, PartialAggregation};
+use flotilla_model::aggregate::{
+    DistinctCounter, DistinctMode, Group, GroupName, Groups, PartialAggregation,
+};
 use flotilla_model::limits::GROUP_BYTES_MAX;
 use flotilla_storage::Fault;
 
@@ -26,15 +28,15 @@ impl Collector<'_> {
         let mut partials: Vec<PartialAggregation> = match self.accumulators {
             Accumulators::Moments(all) => all.into_iter().map(PartialAggregation::Moments).collect(),
             Accumulators::Quantiles(all) => all.into_iter().map(PartialAggregation::Quantiles).collect(),
-            Accumulators::Distinct { mut counters, terms } => {
+            Accumulators::Distinct { mut counters, terms, mode } => {
                 if let Some(reader) = reader {
                     let mut terms: Vec<(u32, u64)> = terms.into_iter().collect();
                     terms.sort_unstable();
                     for run in terms.chunk_by(|a, b| a.0 == b.0) {
-                        hash(reader, run, &mut counters)?;
+                        hash(reader, run, &mut counters, mode)?;
                     }
                 }
-                counters.into_iter().map(PartialAggregation::Distinct).collect()
+                counters.into_iter().map(|counter| PartialAggregation::of_distinct(counter, mode)).collect()
             }
             Accumulators::Groups(groups) => {
                 let group_count = groups.list.len();
@@ -64,12 +66,13 @@ fn hash(
     reader: &FieldReader<'_>,
     terms: &[(u32, u64)],
     counters: &mut [DistinctCounter],
+    mode: DistinctMode,
 ) -> Result<(), Fault> {
     let Some(counter) = terms.first().and_then(|(group, _)| counters.get_mut(*group as usize)) else {
         return Ok(());
     };
     let numbers: Vec<u64> = terms.iter().map(|(_, number)| *number).collect();
-    reader.hashes(&numbers, |hash| counter.add(hash))
+    reader.hashes(&numbers, |hash| counter.add(hash, mode))
 }
 
 /// Returns the names of the groups; `None` if a text is too long for a name.

@@ -222,7 +222,8 @@ fn metric() -> impl Strategy<Value = v1::Aggregation> {
             field,
             Wire::Percentiles(Percentiles { percents: vec![0.0, 37.5, 100.0] })
         )),
-        any.prop_map(|field| wire(field, Wire::Cardinality(Cardinality {}))),
+        (any, prop::bool::ANY)
+            .prop_map(|(field, exact)| wire(field, Wire::Cardinality(Cardinality { exact }))),
         Just(wire("", Wire::Metric(Metric::Count.into()))),
     ]
 }
@@ -358,7 +359,7 @@ fn aggregations_reject_geo_fields() {
     for kind in [
         Wire::Metric(Metric::Count.into()),
         Wire::Metric(Metric::Stats.into()),
-        Wire::Cardinality(Cardinality {}),
+        Wire::Cardinality(Cardinality::default()),
         Wire::Terms(Terms::default()),
     ] {
         let error = aggregations_from_wire([("a".to_owned(), wire("at", kind))].into(), &spec).unwrap_err();

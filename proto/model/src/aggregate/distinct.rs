@@ -1,22 +1,42 @@
 //! Counts distinct values: exactly up to a limit, then estimated with HyperLogLog.
 //!
-//! Values are identified by 64-bit hashes. Up to [`EXACT_MAX`] hashes are stored. Beyond that, 2^14 registers store the longest
-//! run of zeros (Flajolet et al., "HyperLogLog", 2007), with the improved estimator of Ertl ("New cardinality estimation
-//! algorithms for HyperLogLog sketches", 2017). The switch depends only on the values, so the result depends neither on their
-//! order nor on their distribution over partitions.
+//! Values are identified by 64-bit hashes. Up to [`EXACT_MAX`] hashes are stored, or up to [`DISTINCT_VALUES_MAX`] on
+//! request. Beyond that, 2^14 registers store the longest run of zeros (Flajolet et al., "HyperLogLog", 2007), with the
+//! improved estimator of Ertl ("New cardinality estimation algorithms for HyperLogLog sketches", 2017). The switch
+//! depends only on the values, so the result depends neither on their order nor on their distribution over partitions.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of distinct values that are counted exactly.
+use crate::limits::DISTINCT_VALUES_MAX;
+
+/// Maximum number of distinct values that are counted exactly by default.
 pub const EXACT_MAX: usize = 4_096;
 const PRECISION: u32 = 14;
 const REGISTERS: usize = 1 << PRECISION;
 /// Largest register value: the longest run of zeros plus 1.
 const RANK_MAX: usize = 64 - PRECISION as usize + 1;
 
-/// Counts distinct values: exactly up to [`EXACT_MAX`], then as an estimate.
+/// The number of values from which a counter estimates. All calls for one counter use the same mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DistinctMode {
+    /// Estimates above [`EXACT_MAX`].
+    Estimated,
+    /// Estimates above [`DISTINCT_VALUES_MAX`], which bounds the memory. The router rejects such a result.
+    Exact,
+}
+
+impl DistinctMode {
+    fn exact_max(self) -> usize {
+        match self {
+            DistinctMode::Estimated => EXACT_MAX,
+            DistinctMode::Exact => DISTINCT_VALUES_MAX,
+        }
+    }
+}
+
+/// Counts distinct values: exactly up to the limit of a [`DistinctMode`], then as an estimate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DistinctCounter {
     exact: BTreeSet<u64>,
@@ -31,12 +51,12 @@ pub fn hash(class: u8, bytes: &[u8]) -> u64 {
 
 impl DistinctCounter {
     /// Adds a value by its [`hash`]. Repeated values have no effect.
-    pub fn add(&mut self, hash: u64) {
+    pub fn add(&mut self, hash: u64, mode: DistinctMode) {
         if !self.registers.is_empty() {
             return self.update_register(hash);
         }
         self.exact.insert(hash);
-        if self.exact.len() > EXACT_MAX {
+        if self.exact.len() > mode.exact_max() {
             self.switch_to_registers();
         }
     }
@@ -59,17 +79,17 @@ impl DistinctCounter {
     }
 
     /// Adds all values of another set.
-    pub fn merge(&mut self, other: &DistinctCounter) {
+    pub fn merge(&mut self, other: &DistinctCounter, mode: DistinctMode) {
         if !other.registers.is_empty() {
             self.switch_to_registers();
             for (mine, theirs) in self.registers.iter_mut().zip(&other.registers) {
                 *mine = (*mine).max(*theirs);
             }
         }
-        other.exact.iter().for_each(|hash| self.add(*hash));
+        other.exact.iter().for_each(|hash| self.add(*hash, mode));
     }
 
-    /// Returns the exact number up to [`EXACT_MAX`], and an estimate above it.
+    /// Returns the number of values, which is an estimate if [`DistinctCounter::relative_error`] is above 0.
     pub fn count(&self) -> u64 {
         if self.registers.is_empty() {
             return self.exact.len() as u64;
@@ -98,8 +118,8 @@ impl DistinctCounter {
     }
 
     /// Returns whether the sizes are possible. Checks sets received from other processes.
-    pub(super) fn is_valid(&self) -> bool {
-        self.exact.len() <= EXACT_MAX
+    pub(super) fn is_valid(&self, mode: DistinctMode) -> bool {
+        self.exact.len() <= mode.exact_max()
             && (self.registers.is_empty() || self.registers.len() == REGISTERS && self.exact.is_empty())
     }
 }
@@ -144,7 +164,7 @@ mod tests {
 
     fn of(values: impl Iterator<Item = u64>) -> DistinctCounter {
         let mut distinct = DistinctCounter::default();
-        values.for_each(|value| distinct.add(hash(0, &value.to_le_bytes())));
+        values.for_each(|value| distinct.add(hash(0, &value.to_le_bytes()), DistinctMode::Estimated));
         distinct
     }
 
@@ -167,8 +187,8 @@ mod tests {
             for split in [0, 1, n / 3, n] {
                 for (a, b) in [(0..split, 0..n), (split..n, 0..split), (0..split, split..n)] {
                     let mut merged = of(a);
-                    merged.merge(&of(b));
-                    assert!(merged.is_valid());
+                    merged.merge(&of(b), DistinctMode::Estimated);
+                    assert!(merged.is_valid(DistinctMode::Estimated));
                     assert_eq!(merged, expected, "{n} cut at {split}");
                 }
             }

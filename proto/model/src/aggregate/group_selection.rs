@@ -26,7 +26,9 @@ impl GroupMetric {
             (PartialAggregation::Quantiles(quantiles), AggregationKind::Percentiles(percents)) => {
                 Value::Float(quantiles.values(percents).first().copied()?)
             }
-            (PartialAggregation::Distinct(distinct), _) => return Some(count(distinct.count())),
+            (PartialAggregation::Distinct(distinct) | PartialAggregation::ExactDistinct(distinct), _) => {
+                return Some(count(distinct.count()));
+            }
             _ => return None,
         };
         let kind = nested.results_in_datetime().then_some(FieldType::Datetime);
@@ -74,7 +76,7 @@ impl Aggregation {
         match &self.kind {
             AggregationKind::Metric(metric) => *metric != Metric::Stats,
             AggregationKind::Percentiles(percents) => percents.len() == 1,
-            AggregationKind::Cardinality => true,
+            AggregationKind::Cardinality(_) => true,
             _ => false,
         }
     }

@@ -5,7 +5,8 @@ use std::cmp::{Ordering, Reverse};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Aggregation, AggregationKind, DistinctCounter, GroupName, Moments, NamedAggregation, Order, Quantiles,
+    Aggregation, AggregationKind, DistinctCounter, DistinctMode, GroupName, Moments, NamedAggregation, Order,
+    Quantiles,
 };
 use crate::limits::{AGGREGATION_DEPTH_MAX, GROUPS_MAX};
 
@@ -23,6 +24,8 @@ pub enum PartialAggregation {
     Distinct(DistinctCounter),
     /// Result of terms, ranges or histograms.
     Groups(Groups),
+    /// Result of an exact cardinality. A separate variant, so that the router rejects the estimate of an older node.
+    ExactDistinct(DistinctCounter),
 }
 
 /// Groups of records.
@@ -70,11 +73,21 @@ impl PartialAggregation {
         match &aggregation.kind {
             AggregationKind::Metric(_) => PartialAggregation::Moments(Moments::default()),
             AggregationKind::Percentiles(_) => PartialAggregation::Quantiles(Quantiles::default()),
-            AggregationKind::Cardinality => PartialAggregation::Distinct(DistinctCounter::default()),
+            AggregationKind::Cardinality(mode) => {
+                PartialAggregation::of_distinct(DistinctCounter::default(), *mode)
+            }
             AggregationKind::Terms { .. }
             | AggregationKind::Ranges(_)
             | AggregationKind::Histogram(_)
             | AggregationKind::DateHistogram(_) => PartialAggregation::Groups(Groups::default()),
+        }
+    }
+
+    /// Returns the result of a cardinality with this mode.
+    pub fn of_distinct(counter: DistinctCounter, mode: DistinctMode) -> PartialAggregation {
+        match mode {
+            DistinctMode::Estimated => PartialAggregation::Distinct(counter),
+            DistinctMode::Exact => PartialAggregation::ExactDistinct(counter),
         }
     }
 
@@ -88,7 +101,12 @@ impl PartialAggregation {
             (PartialAggregation::Quantiles(mine), PartialAggregation::Quantiles(theirs)) => {
                 mine.merge(&theirs)
             }
-            (PartialAggregation::Distinct(mine), PartialAggregation::Distinct(theirs)) => mine.merge(&theirs),
+            (PartialAggregation::Distinct(mine), PartialAggregation::Distinct(theirs)) => {
+                mine.merge(&theirs, DistinctMode::Estimated)
+            }
+            (PartialAggregation::ExactDistinct(mine), PartialAggregation::ExactDistinct(theirs)) => {
+                mine.merge(&theirs, DistinctMode::Exact)
+            }
             (PartialAggregation::Groups(mine), PartialAggregation::Groups(theirs)) => mine.merge(theirs)?,
             _ => return Err(ResultMismatch),
         }
@@ -101,7 +119,9 @@ impl PartialAggregation {
             + match self {
                 PartialAggregation::Moments(moments) => moments.bytes(),
                 PartialAggregation::Quantiles(quantiles) => quantiles.bytes(),
-                PartialAggregation::Distinct(distinct) => distinct.bytes(),
+                PartialAggregation::Distinct(distinct) | PartialAggregation::ExactDistinct(distinct) => {
+                    distinct.bytes()
+                }
                 PartialAggregation::Groups(groups) => groups.list.iter().map(Group::bytes).sum(),
             }
     }
@@ -115,7 +135,12 @@ impl PartialAggregation {
                 matches!(aggregation.kind, AggregationKind::Percentiles(_)) && quantiles.is_valid()
             }
             PartialAggregation::Distinct(distinct) => {
-                matches!(aggregation.kind, AggregationKind::Cardinality) && distinct.is_valid()
+                aggregation.kind == AggregationKind::Cardinality(DistinctMode::Estimated)
+                    && distinct.is_valid(DistinctMode::Estimated)
+            }
+            PartialAggregation::ExactDistinct(distinct) => {
+                aggregation.kind == AggregationKind::Cardinality(DistinctMode::Exact)
+                    && distinct.is_valid(DistinctMode::Exact)
             }
             PartialAggregation::Groups(groups) => {
                 aggregation.makes_groups()

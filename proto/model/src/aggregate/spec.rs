@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use super::calendar::DateIntervals;
-use super::{Datum, GroupName, NumberIntervals};
+use super::{Datum, DistinctMode, GroupName, NumberIntervals};
 use crate::limits::GROUPS_MAX;
 use crate::scalar::Scalar;
 use crate::schema::{FieldType, uuid_text};
@@ -53,7 +53,7 @@ pub enum AggregationKind {
     /// Percentiles, from 0 to 100.
     Percentiles(Vec<f64>),
     /// The number of distinct values.
-    Cardinality,
+    Cardinality(DistinctMode),
     /// One group for each distinct value.
     Terms {
         /// Number of groups to return.
@@ -195,7 +195,9 @@ impl Aggregation {
                     visit(GroupName::Time(intervals.interval_start(micros)));
                 }
             }
-            AggregationKind::Metric(_) | AggregationKind::Percentiles(_) | AggregationKind::Cardinality => {}
+            AggregationKind::Metric(_)
+            | AggregationKind::Percentiles(_)
+            | AggregationKind::Cardinality(_) => {}
         }
     }
 

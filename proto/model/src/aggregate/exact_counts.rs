@@ -1,0 +1,84 @@
+//! Rejects an exact count of distinct values that has exceeded its limit, and has therefore become an estimate.
+
+use super::{NamedAggregation, PartialAggregation};
+use crate::Violation;
+use crate::limits::DISTINCT_VALUES_MAX;
+
+/// Checks the merged results. Call it before the selection of groups, which can depend on the counts.
+///
+/// # Errors
+/// A violation that contains the aggregation, the limit and the estimate.
+pub fn check_exact_counts(
+    aggregations: &[NamedAggregation],
+    results: &[PartialAggregation],
+) -> Result<(), Violation> {
+    let Some((path, estimate)) = find_estimate(aggregations, results) else { return Ok(()) };
+    // The estimate can be slightly below the limit.
+    let count = estimate.max(DISTINCT_VALUES_MAX as u64 + 1);
+    let description = format!(
+        "about {count} distinct values, the limit of an exact count is {DISTINCT_VALUES_MAX}: narrow the filter, or accept an \
+         estimate"
+    );
+    Err(Violation::new(format!("aggregations.{path}.exact"), description))
+}
+
+/// Returns the dotted names and the estimate of the first such count.
+fn find_estimate(aggregations: &[NamedAggregation], results: &[PartialAggregation]) -> Option<(String, u64)> {
+    aggregations.iter().zip(results).find_map(|(named, result)| match result {
+        PartialAggregation::ExactDistinct(counter) if counter.relative_error() > 0.0 => {
+            Some((named.name.clone(), counter.count()))
+        }
+        PartialAggregation::Groups(groups) => {
+            let nested = &named.aggregation.nested;
+            let (path, estimate) =
+                groups.list.iter().find_map(|group| find_estimate(nested, &group.nested))?;
+            Some((format!("{}.{path}", named.name), estimate))
+        }
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+    use crate::aggregate::distinct::hash;
+    use crate::aggregate::{Aggregation, AggregationKind, DistinctCounter, DistinctMode, PartialResult};
+
+    fn partition_result(values: Range<u64>) -> PartialResult {
+        let mut counter = DistinctCounter::default();
+        values.for_each(|value| counter.add(hash(0, &value.to_le_bytes()), DistinctMode::Exact));
+        PartialResult { records: 0, aggregations: vec![PartialAggregation::ExactDistinct(counter)] }
+    }
+
+    #[test]
+    fn count_is_exact_up_to_the_limit_and_rejected_above() {
+        let aggregation = Aggregation {
+            field: None,
+            kind: AggregationKind::Cardinality(DistinctMode::Exact),
+            with_empty: false,
+            order_by: None,
+            having: Vec::new(),
+            nested: Vec::new(),
+        };
+        let aggregations = [NamedAggregation { name: "users".into(), aggregation }];
+        let limit = DISTINCT_VALUES_MAX as u64;
+        let mut merged = partition_result(5_000..limit);
+        let encoded = partition_result(0..10_000).encode().unwrap();
+        merged.merge(PartialResult::decode(&encoded, &aggregations).unwrap()).unwrap();
+        assert_eq!(check_exact_counts(&aggregations, &merged.aggregations), Ok(()));
+        let PartialAggregation::ExactDistinct(counter) = &merged.aggregations[0] else { panic!() };
+        assert_eq!((counter.count(), counter.relative_error()), (limit, 0.0));
+
+        merged.merge(partition_result(limit..limit + 1)).unwrap();
+        assert!(merged.bytes() < 20_000, "the counter drops its values");
+        let error = check_exact_counts(&aggregations, &merged.aggregations).unwrap_err().to_string();
+        assert!(error.starts_with("aggregations.users.exact: about 10"), "{error}");
+        assert!(error.contains("the limit of an exact count is 1000000"), "{error}");
+
+        let estimated = vec![PartialAggregation::Distinct(DistinctCounter::default())];
+        let of_older_node = PartialResult { records: 0, aggregations: estimated }.encode().unwrap();
+        assert!(PartialResult::decode(&of_older_node, &aggregations).is_err());
+    }
+}
