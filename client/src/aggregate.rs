@@ -144,12 +144,20 @@ impl Aggregation {
         Aggregation::new(field, Kind::Histogram(Histogram { interval, ..Default::default() }))
     }
 
-    /// Date histogram by calendar unit, in UTC.
+    /// Date histogram by calendar unit, in UTC or in a [time zone](Aggregation::time_zone).
     pub fn by_date(field: &str, unit: Unit) -> Aggregation {
         Aggregation::new(
             field,
             Kind::DateHistogram(DateHistogram { unit: unit.into(), ..Default::default() }),
         )
+    }
+
+    /// Starts days in the time zone with this IANA name, such as `Europe/Berlin`. Only for [`Aggregation::by_date`].
+    pub fn time_zone(mut self, name: &str) -> Aggregation {
+        if let Some(Kind::DateHistogram(histogram)) = &mut self.0.kind {
+            histogram.time_zone = name.to_owned();
+        }
+        self
     }
 
     /// Date histogram with a fixed interval in milliseconds.

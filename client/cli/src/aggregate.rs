@@ -45,12 +45,12 @@ const GROUPS_NAME: &str = "groups";
   flotilla aggregate --collection vms --filter 'power_state = \"on\"' --stats cpu --percentiles memory_gb
   flotilla aggregate --collection vms --by name:prefix=1 --avg cpu --order value --limit 30
   flotilla aggregate --collection vms --by cpu:every=16 --by owner --distinct cluster
-  flotilla aggregate --collection vms --by created:month
+  flotilla aggregate --collection vms --by created:month --time-zone Europe/Berlin
   flotilla aggregate --collection sales --by shop --order sum:price --limit 5         the five shops with the most revenue
   flotilla aggregate --collection sales --by shop --having 'sum:price > 1000' --having 'count >= 10'
 
 A grouping is FIELD (one group per value, largest first), FIELD:prefix=N (text by its first N characters), FIELD:every=N
-(numbers in steps of N), or FIELD:day, :week, :month, :quarter or :year (fields declared as datetime, in UTC). A second --by
+(numbers in steps of N), or FIELD:day, :week, :month, :quarter or :year (fields declared as datetime). A second --by
 creates groups within each group. Metrics are computed for each group or, without --by, over all matching records.
 
 --order and --having take a metric as METRIC:FIELD. METRIC is count, sum, avg, min, max, distinct, or a percentile such as p95.
@@ -86,6 +86,9 @@ pub struct AggregateArgs {
     /// For every=N and dates: include empty groups between others
     #[arg(long)]
     with_empty: bool,
+    /// For dates: the time zone in which days start, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "NAME")]
+    time_zone: Option<String>,
     #[command(flatten)]
     metrics: MetricArgs,
     /// Count distinct values exactly, up to 1,000,000, instead of estimating counts above 4,096
@@ -194,6 +197,10 @@ impl AggregateArgs {
             !self.with_empty || self.by.iter().any(has_empty_groups),
             "--with-empty requires a --by with every=N or a date such as FIELD:month"
         );
+        ensure!(
+            self.time_zone.is_none() || self.by.iter().any(|by| matches!(by.kind, GroupingKind::Date(_))),
+            "--time-zone requires a --by with a date such as FIELD:month"
+        );
         let client = self.read.client(&self.target).await?;
         let started = Instant::now();
         let result = match client.aggregate(&self.collection, self.request()).await {
@@ -286,7 +293,10 @@ impl AggregateArgs {
             GroupingKind::Values => Aggregation::terms(field).size(self.limit()),
             GroupingKind::Prefix(chars) => Aggregation::terms(field).size(self.limit()).prefix(chars),
             GroupingKind::Every(step) => self.with_empty_buckets(Aggregation::histogram(field, step)),
-            GroupingKind::Date(unit) => self.with_empty_buckets(Aggregation::by_date(field, unit)),
+            GroupingKind::Date(unit) => {
+                let time_zone = self.time_zone.as_deref().unwrap_or_default();
+                self.with_empty_buckets(Aggregation::by_date(field, unit).time_zone(time_zone))
+            }
         };
         let group =
             metrics.iter().fold(group, |group, (name, aggregation)| group.with(name, aggregation.clone()));

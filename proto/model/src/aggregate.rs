@@ -24,6 +24,7 @@ mod partial_result;
 pub mod quantiles;
 mod spec;
 pub mod sum;
+mod zone;
 
 pub use calendar::{DateIntervals, Unit};
 pub use datum::{Datum, GroupName, time_value, truncate_chars};
@@ -39,3 +40,4 @@ pub use spec::{
     Aggregation, AggregationKind, Field, GroupCondition, GroupMetric, GroupOrder, Metric, NamedAggregation,
     Order, ValueRange,
 };
+pub use zone::Zone;

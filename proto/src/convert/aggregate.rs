@@ -6,7 +6,7 @@ use flotilla_model::Violation;
 use flotilla_model::aggregate::{
     Aggregation, AggregationKind, DateIntervals, DistinctMode, EmptyGroupBudget, Field, Group, GroupName,
     Groups, Metric, Moments, NamedAggregation, NumberIntervals, Order, PartialAggregation, PartialResult,
-    Unit, ValueRange, check_exact_counts,
+    Unit, ValueRange, Zone, check_exact_counts,
 };
 use flotilla_model::filter::Scalar;
 use flotilla_model::limits::*;
@@ -274,12 +274,30 @@ fn date_intervals(location: &str, options: DateHistogram) -> Result<AggregationK
         }
         _ => return Err(Violation::new(location, "it needs either an interval_ms above 0 or a unit")),
     };
+    Ok(AggregationKind::DateHistogram(DateIntervals { step, zone: zone(location, &options)? }))
+}
+
+fn zone(location: &str, options: &DateHistogram) -> Result<Zone, Violation> {
     let minutes = options.utc_offset_minutes;
     if !(-UTC_OFFSET_MAX..=UTC_OFFSET_MAX).contains(&minutes) {
         let location = format!("{location}.utc_offset_minutes");
         return Err(Violation::range(location, -UTC_OFFSET_MAX, UTC_OFFSET_MAX, minutes));
     }
-    Ok(AggregationKind::DateHistogram(DateIntervals { step, offset: i64::from(minutes) * 60_000_000 }))
+    let name = &options.time_zone;
+    if name.is_empty() {
+        return Ok(Zone::Fixed(i64::from(minutes) * 60_000_000));
+    }
+    let location = format!("{location}.time_zone");
+    check_max(&location, "bytes", NAME_BYTES_MAX, name.len())?;
+    if minutes != 0 || options.interval_ms != 0 {
+        return Err(Violation::new(location, "cannot be combined with utc_offset_minutes or interval_ms"));
+    }
+    Zone::named(name).ok_or_else(|| {
+        Violation::new(
+            location,
+            format!("unknown time zone {name:?}; use an IANA name such as Europe/Berlin"),
+        )
+    })
 }
 
 /// Converts the result to a response without coverage.
@@ -385,7 +403,36 @@ fn buckets_to_wire(
             };
             groups.list.into_iter().map(|group| bucket(start(&group), group)).collect()
         }
+        AggregationKind::DateHistogram(intervals) => {
+            groups.list.into_iter().map(|group| bucket(start_value(&group, &intervals.zone), group)).collect()
+        }
         _ => groups.list.into_iter().map(|group| bucket(group.name.value(kind), group)).collect(),
     };
     Ok(result::Buckets { buckets: buckets?, other_count, count_error_max, missing_count })
+}
+
+/// Returns the start of a group of a date histogram.
+fn start_value(group: &Group, zone: &Zone) -> Value {
+    let GroupName::Time(start) = group.name else { return Value::Null };
+    zone.time_value(start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_time_zones_are_rejected() {
+        let days = DateHistogram { unit: 1, time_zone: "Europe/Berlin".into(), ..Default::default() };
+        assert!(date_intervals("a", days.clone()).is_ok());
+        for (options, expected) in [
+            (DateHistogram { time_zone: "Mars".into(), ..days.clone() }, "unknown time zone \"Mars\""),
+            (DateHistogram { time_zone: "x".repeat(256), ..days.clone() }, "256 bytes, the limit is 255"),
+            (DateHistogram { utc_offset_minutes: 60, ..days.clone() }, "cannot be combined"),
+            (DateHistogram { unit: 0, interval_ms: 1_000, ..days }, "cannot be combined"),
+        ] {
+            let error = date_intervals("a", options).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("a.time_zone: {expected}")), "{error}");
+        }
+    }
 }

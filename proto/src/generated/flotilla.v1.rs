@@ -2190,7 +2190,7 @@ pub mod aggregation {
         pub with_empty: bool,
     }
     /// Buckets over a field declared as datetime. Requires either `interval_ms` or `unit`.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct DateHistogram {
         /// fixed width in milliseconds, counted from 1970-01-01
         #[prost(uint64, tag = "1")]
@@ -2204,6 +2204,10 @@ pub mod aggregation {
         /// as in Histogram
         #[prost(bool, tag = "4")]
         pub with_empty: bool,
+        /// Instead of utc_offset_minutes, and only with `unit`: the IANA name of a time zone, such as "Europe/Berlin". A day then has 23
+        /// or 25 hours when daylight saving time starts or ends. The values of the buckets contain the offset of the zone.
+        #[prost(string, tag = "5")]
+        pub time_zone: ::prost::alloc::string::String,
     }
     /// Nested message and enum types in `DateHistogram`.
     pub mod date_histogram {

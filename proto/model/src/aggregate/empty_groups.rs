@@ -83,7 +83,7 @@ impl Aggregation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::aggregate::{DateIntervals, NumberIntervals, Unit, ValueRange};
+    use crate::aggregate::{DateIntervals, NumberIntervals, Unit, ValueRange, Zone};
 
     fn fill(kind: AggregationKind, names: &[GroupName]) -> Result<Vec<(GroupName, u64)>, Violation> {
         let aggregation = Aggregation {
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn empty_months_follow_the_calendar() {
-        let intervals = DateIntervals { step: Ok(Unit::Month), offset: 0 };
+        let intervals = DateIntervals { step: Ok(Unit::Month), zone: Zone::Fixed(0) };
         let day = 86_400_000_000;
         let starts = [-31, 0, 31, 59].map(|n| n * day);
         let found = fill(

@@ -146,6 +146,7 @@ impl PartialAggregation {
                 aggregation.makes_groups()
                     && depth < AGGREGATION_DEPTH_MAX
                     && groups.list.len() <= GROUPS_MAX
+                    && groups.list.iter().all(|group| group.has_valid_name(&aggregation.kind))
                     && groups
                         .list
                         .iter()
@@ -161,6 +162,15 @@ fn all_match(results: &[PartialAggregation], aggregations: &[NamedAggregation], 
 }
 
 impl Group {
+    fn has_valid_name(&self, kind: &AggregationKind) -> bool {
+        match (kind, &self.name) {
+            (AggregationKind::DateHistogram(intervals), GroupName::Time(start)) => {
+                intervals.is_valid_start(*start)
+            }
+            _ => true,
+        }
+    }
+
     fn bytes(&self) -> usize {
         size_of::<Group>()
             + self.name.bytes()
