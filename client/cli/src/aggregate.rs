@@ -6,26 +6,27 @@ use std::str::FromStr;
 use std::time::Instant;
 
 use anyhow::ensure;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use flotilla_client::{Aggregate, AggregateResult, Aggregation, AggregationResult, Unit};
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::LIMIT_MAX;
-use flotilla_model::record::Value;
 
-use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
 use crate::table::{Align, Table};
 use crate::target::{self, Target};
-use crate::{field_arg, filter_arg, json};
+use crate::{field_arg, filter_arg, output};
 
+mod csv_output;
 mod group_metric;
 mod json_output;
 mod omitted_records;
+mod result_cell;
 mod similar_field;
 
 use group_metric::{GroupOrder, Having};
 use json_output::document;
 use omitted_records::OmittedRecords;
+use result_cell::{ResultCell, metric_cells};
 use similar_field::with_similar_field;
 
 /// Maximum number of nested groupings.
@@ -33,8 +34,6 @@ const LEVELS_MAX: usize = 2;
 /// Default number of groups in a terminal.
 const TERMINAL_LIMIT: u32 = 10;
 const CELL_WIDTH: usize = 36;
-/// Maximum number of decimal places of a metric in a table.
-const PLACES_MAX: usize = 4;
 /// Aggregation name of a grouping in the request.
 const GROUPS_NAME: &str = "groups";
 
@@ -48,6 +47,7 @@ const GROUPS_NAME: &str = "groups";
   flotilla aggregate --collection vms --by created:month --time-zone Europe/Berlin
   flotilla aggregate --collection sales --by shop --order sum:price --limit 5         the five shops with the most revenue
   flotilla aggregate --collection sales --by shop --having 'sum:price > 1000' --having 'count >= 10'
+  flotilla aggregate --collection sales --by shop --sum price --output csv > shops.csv
 
 A grouping is FIELD (one group per value, largest first), FIELD:prefix=N (text by its first N characters), FIELD:every=N
 (numbers in steps of N), or FIELD:day, :week, :month, :quarter or :year (fields declared as datetime). A second --by
@@ -96,7 +96,18 @@ pub struct AggregateArgs {
     exact_distinct: bool,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    output: AggregateFormat,
+}
+
+/// Output format
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum AggregateFormat {
+    /// Aligned columns
+    Table,
+    /// One JSON document
+    Json,
+    /// The rows of the table with a header and all digits; notes go to standard error
+    Csv,
 }
 
 /// The metrics. Each option can be repeated for several fields.
@@ -126,7 +137,15 @@ struct MetricArgs {
 }
 
 /// The group values and count of a row, and its named metrics.
-type GroupRow = (Vec<String>, Vec<(String, String)>);
+type GroupRow = (Vec<ResultCell>, Vec<(String, ResultCell)>);
+
+/// A result as rows, for a table or for CSV.
+struct ResultRows {
+    columns: Vec<String>,
+    cells: Vec<Vec<ResultCell>>,
+    /// Sentences about the records that the rows do not count.
+    notes: Vec<String>,
+}
 
 /// A --by argument.
 #[derive(Clone, Debug, PartialEq)]
@@ -209,15 +228,23 @@ impl AggregateArgs {
         };
         let ms = (started.elapsed().as_secs_f64() * 1e6).round() / 1e3;
         read_args::print_missing(&result.coverage);
-        if self.output == OutputFormat::Json
+        if self.output == AggregateFormat::Json
             && result.results.values().any(|groups| self.omits_groups(groups))
         {
             eprintln!("the result has more than {} groups, and omits the others; see --limit", self.limit());
         }
         let mut out = std::io::stdout().lock();
         match self.output {
-            OutputFormat::Json => writeln!(out, "{}", document(&result, ms))?,
-            OutputFormat::Table => out.write_all(self.table(&result, ms).as_bytes())?,
+            AggregateFormat::Json => writeln!(out, "{}", document(&result, ms))?,
+            AggregateFormat::Table => out.write_all(self.table(&result, ms).as_bytes())?,
+            AggregateFormat::Csv => {
+                let rows = self.rows(&result);
+                out.write_all(csv_output::document(&rows.columns, &rows.cells).as_bytes())?;
+                rows.notes
+                    .into_iter()
+                    .chain(csv_output::estimate_notes(&rows.columns, &rows.cells))
+                    .for_each(|note| eprintln!("{note}"));
+            }
         }
         Ok(())
     }
@@ -315,17 +342,14 @@ impl AggregateArgs {
         if self.with_empty { histogram.with_empty() } else { histogram }
     }
 
-    fn table(&self, result: &AggregateResult, ms: f64) -> String {
-        let mut columns: Vec<(String, Align)> =
-            self.by.iter().map(|by| (by.field.clone(), Align::Left)).collect();
-        columns.push(("records".to_owned(), Align::Right));
+    fn rows(&self, result: &AggregateResult) -> ResultRows {
         let mut rows: Vec<GroupRow> = Vec::new();
         let mut omitted = [OmittedRecords::default(); LEVELS_MAX];
         match result.results.get(GROUPS_NAME) {
             Some(groups) => {
                 flatten(groups, result.count, self.limit() as usize, &mut Vec::new(), &mut rows, &mut omitted)
             }
-            None => rows.push((vec![result.count.to_string()], metric_cells(&result.results))),
+            None => rows.push((vec![ResultCell::count(result.count)], metric_cells(&result.results))),
         }
         let mut names: Vec<String> = Vec::new();
         for (name, _) in rows.iter().flat_map(|(_, cells)| cells) {
@@ -333,24 +357,32 @@ impl AggregateArgs {
                 names.push(name.clone());
             }
         }
-        columns.extend(names.iter().map(|name| (name.clone(), Align::Right)));
-        let columns: Vec<_> =
-            columns.iter().map(|(name, align)| (name.as_str(), *align, CELL_WIDTH)).collect();
-        let mut table = Table::new(&columns);
-        for (head, cells) in rows {
-            let by_name: BTreeMap<String, String> = cells.into_iter().collect();
-            let rest = names.iter().map(|name| by_name.get(name).cloned().unwrap_or_default());
-            table.row(head.into_iter().chain(rest));
+        let mut cells = Vec::with_capacity(rows.len());
+        for (mut row, metrics) in rows {
+            let by_name: BTreeMap<String, ResultCell> = metrics.into_iter().collect();
+            row.extend(names.iter().map(|name| by_name.get(name).cloned().unwrap_or(ResultCell::Empty)));
+            cells.push(row);
+        }
+        let [outer, inner] = omitted;
+        let levels = [outer, inner.within(outer)].into_iter().zip(&self.by).zip(["", " of these groups"]);
+        let notes = levels.flat_map(|((omitted, by), scope)| omitted.notes(by, scope)).collect();
+        let groupings = self.by.iter().map(|by| by.field.clone());
+        ResultRows { columns: groupings.chain(["records".to_owned()]).chain(names).collect(), cells, notes }
+    }
+
+    fn table(&self, result: &AggregateResult, ms: f64) -> String {
+        let rows = self.rows(result);
+        let alignments = self.by.iter().map(|_| Align::Left).chain(std::iter::repeat(Align::Right));
+        let columns =
+            rows.columns.iter().zip(alignments).map(|(name, align)| (name.as_str(), align, CELL_WIDTH));
+        let mut table = Table::new(&columns.collect::<Vec<_>>());
+        for cells in &rows.cells {
+            table.row(cells.iter().map(ResultCell::table_text));
         }
         let mut text = table.render();
         let coverage = output::format_coverage(&result.coverage);
         text.push_str(&format!("  {} records match; {coverage}; {ms} ms\n", result.count));
-        let [outer, inner] = omitted;
-        for ((omitted, by), scope) in
-            [outer, inner.within(outer)].into_iter().zip(&self.by).zip(["", " of these groups"])
-        {
-            omitted.notes(by, scope).iter().for_each(|note| text.push_str(&format!("  {note}\n")));
-        }
+        rows.notes.iter().for_each(|note| text.push_str(&format!("  {note}\n")));
         text
     }
 }
@@ -380,7 +412,7 @@ fn flatten(
     groups: &AggregationResult,
     records: u64,
     limit: usize,
-    parents: &mut Vec<String>,
+    parents: &mut Vec<ResultCell>,
     rows: &mut Vec<GroupRow>,
     omitted: &mut [OmittedRecords; LEVELS_MAX],
 ) {
@@ -389,84 +421,15 @@ fn flatten(
         omitted.add(groups, records, limit);
     }
     for bucket in buckets {
-        parents.push(format_group(&bucket.value));
+        parents.push(ResultCell::Group(bucket.value.clone()));
         match bucket.results.get(GROUPS_NAME) {
             Some(inner) => flatten(inner, bucket.count, limit, parents, rows, omitted),
             None => {
-                let head = parents.iter().cloned().chain([bucket.count.to_string()]);
+                let head = parents.iter().cloned().chain([ResultCell::count(bucket.count)]);
                 rows.push((head.collect(), metric_cells(&bucket.results)));
             }
         }
         parents.pop();
-    }
-}
-
-/// Converts metrics to named cells.
-fn metric_cells(results: &BTreeMap<String, AggregationResult>) -> Vec<(String, String)> {
-    let mut cells = Vec::new();
-    for (name, metric) in results.iter().filter(|(name, _)| *name != "records") {
-        match metric {
-            AggregationResult::Value(value) => cells.push((name.clone(), format_value(value))),
-            AggregationResult::Cardinality { value, relative_error } => {
-                let approximate = if *relative_error > 0.0 { "~" } else { "" };
-                cells.push((name.clone(), format!("{approximate}{value}")));
-            }
-            AggregationResult::Stats { count, sum, avg, min, max } => {
-                let field = name.trim_start_matches("stats");
-                cells.push((format!("count{field}"), count.to_string()));
-                for (kind, value) in [("sum", sum), ("avg", avg), ("min", min), ("max", max)] {
-                    cells.push((
-                        format!("{kind}{field}"),
-                        value.as_ref().map(format_value).unwrap_or_default(),
-                    ));
-                }
-            }
-            AggregationResult::Percentiles { values, relative_error } => {
-                let field = name.find('(').map_or("", |start| &name[start..]);
-                let approximate = if *relative_error > 0.0 { "~" } else { "" };
-                let cell = |(percent, value): &(f64, f64)| {
-                    (
-                        format!("p{percent}{field}"),
-                        format!("{approximate}{}", format_value(&Value::Float(*value))),
-                    )
-                };
-                cells.extend(values.iter().map(cell));
-            }
-            AggregationResult::Buckets { .. } => {}
-        }
-    }
-    cells
-}
-
-/// Formats the value of a group. Floats are exact, so that different groups have different labels.
-fn format_group(value: &Value) -> String {
-    match value {
-        Value::Float(_) => {
-            let text = json::value_to(value).to_string();
-            text.strip_suffix(".0").unwrap_or(&text).to_owned()
-        }
-        other => format_value(other),
-    }
-}
-
-/// Formats a value for a table. Floats have up to four decimal places, and smaller ones up to four digits. A float with few places
-/// keeps the digits of its shortest decimal, since the exact value of 1234567890123.41 has other ones.
-fn format_value(value: &Value) -> String {
-    match value {
-        Value::Null => "–".to_owned(),
-        Value::Text(text) => text.clone(),
-        Value::Float(float) if *float != 0.0 && float.abs() < 0.001 => {
-            format_group(&format!("{float:.3e}").parse().unwrap_or(*float).into())
-        }
-        Value::Float(float) if float.abs() < 1e15 => {
-            let shortest = float.to_string();
-            let places = shortest.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-            if places <= PLACES_MAX {
-                return shortest;
-            }
-            format!("{float:.PLACES_MAX$}").trim_end_matches('0').trim_end_matches('.').to_owned()
-        }
-        other => json::value_to(other).to_string(),
     }
 }
 
@@ -490,19 +453,6 @@ mod tests {
     }
 
     #[test]
-    fn groups_have_exact_labels() {
-        let labels = [0.0, 0.00002, -0.3, 100.0, 0.1234567].map(|float: f64| format_group(&float.into()));
-        assert_eq!(labels, ["0", "0.00002", "-0.3", "100", "0.1234567"]);
-        assert_eq!(format_group(&"a.0".into()), "a.0");
-        let cells =
-            [0.0, 0.001, 12.345_678, 0.000_123_456, -1e-300].map(|cell: f64| format_value(&cell.into()));
-        assert_eq!(cells, ["0", "0.001", "12.3457", "0.0001235", "-1e-300"]);
-        let cells = [1_234_567_890_123.41, -99_999_999_999_999.98, 100.0, 99.999_99]
-            .map(|cell: f64| format_value(&cell.into()));
-        assert_eq!(cells, ["1234567890123.41", "-99999999999999.98", "100", "100"]);
-    }
-
-    #[test]
     fn nested_groups_become_rows() {
         let bucket = |value: &str, count, results| Bucket { value: value.into(), count, results };
         let metric = |value: f64| [("avg(cpu)".to_owned(), AggregationResult::Value(value.into()))].into();
@@ -516,9 +466,10 @@ mod tests {
         let outer = buckets(vec![bucket("a", 14, [(GROUPS_NAME.to_owned(), inner)].into())]);
         let (mut rows, mut omitted) = (Vec::new(), [OmittedRecords::default(); LEVELS_MAX]);
         flatten(&outer, 25, 2, &mut Vec::new(), &mut rows, &mut omitted);
-        let cells = |row: &[&str]| row.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-        assert_eq!(rows[0], (cells(&["a", "on", "2"]), vec![("avg(cpu)".to_owned(), "1.25".to_owned())]));
-        assert_eq!(rows[1].0, cells(&["a", "off", "1"]));
+        let heads: Vec<Vec<String>> =
+            rows.iter().map(|row| row.0.iter().map(ResultCell::table_text).collect()).collect();
+        assert_eq!(heads, [["a", "on", "2"], ["a", "off", "1"]]);
+        assert_eq!(rows[0].1, [("avg(cpu)".to_owned(), ResultCell::Metric(1.25.into()))]);
         let expected = [
             "7 records of these groups are in subgroups not shown; increase --limit",
             "4 records of these groups have no number in `cpu` to group by in steps of 2",
@@ -527,5 +478,33 @@ mod tests {
         let notes = omitted[0].notes(&"state".parse().unwrap(), "");
         assert_eq!(notes[0], "4 records have no value in `state` to group by");
         assert!(notes[1].contains("7 records have a text of more than 1024 bytes in `state`"), "{notes:?}");
+    }
+
+    #[test]
+    fn csv_has_all_digits_and_no_marks() {
+        let arguments = ["--collection", "c", "--by", "shop", "--output", "csv"].map(str::to_owned);
+        let args: AggregateArgs = crate::tests::parsed(&arguments).unwrap();
+        let shops = [("a, \"b\"", 0.123_456_789.into(), 0.008), ("", flotilla_client::Value::Null, 0.0)];
+        let buckets = shops.map(|(shop, mean, relative_error)| {
+            let distinct = AggregationResult::Cardinality { value: 5_000, relative_error };
+            let results =
+                [("avg(x)".into(), AggregationResult::Value(mean)), ("distinct(y)".into(), distinct)];
+            Bucket { value: shop.into(), count: 2, results: results.into() }
+        });
+        let groups = AggregationResult::Buckets {
+            buckets: buckets.into(),
+            other_count: 0,
+            count_error_max: 0,
+            missing_count: 3,
+        };
+        let results = [(GROUPS_NAME.to_owned(), groups)].into();
+        let rows = args.rows(&AggregateResult { count: 7, results, coverage: Default::default() });
+        let expected = "shop,records,avg(x),distinct(y)\n\"a, \"\"b\"\"\",2,0.123456789,5000\n\"\",2,,5000\n";
+        assert_eq!(csv_output::document(&rows.columns, &rows.cells), expected);
+        assert_eq!(rows.notes, ["3 records have no value in `shop` to group by"]);
+        assert_eq!(
+            csv_output::estimate_notes(&rows.columns, &rows.cells),
+            ["the column distinct(y) contains estimates"]
+        );
     }
 }

@@ -3,7 +3,8 @@
 use flotilla_client::AggregationResult;
 use flotilla_model::limits::GROUP_BYTES_MAX;
 
-use super::{Grouping, GroupingKind, format_group};
+use super::result_cell::format_group;
+use super::{Grouping, GroupingKind};
 
 /// Records that the groups of one level do not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -1,0 +1,24 @@
+//! Formats the result of `flotilla aggregate` as CSV.
+
+use super::result_cell::ResultCell;
+use crate::csv::write_row;
+
+/// Returns the header and the rows.
+pub(super) fn document(columns: &[String], rows: &[Vec<ResultCell>]) -> String {
+    let mut text = String::new();
+    write_row(&mut text, ',', columns.iter().map(|name| Some(name.as_str())));
+    for row in rows {
+        let cells: Vec<Option<String>> = row.iter().map(ResultCell::exact_text).collect();
+        write_row(&mut text, ',', cells.iter().map(Option::as_deref));
+    }
+    text
+}
+
+/// Returns a note for each column with an estimate. A mark in the cell would turn the number into text for other programs.
+pub(super) fn estimate_notes(columns: &[String], rows: &[Vec<ResultCell>]) -> Vec<String> {
+    let estimated = columns
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| rows.iter().any(|row| matches!(row.get(*index), Some(ResultCell::Estimate(_)))));
+    estimated.map(|(_, name)| format!("the column {name} contains estimates")).collect()
+}
