@@ -135,8 +135,8 @@ impl Client {
             .await
     }
 
-    /// Changes all records that match `filter`. The call fails if more than 10,000 records of a partition match; that partition
-    /// then stays unchanged, but the others may have been changed.
+    /// Changes all records that match `filter`. A partition changes more than 10,000 records in steps, and a retry starts
+    /// again. So for a large patch, raise both timeouts of the client's [`Options`](crate::Options).
     pub async fn patch_filter(
         &self,
         collection: &str,

@@ -23,6 +23,7 @@ pub mod hibernation;
 pub mod lag;
 pub mod move_endpoints;
 mod ownership;
+mod patch_steps;
 #[cfg(feature = "sim")]
 mod planted;
 pub mod query_cache;

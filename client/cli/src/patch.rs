@@ -1,8 +1,10 @@
 //! `flotilla patch`: changes fields of existing records.
 
+use std::time::Duration;
+
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use flotilla_client::{Client, Coverage, Patch, PayloadEdit, Scan};
+use flotilla_client::{Client, Coverage, Options, Patch, PayloadEdit, Scan};
 use flotilla_model::limits::PROJECTION_MAX;
 use flotilla_model::record::Value;
 use serde_json::json;
@@ -11,6 +13,9 @@ use crate::output::{self, OutputFormat};
 use crate::record_selector::RecordSelector;
 use crate::target::{self, Target};
 use crate::{field_arg, json, read_args};
+
+/// Timeout of a patch by filter: the longest one that a server accepts by default.
+const FILTER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Arguments of `flotilla patch`.
 #[derive(Args, Debug)]
@@ -23,9 +28,8 @@ use crate::{field_arg, json, read_args};
   flotilla patch --collection vms --filter 'owner = \"platform\" and cpu >= 16' --set size.class='\"large\"'
 
 Paths are dotted and may lead through maps; missing maps are created. Values are JSON, so text needs double quotes. With
---filter, the command fails if more than 10,000 records of a partition match, or if neither the schema nor any record has a field
-of the filter; --allow-unknown-fields accepts such fields. The output is one JSON line, which lists
-unchanged records with the reason:
+--filter, the command waits up to 10 minutes. It fails if neither the schema nor any record has a field of the filter;
+--allow-unknown-fields accepts such fields. The output is one JSON line, which lists unchanged records with the reason:
   {\"patched\": 1, \"conflict_count\": 1, \"conflicts\": [{\"key\": \"vm-2\", \"version\": 0, \"reason\": \"..\"}]}"
 )]
 pub struct PatchArgs {
@@ -102,7 +106,10 @@ impl PatchArgs {
         let result = match &self.records.filter {
             Some(filter) => {
                 printed_warnings = self.records.count(&client, filter).await?.coverage.warnings;
-                client.patch_filter(collection, filter, edit).await?
+                // A further attempt would repeat the finished steps of a large patch.
+                let options =
+                    Options { timeout: FILTER_TIMEOUT, try_timeout: FILTER_TIMEOUT, ..Options::default() };
+                client.with_options(options).patch_filter(collection, filter, edit).await?
             }
             None => {
                 let patch_record = |key| {

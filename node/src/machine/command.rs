@@ -26,7 +26,7 @@ const VERSION_WITH_LONG_WORDS: u8 = 5;
 
 /// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
 /// Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes of replication factors and of preferred leaders.
-/// Set 4 adds patterns that ignore case.
+/// Set 4 adds patterns that ignore case, and patches by filter in steps.
 pub const COMMAND_SET: u32 = 4;
 
 /// A command in a partition's log.
@@ -139,12 +139,43 @@ pub enum Operation {
         /// Maximum number of records in the partition.
         records_max: Option<u64>,
     },
+    /// Applies a step of a patch by filter that is too large for [`Operation::PatchMatching`].
+    PatchInSteps(FilterPatch, PatchStep),
+}
+
+/// A patch by filter, with the same fields as [`Operation::PatchMatching`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FilterPatch {
+    /// The filter, interpreted with the fields in `rules`.
+    pub filter: Filter,
+    /// The change.
+    pub edit: PayloadEdit,
+    /// Rules that the changed records must satisfy.
+    pub rules: PayloadRules,
+    /// The leader's value of [`ownership_version`](flotilla_storage::OwnershipDiff::ownership_version).
+    pub layout: u64,
+}
+
+/// A step of a large patch by filter. All steps have the id of the request.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum PatchStep {
+    /// Changes those of the records that still match the filter. The reply counts only these, and is not stored.
+    Change(Vec<Key>),
+    /// Stores the result of all steps for retries of the request.
+    Finish {
+        /// Number of changed records.
+        affected: u64,
+        /// Number of rejected records.
+        rejected: u64,
+    },
 }
 
 impl Operation {
     /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
     pub fn command_set(&self) -> u32 {
-        if self.filter().or(self.condition()).is_some_and(has_pattern_ignoring_case) {
+        if matches!(self, Operation::PatchInSteps(..))
+            || self.filter().or(self.condition()).is_some_and(has_pattern_ignoring_case)
+        {
             return 4;
         }
         let is_new = matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. });

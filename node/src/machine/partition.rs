@@ -174,6 +174,7 @@ impl PartitionMachine {
             Operation::PatchMatching { filter, edit, rules, layout } => {
                 self.patch_matching(index, request, &filter, &edit, rules, layout)
             }
+            Operation::PatchInSteps(patch, step) => self.patch_step(index, request, patch, step),
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
             Operation::Replace(step) => self.replace(index, step),
             Operation::WithRecordLimit { records_max, rows } => {

@@ -84,6 +84,7 @@ pub(super) fn apply_tenant_limits(body: Operation, owned: &Ownership) -> Result<
             | Operation::Patch { .. }
             | Operation::Change { .. }
             | Operation::PatchMatching { .. }
+            | Operation::PatchInSteps(..)
     );
     if is_write && tenancy.is_full {
         return Err(ApiError::storage_exceeded(tenancy));

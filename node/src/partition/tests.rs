@@ -1,5 +1,6 @@
 mod backpressure;
 mod expiry;
+mod large_patches;
 mod opening;
 mod query_cache;
 mod record_parts;

@@ -17,7 +17,7 @@ use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
-use crate::machine::command::{Command, Operation, RequestId, WriteCondition};
+use crate::machine::command::{Command, FilterPatch, Operation, RequestId, WriteCondition};
 use crate::machine::{RejectedRecord, Rejection, Reply};
 
 /// Maximum time that a delete waits until the log has disk space again.
@@ -107,7 +107,12 @@ impl Replica {
         }
         // Held until the reply. By then the store contains the bytes, or never will.
         let _reservation = self.reserve_quota(|| admit::added_bytes(&body)).await?;
-        let proposed = self.propose(request, body).await;
+        let proposed = match body {
+            Operation::PatchMatching { filter, edit, rules, layout } => {
+                Box::pin(self.patch_by_filter(request, FilterPatch { filter, edit, rules, layout })).await
+            }
+            body => self.propose(request, body).await,
+        };
         match proposed.map_err(|error| self.check_serving().err().unwrap_or(error))? {
             Reply::Written { affected, inserted, log_index } => {
                 Ok(WriteResult { affected, inserted, log_index, refused: Vec::new(), unlisted: 0 })

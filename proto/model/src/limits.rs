@@ -30,9 +30,9 @@ pub const BATCH_MAX: usize = 1_000;
 pub const PATCH_PATHS_MAX: usize = 256;
 /// Maximum number of JSON paths that a change of payloads removes.
 pub const REMOVED_PATHS_MAX: usize = 10_000;
-/// Maximum number of records per partition that a patch by filter may match. With more matches it changes nothing.
+/// Maximum number of records per partition that a patch by filter changes at once. It changes more in steps.
 pub const PATCH_MATCHES_MAX: usize = 10_000;
-/// Maximum total size of the records that a patch request changes in one partition, after the change, in bytes.
+/// Maximum total size of the records that a patch changes at once in one partition, after the change, in bytes.
 pub const PATCH_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of the records that a partition buffers for uncommitted replacements, in bytes.
 pub const REPLACE_BYTES_MAX: u64 = 64 << 20;

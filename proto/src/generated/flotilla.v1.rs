@@ -3598,10 +3598,12 @@ pub mod payload_change {
         Remove(Remove),
     }
 }
-/// Applies the same change to all records that match a filter.
+/// Applies the same change to all records that match a filter. A partition changes up to 10,000 records with 64 MiB at once. It
+/// changes more in steps, and reads can see the state between them. If such a call fails, the finished steps remain. A retry
+/// changes all records that match then, and counts only these.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PatchMatching {
-    /// may match at most 10,000 records per partition; a partition with more changes nothing
+    /// selects the records to change
     #[prost(message, optional, tag = "1")]
     pub filter: ::core::option::Option<Filter>,
     /// as in Patch

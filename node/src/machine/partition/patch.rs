@@ -6,7 +6,7 @@
 //! contains these rules, because replicas apply changes to the collection's fields at different times.
 //!
 //! A patch by filter changes all matching records at once. Their number and total size are therefore limited. If they exceed
-//! a limit, the command is rejected and changes nothing.
+//! a limit, the command is rejected and changes nothing. The leader then proposes the patch in steps ([`PatchStep`]).
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,11 @@ use flotilla_model::payload_change::{CONDITION_FAILED, PatchOptions, PayloadChan
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::row::StoredVector;
-use flotilla_storage::{Fault, StoredRow, View};
+use flotilla_storage::{Fault, StoredRow, View, WriteCount};
 
 use super::PartitionMachine;
 use super::admit::{AdmittedItems, RejectedItems};
-use crate::machine::command::{PatchRow, PayloadRules, RequestId, WriteCondition};
+use crate::machine::command::{FilterPatch, PatchRow, PatchStep, PayloadRules, RequestId, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
 use crate::machine::{RejectedRecord, Rejection, Reply};
 
@@ -178,15 +178,7 @@ impl PartitionMachine {
         let mut bytes = 0;
         for (window, keys) in admitted.new_items {
             let change = self.edit_rows(index, &view, keys, edit, &spec, &mut bytes)?;
-            let Some((rows, rejected)) = change else {
-                let reason = format!(
-                    "changes more than {PATCH_BYTES_MAX} bytes of records in a partition: narrow the filter"
-                );
-                return Ok(Reply::Rejected(Rejection::LimitExceeded {
-                    field: "matching".to_owned(),
-                    reason,
-                }));
-            };
+            let Some((rows, rejected)) = change else { return Ok(Reply::Rejected(too_many_bytes())) };
             changes.push((window, rows, rejected));
         }
         let log_index = if changes.is_empty() { admitted.repeated_at } else { index };
@@ -198,6 +190,99 @@ impl PartitionMachine {
             self.store_result(window, request, index, written, newly_rejected);
         }
         Ok(combined_reply(affected, log_index, rejected))
+    }
+
+    /// Applies a step of a large patch by filter. Ignores the keys of windows that have already seen the request.
+    pub(super) fn patch_step(
+        &mut self,
+        index: LogIndex,
+        request: Option<RequestId>,
+        patch: FilterPatch,
+        step: PatchStep,
+    ) -> Result<Reply, Fault> {
+        let admitted = match self.admit_all_keys(request) {
+            Ok(admitted) => admitted,
+            Err(rejection) => return Ok(Reply::Rejected(rejection)),
+        };
+        if !admitted.new_items.is_empty() && self.has_other_layout(patch.layout) {
+            return Ok(Reply::Rejected(Rejection::Moved));
+        }
+        match step {
+            PatchStep::Change(mut keys) => {
+                keys.retain(|key| self.is_open(&key.to_bytes(), &admitted));
+                self.patch_if_matching(index, keys, patch)
+            }
+            PatchStep::Finish { affected, rejected } => {
+                let rejected = RejectedRecords { listed: Vec::new(), unlisted: rejected };
+                Ok(self.finish_steps(index, request, admitted, affected, rejected))
+            }
+        }
+    }
+
+    /// Whether slots have moved since the leader read `layout`, or are about to move.
+    fn has_other_layout(&self, layout: u64) -> bool {
+        layout != self.presence.ownership_version || !self.presence.write_paused.is_empty()
+    }
+
+    /// Whether the key can be written here, and its window has not seen the request.
+    fn is_open(&self, key: &[u8], admitted: &AdmittedItems<Key>) -> bool {
+        let window = self.published_state.dedup.lock().window_id(key);
+        !self.presence.write_closed.contains(key) && admitted.new_items.iter().any(|(new, _)| *new == window)
+    }
+
+    /// Changes those of the records that match the filter. Rejects the command if they are too large together.
+    fn patch_if_matching(
+        &mut self,
+        index: LogIndex,
+        keys: Vec<Key>,
+        patch: FilterPatch,
+    ) -> Result<Reply, Fault> {
+        let condition = match self.record_condition(&patch.filter, patch.rules.fields.clone()) {
+            Ok(condition) => condition,
+            Err(rejection) => return Ok(Reply::Rejected(rejection)),
+        };
+        let view = self.view_before(index);
+        let mut matching = Vec::with_capacity(keys.len());
+        for key in keys {
+            let bytes = key.to_bytes();
+            if let Some((_, row)) = find_row(&view, &bytes)?
+                && condition.holds(&row).map_err(|_| self.undecodable_record(index, &bytes))?
+            {
+                matching.push(key);
+            }
+        }
+        let spec = self.spec_with_rules(patch.rules);
+        let Some((rows, rejected)) = self.edit_rows(index, &view, matching, &patch.edit, &spec, &mut 0)?
+        else {
+            return Ok(Reply::Rejected(too_many_bytes()));
+        };
+        Ok(combined_reply(self.write(index, rows)?.affected, index, vec![rejected]))
+    }
+
+    /// Stores the result of all steps in the first new window, and an empty result in the others. Returns the reply to the request.
+    fn finish_steps(
+        &mut self,
+        index: LogIndex,
+        request: Option<RequestId>,
+        admitted: AdmittedItems<Key>,
+        affected: u64,
+        rejected: RejectedRecords,
+    ) -> Reply {
+        let log_index = if admitted.new_items.is_empty() { admitted.repeated_at } else { index };
+        let mut total = admitted.repeated_count.affected;
+        let mut lists = Vec::new();
+        let mut result = Some((affected, rejected));
+        for (window, _) in admitted.new_items {
+            let (affected, rejected) = result.take().unwrap_or_default();
+            total += affected;
+            lists.push(rejected.clone());
+            self.store_result(window, request, index, WriteCount::from(affected), rejected);
+        }
+        let repeated: Vec<WindowId> = admitted.repeated_items.iter().map(|(window, _)| *window).collect();
+        match self.stored_rejections(request, &repeated) {
+            Ok(stored) => combined_reply(total, log_index, stored.into_iter().chain(lists).collect()),
+            Err(rejection) => Reply::Rejected(rejection),
+        }
     }
 
     /// Returns the changed rows and the rejected records; `None` if the rows exceed the size limit.
@@ -245,7 +330,7 @@ impl PartitionMachine {
         layout: u64,
         admitted: &mut AdmittedItems<Key>,
     ) -> Result<Result<(), Rejection>, Fault> {
-        if layout != self.presence.ownership_version || !self.presence.write_paused.is_empty() {
+        if self.has_other_layout(layout) {
             return Ok(Err(Rejection::Moved));
         }
         match CompiledFilter::new(filter, &self.spec_for_filter(spec.fields.clone())) {
@@ -280,6 +365,12 @@ impl PartitionMachine {
         };
         repeated.iter().map(rejections_of).collect()
     }
+}
+
+fn too_many_bytes() -> Rejection {
+    let reason =
+        format!("changes more than {PATCH_BYTES_MAX} bytes of records in a partition: narrow the filter");
+    Rejection::LimitExceeded { field: "matching".to_owned(), reason }
 }
 
 /// Returns the version and the row of a key.

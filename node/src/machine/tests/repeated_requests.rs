@@ -3,7 +3,7 @@
 use flotilla_model::patch::Patch;
 
 use super::*;
-use crate::machine::command::{PatchRow, PayloadRules, RequestId, WriteCondition};
+use crate::machine::command::{FilterPatch, PatchRow, PatchStep, PayloadRules, RequestId, WriteCondition};
 
 fn row(key: u64, n: i64) -> StoredRow {
     StoredRow::from_domain(&Record::new(key).field("n", n), &CollectionSpec::default()).unwrap()
@@ -107,4 +107,33 @@ fn patch_by_filter_is_bounded_and_deduplicated() {
     }];
     let reply = replica.request(22, 4, Operation::Patch { patches, rules: rules() });
     assert_eq!(decided_parts(&reply), (0, 22, vec![0]), "an invalid key has no record");
+}
+
+fn patch_step(layout: u64, step: PatchStep) -> Operation {
+    let edit = Patch::new(0).set("m", 1).edit;
+    let patch =
+        FilterPatch { filter: Filter::Exists("n".into()), edit, rules: PayloadRules::default(), layout };
+    Operation::PatchInSteps(patch, step)
+}
+
+#[test]
+fn patch_steps_test_the_filter_and_stop_after_the_last_step() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut replica = open(dir.path());
+    replica.apply(1, upsert(0..4));
+    let without_field = StoredRow::from_domain(&Record::new(1), &CollectionSpec::default()).unwrap();
+    replica.apply(2, Operation::Upsert(vec![without_field]));
+    let first = PatchStep::Change(vec![0.into(), 1.into(), 9.into()]);
+    assert_eq!(decided_parts(&replica.request(3, 1, patch_step(0, first))), (1, 3, vec![]));
+    let after_move = patch_step(1, PatchStep::Change(vec![2.into()]));
+    assert_eq!(replica.request(4, 1, after_move), Reply::Rejected(Rejection::Moved));
+    let finish = patch_step(0, PatchStep::Finish { affected: 1, rejected: 0 });
+    assert_eq!(finish.command_set(), 4);
+    assert_eq!(decided_parts(&replica.request(5, 1, finish)), (1, 5, vec![]));
+
+    // The steps of a duplicate call.
+    let late = patch_step(0, PatchStep::Change(vec![3.into()]));
+    assert_eq!(decided_parts(&replica.request(6, 1, late)).0, 0);
+    let finish = patch_step(0, PatchStep::Finish { affected: 7, rejected: 0 });
+    assert_eq!(decided_parts(&replica.request(7, 1, finish)), (1, 5, vec![]));
 }
