@@ -92,6 +92,19 @@ impl Scan {
         self
     }
 
+    /// Orders the records that are equal so far by this field. Requires an order by field, and adds at most 7 further ones. An empty
+    /// name is the key.
+    pub fn then_by(mut self, field: &str) -> Scan {
+        self.wire.then_by.push(v1::SortField { field: field.to_owned(), descending: false });
+        self
+    }
+
+    /// Like [`Scan::then_by`], descending.
+    pub fn then_by_descending(mut self, field: &str) -> Scan {
+        self.wire.then_by.push(v1::SortField { field: field.to_owned(), descending: true });
+        self
+    }
+
     /// Maximum number of records. Pages: 1 to 10,000, default 100. Streams: default unlimited.
     pub fn limit(mut self, limit: u32) -> Scan {
         self.wire.limit = limit;

@@ -11,6 +11,7 @@ mod fast_decoder;
 mod filter;
 mod fulltext;
 mod group_selection;
+mod order;
 mod patch;
 mod placement;
 mod record;
@@ -38,6 +39,7 @@ pub use filter::{check_expression_bytes, expression_bytes, filter_from_wire, fil
 pub use fulltext::{
     clause_to_wire, clauses_from_wire, expansion_to_wire, expansions_from_wire, text_query_from_wire,
 };
+pub use order::scan_order_from_wire;
 pub use patch::{
     change_to_wire, edit_from_wire, edit_to_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
 };

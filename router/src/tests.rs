@@ -12,6 +12,7 @@ mod hit_records;
 mod http_port;
 mod pipeline;
 mod prefixes;
+mod scan_order;
 mod search_batch;
 mod search_by_example;
 mod search_pages;

@@ -27,6 +27,7 @@ const PAGE_RECORDS: u32 = 100;
   flotilla scan --collection vms --all > vms.jsonl
   flotilla scan --collection vms --limit 100 --next TOKEN
   flotilla scan --collection vms --order-by cpu --descending --limit 10
+  flotilla scan --collection vms --order-by owner --order-by cpu:desc
   flotilla scan --collection files --key-prefix file-17/ --output table
 
 Prints one JSON object per record: key, version, payload. If there are more pages, standard error shows the --next option

@@ -3,6 +3,8 @@
 //! Each segment returns its first rows after the end of the previous page, and the first of these form the page. For a declared
 //! field, the values are read from its column and compared as integers, called **ranks**, which sort like the values. Rows
 //! without a column value are decoded. Only the rows of the result get a full sort key ([`flotilla_model::order`]).
+//!
+//! The further fields of an order are read from the payload, for the rows that their rank does not exclude.
 
 use std::collections::BinaryHeap;
 
@@ -19,7 +21,7 @@ const BLOCK_ROWS: usize = 1_024;
 /// A row and its sort key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OrderedRow {
-    /// The sort key: the encoded value, then the key of the record.
+    /// The sort key: the encoded values, then the key of the record.
     pub sort_key: Vec<u8>,
     /// Index of the segment in the view.
     pub segment: usize,
@@ -67,7 +69,7 @@ struct FirstRows<'a> {
 enum Bound {
     All,
     None,
-    /// Greater ranks; for an equal rank, rows with a greater key.
+    /// Greater ranks; for an equal rank, rows with a greater [tie breaker](OrderBy::tie_breaker).
     Above(u128, Vec<u8>),
 }
 
@@ -153,21 +155,30 @@ impl<'a> FirstRows<'a> {
             Bound::All => true,
             Bound::None => false,
             Bound::Above(bound, _) if rank != *bound => rank > *bound,
-            Bound::Above(_, key) => self.segment.key(row)?.to_bytes() > *key,
+            Bound::Above(_, tie_breaker) => self.tie_breaker(row)? > *tie_breaker,
         };
         if !is_after {
             return Ok(());
         }
         if self.ranked.len() >= self.wanted {
-            // Read the key only if the ranks are equal.
-            let Some((worst, key, _)) = self.ranked.peek() else { return Ok(()) };
-            if rank > *worst || rank == *worst && self.segment.key(row)?.to_bytes() >= *key {
+            // Read the tie breaker only if the ranks are equal.
+            let Some((worst, tie_breaker, _)) = self.ranked.peek() else { return Ok(()) };
+            if rank > *worst || rank == *worst && self.tie_breaker(row)? >= *tie_breaker {
                 return Ok(());
             }
             self.ranked.pop();
         }
-        self.ranked.push((rank, self.segment.key(row)?.to_bytes(), row));
+        self.ranked.push((rank, self.tie_breaker(row)?, row));
         Ok(())
+    }
+
+    fn tie_breaker(&self, row: u32) -> Result<Vec<u8>, Fault> {
+        let key = self.segment.key(row)?;
+        if self.order.then_by.is_empty() {
+            return Ok(key.to_bytes());
+        }
+        cancellation::check()?;
+        Ok(self.order.tie_breaker(&self.segment.payload(row)?, &key))
     }
 
     /// Adds a row without a value, which sorts last.
@@ -176,7 +187,7 @@ impl<'a> FirstRows<'a> {
             return Ok(());
         }
         let mut sort_key = vec![NO_VALUE];
-        sort_key.extend(self.segment.key(row)?.to_bytes());
+        sort_key.extend(self.tie_breaker(row)?);
         self.add_sort_key(sort_key, row);
         Ok(())
     }

@@ -9,12 +9,13 @@ use flotilla_meta::MetaGroup;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_model::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
-use flotilla_model::order::OrderBy;
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::{CollectionSpec, check_key_prefix, check_max, check_path};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
-use flotilla_proto::convert::{aggregations_from_wire, key_from_wire, placement_to_wire, value_from_wire};
+use flotilla_proto::convert::{
+    aggregations_from_wire, key_from_wire, placement_to_wire, scan_order_from_wire,
+};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::shard::{self, shard_server};
 use flotilla_proto::v1;
@@ -194,13 +195,13 @@ fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result
         order_by,
         descending,
         order_from,
+        then_by,
         after,
         after_position: after_place,
         key_prefix,
         ..
     } = request;
-    let order_from = order_from.map(|value| value_from_wire("order_from", value)).transpose()?;
-    let Some(order) = OrderBy::of_scan(&order_by, descending, order_from.as_ref(), spec)? else {
+    let Some(order) = scan_order_from_wire(&order_by, descending, order_from, &then_by, spec)? else {
         let after = after.map(|key| key_from_wire("after", Some(key))).transpose()?;
         let prefix = Some(key_prefix).filter(|prefix| !prefix.is_empty());
         prefix.iter().try_for_each(|prefix| check_key_prefix("key_prefix", prefix))?;
@@ -349,6 +350,7 @@ impl shard_server::Shard for ShardService {
         }
         let parts =
             parts_from_wire(request.with_payload, &request.fields, request.with_vectors).map_err(invalid)?;
+        let then_by_count = request.then_by.len() as u32;
         let page = with_timeout(timeout, async {
             let (replica, owned) = self.target(target, timeout).await?;
             let spec = replica.spec();
@@ -364,6 +366,7 @@ impl shard_server::Shard for ShardService {
             more: page.has_more,
             log_index: page.at,
             positions: page.positions,
+            then_by_count,
         }))
     }
 

@@ -86,6 +86,8 @@ pub const EMPTY_GROUPS_MAX: usize = 100_000;
 pub const PARTIAL_RESULT_BYTES_MAX: usize = 128 << 20;
 /// Number of leading bytes of a text that determine its sort position.
 pub const ORDER_BYTES_MAX: usize = 32 << 10;
+/// Maximum number of fields by which a scan sorts.
+pub const ORDER_FIELDS_MAX: usize = 8;
 /// Default `limit` of a scan.
 pub const PAGE_DEFAULT: u32 = 100;
 /// Maximum `ef` of a search and `ef_construction` of an index.

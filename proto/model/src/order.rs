@@ -1,4 +1,4 @@
-//! Sorts records by a payload field, with positions that sort by their bytes.
+//! Sorts records by payload fields, with positions that sort by their bytes.
 //!
 //! The smallest value at the path of the field determines the position, or the greatest value for a descending order. Records
 //! with equal values sort by key. Records without a value come last in both directions. Booleans sort before numbers, numbers
@@ -6,7 +6,8 @@
 //!
 //! An order can have a **start**: values before it do not count. The descending order of keys uses the escaped key as the value.
 //!
-//! A **position** is the encoded value, followed by the encoded key. Comparing the bytes of two positions compares the records.
+//! A **position** is the encoded value of each field, followed by the encoded key. No encoded value is a prefix of another one, so
+//! comparing the bytes of two positions compares the records.
 //! Routers, nodes and scan tokens exchange positions, so the encoding must not change.
 //!
 //! | value | bytes |
@@ -29,7 +30,8 @@ use crate::schema::{CollectionSpec, FieldType, uuid_text};
 pub const NO_VALUE: u8 = 0xff;
 const SIGN: u64 = 1 << 63;
 
-/// The parts of a position: the encoded value in ascending form (`None`: without a value), and the encoded key.
+/// The parts of a position: the encoded value in ascending form (`None`: without a value), and the
+/// [tie breaker](OrderBy::tie_breaker).
 pub type PositionParts<'a> = (Option<Cow<'a, [u8]>>, &'a [u8]);
 
 /// A checked `order_by`.
@@ -45,6 +47,8 @@ pub struct OrderBy {
     pub is_descending: bool,
     /// The first encoded value that counts; `None`: all values count.
     pub start: Option<Vec<u8>>,
+    /// The orders of records with equal values, each for one field.
+    pub then_by: Vec<OrderBy>,
 }
 
 impl OrderBy {
@@ -61,7 +65,19 @@ impl OrderBy {
             ));
         }
         let path = field.split('.').map(str::to_owned).collect();
-        Ok(OrderBy { field: field.to_owned(), path, kind, is_descending, start: None })
+        Ok(OrderBy { field: field.to_owned(), path, kind, ..OrderBy::by_key(is_descending) })
+    }
+
+    /// Sorts by the key.
+    pub fn by_key(is_descending: bool) -> OrderBy {
+        OrderBy {
+            field: String::new(),
+            path: Vec::new(),
+            kind: None,
+            is_descending,
+            start: None,
+            then_by: Vec::new(),
+        }
     }
 
     /// Returns the order of a scan; `None` for the ascending order of keys. An empty `field` sorts by key.
@@ -78,9 +94,7 @@ impl OrderBy {
             if start.is_some() {
                 return Err(Violation::new("order_from", "requires order_by"));
             }
-            let by_key =
-                OrderBy { field: String::new(), path: Vec::new(), kind: None, is_descending, start: None };
-            return Ok(is_descending.then_some(by_key));
+            return Ok(is_descending.then(|| OrderBy::by_key(true)));
         }
         let mut order = OrderBy::new(field, is_descending, spec)?;
         if let Some(start) = start {
@@ -117,13 +131,19 @@ impl OrderBy {
 
     /// Returns the position of a record.
     pub fn position(&self, payload: &Payload, key: &Key) -> Vec<u8> {
-        let mut position = if self.needs_payload() {
-            self.value_of(payload)
-        } else {
-            self.directed(escaped(&key.to_bytes()))
-        };
-        position.extend(key.to_bytes());
+        let mut position = self.value_or_key(payload, key);
+        position.extend(self.tie_breaker(payload, key));
         position
+    }
+
+    /// Returns the part of a position after the first value: the values of the further fields, and the key.
+    pub fn tie_breaker(&self, payload: &Payload, key: &Key) -> Vec<u8> {
+        let values = self.then_by.iter().flat_map(|order| order.value_or_key(payload, key));
+        values.chain(key.to_bytes()).collect()
+    }
+
+    fn value_or_key(&self, payload: &Payload, key: &Key) -> Vec<u8> {
+        if self.needs_payload() { self.value_of(payload) } else { self.directed(escaped(&key.to_bytes())) }
     }
 
     /// Encodes a value. Returns `None` for maps, which have no order.
@@ -320,5 +340,25 @@ mod tests {
                 (vec![NO_VALUE], vec![NO_VALUE])
             );
         }
+    }
+
+    #[test]
+    fn further_fields_sort_equal_records() {
+        let second = OrderBy::new("g", true, &CollectionSpec::default()).unwrap();
+        let order = OrderBy { then_by: vec![second, OrderBy::by_key(true)], ..by(false) };
+        let sorted: [(Value, Value, u64); 8] = [
+            ("a".into(), "xy".into(), 1),
+            ("a".into(), "x".into(), 9),
+            ("a".into(), "x".into(), 2),
+            ("a".into(), Value::Null, 3),
+            ("a\0".into(), "z".into(), 4),
+            ("ab".into(), "z".into(), 5),
+            (Value::Null, 2.into(), 7),
+            (Value::Null, 1.into(), 6),
+        ];
+        let positions = sorted.map(|(first, second, key)| {
+            order.position(&[("f".to_owned(), first), ("g".to_owned(), second)].into(), &key.into())
+        });
+        assert!(positions.is_sorted_by(|a, b| a < b), "{positions:?}");
     }
 }

@@ -462,6 +462,9 @@ pub struct ScanRequest {
     /// with order_by: values that precede this one in the order do not count
     #[prost(message, optional, tag = "14")]
     pub order_from: ::core::option::Option<super::super::v1::Value>,
+    /// with order_by: further fields of the order
+    #[prost(message, repeated, tag = "15")]
+    pub then_by: ::prost::alloc::vec::Vec<super::super::v1::SortField>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScanResponse {
@@ -477,6 +480,9 @@ pub struct ScanResponse {
     /// with order_by: the encoded sort position of each record
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub positions: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// number of further fields in the order; 0 from a node that ignores them
+    #[prost(uint32, tag = "5")]
+    pub then_by_count: u32,
 }
 /// Asks which of these fields no record of the partition has.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

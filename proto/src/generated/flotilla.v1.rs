@@ -3725,6 +3725,18 @@ pub struct ScanRequest {
     /// Records without such a value come last; a filter with the same bound omits them.
     #[prost(message, optional, tag = "13")]
     pub order_from: ::core::option::Option<Value>,
+    /// only with order_by: at most 7 further fields, each for the records that are equal so far
+    #[prost(message, repeated, tag = "14")]
+    pub then_by: ::prost::alloc::vec::Vec<SortField>,
+}
+/// A further field of an order. Its values sort like those of ScanRequest.order_by.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SortField {
+    /// dotted path; empty: the key
+    #[prost(string, tag = "1")]
+    pub field: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub descending: bool,
 }
 /// A page of a scan. All pages show each partition in the state of the first page. A node keeps that state for 60 s after each
 /// page, for at most 32 scans per partition.

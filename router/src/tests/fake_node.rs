@@ -14,7 +14,6 @@ use bytes::Bytes;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::group::GroupBy;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_model::order::OrderBy;
 use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Record};
@@ -459,15 +458,14 @@ impl Shard for FakeNode {
         let view = r.get_ref().view;
         let (placement, partition) = self.receive("scan", &r, r.get_ref().target.as_ref(), view).await?;
         let message = r.into_inner();
-        let (mut records, log_index) = self.matching(&placement, partition, message.filter)?;
+        let (mut records, log_index) = self.matching(&placement, partition, message.filter.clone())?;
         if !message.key_prefix.is_empty() {
             records.retain(|record| record.key.has_prefix(&message.key_prefix));
         }
         let key = |record: &Record| record.key.to_bytes();
-        let order = (!message.order_by.is_empty())
-            .then(|| OrderBy::new(&message.order_by, message.descending, &placement.spec))
-            .transpose()
-            .map_err(invalid)?;
+        let shard::ScanRequest { order_by, descending, then_by, .. } = &message;
+        let order =
+            scan_order_from_wire(order_by, *descending, None, then_by, &placement.spec).map_err(invalid)?;
         let position =
             |r: &Record| order.as_ref().map_or_else(|| key(r), |order| order.position(&r.payload, &r.key));
         let after = message.after.map(|k| key_from_wire("after", Some(k)).unwrap().to_bytes());
@@ -487,6 +485,7 @@ impl Shard for FakeNode {
             more: rest.next().is_some(),
             log_index,
             positions: places,
+            then_by_count: message.then_by.len() as u32,
         }))
     }
 

@@ -181,6 +181,7 @@ fn documented_limits_are_correct() {
         REPLACE_BYTES_MAX,
         REPLACES_OPEN_MAX as u64,
         PROJECTION_MAX as u64,
+        ORDER_FIELDS_MAX as u64,
         u64::from(LIMIT_MAX),
         SEARCHES_MAX as u64,
         EXAMPLES_MAX as u64,

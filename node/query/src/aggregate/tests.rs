@@ -513,11 +513,13 @@ proptest! {
         rows in prop::collection::vec((prop_oneof![matching_payload(), payload()], prop::bool::weighted(0.1), 0usize..3), 0..60),
         field in prop::sample::select(vec!["word", "whole", "float", "truth", "time", "id", "free"]),
         is_descending in any::<bool>(),
+        then_by in prop::collection::vec((prop::sample::select(vec!["word", "truth", "free"]), any::<bool>()), 0..3),
         is_filtered in any::<bool>(),
         limit in 1usize..8,
     ) {
         use flotilla_model::order::OrderBy;
-        let order = OrderBy::new(field, is_descending, &spec()).unwrap();
+        let then_by = then_by.into_iter().map(|(field, is_descending)| OrderBy::new(field, is_descending, &spec()).unwrap());
+        let order = OrderBy { then_by: then_by.collect(), ..OrderBy::new(field, is_descending, &spec()).unwrap() };
         let filter = is_filtered.then(|| CompiledFilter::new(&Filter::Exists("whole".into()), &spec()).unwrap());
         let segments: Vec<TestSegment> = (0..3).map(|number| {
             let own_rows = rows.iter().filter(|(_, _, segment)| *segment == number);

@@ -10,6 +10,7 @@ const BY_KEY: token::ScanIdentity<'_> = token::ScanIdentity {
     order_by: "",
     is_descending: false,
     order_from: None,
+    then_by: &[],
     key_prefix: None,
 };
 const COLLECTION: CollectionId = CollectionId::from_u128(7);

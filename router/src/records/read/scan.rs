@@ -1,4 +1,4 @@
-//! Scans: pages of records over all partitions, sorted by key or by a field.
+//! Scans: pages of records over all partitions, sorted by key or by fields.
 //!
 //! For each partition a [`Scan`] keeps the records that were fetched but not returned yet, so a stream of pages fetches most
 //! records once. A single page continues from the token of the previous one. A record's position is its key, or the sort
@@ -26,13 +26,12 @@ use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_model::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
-use flotilla_model::order::OrderBy;
 use flotilla_model::placement::Partition;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{check_key, check_key_prefix};
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::convert::{decode_key, key_from_wire, key_to_wire, value_from_wire};
+use flotilla_proto::convert::{decode_key, key_from_wire, key_to_wire, scan_order_from_wire};
 use flotilla_proto::{passed, shard, v1};
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -201,6 +200,7 @@ impl Scan {
         {
             let fields = RequestFields::of_filter(self.request.filter.as_ref());
             let fields = fields.and(self.request.fields.iter().chain([&self.request.order_by]));
+            let fields = fields.and(self.request.then_by.iter().map(|sort| &sort.field));
             let context = ReadContext { router, view, options: &self.options, deadline };
             context.add_warnings(&mut page.coverage, fields).await;
         }
@@ -283,13 +283,9 @@ impl Scan {
     /// Starts the scan with `view`, or restarts it after the last returned record.
     fn open(&mut self, view: CollectionView) -> Result<Cursors, Status> {
         check_filter(&view, self.request.filter.as_ref())?;
-        let v1::ScanRequest { order_by, descending, order_from, .. } = &self.request;
-        let order_from = order_from
-            .clone()
-            .map(|value| value_from_wire("order_from", value))
-            .transpose()
+        let v1::ScanRequest { order_by, descending, order_from, then_by, .. } = &self.request;
+        scan_order_from_wire(order_by, *descending, order_from.clone(), then_by, &view.spec)
             .map_err(invalid)?;
-        OrderBy::of_scan(order_by, *descending, order_from.as_ref(), &view.spec).map_err(invalid)?;
         match self.collection {
             None if !self.request.next.is_empty() => {
                 let position =
@@ -456,6 +452,7 @@ impl Cursors {
                     order_by: request.order_by.clone(),
                     descending: request.descending,
                     order_from: request.order_from.clone(),
+                    then_by: request.then_by.clone(),
                     key_prefix: request.key_prefix.clone().unwrap_or_default(),
                     after_position: after_place.clone(),
                 });
@@ -468,6 +465,14 @@ impl Cursors {
         for (ordinal, result) in called.into_iter().zip(results) {
             let id = self.view.partitions[ordinal].id;
             match result {
+                Ok(PartitionResponse { value, node })
+                    if value.then_by_count as usize != request.then_by.len() =>
+                {
+                    let reason = format!(
+                        "node {node} runs an older version, which cannot sort by several fields: upgrade the node"
+                    );
+                    return Err(Status::from(ApiError::Unavailable(reason)).into());
+                }
                 Ok(PartitionResponse { value, node }) => {
                     self.answered[ordinal] = Some((node, value.log_index));
                     self.used_at[ordinal] = Instant::now();
@@ -560,7 +565,7 @@ mod tests {
             records: keys.iter().map(record).collect(),
             more,
             log_index: 1,
-            positions: vec![],
+            ..Default::default()
         }
     }
 

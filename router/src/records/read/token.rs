@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
-use flotilla_model::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, PARTITIONS_MAX};
+use flotilla_model::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, ORDER_FIELDS_MAX, PARTITIONS_MAX};
 use flotilla_model::record::Key;
 use flotilla_proto::v1;
 use prost::Message as _;
@@ -20,8 +20,12 @@ const HEADER_BYTES: usize = 1 + 16 + 8;
 const CHECKSUM_BYTES: usize = 4;
 /// Maximum size of the views in bytes: four varints per partition, two lengths and a flag.
 const SHOWN_BYTES_MAX: usize = (PARTITIONS_MAX as usize + 1) * 4 * 10;
-const BYTES_MAX: usize =
-    HEADER_BYTES + 3 + 2 * ORDER_BYTES_MAX + 9 + KEY_BYTES_MAX + SHOWN_BYTES_MAX + CHECKSUM_BYTES;
+const BYTES_MAX: usize = HEADER_BYTES
+    + ORDER_FIELDS_MAX * (3 + 2 * ORDER_BYTES_MAX)
+    + 9
+    + KEY_BYTES_MAX
+    + SHOWN_BYTES_MAX
+    + CHECKSUM_BYTES;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The parameters that all pages of a scan share.
@@ -31,6 +35,7 @@ pub(super) struct ScanIdentity<'a> {
     pub(super) order_by: &'a str,
     pub(super) is_descending: bool,
     pub(super) order_from: Option<&'a v1::Value>,
+    pub(super) then_by: &'a [v1::SortField],
     pub(super) key_prefix: Option<&'a str>,
 }
 
@@ -41,6 +46,7 @@ impl<'a> From<&'a v1::ScanRequest> for ScanIdentity<'a> {
             order_by: &request.order_by,
             is_descending: request.descending,
             order_from: request.order_from.as_ref(),
+            then_by: &request.then_by,
             key_prefix: request.key_prefix.as_deref(),
         }
     }
@@ -179,7 +185,7 @@ fn decode_body(mut rest: &[u8]) -> Option<ScanPosition> {
 }
 
 fn fingerprint(
-    ScanIdentity { filter, order_by, is_descending, order_from, key_prefix }: ScanIdentity<'_>,
+    ScanIdentity { filter, order_by, is_descending, order_from, then_by, key_prefix }: ScanIdentity<'_>,
 ) -> u64 {
     let filter = filter.map_or(0, |filter| fnv(&filter.encode_to_vec()));
     let ordered = match order_by {
@@ -189,6 +195,9 @@ fn fingerprint(
             fnv(&[&filter.to_le_bytes(), field.as_bytes(), &start, &[u8::from(is_descending)]].concat())
         }
     };
+    let ordered = then_by
+        .iter()
+        .fold(ordered, |hash, sort| fnv(&[&hash.to_le_bytes()[..], &sort.encode_to_vec(), b","].concat()));
     match key_prefix {
         None => ordered,
         // The encoding of an order never ends with this byte.
@@ -243,7 +252,14 @@ mod tests {
     }
 
     fn identity(filter: Option<&v1::Filter>) -> ScanIdentity<'_> {
-        ScanIdentity { filter, order_by: "", is_descending: false, order_from: None, key_prefix: None }
+        ScanIdentity {
+            filter,
+            order_by: "",
+            is_descending: false,
+            order_from: None,
+            then_by: &[],
+            key_prefix: None,
+        }
     }
 
     #[test]
