@@ -107,9 +107,17 @@ impl Aggregation {
         Aggregation::new(field, Kind::Percentiles(Percentiles { percents: percents.to_vec() }))
     }
 
-    /// Number of distinct values.
+    /// Number of distinct values. Above 4,096 it is an estimate, unless it is [exact](Aggregation::exact).
     pub fn cardinality(field: &str) -> Aggregation {
-        Aggregation::new(field, Kind::Cardinality(Cardinality {}))
+        Aggregation::new(field, Kind::Cardinality(Cardinality::default()))
+    }
+
+    /// Never estimates. The request fails if a count exceeds 1,000,000. Only for a cardinality.
+    pub fn exact(mut self) -> Aggregation {
+        if let Some(Kind::Cardinality(cardinality)) = &mut self.0.kind {
+            cardinality.exact = true;
+        }
+        self
     }
 
     /// One bucket per value. Returns the ten largest buckets by default.
@@ -136,12 +144,20 @@ impl Aggregation {
         Aggregation::new(field, Kind::Histogram(Histogram { interval, ..Default::default() }))
     }
 
-    /// Date histogram by calendar unit, in UTC.
+    /// Date histogram by calendar unit, in UTC or in a [time zone](Aggregation::time_zone).
     pub fn by_date(field: &str, unit: Unit) -> Aggregation {
         Aggregation::new(
             field,
             Kind::DateHistogram(DateHistogram { unit: unit.into(), ..Default::default() }),
         )
+    }
+
+    /// Starts days in the time zone with this IANA name, such as `Europe/Berlin`. Only for [`Aggregation::by_date`].
+    pub fn time_zone(mut self, name: &str) -> Aggregation {
+        if let Some(Kind::DateHistogram(histogram)) = &mut self.0.kind {
+            histogram.time_zone = name.to_owned();
+        }
+        self
     }
 
     /// Date histogram with a fixed interval in milliseconds.

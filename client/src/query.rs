@@ -33,7 +33,7 @@ impl Source {
         Source(SourceKind::Scan(v1::ScanOrder {
             order_by: field.to_owned(),
             descending: is_descending,
-            order_from: None,
+            ..Default::default()
         }))
     }
 

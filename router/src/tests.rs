@@ -3,6 +3,7 @@
 mod aggregate;
 mod cluster;
 mod cluster_identity;
+mod expressions;
 pub(crate) mod fake_node;
 mod faults;
 mod groups;
@@ -12,6 +13,7 @@ mod http_port;
 mod pipeline;
 mod prefixes;
 mod queries;
+mod scan_order;
 mod search_batch;
 mod search_by_example;
 mod search_pages;

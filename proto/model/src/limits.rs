@@ -30,9 +30,9 @@ pub const BATCH_MAX: usize = 1_000;
 pub const PATCH_PATHS_MAX: usize = 256;
 /// Maximum number of JSON paths that a change of payloads removes.
 pub const REMOVED_PATHS_MAX: usize = 10_000;
-/// Maximum number of records per partition that a patch by filter may match. With more matches it changes nothing.
+/// Maximum number of records per partition that a patch by filter changes at once. It changes more in steps.
 pub const PATCH_MATCHES_MAX: usize = 10_000;
-/// Maximum total size of the records that a patch request changes in one partition, after the change, in bytes.
+/// Maximum total size of the records that a patch changes at once in one partition, after the change, in bytes.
 pub const PATCH_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of the records that a partition buffers for uncommitted replacements, in bytes.
 pub const REPLACE_BYTES_MAX: u64 = 64 << 20;
@@ -76,6 +76,8 @@ pub const RANGES_MAX: usize = 256;
 pub const PERCENTS_MAX: usize = 64;
 /// Maximum number of groups that a partition counts for one aggregation.
 pub const GROUPS_MAX: usize = 1_000_000;
+/// Maximum result of an exact count of distinct values.
+pub const DISTINCT_VALUES_MAX: usize = 1_000_000;
 /// Maximum number of conditions on the groups of one aggregation.
 pub const HAVING_MAX: usize = 16;
 /// Maximum number of empty histogram buckets in a response.
@@ -84,6 +86,8 @@ pub const EMPTY_GROUPS_MAX: usize = 100_000;
 pub const PARTIAL_RESULT_BYTES_MAX: usize = 128 << 20;
 /// Number of leading bytes of a text that determine its sort position.
 pub const ORDER_BYTES_MAX: usize = 32 << 10;
+/// Maximum number of fields by which a scan sorts.
+pub const ORDER_FIELDS_MAX: usize = 8;
 /// Default `limit` of a scan.
 pub const PAGE_DEFAULT: u32 = 100;
 /// Maximum `ef` of a search and `ef_construction` of an index.

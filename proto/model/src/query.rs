@@ -152,6 +152,8 @@ pub struct ScanOrder {
     pub is_descending: bool,
     /// Values that precede this one in the order do not count.
     pub start: Option<Value>,
+    /// The further fields of the order, each with its direction as in `is_descending`.
+    pub then_by: Vec<(String, bool)>,
 }
 
 /// A hit of a stage, without its record.

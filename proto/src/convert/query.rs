@@ -46,6 +46,36 @@ pub fn query_from_wire(request: &v1::QueryRequest, spec: &CollectionSpec) -> Res
     reader.finish(root, page, request.highlight.as_ref())
 }
 
+impl v1::QueryStage {
+    /// Returns the stages whose hits this one consumes.
+    pub fn inputs(&self) -> &[v1::QueryStage] {
+        match &self.kind {
+            Some(
+                Kind::Fuse(v1::Fuse { inputs, .. })
+                | Kind::Formula(v1::Formula { inputs, .. })
+                | Kind::Rescore(v1::Rescore { inputs, .. }),
+            ) => inputs,
+            Some(Kind::Diversify(diversify)) => diversify.input.as_deref().map_or(&[], std::slice::from_ref),
+            Some(Kind::Source(_)) | None => &[],
+        }
+    }
+
+    /// See [`v1::QueryStage::inputs`].
+    pub fn inputs_mut(&mut self) -> &mut [v1::QueryStage] {
+        match &mut self.kind {
+            Some(
+                Kind::Fuse(v1::Fuse { inputs, .. })
+                | Kind::Formula(v1::Formula { inputs, .. })
+                | Kind::Rescore(v1::Rescore { inputs, .. }),
+            ) => inputs,
+            Some(Kind::Diversify(diversify)) => {
+                diversify.input.as_deref_mut().map_or(&mut [], std::slice::from_mut)
+            }
+            Some(Kind::Source(_)) | None => &mut [],
+        }
+    }
+}
+
 /// Converts the stages of one query, and limits their total size.
 pub(super) struct QueryReader<'a> {
     spec: &'a CollectionSpec,

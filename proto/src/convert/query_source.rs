@@ -2,7 +2,6 @@
 
 use flotilla_model::Violation;
 use flotilla_model::limits::{EF_MAX, EXAMPLES_MAX, OVERSAMPLING_MAX};
-use flotilla_model::order::OrderBy;
 use flotilla_model::query::examples::{Example, Examples, Objective};
 use flotilla_model::query::{Effort, ScanOrder, Source, VectorField};
 use flotilla_model::record::Vector;
@@ -21,8 +20,20 @@ pub(super) fn nearest_from_wire(wire: &v1::Nearest, spec: &CollectionSpec) -> Re
 
 pub(super) fn scan_from_wire(wire: &v1::ScanOrder, spec: &CollectionSpec) -> Result<Source, Violation> {
     let start = wire.order_from.clone().map(|value| value_from_wire("order_from", value)).transpose()?;
-    OrderBy::of_scan(&wire.order_by, wire.descending, start.as_ref(), spec)?;
-    Ok(Source::Scan(ScanOrder { field: wire.order_by.clone(), is_descending: wire.descending, start }))
+    super::scan_order_from_wire(
+        &wire.order_by,
+        wire.descending,
+        wire.order_from.clone(),
+        &wire.then_by,
+        spec,
+    )?;
+    let then_by = wire.then_by.iter().map(|sort| (sort.field.clone(), sort.descending)).collect();
+    Ok(Source::Scan(ScanOrder {
+        field: wire.order_by.clone(),
+        is_descending: wire.descending,
+        start,
+        then_by,
+    }))
 }
 
 /// Converts the examples at `path` in the request.

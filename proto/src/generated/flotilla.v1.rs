@@ -102,7 +102,7 @@ pub struct Record {
 pub struct Filter {
     #[prost(
         oneof = "filter::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub kind: ::core::option::Option<filter::Kind>,
 }
@@ -335,6 +335,13 @@ pub mod filter {
         /// like range, but compares datetimes even if the field is not declared as datetime
         #[prost(message, tag = "22")]
         DatetimeRange(Range),
+        /// A filter in the text form of the commands, such as `cpu >= 8 and name ~ "web*"`. The server parses it, and its levels and
+        /// conditions count for the whole filter. All expressions of a request have at most 1 MiB together.
+        #[prost(string, tag = "23")]
+        Expression(::prost::alloc::string::String),
+        /// like glob, but upper and lower case of each character are equal
+        #[prost(message, tag = "24")]
+        GlobIgnoringCase(Glob),
     }
 }
 /// Which partitions contributed to a response, and which are missing. Also contains warnings.
@@ -401,6 +408,15 @@ pub struct ReadOptions {
     pub tokens: ::prost::alloc::vec::Vec<PartitionIndex>,
     #[prost(enumeration = "PartialResults", tag = "5")]
     pub partial: i32,
+}
+/// A further field of an order. Its values sort like those of ScanRequest.order_by.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SortField {
+    /// dotted path; empty: the key
+    #[prost(string, tag = "1")]
+    pub field: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub descending: bool,
 }
 /// Which replicas a read tries first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2088,7 +2104,12 @@ pub mod aggregation {
     }
     /// The number of distinct values. Exact up to 4,096, beyond that estimated, with the standard error that the result contains.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Cardinality {}
+    pub struct Cardinality {
+        /// Never estimate: count up to 1,000,000 values in each bucket, and reject the request beyond that. Values count by their
+        /// 64-bit hashes; the probability that two of 1,000,000 collide is 3e-8.
+        #[prost(bool, tag = "1")]
+        pub exact: bool,
+    }
     /// One bucket for each distinct value: text of at most 1,024 bytes, numbers, booleans or datetimes.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Terms {
@@ -2178,7 +2199,7 @@ pub mod aggregation {
         pub with_empty: bool,
     }
     /// Buckets over a field declared as datetime. Requires either `interval_ms` or `unit`.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct DateHistogram {
         /// fixed width in milliseconds, counted from 1970-01-01
         #[prost(uint64, tag = "1")]
@@ -2192,6 +2213,10 @@ pub mod aggregation {
         /// as in Histogram
         #[prost(bool, tag = "4")]
         pub with_empty: bool,
+        /// Instead of utc_offset_minutes, and only with `unit`: the IANA name of a time zone, such as "Europe/Berlin". A day then has 23
+        /// or 25 hours when daylight saving time starts or ends. The values of the buckets contain the offset of the zone.
+        #[prost(string, tag = "5")]
+        pub time_zone: ::prost::alloc::string::String,
     }
     /// Nested message and enum types in `DateHistogram`.
     pub mod date_histogram {
@@ -2947,6 +2972,8 @@ pub struct ScanOrder {
     pub descending: bool,
     #[prost(message, optional, tag = "3")]
     pub order_from: ::core::option::Option<Value>,
+    #[prost(message, repeated, tag = "4")]
+    pub then_by: ::prost::alloc::vec::Vec<SortField>,
 }
 /// A uniform random sample. The same seed selects the same records. The scores are the random numbers, 0 to 1.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3890,10 +3917,12 @@ pub mod payload_change {
         Remove(Remove),
     }
 }
-/// Applies the same change to all records that match a filter.
+/// Applies the same change to all records that match a filter. A partition changes up to 10,000 records with 64 MiB at once. It
+/// changes more in steps, and reads can see the state between them. If such a call fails, the finished steps remain. A retry
+/// changes all records that match then, and counts only these.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PatchMatching {
-    /// may match at most 10,000 records per partition; a partition with more changes nothing
+    /// selects the records to change
     #[prost(message, optional, tag = "1")]
     pub filter: ::core::option::Option<Filter>,
     /// as in Patch
@@ -4015,6 +4044,9 @@ pub struct ScanRequest {
     /// Records without such a value come last; a filter with the same bound omits them.
     #[prost(message, optional, tag = "13")]
     pub order_from: ::core::option::Option<Value>,
+    /// only with order_by: at most 7 further fields, each for the records that are equal so far
+    #[prost(message, repeated, tag = "14")]
+    pub then_by: ::prost::alloc::vec::Vec<SortField>,
 }
 /// A page of a scan. All pages show each partition in the state of the first page. A node keeps that state for 60 s after each
 /// page, for at most 32 scans per partition.

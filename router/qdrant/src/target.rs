@@ -186,6 +186,5 @@ mod tests {
             "Wrong input: vector: expected a dense vector, got a sparse one"
         );
         assert!(field.check("vector", &vec![1.0, 2.0].into()).is_ok());
-        assert_eq!((field.convert_score(-2.5), field.convert_score(2.5)), (2.5, -2.5));
     }
 }

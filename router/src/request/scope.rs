@@ -46,6 +46,9 @@ pub(crate) trait ScopedRequest {
         None
     }
 
+    /// Calls `visit` with each filter of the request, including conditions and the filters of nested searches.
+    fn visit_filters(&mut self, _visit: &mut dyn FnMut(&mut v1::Filter)) {}
+
     /// The flag that requests the execution plan, in a search.
     fn explain_mut(&mut self) -> Option<&mut bool> {
         None
@@ -179,6 +182,10 @@ macro_rules! impl_scoped_request {
 
             $(fn filter(&self) -> Option<&v1::Filter> {
                 self.$filter.as_ref()
+            }
+
+            fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+                self.$filter.iter_mut().for_each(visit);
             })?
 
             $($($methods)*)?
@@ -205,7 +212,15 @@ impl_scoped_request!(
     ScanRequest.collection.filter,
     UpdateCollectionRequest.name,
 );
-impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
+impl_scoped_request!(
+    in passed:
+    ReplaceRequest.collection.filter,
+    UpsertRequest.collection {
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            self.condition.iter_mut().for_each(visit);
+        }
+    },
+);
 impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
 impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
@@ -222,6 +237,10 @@ impl_scoped_request!(
             self.stage.as_ref()?.filter.as_ref()
         }
 
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            self.stage.iter_mut().for_each(|stage| visit_stage_filters(stage, visit));
+        }
+
         fn explain_mut(&mut self) -> Option<&mut bool> {
             Some(&mut self.explain)
         }
@@ -233,6 +252,12 @@ impl_scoped_request!(
                 _ => None,
             }
         }
+
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            if let Some(v1::delete_request::Target::Filter(filter)) = &mut self.target {
+                visit(filter);
+            }
+        }
     },
     PatchRequest.collection {
         fn filter(&self) -> Option<&v1::Filter> {
@@ -241,8 +266,27 @@ impl_scoped_request!(
                 _ => None,
             }
         }
+
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            match &mut self.target {
+                Some(v1::patch_request::Target::Matching(matching)) => matching.filter.iter_mut().for_each(visit),
+                Some(v1::patch_request::Target::Patches(list)) => list.condition.iter_mut().for_each(visit),
+                None => {}
+            }
+        }
     },
 );
+
+fn visit_stage_filters(stage: &mut v1::QueryStage, visit: &mut dyn FnMut(&mut v1::Filter)) {
+    use v1::query_stage::Kind;
+    stage.filter.iter_mut().for_each(&mut *visit);
+    match &mut stage.kind {
+        Some(Kind::Rescore(rescore)) => rescore.filter.iter_mut().for_each(&mut *visit),
+        Some(Kind::Formula(formula)) => formula.conditions.values_mut().for_each(&mut *visit),
+        _ => {}
+    }
+    stage.inputs_mut().iter_mut().for_each(|input| visit_stage_filters(input, visit));
+}
 
 impl ScopedRequest for v1::CreateCollectionRequest {
     const RESOLVES_ALIAS: bool = false;

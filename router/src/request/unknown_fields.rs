@@ -41,43 +41,35 @@ const PAUSES_MAX: Duration = Duration::from_secs(20);
 pub(crate) struct RequestFields<'a> {
     /// The paths, and whether a negated condition uses them.
     paths: BTreeMap<&'a str, bool>,
-    filter: Option<&'a v1::Filter>,
+    filters: Vec<&'a v1::Filter>,
     aggregations: Option<&'a BTreeMap<String, v1::Aggregation>>,
 }
 
 impl<'a> RequestFields<'a> {
     /// Returns the fields of a checked filter.
     pub(crate) fn of_filter(filter: Option<&'a v1::Filter>) -> RequestFields<'a> {
-        let mut fields = RequestFields { filter, ..RequestFields::default() };
-        if let Some(filter) = filter {
-            fields.add_filter(filter, false);
-        }
-        fields
+        filter.into_iter().fold(RequestFields::default(), RequestFields::and_filter)
+    }
+
+    fn and_filter(mut self, filter: &'a v1::Filter) -> RequestFields<'a> {
+        self.filters.push(filter);
+        self.add_filter(filter, false);
+        self
     }
 
     /// Adds the fields of the checked stages of a query.
     pub(crate) fn and_stage(mut self, stage: &'a v1::QueryStage) -> RequestFields<'a> {
         use v1::query_stage::Kind;
-        let (inputs, source, late_filter) = match &stage.kind {
-            Some(Kind::Source(source)) => (&[][..], Some(source), None),
-            Some(Kind::Rescore(rescore)) => {
-                (&rescore.inputs[..], rescore.by.as_ref(), rescore.filter.as_ref())
-            }
-            Some(Kind::Fuse(fuse)) => (&fuse.inputs[..], None, None),
-            Some(Kind::Formula(formula)) => (&formula.inputs[..], None, None),
-            Some(Kind::Diversify(diversify)) => {
-                (diversify.input.as_deref().map_or(&[][..], std::slice::from_ref), None, None)
-            }
-            None => return self,
+        let (source, late_filter) = match &stage.kind {
+            Some(Kind::Source(source)) => (Some(source), None),
+            Some(Kind::Rescore(rescore)) => (rescore.by.as_ref(), rescore.filter.as_ref()),
+            _ => (None, None),
         };
-        for filter in stage.filter.iter().chain(late_filter) {
-            self.filter.get_or_insert(filter);
-            self.add_filter(filter, false);
-        }
+        self = stage.filter.iter().chain(late_filter).fold(self, RequestFields::and_filter);
         if let Some(v1::source::Kind::Scan(scan)) = source.and_then(|source| source.kind.as_ref()) {
-            self.add(&scan.order_by, false);
+            self = self.and(scan.then_by.iter().map(|sort| &sort.field).chain([&scan.order_by]));
         }
-        inputs.iter().fold(self, RequestFields::and_stage)
+        stage.inputs().iter().fold(self, RequestFields::and_stage)
     }
 
     /// Adds these dotted paths; empty ones have no effect.
@@ -100,13 +92,13 @@ impl<'a> RequestFields<'a> {
 
     /// Returns a warning if a condition contains an implausible datetime.
     pub(crate) fn datetime_warning(&self, spec: &CollectionSpec) -> Option<String> {
-        let in_filter = self.filter.and_then(|filter| datetime_warning::find(spec, filter));
+        let in_filter = self.filters.iter().find_map(|filter| datetime_warning::find(spec, filter));
         in_filter.or_else(|| datetime_warning::find_in_aggregations(spec, self.aggregations?))
     }
 
     /// Returns a warning if a pattern probably uses the syntax of another language.
     pub(crate) fn pattern_warning(&self) -> Option<String> {
-        pattern_warning::find(self.filter?)
+        self.filters.iter().find_map(|filter| pattern_warning::find(filter))
     }
 
     fn add(&mut self, path: &'a str, is_negated: bool) {
@@ -117,7 +109,8 @@ impl<'a> RequestFields<'a> {
 
     fn add_filter(&mut self, filter: &'a v1::Filter, is_negated: bool) {
         let field = match &filter.kind {
-            None | Some(Kind::Keys(_) | Kind::HasVector(_)) => return,
+            // A checked filter contains no expression.
+            None | Some(Kind::Keys(_) | Kind::HasVector(_) | Kind::Expression(_)) => return,
             Some(Kind::AtLeast(test)) => {
                 return test.filters.iter().for_each(|part| self.add_filter(part, is_negated));
             }
@@ -137,7 +130,7 @@ impl<'a> RequestFields<'a> {
             Some(Kind::Range(test) | Kind::DatetimeRange(test)) => &test.field,
             Some(Kind::Prefix(test)) => &test.field,
             Some(Kind::Exists(test)) => &test.field,
-            Some(Kind::Glob(test)) => &test.field,
+            Some(Kind::Glob(test) | Kind::GlobIgnoringCase(test)) => &test.field,
             Some(Kind::Match(test)) => &test.field,
             Some(Kind::Phrase(test)) => &test.field,
             Some(Kind::Within(test)) => &test.field,

@@ -29,7 +29,7 @@ fn words(query: &str) -> SourceKind {
 }
 
 fn order_by(field: &str, descending: bool) -> SourceKind {
-    SourceKind::Scan(v1::ScanOrder { order_by: field.into(), descending, order_from: None })
+    SourceKind::Scan(v1::ScanOrder { order_by: field.into(), descending, ..Default::default() })
 }
 
 fn fuse(inputs: Vec<v1::QueryStage>, limit: u32) -> v1::QueryStage {
@@ -98,6 +98,13 @@ async fn each_stage_returns_its_hits_with_any_number_of_partitions() {
         (rescore(vec![source(near(10.9), 2)], best_score(10, 12), 9), vec![9, 11]),
         (diversify(source(near(9.2), 9), 3), vec![9, 13, 5]),
         // A filter applies to the inputs.
+        (
+            v1::QueryStage {
+                filter: Some(v1::Filter { kind: Some(v1::filter::Kind::Expression("cpu = 1".into())) }),
+                ..fuse(vec![source(near(9.2), 2)], 9)
+            },
+            vec![9, 13],
+        ),
         (v1::QueryStage { filter: cpu(0), ..fuse(vec![source(near(9.2), 2)], 9) }, vec![8, 12]),
         (
             v1::QueryStage { score_threshold: Some(2.0), ..formula(vec![source(near(9.2), 4)], "cpu", 9) },

@@ -42,7 +42,7 @@ impl QueryRequest {
         let call = match stage.wire.kind {
             _ if limit == 0 => PlannedCall::None,
             Some(Kind::Source(v1::Source { kind: Some(SourceKind::Scan(order)) })) => {
-                let v1::ScanOrder { order_by, descending, order_from } = order;
+                let v1::ScanOrder { order_by, descending, order_from, then_by } = order;
                 let scan = scan_request(collection, stage.wire.filter, &selection)?;
                 let options = ListOptions {
                     offset,
@@ -51,7 +51,7 @@ impl QueryRequest {
                     ..Default::default()
                 };
                 PlannedCall::List(
-                    Box::new(v1::ScanRequest { order_by, descending, order_from, ..scan }),
+                    Box::new(v1::ScanRequest { order_by, descending, order_from, then_by, ..scan }),
                     options,
                 )
             }

@@ -97,16 +97,12 @@ impl<'a> Stage<'a> {
 }
 
 fn examples_at<'a>(stage: &'a mut v1::QueryStage, path: &[usize]) -> Option<&'a mut v1::Examples> {
-    let source = match (stage.kind.as_mut()?, path.split_last()) {
-        (Kind::Source(source), None) => source,
-        (Kind::Rescore(rescore), None) => rescore.by.as_mut()?,
-        (Kind::Diversify(diversify), Some((_, rest))) => return examples_at(diversify.input.as_mut()?, rest),
-        (
-            Kind::Rescore(v1::Rescore { inputs, .. })
-            | Kind::Fuse(v1::Fuse { inputs, .. })
-            | Kind::Formula(v1::Formula { inputs, .. }),
-            Some((index, rest)),
-        ) => return examples_at(inputs.get_mut(*index)?, rest),
+    if let Some((index, rest)) = path.split_last() {
+        return examples_at(stage.inputs_mut().get_mut(*index)?, rest);
+    }
+    let source = match stage.kind.as_mut()? {
+        Kind::Source(source) => source,
+        Kind::Rescore(rescore) => rescore.by.as_mut()?,
         _ => return None,
     };
     match source.kind.as_mut()? {

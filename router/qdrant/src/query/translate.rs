@@ -86,6 +86,7 @@ impl<'a> Translator<'a> {
                     order_by: scan.order_by,
                     descending: scan.descending,
                     order_from: scan.order_from,
+                    then_by: scan.then_by,
                 };
                 let mut source = Stage::source(SourceKind::Scan(order), ScoreForm::Constant(1.0));
                 source.wire.filter = scan.filter;

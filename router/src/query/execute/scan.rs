@@ -2,7 +2,7 @@
 
 use flotilla_model::query::{Candidate, ScanOrder};
 use flotilla_proto::convert::{decode_key, decode_version, key_to_wire, value_to_wire};
-use flotilla_proto::shard;
+use flotilla_proto::{shard, v1};
 
 use super::execution::Execution;
 use super::node_search::RecordScope;
@@ -44,6 +44,12 @@ pub(super) async fn first_records(
         });
         let responses = responses.await?;
         for (&(partition, _), response) in requests.iter().zip(responses) {
+            if response
+                .as_ref()
+                .is_some_and(|response| response.then_by_count as usize != order.then_by.len())
+            {
+                return Err(invalid_response("it cannot sort by several fields; upgrade the node").into());
+            }
             let run =
                 check_page(response.unwrap_or_default(), last, has_positions).map_err(invalid_response)?;
             runs[partition].more = run.more;
@@ -65,6 +71,11 @@ fn request_after(order: &ScanOrder, last: Option<&RecordPosition>) -> shard::Sca
         order_by: order.field.clone(),
         descending: order.is_descending,
         order_from: order.start.as_ref().map(value_to_wire),
+        then_by: order
+            .then_by
+            .iter()
+            .map(|(field, descending)| v1::SortField { field: field.clone(), descending: *descending })
+            .collect(),
         ..Default::default()
     };
     match last {

@@ -225,7 +225,7 @@ impl_contains_keys!(
     Patch { key },
     QueryRequest { stage },
     Recommend { positive, negative },
-    Rescore { inputs, by, filter },
+    Rescore { by, filter },
     SearchRequest { filter, recommend },
 );
 
@@ -244,17 +244,13 @@ impl ContainsKeys for v1::QueryStage {
         self.filter.visit_uuids(visit);
         match &mut self.kind {
             Some(Kind::Source(source)) => source.visit_uuids(visit),
-            Some(Kind::Fuse(fuse)) => fuse.inputs.visit_uuids(visit),
             Some(Kind::Rescore(rescore)) => rescore.visit_uuids(visit),
-            Some(Kind::Diversify(diversify)) => {
-                diversify.input.iter_mut().for_each(|input| input.visit_uuids(visit))
-            }
             Some(Kind::Formula(formula)) => {
-                formula.inputs.visit_uuids(visit);
-                formula.conditions.values_mut().for_each(|filter| filter.visit_uuids(visit));
+                formula.conditions.values_mut().for_each(|filter| filter.visit_uuids(visit))
             }
-            None => {}
+            _ => {}
         }
+        self.inputs_mut().iter_mut().for_each(|input| input.visit_uuids(visit));
     }
 }
 
