@@ -6,10 +6,9 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use flotilla_cli::vector_file;
+use flotilla_formats::vector_file;
 use flotilla_model::record::Vector;
-use flotilla_model::schema;
-use flotilla_model::schema::{Datatype, IndexKind, VectorForm, VectorSpec};
+use flotilla_model::schema::{self, Datatype, IndexKind, VectorForm, VectorSpec};
 use flotilla_node::index::{Neighbor, Rows};
 use flotilla_node::storage::vectors;
 

@@ -9,12 +9,11 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use flotilla_cli::filter_arg;
-use flotilla_cli::import::field_types::FieldTypeInference;
-use flotilla_cli::import::records::Records;
+use flotilla_formats::read::field_types::FieldTypeInference;
+use flotilla_formats::read::input::open_records;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::record::{Key, Record};
-use flotilla_model::schema;
-use flotilla_model::schema::{CollectionSpec, Hnsw, IndexKind, VectorForm, VectorSpec};
+use flotilla_model::schema::{self, CollectionSpec, Hnsw, IndexKind, VectorForm, VectorSpec};
 use flotilla_node::index::{Neighbor, Progress};
 use flotilla_node::query::{self, PartitionSearch};
 use flotilla_node::storage::{Options, SegmentView, Store, StoredRow};
@@ -121,7 +120,7 @@ fn build(args: &EngineArgs, input: &Input, folder: &Path) -> Result<(Arc<Collect
 fn collection_spec(args: &EngineArgs, input: &Input, records: Option<&Path>) -> Result<CollectionSpec> {
     let mut inference = FieldTypeInference::default();
     if let Some(path) = records {
-        let mut records = Records::open(path)?;
+        let mut records = open_records(path)?;
         while let Some(payload) = records.next_row()? {
             inference.add(&payload.map_err(|invalid| anyhow!(invalid.reason))?);
         }

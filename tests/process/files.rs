@@ -233,7 +233,7 @@ fn values_never_change_silently() {
 }
 
 /// Written by h5py 3 with the datasets of an ANN benchmark. `train` has three vectors, `test` only the first one.
-const HDF5: &[u8] = include_bytes!("../../client/cli/src/vector_file/tests/ann.hdf5");
+const HDF5: &[u8] = include_bytes!("../../client/formats/src/vector_file/tests/ann.hdf5");
 
 #[test]
 fn vector_files_are_read() {

@@ -5,6 +5,8 @@
 // Test helpers may panic like tests. Clippy exempts only functions marked as tests.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+#[path = "tidy/imports.rs"]
+mod imports;
 #[path = "tidy/language.rs"]
 mod language;
 #[path = "tidy/source.rs"]
@@ -64,7 +66,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 const WITHOUT_LAYER: &[&str] = &["lib", "fuzz", "planted_bug", "tests"];
 
 /// Source folders whose top-level modules have no import cycles.
-const ACYCLIC: &[&str] = &["proto/src", "proto/model/src", "router/qdrant/src", "client/cli/src"];
+const ACYCLIC: &[&str] =
+    &["proto/src", "proto/model/src", "router/qdrant/src", "client/cli/src", "client/formats/src"];
 
 /// Crates that must not depend on each other: (crate, forbidden names).
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -76,6 +79,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("router", &["flotilla_node", "flotilla_client", "flotilla_cli"]),
     ("client", &["flotilla_node", "flotilla_router", "flotilla_cli"]),
     ("client/cli", &["flotilla_node", "flotilla_router"]),
+    ("client/formats", &["flotilla_node", "flotilla_router", "flotilla_client", "flotilla_cli"]),
 ];
 
 /// Maximum number of calls that can panic outside tests, per crate.
@@ -244,6 +248,11 @@ fn modules_have_no_import_cycles() {
     );
 }
 
+#[test]
+fn files_do_not_import_each_other() {
+    assert_no_findings(imports::mutual_imports(tree().rust()), "files that import each other");
+}
+
 /// Returns the imports between top-level modules of `folder` that are part of a cycle or connect two cycles, as `file:line:
 /// from -> to`.
 fn import_cycles(folder: &str) -> Vec<String> {
@@ -315,20 +324,25 @@ fn product_code_does_not_panic() {
     assert_no_findings(findings, "unwrap, expect, panic and unreachable outside tests");
 }
 
-/// Maximum number of crates in the default build. Each crate increases the build time.
-const CRATES_MAX: usize = 358;
+/// Maximum number of external crates in the default build. Each crate increases the build time.
+const EXTERNAL_CRATES_MAX: usize = 339;
 
 #[test]
-fn default_build_has_few_crates() {
+fn default_build_has_few_external_crates() {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let arguments =
         ["tree", "--locked", "--package", "flotilla", "--edges", "normal,build", "--prefix", "none"];
     let output = std::process::Command::new(cargo).args(arguments).current_dir(root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8(output.stdout).unwrap();
-    let name = |line: &str| line.split(' ').take(2).collect::<Vec<_>>().join(" ");
-    let crates: BTreeSet<String> = lines.lines().filter(|line| !line.is_empty()).map(name).collect();
-    assert!(crates.len() <= CRATES_MAX, "{} crates, the limit is {CRATES_MAX}", crates.len());
+    let external = lines.lines().filter(|line| !line.is_empty() && !line.starts_with("flotilla"));
+    // A line starts with the name and the version.
+    let crates: BTreeSet<Vec<&str>> = external.map(|line| line.split(' ').take(2).collect()).collect();
+    assert!(
+        crates.len() <= EXTERNAL_CRATES_MAX,
+        "{} crates, the limit is {EXTERNAL_CRATES_MAX}",
+        crates.len()
+    );
 }
 
 #[test]

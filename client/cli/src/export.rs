@@ -6,8 +6,8 @@
 //! records that always existed.
 //!
 //! The file is written under a temporary name, synced and then renamed ([`export_output`]), so an incomplete file never
-//! has the final name. JSON Lines and [`parquet`] contain the complete records and the schema, so `flotilla import --create`
-//! restores the collection. [`csv`] is for other programs; the export fails if it cannot represent a value.
+//! has the final name. JSON Lines and Parquet contain the complete records and the schema, so `flotilla import --create`
+//! restores the collection. CSV is for other programs; the export fails if it cannot represent a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -18,30 +18,26 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, Error, ErrorKind, Record, RecordParts, Scan, ScanPage};
+use flotilla_formats::read::format::Format;
+use flotilla_formats::read::jsonl::COLLECTION;
+use flotilla_formats::write::csv::{Columns, CsvExporter, FieldPaths};
+use flotilla_formats::write::export_output::{self, ExportOutput};
+use flotilla_formats::write::parquet::{FieldColumn, ParquetExporter};
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::PROJECTION_MAX;
 use flotilla_model::schema::CollectionSpec;
 use futures::StreamExt as _;
 use serde_json::json;
 
-use crate::field_arg::FieldList;
-use crate::import::COLLECTION;
-use crate::import::source::Format;
-use crate::output::SummaryArgs;
+use crate::field_arg::{self, FieldList};
+use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
 use crate::target::{self, Target};
-use crate::{field_arg, filter_arg, json, output};
+use crate::{filter_arg, json};
 
-mod csv;
-mod export_output;
-mod parquet;
 #[cfg(test)]
 mod tests;
-
-use csv::{Columns, CsvExporter};
-use export_output::ExportOutput;
-use parquet::{FieldColumn, ParquetExporter};
 
 /// Maximum number of attempts to continue without receiving a page.
 const ATTEMPTS_MAX: u32 = 5;
@@ -269,7 +265,7 @@ impl ExportArgs {
         if !self.field_lists.is_empty() {
             return Columns::named(key_column, &field_arg::all(&self.field_lists), &vectors);
         }
-        let mut field_paths = csv::FieldPaths::default();
+        let mut field_paths = FieldPaths::default();
         let add_fields = |records: Vec<Record>| records.iter().try_for_each(|record| field_paths.add(record));
         self.pages(client, RecordParts::PAYLOAD, notes, add_fields).await?;
         field_paths.check()?;

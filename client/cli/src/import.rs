@@ -6,14 +6,13 @@
 //! acknowledged it. Every run produces the same keys, so an interrupted import can simply be repeated. With a progress file
 //! ([`resume`]), a repeated import skips acknowledged rows.
 //!
-//! The first invalid row aborts the import, unless invalid rows are written to a rejects file ([`rejects`]). [`source`]
-//! selects the input format: JSON, [`csv`] or Parquet, from files or standard input. [`dry_run`] checks the input without
+//! The first invalid row aborts the import, unless invalid rows are written to a rejects file ([`rejects`]).
+//! [`flotilla_formats::read`] parses JSON, CSV or Parquet, from files or standard input. [`dry_run`] checks the input without
 //! writing.
 //!
 //! A new collection gets the schema that [`new_collection`] infers, or the one that an exported file contains. All rows of a file
 //! are checked before the collection is created. If the import still fails, an empty collection is deleted again.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,58 +21,44 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, ErrorKind};
+use flotilla_formats::read::fingerprint::Fingerprint;
+use flotilla_formats::read::format::Format;
+use flotilla_formats::read::input::ImportInput;
+use flotilla_formats::read::read_options::{FormatArgs, ReadOptions, field};
+use flotilla_formats::read::source::STANDARD_INPUT;
+use flotilla_formats::vector_file;
 use flotilla_model::schema::CollectionSpec;
 
-use crate::output::SummaryArgs;
+use crate::files;
+use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
 use crate::target::{self, Target};
-use crate::{files, output, vector_file};
 
 pub mod batches;
-mod compression;
-pub mod csv;
 pub mod dry_run;
 mod encoded_values;
-mod encoding;
-pub mod field_types;
-mod folder;
 mod forgotten_vectors;
-mod input;
-mod json_layout;
-mod json_values;
-mod jsonl;
 mod key_field;
 mod key_order;
 mod merge;
 mod named_fields;
 mod new_collection;
-pub mod parquet;
 mod prepare;
-mod read_options;
-pub mod records;
 pub mod rejects;
 mod replace;
 mod restored_schema;
 pub mod resume;
-mod row_edits;
-mod row_keys;
 pub mod send;
-pub mod source;
 mod undeclared_fields;
-mod vector_encoding;
 mod write_mode;
 
 use batches::Batches;
-use input::ImportInput;
-pub use jsonl::COLLECTION;
 use new_collection::VectorArgs;
 pub use new_collection::{DatatypeArg, DistanceArg, index_kind};
-use read_options::{FormatArgs, ReadOptions};
 use rejects::RejectsFile;
 use replace::ReplaceArgs;
-use resume::{Fingerprint, ImportIdentity, ImportProgress};
+use resume::{ImportIdentity, ImportProgress};
 use send::{ImportSink, ImportSummary};
-use source::{Format, STANDARD_INPUT};
 use undeclared_fields::UndeclaredFields;
 use write_mode::ModeArg;
 
@@ -203,11 +188,6 @@ struct PreparedImport {
     name: String,
     /// Fields of the input that the existing collection does not declare.
     undeclared: UndeclaredFields,
-}
-
-/// Parses the name of a field. As in the file, dots at its end are removed.
-fn field(name: &str) -> Result<String, Infallible> {
-    Ok(csv::field_name(name).to_owned())
 }
 
 /// Wire value for "use the server's default number of partitions".

@@ -1,31 +1,24 @@
 //! The user commands of the `flotilla` command line. They access the database only through `flotilla_client`.
 //!
-//! Each command has a module of the same name. Modules shared by several commands: [`cells`], [`collection_name`],
-//! [`record_selector`], [`csv`], [`datetime`], [`field_arg`], [`files`], [`filter_arg`], [`json`], [`output`],
-//! [`progress`], [`read_args`], [`table`], [`target`], [`vector_file`].
+//! Each command has a module of the same name. Modules shared by several commands: [`collection_name`], [`record_selector`],
+//! [`field_arg`], [`filter_arg`], [`output`], [`progress`], [`read_args`], [`table`], [`target`]. `flotilla_formats` contains
+//! the file formats.
 
 pub mod aggregate;
 pub mod aliases;
-pub mod cells;
 pub mod collection_name;
 pub mod collections;
 mod command;
-pub mod csv;
 pub mod ctl;
-pub mod datetime;
 pub mod delete;
 pub mod export;
 pub mod field_arg;
-pub mod files;
 pub mod filter_arg;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
 #[cfg(test)]
 #[path = "../../../tests/golden/main.rs"]
 mod golden;
 pub mod grow;
 pub mod import;
-pub mod json;
 pub mod keys;
 mod moves;
 mod order_args;
@@ -43,7 +36,7 @@ pub mod target;
 pub mod tenants;
 #[cfg(test)]
 mod tests;
-pub mod vector_file;
 pub mod verify;
 
 pub use command::Command;
+pub use flotilla_formats::{cells, datetime, files, json};

@@ -10,6 +10,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use flotilla_client::{Client, Count, Coverage, Record, RecordParts, Scan};
+use flotilla_formats::csv::write_row;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::{LIMIT_MAX, PROJECTION_MAX};
 use flotilla_model::record::Value;
@@ -18,12 +19,11 @@ use futures::StreamExt as _;
 use serde_json::json;
 
 use crate::cells::{cell, for_each_leaf, value_at};
-use crate::csv::write_row;
-use crate::field_arg::FieldList;
+use crate::field_arg::{self, FieldList};
 use crate::order_args::OrderArgs;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
 use crate::target::{self, Target};
-use crate::{field_arg, filter_arg, json, output};
+use crate::{filter_arg, json, output};
 
 /// Maximum number of fields to show.
 const FIELDS_SHOWN_MAX: usize = 256;

@@ -9,6 +9,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use flotilla_client::{
     Client, Fusion, Get, Group, Highlight, Hit, RecommendQuery, RecordParts, Search, SearchResult, TextQuery,
 };
+use flotilla_formats::vector_file;
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Vector};
 use serde_json::json;
@@ -16,7 +17,7 @@ use serde_json::json;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
 use crate::target::{self, Target};
-use crate::{field_arg, filter_arg, json, vector_file};
+use crate::{field_arg, filter_arg, json};
 
 /// Arguments of `flotilla search`.
 #[derive(Args, Debug)]

@@ -1,4 +1,4 @@
-//! See `flotilla_cli::fuzz::import_csv`.
+//! See `flotilla_formats::fuzz::import_csv`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| flotilla_cli::fuzz::import_csv(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| flotilla_formats::fuzz::import_csv(bytes));

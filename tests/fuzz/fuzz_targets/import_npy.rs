@@ -1,4 +1,4 @@
-//! See `flotilla_cli::fuzz::import_npy`.
+//! See `flotilla_formats::fuzz::import_npy`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| flotilla_cli::fuzz::import_npy(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| flotilla_formats::fuzz::import_npy(bytes));

@@ -125,6 +125,11 @@ impl Tree {
 }
 
 impl File {
+    /// Creates a file of the product.
+    pub fn new(path: &str, text: &str) -> File {
+        File { path: path.to_owned(), text: text.to_owned(), is_test: false }
+    }
+
     /// Returns numbered lines of code without comments, including tests.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().enumerate().map(|(n, line)| (n + 1, line));
@@ -278,7 +283,7 @@ mod tests {
     use super::*;
 
     fn file(text: &str) -> File {
-        File { path: "node/src/a.rs".into(), text: text.into(), is_test: false }
+        File::new("node/src/a.rs", text)
     }
 
     #[test]

@@ -7,17 +7,20 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_formats::read::csv::{EXPORTED_KEY, VECTOR_PREFIX};
+use flotilla_formats::read::field_paths::remove_field;
+use flotilla_formats::read::records::Records;
+use flotilla_formats::read::row::{InvalidRow, RowPosition};
+use flotilla_formats::read::row_keys::RowKeys;
+use flotilla_formats::read::vector_encoding::{VectorEncoding, is_byte_list};
+use flotilla_formats::record_size::{payload_bytes, weight};
+use flotilla_formats::vector_file::VectorFileReader;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::CollectionSpec;
 
-use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use super::key_field::KeyField;
-use super::records::{InvalidRow, Records, RowPosition};
-use super::row_keys::RowKeys;
-use super::vector_encoding::{VectorEncoding, is_byte_list};
 use crate::json;
-use crate::vector_file::VectorFileReader;
 
 /// Estimated size at which a batch ends early. This is well below the maximum message size.
 const BATCH_BYTES: usize = 8 << 20;
@@ -381,26 +384,6 @@ impl Batches {
     }
 }
 
-/// Removes the value at a dotted path, and maps that become empty. Returns whether there was a value. Finds the same value as
-/// [`json::field`].
-pub(super) fn remove_field(payload: &mut Payload, path: &str) -> bool {
-    if payload.remove(path).is_some() {
-        return true;
-    }
-    for (dot, _) in path.match_indices('.') {
-        let (name, rest) = (&path[..dot], &path[dot + 1..]);
-        if let Some(Value::Map(fields)) = payload.get_mut(name)
-            && remove_field(fields, rest)
-        {
-            if fields.is_empty() {
-                payload.remove(name);
-            }
-            return true;
-        }
-    }
-    false
-}
-
 impl RejectedRow {
     fn text(position: RowPosition, invalid_row: InvalidRow) -> RejectedRow {
         RejectedRow {
@@ -426,24 +409,9 @@ impl RowContent {
     }
 }
 
-/// Estimates the size of a record in bytes.
-pub fn weight(record: &Record) -> usize {
-    let vectors: usize = record.vectors.values().map(|vector| 4 * vector.value_count()).sum();
-    vectors + payload_bytes(&record.payload)
-}
-
-/// Estimates the size of a payload in bytes.
-fn payload_bytes(payload: &Payload) -> usize {
-    payload.iter().map(|(name, value)| name.len() + value_bytes(value)).sum()
-}
-
-fn value_bytes(value: &Value) -> usize {
-    match value {
-        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Unsigned(_) | Value::Float(_) => 12,
-        Value::Text(text) => 4 + text.len(),
-        Value::List(items) => items.iter().map(value_bytes).sum(),
-        Value::Map(fields) => payload_bytes(fields),
-    }
+/// Formats the reason why a record is invalid.
+pub fn reason(field: &str, description: &str) -> String {
+    format!("{}: {description}", field.trim_start_matches('.'))
 }
 
 #[cfg(test)]
@@ -454,7 +422,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.jsonl");
         std::fs::write(&path, text).unwrap();
-        let mut batches = Batches::new(Records::open(&path).unwrap(), None, key.map(str::to_owned), size);
+        let mut batches = Batches::new(
+            flotilla_formats::read::input::open_records(&path).unwrap(),
+            None,
+            key.map(str::to_owned),
+            size,
+        );
         std::iter::from_fn(|| batches.next_batch().unwrap()).collect()
     }
 
@@ -488,7 +461,8 @@ mod tests {
         let sparse = r#"{"a":1,"v":{"indices":[2,5],"values":[1,0.5]}}"#;
         std::fs::write(&path, format!("{sparse}\n{{\"v\":[[1,2],[3,4]]}}\n{{\"a\":2}}\n{{\"v\":\"x\"}}\n"))
             .unwrap();
-        let batches = Batches::new(Records::open(&path).unwrap(), None, None, 10);
+        let batches =
+            Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 10);
         let field = Some(("words".to_owned(), "v".to_owned()));
         let mut batches = batches.with_vector_field(field);
         let batch = batches.next_batch().unwrap().unwrap();
@@ -517,7 +491,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.jsonl");
         std::fs::write(&path, "{\"a\":1}\nbad\n{\"a\":3}\n").unwrap();
-        let open = || Batches::new(Records::open(&path).unwrap(), None, None, 10);
+        let open =
+            || Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 10);
         let mut batches = open();
         batches.skip(2).unwrap();
         let batch = batches.next_batch().unwrap().unwrap();
@@ -534,7 +509,9 @@ mod tests {
         let path = dir.path().join("f.jsonl");
         let line = r#"{"key":"k","version":9,"payload":{"a":1},"vectors":{"v":[0.5]}}"#;
         std::fs::write(&path, format!("{line}\n{{\"a\":1}}\n")).unwrap();
-        let mut batches = Batches::new(Records::open(&path).unwrap(), None, None, 10).whole(true);
+        let mut batches =
+            Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 10)
+                .whole(true);
         let batch = batches.next_batch().unwrap().unwrap();
         assert_eq!(batch.records, [Record::new("k").field("a", 1).vector("v", vec![0.5])]);
         assert_eq!(batch.rejects[0].reason, "`key` is missing");
@@ -545,7 +522,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.csv");
         std::fs::write(&path, "key,n\nk,1\n").unwrap();
-        let mut batches = Batches::new(Records::open(&path).unwrap(), None, Some("key".into()), 10);
+        let mut batches = Batches::new(
+            flotilla_formats::read::input::open_records(&path).unwrap(),
+            None,
+            Some("key".into()),
+            10,
+        );
         assert_eq!(batches.next_batch().unwrap().unwrap().records, [Record::new("k").field("n", 1)]);
     }
 
@@ -554,7 +536,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.jsonl");
         std::fs::write(&path, "{\"a\":1}\nbad\n{\"a\":3}\n{\"a\":4}\n").unwrap();
-        let mut batches = Batches::new(Records::open(&path).unwrap(), None, None, 1);
+        let mut batches =
+            Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 1);
         let mut visited = Vec::new();
         batches
             .read_ahead(9, |batch| {

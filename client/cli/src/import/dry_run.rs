@@ -98,7 +98,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.csv");
         std::fs::write(&path, "id,cpu\n1,2\n2\n3,4\n").unwrap();
-        let mut batches = Batches::new(Records::open(&path).unwrap(), None, Some("id".into()), 10);
+        let mut batches = Batches::new(
+            flotilla_formats::read::input::open_records(&path).unwrap(),
+            None,
+            Some("id".into()),
+            10,
+        );
         let fields = [("cpu".to_owned(), FieldType::Integer)].into();
         let spec = CollectionSpec { name: "vms".into(), fields, ..CollectionSpec::default() };
         let mut report = DryRunReport::default();

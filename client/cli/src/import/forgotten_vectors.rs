@@ -5,13 +5,13 @@
 use std::ops::ControlFlow;
 
 use anyhow::{bail, ensure};
+use flotilla_formats::read::csv::{EXPORTED_KEY, VECTOR_PREFIX};
+use flotilla_formats::read::records::Records;
+use flotilla_formats::read::source::SAMPLE_ROWS;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{CollectionSpec, VectorForm};
 
 use super::batches::{Batch, Batches};
-use super::csv::{EXPORTED_KEY, VECTOR_PREFIX};
-use super::records::Records;
-use super::source::SAMPLE_ROWS;
 use crate::cells::for_each_leaf;
 
 /// Name of the vector without `--vector-name`.

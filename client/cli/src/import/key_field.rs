@@ -3,10 +3,9 @@
 //! A key is a number or a text, whatever the other keys are. The field that repeats the key in the payload has only one type, which
 //! the first file has usually determined. This type must not prevent the import of a file with other keys.
 
+use flotilla_formats::text_width::truncate;
 use flotilla_model::record::{Key, Record, Value};
 use flotilla_model::schema::{CollectionSpec, FieldType};
-
-use crate::table::truncate;
 
 /// Maximum number of characters of the key in the note.
 const SHOWN_CHARS_MAX: usize = 40;

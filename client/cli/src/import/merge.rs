@@ -9,8 +9,7 @@ use flotilla_client::{Client, Conflict, Error, Patch, PayloadEdit};
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 
-use super::batches::{Batch, RejectedRow, RowContent};
-use super::send;
+use super::batches::{Batch, RejectedRow, RowContent, reason};
 use crate::cells::for_each_leaf;
 
 /// A part of the error for a request that takes too much memory when it is decoded.
@@ -114,7 +113,7 @@ fn patch_of(spec: &CollectionSpec, record: &Record) -> Result<Patch, String> {
         format!("`{path}`: --mode merge requires field names that are not empty and have no dots")
     })?;
     let patch = Patch { edit, vectors: record.vectors.clone(), ..Patch::new(record.key.clone()) };
-    patch.check("patch", spec).map_err(|violation| send::reason(&violation.field, &violation.description))?;
+    patch.check("patch", spec).map_err(|violation| reason(&violation.field, &violation.description))?;
     Ok(patch)
 }
 

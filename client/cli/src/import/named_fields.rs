@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use anyhow::bail;
+use flotilla_formats::read::csv::{delimiter_beside, delimiter_name};
+use flotilla_formats::read::source::SAMPLE_ROWS;
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::similar_names::most_similar;
 
 use super::batches::{Batch, Batches, RowContent};
-use super::csv::{delimiter_beside, delimiter_name};
-use super::source::SAMPLE_ROWS;
 use crate::cells::for_each_leaf;
 use crate::json;
 

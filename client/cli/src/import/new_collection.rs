@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use flotilla_client::{Client, Error};
+use flotilla_formats::read::field_types::FieldTypeInference;
+use flotilla_formats::read::row::RowPosition;
+use flotilla_formats::read::vector_encoding::VectorEncoding;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, Lsh, PRESETS, Quantization, VectorForm,
     VectorSpec,
 };
 
-use super::batches::Batch;
-use super::field_types::FieldTypeInference;
-use super::records::RowPosition;
-use super::vector_encoding::VectorEncoding;
-use super::{dry_run, send};
+use super::batches::{Batch, reason};
+use super::dry_run;
 use crate::output;
 
 /// Options for the vectors of a new collection.
@@ -208,7 +208,7 @@ impl SchemaInference {
         let rejects = batch.rejects.iter().map(|reject| (reject.place.clone(), reject.reason.clone()));
         let violations = batch.places.iter().zip(&batch.records).filter_map(|(position, record)| {
             let violation = spec.check_record("", record).err()?;
-            Some((position.clone(), send::reason(&violation.field, &violation.description)))
+            Some((position.clone(), reason(&violation.field, &violation.description)))
         });
         rejects.chain(violations.take(1)).min_by_key(|(position, _)| position.row)
     }

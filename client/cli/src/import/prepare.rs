@@ -4,24 +4,25 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use anyhow::{Context as _, ensure};
+use flotilla_formats::read::input::ImportInput;
+use flotilla_formats::read::records::Records;
+use flotilla_formats::read::row_keys::RowKeys;
+use flotilla_formats::read::source::SAMPLE_ROWS;
+use flotilla_formats::read::vector_encoding::VectorEncoding;
+use flotilla_formats::vector_file;
 use flotilla_model::schema::{CollectionSpec, FieldType, Strategy};
 
 use super::batches::{Batch, Batches, Vectors};
 use super::encoded_values::{self, TargetVector};
-use super::input::ImportInput;
 use super::named_fields::NamedFields;
 use super::new_collection::SchemaInference;
-use super::records::Records;
-use super::row_keys::RowKeys;
-use super::source::SAMPLE_ROWS;
 use super::undeclared_fields::UndeclaredFields;
-use super::vector_encoding::VectorEncoding;
 use super::write_mode::ModeArg;
 use super::{
     ImportArgs, PreparedImport, SERVER_DEFAULT_PARTITIONS, forgotten_vectors, restored_schema, send,
 };
+use crate::files;
 use crate::progress::Progress;
-use crate::{files, vector_file};
 
 impl ImportArgs {
     /// Checks the input and opens it. Infers the schema of a new collection.

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use flotilla_client::{Client, Error, UpsertResult, WriteMode};
+use flotilla_formats::read::row::RowPosition;
 use flotilla_model::record::{Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
 use flotilla_model::tenant::TenantLimit;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::batches::{Batch, Batches, RejectedRow, RowContent};
+use super::batches::{Batch, Batches, RejectedRow, RowContent, reason};
 use super::key_order::{KeysInFlight, ReservedKeys};
 use super::merge;
-use super::records::RowPosition;
 use super::rejects::RejectsFile;
 use super::resume::ImportProgress;
 use crate::progress::Progress;
@@ -302,11 +302,6 @@ fn check_millis(record: &Record, path: &[String]) -> Result<(), String> {
         "payload.{}: {integer} {problem}; write it as text, such as 2026-01-31 08:00:00",
         path.join(".")
     ))
-}
-
-/// Formats the reason why a record is invalid.
-pub fn reason(field: &str, description: &str) -> String {
-    format!("{}: {description}", field.trim_start_matches('.'))
 }
 
 /// Creates the error for a row that aborts the import.

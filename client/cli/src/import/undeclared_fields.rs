@@ -8,12 +8,12 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use flotilla_client::{Aggregate, Aggregation, AggregationResult, Client};
+use flotilla_formats::read::field_types::FieldTypeInference;
 use flotilla_model::limits::{AGGREGATIONS_MAX, FIELDS_MAX};
 use flotilla_model::record::{Value, names_on_path};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 
 use super::batches::{Batch, Batches};
-use super::field_types::FieldTypeInference;
 
 /// Maximum time for searching the existing records for text.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);

@@ -1,0 +1,222 @@
+//! Parses JSON without a silent loss: rejects names that occur twice, and numbers that would be rounded ([`is_rounded`]).
+
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde_json::error::Category;
+use serde_json::{Map, Value as Json};
+
+use super::rounding::is_rounded;
+use crate::text_width::truncate;
+
+/// Maximum number of characters of a name or number in an error.
+const SHOWN_CHARS_MAX: usize = 64;
+/// No number below this one, and above its negative, is rounded.
+const LONG_NUMBERS_START: f64 = 1e11;
+/// The error for a number that no float can contain.
+pub const NUMBER_TOO_LARGE: &str = "the number is too large; the maximum is about 1.8e308";
+
+/// Parses any value. Returns the position and the reason as error.
+pub fn exact_from(text: &[u8]) -> Result<Json, String> {
+    let UniqueNames(json) = serde_json::from_slice(text).map_err(|error| reason(text, &error))?;
+    check_numbers(&json, text)?;
+    Ok(json)
+}
+
+/// Parses an object. Returns the position and the reason as error.
+pub fn object_from(text: &[u8]) -> Result<Map<String, Json>, String> {
+    match exact_from(text)? {
+        Json::Object(fields) => Ok(fields),
+        _ => Err("not a JSON object".to_owned()),
+    }
+}
+
+/// Checks that no number was rounded when `text` was parsed as `json`.
+pub fn check_numbers(json: &Json, text: &[u8]) -> Result<(), String> {
+    if has_large_float(json)
+        && let Some(number) = rounded_number(text)
+    {
+        let shown = truncate(number, SHOWN_CHARS_MAX);
+        return Err(match number.contains('.') {
+            true => format!("the decimal {shown} would be rounded; write it as text"),
+            false => {
+                format!("the integer {shown} needs more than 64 bits and would be rounded; write it as text")
+            }
+        });
+    }
+    Ok(())
+}
+
+/// Returns whether JSON is invalid because of a number such as `1e400`.
+pub fn is_number_too_large(error: &serde_json::Error) -> bool {
+    error.to_string().starts_with("number out of range")
+}
+
+fn reason(text: &[u8], error: &serde_json::Error) -> String {
+    let (column, message) = (error.column(), error.to_string());
+    if error.classify() == Category::Data {
+        return message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message).to_owned();
+    }
+    if std::str::from_utf8(text).is_err() {
+        return "not valid UTF-8; files of older programs often need --encoding windows-1252".to_owned();
+    }
+    if is_number_too_large(error) {
+        return format!("column {column}: {NUMBER_TOO_LARGE}");
+    }
+    let rest = text.get(column.saturating_sub(1)..).filter(|_| error.line() == 1).unwrap_or_default();
+    match ["NaN", "Infinity"].into_iter().find(|number| rest.starts_with(number.as_bytes())) {
+        Some(number) => format!("column {column}: JSON has no {number}; write null"),
+        None => format!("column {column}: invalid JSON"),
+    }
+}
+
+/// JSON in which no object contains the same name twice.
+pub struct UniqueNames(pub Json);
+
+impl<'de> Deserialize<'de> for UniqueNames {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<UniqueNames, D::Error> {
+        deserializer.deserialize_any(UniqueNamesVisitor).map(UniqueNames)
+    }
+}
+
+struct UniqueNamesVisitor;
+
+impl<'de> Visitor<'de> for UniqueNamesVisitor {
+    type Value = Json;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_unit<E>(self) -> Result<Json, E> {
+        Ok(Json::Null)
+    }
+
+    fn visit_bool<E>(self, truth: bool) -> Result<Json, E> {
+        Ok(truth.into())
+    }
+
+    fn visit_i64<E>(self, integer: i64) -> Result<Json, E> {
+        Ok(integer.into())
+    }
+
+    fn visit_u64<E>(self, integer: u64) -> Result<Json, E> {
+        Ok(integer.into())
+    }
+
+    fn visit_f64<E>(self, float: f64) -> Result<Json, E> {
+        Ok(float.into())
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Json, E> {
+        Ok(text.into())
+    }
+
+    fn visit_string<E>(self, text: String) -> Result<Json, E> {
+        Ok(text.into())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
+        let mut list = Vec::new();
+        while let Some(UniqueNames(item)) = items.next_element()? {
+            list.push(item);
+        }
+        Ok(Json::Array(list))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Json, A::Error> {
+        let mut fields = Map::new();
+        while let Some((name, UniqueNames(value))) = entries.next_entry::<String, UniqueNames>()? {
+            if fields.contains_key(&name) {
+                let name = truncate(&name, SHOWN_CHARS_MAX);
+                return Err(A::Error::custom(format_args!("the name `{name}` occurs twice")));
+            }
+            fields.insert(name, value);
+        }
+        Ok(Json::Object(fields))
+    }
+}
+
+/// Returns whether a number was converted to a float that may have been rounded.
+fn has_large_float(json: &Json) -> bool {
+    match json {
+        Json::Number(number) => {
+            number.is_f64() && number.as_f64().is_some_and(|x| x.abs() >= LONG_NUMBERS_START)
+        }
+        Json::Array(items) => items.iter().any(has_large_float),
+        Json::Object(fields) => fields.values().any(has_large_float),
+        _ => false,
+    }
+}
+
+/// Returns the first number of valid JSON that a record would contain in rounded form.
+fn rounded_number(text: &[u8]) -> Option<&str> {
+    let (mut position, mut is_string) = (0, false);
+    while let Some(byte) = text.get(position).copied() {
+        position += match byte {
+            b'\\' => 2,
+            b'-' | b'0'..=b'9' if !is_string => {
+                let rest = &text[position..];
+                let is_end = |byte: &u8| !byte.is_ascii_digit() && !b"+-.eE".contains(byte);
+                let length = rest.iter().position(is_end).unwrap_or(rest.len());
+                let number = std::str::from_utf8(&rest[..length]).ok()?;
+                if is_rounded(number) {
+                    return Some(number);
+                }
+                length
+            }
+            _ => {
+                is_string ^= byte == b'"';
+                1
+            }
+        };
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Result<String, String> {
+        object_from(text.as_bytes()).map(|fields| Json::Object(fields).to_string())
+    }
+
+    #[test]
+    fn valid_objects_are_unchanged() {
+        for text in [
+            "{}",
+            r#"{"a":[1,-2,0.5,null,true,"x\"\\"],"b":{"a":18446744073709551615},"c":"\u00e4 123456789012345678901"}"#,
+            r#"{"a":-9223372036854775808,"b":1e300}"#,
+        ] {
+            assert_eq!(
+                object_from(text.as_bytes()).map(Json::Object),
+                Ok(serde_json::from_str(text).unwrap())
+            );
+        }
+        // A power of two, a float as JavaScript writes it, and a text.
+        let text = r#"{"a": 18446744073709551616, "b": 123456789012345680000, "c": "99999999999999.99"}"#;
+        assert!(parsed(text).is_ok());
+    }
+
+    #[test]
+    fn losses_are_rejected() {
+        for (text, reason) in [
+            (r#"{"a": 1, "b": {"a": 1, "a": 2}}"#, "the name `a` occurs twice"),
+            (
+                r#"{"text": "\"7", "id": [1, 123456789012345678901]}"#,
+                "the integer 123456789012345678901 needs more than 64 bits and would be rounded; write it as text",
+            ),
+            (
+                r#"{"sum": 99999999999999.99}"#,
+                "the decimal 99999999999999.99 would be rounded; write it as text",
+            ),
+            (r#"{"a": 1e400}"#, "column 11: the number is too large; the maximum is about 1.8e308"),
+            (r#"{"a": NaN}"#, "column 7: JSON has no NaN; write null"),
+            (r#"{"a": 1}{"a": 2}"#, "column 9: invalid JSON"),
+            ("[1]", "not a JSON object"),
+        ] {
+            assert_eq!(parsed(text), Err(reason.to_owned()), "{text}");
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! The file formats of imports and exports. This crate does not call a server.
+//!
+//! [`read`] and [`write`](mod@write) convert between files and records. [`vector_file`] reads matrices of vectors. The other modules
+//! contain the notations of single values and rows, which the commands also use for their output.
+
+pub mod cells;
+pub mod csv;
+pub mod datetime;
+pub mod files;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+pub mod json;
+pub mod read;
+pub mod record_size;
+#[cfg(test)]
+mod tests;
+pub mod text_width;
+pub mod vector_file;
+pub mod write;

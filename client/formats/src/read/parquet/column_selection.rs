@@ -1,0 +1,114 @@
+//! Selects the columns of a Parquet file that an import reads, and rejects those that it would misread.
+
+use anyhow::{bail, ensure};
+use parquet::basic::{ConvertedType, LogicalType, TimeUnit, Type as Physical};
+use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor, Type};
+
+use super::ValueConversion;
+use super::column_tree::ColumnTree;
+use crate::read::field_paths::field_name;
+use crate::read::read_options::ReadOptions;
+use crate::read::vector_encoding::{ENCODING_OPTION, VectorEncoding};
+
+/// Names of the levels that Parquet inserts for a list.
+const LIST_LEVELS: [&str; 4] = ["list", "element", "item", "array"];
+
+/// The columns to read.
+pub(super) struct ColumnSelection {
+    /// The schema without the top-level columns that `--skip-field` omits.
+    pub schema: Type,
+    pub tree: ColumnTree,
+    /// Positions of the INT96 columns in the file.
+    pub int96: Vec<usize>,
+    /// The values of `--skip-field` that match a column.
+    pub skipped: Vec<String>,
+}
+
+impl ColumnSelection {
+    /// Selects all columns that the options do not skip.
+    pub fn new(file: &SchemaDescriptor, options: &ReadOptions) -> anyhow::Result<ColumnSelection> {
+        let is_read = |root: &Type| options.skipping(field_name(root.name())).is_none();
+        let mut conversions = Vec::new();
+        let mut int96 = Vec::new();
+        let mut skipped = Vec::new();
+        for (index, column) in file.columns().iter().enumerate() {
+            let path = field_path(column);
+            let conversion = if let Some(option) = options.skipping(&path) {
+                skipped.push(option.clone());
+                ValueConversion::Skipped
+            } else if column.physical_type() == Physical::INT96 {
+                int96.push(index);
+                ValueConversion::Int96(int96.len() - 1)
+            } else {
+                conversion(column, &path, options)?
+            };
+            if is_read(file.get_column_root(index)) {
+                conversions.push(conversion);
+            }
+        }
+        let fields = file.root_schema().get_fields().iter().filter(|root| is_read(root)).cloned().collect();
+        let schema = Type::group_type_builder(file.name()).with_fields(fields).build()?;
+        let tree = ColumnTree::new(&schema, &mut conversions.into_iter());
+        Ok(ColumnSelection { schema, tree, int96, skipped })
+    }
+}
+
+/// Returns the dotted path that options use for a column.
+fn field_path(column: &ColumnDescriptor) -> String {
+    let is_name =
+        |depth: usize, name: &str| depth == 0 || column.max_rep_level() == 0 || !LIST_LEVELS.contains(&name);
+    let parts = column.path().parts().iter().enumerate();
+    let names: Vec<&str> =
+        parts.filter(|(depth, name)| is_name(*depth, name)).map(|(_, name)| field_name(name)).collect();
+    names.join(".")
+}
+
+/// Returns the conversion of a column at this path, or an error if records cannot store its values.
+fn conversion(
+    column: &ColumnDescriptor,
+    path: &str,
+    options: &ReadOptions,
+) -> anyhow::Result<ValueConversion> {
+    let is_vector = options.vector_field.as_deref() == Some(path);
+    let encoding = options.form.vector_encoding;
+    let is_binary = column.converted_type() == ConvertedType::NONE
+        && column.logical_type_ref().is_none()
+        && matches!(column.physical_type(), Physical::BYTE_ARRAY | Physical::FIXED_LEN_BYTE_ARRAY);
+    if is_vector && is_binary && encoding.is_some() {
+        return Ok(ValueConversion::ByteList);
+    }
+    if is_byte_list(column) {
+        ensure!(
+            !is_vector || encoding.is_some(),
+            "column `{path}` contains lists of bytes, in which Milvus stores 16-bit floats and bits: set {ENCODING_OPTION}"
+        );
+        ensure!(
+            is_vector || encoding == Some(VectorEncoding::Numbers),
+            "column `{path}` contains lists of bytes, in which Milvus stores vectors: set --vector-field {path} with \
+             {ENCODING_OPTION}; or omit it with --skip-field {path}; --vector-encoding numbers alone keeps it as a field"
+        );
+    }
+    Ok(match (column.logical_type_ref(), column.converted_type()) {
+        (Some(LogicalType::Timestamp { unit: TimeUnit::NANOS, .. }), _) => ValueConversion::Nanos,
+        (Some(LogicalType::Json), _) | (None, ConvertedType::JSON) => ValueConversion::Json,
+        (Some(LogicalType::Uuid), _) => ValueConversion::Uuid,
+        (Some(LogicalType::Time { unit: TimeUnit::NANOS, .. }), _) => ValueConversion::TimeNanos,
+        (Some(LogicalType::Float16), _) | (_, ConvertedType::DECIMAL) => ValueConversion::Plain,
+        (_, ConvertedType::INTERVAL) => {
+            bail!(
+                "column `{path}` contains an interval, which records cannot store; set --skip-field {path}, or convert it to text"
+            )
+        }
+        _ if column.physical_type() == Physical::FIXED_LEN_BYTE_ARRAY => bail!(
+            "column `{path}` contains binary data, which records cannot store; set --skip-field {path}, or read it as a vector \
+             with --vector-field and --vector-encoding"
+        ),
+        _ => ValueConversion::Plain,
+    })
+}
+
+fn is_byte_list(column: &ColumnDescriptor) -> bool {
+    column.converted_type() == ConvertedType::UINT_8
+        && column.max_rep_level() > 0
+        && LIST_LEVELS.contains(&column.name())
+}

@@ -1,0 +1,316 @@
+//! Opens one source of an import: a file or standard input, in one of several formats, and possibly compressed.
+//!
+//! Files are read several times: all rows are counted and the CSV column types inferred before anything is written. Standard
+//! input can only be read once, so its types are inferred from the first [`SAMPLE_ROWS`] rows, which are buffered. Later
+//! rows that do not fit these types are rejected.
+//!
+//! The delimiter, the encoding and the decimal mark of a CSV file are detected, unless an option sets them. Unusual ones are
+//! printed to stderr.
+
+use std::collections::BTreeMap;
+use std::io::{Cursor, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::ValueEnum as _;
+use flotilla_model::record::Payload;
+use flotilla_model::schema::FieldType;
+
+use super::compression::{decompressed, is_compressed, uncompressed_name};
+use super::csv::{ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, delimiter_name, detect_delimiter};
+use super::encoding::{Encoding, Input, Utf8Converter, new_input};
+use super::folder::RecordFile;
+use super::format::{Format, Layout};
+use super::jsonl::JsonlRecordReader;
+use super::parquet::ParquetRecordReader;
+use super::read_options::ReadOptions;
+use super::row_source::RowSource;
+use crate::files;
+
+/// The path that means standard input.
+pub const STANDARD_INPUT: &str = "-";
+/// Number of rows used to infer types from standard input.
+pub const SAMPLE_ROWS: usize = 10_000;
+/// Number of bytes at the start of a CSV file that determine its delimiter.
+const START_BYTES: u64 = 64 << 10;
+
+/// A records file or standard input.
+#[derive(Clone, Debug)]
+pub struct ImportSource {
+    /// `None` means standard input.
+    path: Option<PathBuf>,
+    /// The fields that the names of its folders add to each record.
+    folder_fields: Payload,
+    format: Format,
+    options: Arc<ReadOptions>,
+    /// Options of the user, and detected values after [`ImportSource::prescan`].
+    delimiter: Option<u8>,
+    encoding: Option<Encoding>,
+    column_types: ColumnTypes,
+    /// Results of [`ImportSource::prescan`].
+    rows: Option<u64>,
+    has_whole_records: bool,
+}
+
+impl ImportSource {
+    /// Checks that a file can be read with these options. The path `-` is standard input.
+    pub fn new(file: RecordFile, options: Arc<ReadOptions>) -> anyhow::Result<ImportSource> {
+        let path = Some(file.path).filter(|path| path != Path::new(STANDARD_INPUT));
+        if let Some(path) = path.as_deref().filter(|path| files::is_stream(path)) {
+            bail!(
+                "{} is not a file but a stream, which can be read only once: redirect it to standard input and set --records -",
+                path.display()
+            );
+        }
+        let format = match (options.form.format, &path) {
+            (Some(format), _) => format,
+            (None, Some(path)) => Format::of_input(path)?,
+            (None, None) => Format::Jsonl,
+        };
+        ensure!(
+            path.is_some() || format != Format::Parquet,
+            "Parquet cannot be read from standard input, since its index is at the end of the file; set --records to a file"
+        );
+        options.form.check(format)?;
+        if let Some(path) = &path {
+            let file = files::open(path)?;
+            ensure!(
+                format != Format::Parquet || !is_compressed(file)?,
+                "{}: unpack the file first; Parquet needs random access, and compresses its columns itself",
+                path.display()
+            );
+        }
+        Ok(ImportSource {
+            path,
+            folder_fields: file.fields,
+            format,
+            delimiter: options.form.delimiter,
+            encoding: options.form.encoding,
+            options,
+            column_types: ColumnTypes::default(),
+            rows: None,
+            has_whole_records: false,
+        })
+    }
+
+    /// Returns the name for error messages.
+    pub fn name(&self) -> String {
+        self.path.as_ref().map_or("standard input".to_owned(), |path| path.display().to_string())
+    }
+
+    /// Returns whether the format is CSV.
+    pub fn is_csv(&self) -> bool {
+        self.format == Format::Csv
+    }
+
+    /// Returns the file path, or `None` for standard input.
+    pub fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
+    /// Returns the format options as text. With other options, the same file could have other rows.
+    pub fn format_key(&self) -> String {
+        let format = self.format.to_possible_value();
+        let format = format.as_ref().map_or("", |value| value.get_name());
+        let delimiter = self.delimiter.map(|byte| char::from(byte).escape_default().to_string());
+        let encoding = self.encoding.map_or("", Encoding::name);
+        let delimiter = delimiter.unwrap_or_default();
+        let form = &self.options.form;
+        format!(
+            "{format} {delimiter} {:?} {encoding} {}{}",
+            form.decimal,
+            form.whole_records,
+            form.conversion_key()
+        )
+    }
+
+    /// Returns the options of the import.
+    pub fn options(&self) -> &Arc<ReadOptions> {
+        &self.options
+    }
+
+    /// Returns the fields that the names of its folders add to each record.
+    pub fn folder_fields(&self) -> &Payload {
+        &self.folder_fields
+    }
+
+    /// Returns the number of rows after [`ImportSource::prescan`]. Returns `None` for standard input.
+    pub fn rows(&self) -> Option<u64> {
+        self.rows
+    }
+
+    /// Returns whether [`ImportSource::prescan`] has found records with their own keys and vectors.
+    pub fn has_whole_records(&self) -> bool {
+        self.has_whole_records
+    }
+
+    /// Returns the types of the CSV columns.
+    pub fn column_types(&mut self) -> &mut ColumnTypes {
+        &mut self.column_types
+    }
+
+    /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred ones.
+    pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<()> {
+        let missing = MissingWords::new(self.options.form.missing.clone());
+        self.column_types =
+            ColumnTypes::declared(declared).with_missing(missing).with_quoting(self.options.form.quotes);
+        if self.path.is_some() {
+            self.rows = Some(self.count().with_context(|| self.name())?);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self) -> anyhow::Result<u64> {
+        if self.format == Format::Csv {
+            return self.prescan_csv();
+        }
+        let rows = self.open_rows()?;
+        self.has_whole_records = rows.has_whole_records();
+        self.print_layout(&rows);
+        rows.count()
+    }
+
+    /// Prints the layout of JSON if it is unusual and was not set by the user.
+    fn print_layout(&self, rows: &RowSource) {
+        if let RowSource::Jsonl(file) = rows
+            && file.layout() != Layout::Records
+            && self.options.form.layout.is_none()
+        {
+            eprintln!(
+                "{}: detected layout `{}`; --layout selects another one",
+                self.name(),
+                file.layout().name()
+            );
+        }
+    }
+
+    fn prescan_csv(&mut self) -> anyhow::Result<u64> {
+        let detected = match self.encoding {
+            Some(_) => None,
+            None => Some(Encoding::detect(self.content()?)?),
+        };
+        self.encoding = self.encoding.or(detected);
+        let mut start = Vec::new();
+        self.file()?.take(START_BYTES).read_to_end(&mut start)?;
+        let delimiter = self.delimiter_of(&start)?;
+        self.column_types = std::mem::take(&mut self.column_types).with_decimal(self.decimal_with(delimiter));
+        let input = self.file()?;
+        let rows = self.column_types.infer(input, delimiter)?;
+        self.print_notation(delimiter, detected, self.column_types.has_decimal_comma());
+        self.print_notes(self.column_types.notes());
+        self.delimiter = Some(delimiter);
+        Ok(rows)
+    }
+
+    /// Returns the delimiter of a CSV file with this start in UTF-8.
+    fn delimiter_of(&self, start: &[u8]) -> anyhow::Result<u8> {
+        self.delimiter.map_or_else(|| detect_delimiter(start, self.default_delimiter()), Ok)
+    }
+
+    fn default_delimiter(&self) -> u8 {
+        let name = self.path.as_deref().map(uncompressed_name);
+        let extension = name.as_deref().and_then(Path::extension);
+        if extension.is_some_and(|extension| extension == "tsv") { b'\t' } else { b',' }
+    }
+
+    /// Returns the decimal mark, or `None` to detect it. With commas between the cells, a quoted `"1,22"` could also be a list.
+    fn decimal_with(&self, delimiter: u8) -> Option<DecimalMark> {
+        self.options.form.decimal.or_else(|| (delimiter == b',').then_some(DecimalMark::Point))
+    }
+
+    /// Prints the properties of a CSV file that differ from the defaults and were not set by the user.
+    fn print_notation(&self, delimiter: u8, encoding: Option<Encoding>, has_decimal_comma: bool) {
+        let mut found = Vec::new();
+        if self.delimiter.is_none() && delimiter != self.default_delimiter() {
+            found.push(format!("delimiter {}", delimiter_name(delimiter)));
+        }
+        if let Some(encoding) = encoding.filter(|encoding| *encoding != Encoding::Utf8) {
+            found.push(format!("encoding {}", encoding.name()));
+        }
+        if self.options.form.decimal.is_none() && has_decimal_comma {
+            found.push("decimal commas".to_owned());
+        }
+        if !found.is_empty() {
+            eprintln!("{}: detected {}", self.name(), found.join(", "));
+        }
+    }
+
+    fn print_notes(&self, notes: &[String]) {
+        notes.iter().for_each(|note| eprintln!("{}: {note}", self.name()));
+    }
+
+    /// Opens the records from the start. Uses the CSV column types inferred by [`ImportSource::prescan`].
+    pub(super) fn open(&self) -> anyhow::Result<RowSource> {
+        self.open_rows().with_context(|| self.name())
+    }
+
+    fn open_rows(&self) -> anyhow::Result<RowSource> {
+        let options = Arc::clone(&self.options);
+        Ok(match (self.format, &self.path) {
+            (Format::Jsonl, Some(_)) => {
+                RowSource::Jsonl(Box::new(JsonlRecordReader::open(self.file()?, options)?))
+            }
+            (Format::Jsonl, None) => {
+                let rows = RowSource::Jsonl(Box::new(JsonlRecordReader::open(self.stdin()?.0, options)?));
+                self.print_layout(&rows);
+                rows
+            }
+            (Format::Parquet, Some(path)) => {
+                RowSource::Parquet(Box::new(ParquetRecordReader::open(path, &options)?))
+            }
+            (Format::Parquet, None) => bail!("Parquet cannot be read from standard input"),
+            (Format::Csv, Some(_)) => {
+                let delimiter = self.delimiter.unwrap_or_else(|| self.default_delimiter());
+                let file = CsvRecordReader::open(self.file()?, delimiter, self.column_types.clone(), 0)?;
+                RowSource::Csv(Box::new(file))
+            }
+            (Format::Csv, None) => {
+                let (input, start, encoding) = self.stdin()?;
+                let delimiter = self.delimiter_of(&start)?;
+                let column_types = self.column_types.clone().with_decimal(self.decimal_with(delimiter));
+                let file = CsvRecordReader::open(input, delimiter, column_types, SAMPLE_ROWS)?;
+                self.print_notation(delimiter, encoding, file.has_decimal_comma());
+                self.print_notes(file.notes());
+                RowSource::Csv(Box::new(file))
+            }
+        })
+    }
+
+    /// Opens the uncompressed bytes.
+    pub fn content(&self) -> anyhow::Result<Box<dyn Read + Send>> {
+        Ok(match &self.path {
+            Some(path) => decompressed(files::open(path)?)?,
+            None => decompressed(std::io::stdin())?,
+        })
+    }
+
+    /// Opens a text file and converts it to UTF-8.
+    fn file(&self) -> anyhow::Result<Input> {
+        let encoding = match self.encoding {
+            Some(encoding) => encoding,
+            None => Encoding::marked(self.content()?)?,
+        };
+        Ok(new_input(Utf8Converter::new(self.content()?, encoding)))
+    }
+
+    /// Opens standard input and converts it to UTF-8. For CSV, also returns its start, which determines the delimiter, and the
+    /// encoding if it was detected.
+    fn stdin(&self) -> anyhow::Result<(Input, Vec<u8>, Option<Encoding>)> {
+        let (mut bytes, mut start) = (Vec::new(), Vec::new());
+        // JSON only needs the byte order mark, and may come from a slow source.
+        let length = if self.format == Format::Csv { START_BYTES } else { 3 };
+        let mut content = self.content()?;
+        (&mut content).take(length).read_to_end(&mut bytes)?;
+        let detected = match self.format {
+            Format::Csv if bytes.len() as u64 == length => Encoding::detect_start(&bytes)?,
+            Format::Csv => Encoding::detect(&bytes[..])?,
+            Format::Jsonl | Format::Parquet => Encoding::marked(&bytes[..])?,
+        };
+        let encoding = self.encoding.unwrap_or(detected);
+        Utf8Converter::new(&bytes[..], encoding).read_to_end(&mut start)?;
+        let source = Cursor::new(bytes).chain(content);
+        let detected = self.encoding.is_none().then_some(encoding);
+        Ok((new_input(Utf8Converter::new(source, encoding)), start, detected))
+    }
+}

@@ -1,0 +1,380 @@
+//! Writes CSV exports: one column each for the key, the fields and the vectors.
+//!
+//! A first pass over the records finds the fields ([`FieldPaths`]), unless the user selects them. If a new field appears in the
+//! second pass, the export fails instead of silently omitting it. Null is an empty cell. The export also fails if CSV cannot
+//! contain a value, and lists an example of each kind: expiry times, empty maps, field names with a dot, which look like
+//! paths, and texts such as `42.0` as keys, which an import reads as numbers. The user can select the columns instead.
+//!
+//! So that the file can be imported again, no column is the parent of another: if a field has a plain value in one record and
+//! subfields in another, it is a single column, with the subfields as JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+
+use anyhow::{bail, ensure};
+use flotilla_model::record::{Key, Payload, Record, Value};
+use flotilla_model::schema::check_path;
+
+use super::export_output::ExportOutput;
+use crate::cells::{cell, for_each_leaf, value_at};
+use crate::csv::{CELLS_MAX, write_row};
+use crate::json;
+
+/// The result of the first pass.
+#[derive(Debug, Default)]
+pub struct FieldPaths {
+    paths: BTreeSet<String>,
+    /// Fields that are null in some record. In other records, they can have subfields.
+    null_paths: BTreeSet<String>,
+    /// The first type of each field, and whether it also has values that an import cannot distinguish from this type.
+    types: BTreeMap<String, (CellType, bool)>,
+    /// Values that CSV cannot contain: their kind, and the first example.
+    unsupported: BTreeMap<&'static str, String>,
+}
+
+/// The types that a column of CSV can have. Lists of the same type fit into it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CellType {
+    Number,
+    Bool,
+    Text,
+    Map,
+}
+
+impl CellType {
+    fn of(value: &Value) -> Option<CellType> {
+        match value {
+            Value::Null => None,
+            Value::Int(_) | Value::Unsigned(_) | Value::Float(_) => Some(CellType::Number),
+            Value::Bool(_) => Some(CellType::Bool),
+            Value::Text(_) => Some(CellType::Text),
+            Value::Map(_) => Some(CellType::Map),
+            Value::List(items) => items.iter().find_map(CellType::of),
+        }
+    }
+}
+
+/// Returns the path of an empty map in the payload. Lists are JSON, so they may contain empty maps.
+fn empty_map(payload: &Payload) -> Option<String> {
+    payload.iter().find_map(|(name, value)| match value {
+        Value::Map(fields) if fields.is_empty() => Some(name.clone()),
+        Value::Map(fields) => empty_map(fields).map(|path| format!("{name}.{path}")),
+        _ => None,
+    })
+}
+
+/// Returns whether an import from CSV would read another key.
+fn is_ambiguous(key: &Key) -> bool {
+    Key::from_cell(&key.to_string()) != *key
+}
+
+/// Returns whether `paths` contains a parent of this path.
+fn has_parent(paths: &BTreeSet<String>, path: &str) -> bool {
+    path.match_indices('.').any(|(dot, _)| paths.contains(&path[..dot]))
+}
+
+impl FieldPaths {
+    /// Returns the columns for the found fields and for declared fields without values.
+    fn columns<'a>(self, declared: impl Iterator<Item = &'a String>) -> Vec<String> {
+        let FieldPaths { mut paths, null_paths, .. } = self;
+        // In reverse order, subfields come before their parents, which then need no column.
+        for path in declared.cloned().chain(null_paths.into_iter().rev()) {
+            let prefix = format!("{path}.");
+            if !paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix)) {
+                paths.insert(path);
+            }
+        }
+        paths.iter().filter(|path| !has_parent(&paths, path)).cloned().collect()
+    }
+
+    /// Adds the fields of a record.
+    ///
+    /// # Errors
+    /// Returns an error if there are too many fields for a row.
+    pub fn add(&mut self, record: &Record) -> anyhow::Result<()> {
+        let FieldPaths { paths, null_paths, types, unsupported } = self;
+        let each = &mut |path: &str, value: &Value| {
+            let paths = if *value == Value::Null { &mut *null_paths } else { &mut *paths };
+            if !paths.contains(path) && paths.len() <= CELLS_MAX {
+                paths.insert(path.to_owned());
+            }
+            if let Some(kind) = CellType::of(value).filter(|_| paths.contains(path)) {
+                let (first, is_mixed) = types.entry(path.to_owned()).or_insert((kind, false));
+                *is_mixed |= *first != kind;
+            }
+        };
+        let dotted_name = for_each_leaf(&record.payload, &|_| false, each).err();
+        for (kind, path) in [
+            ("expiry times", record.expires_at_ms.map(|_| "expires_at_ms".to_owned())),
+            ("field names that are empty or contain a dot", dotted_name),
+            ("empty maps", empty_map(&record.payload)),
+            ("text keys that look like numbers", is_ambiguous(&record.key).then(|| "key".to_owned())),
+        ] {
+            if let Some(path) = path {
+                unsupported.entry(kind).or_insert_with(|| format!("`{path}` of record `{}`", record.key));
+            }
+        }
+        ensure!(
+            paths.len() <= CELLS_MAX,
+            "the records have more than {CELLS_MAX} fields, the maximum number of columns: set --fields"
+        );
+        Ok(())
+    }
+
+    /// Returns the fields with values of several types, or with both values and subfields. Their column has only one type.
+    pub fn mixed_fields(&self) -> impl Iterator<Item = &String> {
+        let has_subfields = |path: &str| {
+            let prefix = format!("{path}.");
+            self.paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix))
+        };
+        self.types
+            .iter()
+            .filter(move |(path, (_, is_mixed))| *is_mixed || has_subfields(path))
+            .map(|(path, _)| path)
+    }
+
+    /// Returns an error that lists the values that CSV cannot contain.
+    pub fn check(&self) -> anyhow::Result<()> {
+        let kinds: Vec<String> =
+            self.unsupported.iter().map(|(kind, example)| format!("{kind} ({example})")).collect();
+        ensure!(
+            kinds.is_empty(),
+            "CSV cannot contain {}; export as jsonl or parquet, or select columns with --fields",
+            kinds.join(", ")
+        );
+        Ok(())
+    }
+}
+
+/// The columns of a CSV file.
+#[derive(Debug)]
+pub struct Columns {
+    key: String,
+    /// Field paths in column order.
+    fields: Vec<String>,
+    /// Whether an unknown field is an error.
+    is_all: bool,
+    vectors: Vec<String>,
+}
+
+impl Columns {
+    /// Uses the fields selected by the user.
+    pub fn named(key: &str, fields: &[String], vectors: &[&String]) -> anyhow::Result<Columns> {
+        for path in fields {
+            check_path("--fields", path)
+                .map_err(|error| anyhow::anyhow!("--fields: {}", error.description))?;
+        }
+        Columns { key: key.to_owned(), fields: fields.to_vec(), is_all: false, vectors: clone_names(vectors) }
+            .checked()
+    }
+
+    /// Uses all fields found in the first pass and all declared fields.
+    pub fn seen<'a>(
+        key: &str,
+        field_paths: FieldPaths,
+        declared: impl Iterator<Item = &'a String>,
+        vectors: &[&String],
+    ) -> anyhow::Result<Columns> {
+        let fields = field_paths.columns(declared);
+        Columns { key: key.to_owned(), fields, is_all: true, vectors: clone_names(vectors) }.checked()
+    }
+
+    fn names(&self) -> impl Iterator<Item = String> {
+        let vectors = self.vectors.iter().map(|name| format!("vector:{name}"));
+        [self.key.clone()].into_iter().chain(self.fields.iter().cloned()).chain(vectors)
+    }
+
+    fn checked(self) -> anyhow::Result<Columns> {
+        let mut indexes = BTreeMap::new();
+        for (index, name) in self.names().enumerate() {
+            if let Some(other) = indexes.insert(name.clone(), index) {
+                ensure!(
+                    other > 0,
+                    "the key and a field would both use column `{name}`; set --key-column to a name that no field has"
+                );
+                bail!(
+                    "two columns would have the name `{name}`; export as jsonl, or select it only once with --fields"
+                );
+            }
+        }
+        ensure!(
+            indexes.len() <= CELLS_MAX,
+            "the export has {} columns, the limit is {CELLS_MAX}: set --fields",
+            indexes.len()
+        );
+        Ok(self)
+    }
+}
+
+fn clone_names(names: &[&String]) -> Vec<String> {
+    names.iter().map(|name| (*name).clone()).collect()
+}
+
+/// An open CSV file.
+pub struct CsvExporter {
+    out: ExportOutput,
+    columns: Columns,
+    delimiter: char,
+    row: String,
+}
+
+impl CsvExporter {
+    /// Creates a CSV file and writes the header.
+    pub fn begin(mut out: ExportOutput, columns: Columns, delimiter: char) -> anyhow::Result<CsvExporter> {
+        let (mut row, names) = (String::new(), columns.names().collect::<Vec<String>>());
+        write_row(&mut row, delimiter, names.iter().map(|name| Some(name.as_str())));
+        out.write_all(row.as_bytes())?;
+        Ok(CsvExporter { out, columns, delimiter, row })
+    }
+
+    /// Writes one row. Fails if the columns cannot represent the record.
+    pub fn write(&mut self, record: &Record) -> anyhow::Result<()> {
+        let fields = if self.columns.is_all { self.all(record)? } else { self.named(record) };
+        let vector =
+            |name: &String| record.vectors.get(name).map(|vector| json::vector_to(vector).to_string());
+        let vectors = self.columns.vectors.iter().map(vector);
+        let cells: Vec<Option<String>> =
+            [Some(record.key.to_string())].into_iter().chain(fields).chain(vectors).collect();
+        self.row.clear();
+        write_row(&mut self.row, self.delimiter, cells.iter().map(Option::as_deref));
+        Ok(self.out.write_all(self.row.as_bytes())?)
+    }
+
+    fn named(&self, record: &Record) -> Vec<Option<String>> {
+        let paths = self.columns.fields.iter();
+        paths.map(|path| value_at(&record.payload, path).as_ref().and_then(cell)).collect()
+    }
+
+    fn all(&self, record: &Record) -> anyhow::Result<Vec<Option<String>>> {
+        ensure!(
+            record.expires_at_ms.is_none()
+                && empty_map(&record.payload).is_none()
+                && !is_ambiguous(&record.key),
+            "record `{}` was changed during the export, and CSV cannot contain it: export again",
+            record.key
+        );
+        let paths = &self.columns.fields;
+        let (mut cells, mut unknown_field) = (vec![None; paths.len()], None);
+        let column_index = |path: &str| paths.binary_search_by(|field| field.as_str().cmp(path)).ok();
+        let each = &mut |path: &str, value: &Value| match column_index(path) {
+            Some(index) => cells[index] = cell(value),
+            // Other records have subfields there, so the cells of their columns stay empty.
+            None if *value == Value::Null => {}
+            None => unknown_field = Some(path.to_owned()),
+        };
+        if let Some(path) =
+            for_each_leaf(&record.payload, &|path| column_index(path).is_some(), each).err().or(unknown_field)
+        {
+            bail!(
+                "record `{}` has the field `{path}`, which was added during the export: export again, or \
+                 set --fields",
+                record.key
+            );
+        }
+        Ok(cells)
+    }
+
+    /// Completes the file and returns its size in bytes.
+    pub fn finish(self) -> anyhow::Result<u64> {
+        self.out.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::payload;
+
+    fn file(records: &[Record], columns: Columns) -> anyhow::Result<String> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("f.csv");
+        let mut csv = CsvExporter::begin(ExportOutput::begin(&path)?, columns, ',')?;
+        records.iter().try_for_each(|record| csv.write(record))?;
+        csv.finish()?;
+        Ok(std::fs::read_to_string(path)?)
+    }
+
+    fn columns_of(records: &[Record], declared: &[&str], vectors: &[&String]) -> Columns {
+        let mut field_paths = FieldPaths::default();
+        records.iter().for_each(|record| field_paths.add(record).unwrap());
+        let declared: Vec<String> = declared.iter().map(|path| (*path).to_owned()).collect();
+        Columns::seen("key", field_paths, declared.iter(), vectors).unwrap()
+    }
+
+    fn records() -> Vec<Record> {
+        let owner = [("team".to_owned(), "core, \"one\"".into())].into();
+        let mut first = Record::new(7).field("cpu", 8).field("tag", "").vector("v", vec![0.5, 1.0]);
+        first.payload.insert("owner".to_owned(), Value::Map(owner));
+        vec![first, Record::new("k").field("cpu", 1.0).field("on", true)]
+    }
+
+    #[test]
+    fn found_fields_become_columns() {
+        let records = records();
+        let columns = columns_of(&records, &["declared"], &[&"v".to_owned()]);
+        let expected = "key,cpu,declared,on,owner.team,tag,vector:v\n\
+                        7,8,,,\"core, \"\"one\"\"\",\"\",\"[0.5,1.0]\"\nk,1.0,,true,,,\n";
+        assert_eq!(file(&records, columns).unwrap(), expected);
+    }
+
+    #[test]
+    fn columns_never_nest() {
+        let record = |text: &str| Record { payload: payload(text), ..Record::new(1) };
+        let records = [
+            record(r#"{"at": {"lat": 1, "lon": 2}, "disks": [{"gb": 5}], "x": 1}"#),
+            record(r#"{"x": {"y": 2}, "x-y": 3}"#),
+        ];
+        let columns = columns_of(&records, &["at", "disks.gb", "new", "new.one"], &[]);
+        let expected = "key,at.lat,at.lon,disks,new,x,x-y\n\
+                        1,1,2,\"[{\"\"gb\"\":5}]\",,1,\n1,,,,,\"{\"\"y\"\":2}\",3\n";
+        assert_eq!(file(&records, columns).unwrap(), expected);
+    }
+
+    #[test]
+    fn null_maps_are_empty_cells() {
+        let record = |key: u64, text: &str| Record { payload: payload(text), ..Record::new(key) };
+        let records = [
+            record(1, r#"{"st": null, "new": null, "x": null}"#),
+            record(2, r#"{"st": {"a": null, "b": {"c": "q"}}, "x": {"y": null}}"#),
+            record(3, r#"{"st": {"a": 4, "b": null}}"#),
+        ];
+        let columns = columns_of(&records, &["new.one"], &[]);
+        let expected = "key,new.one,st.a,st.b.c,x.y\n1,,,,\n2,,,q,\n3,,4,,\n";
+        assert_eq!(file(&records, columns).unwrap(), expected);
+    }
+
+    #[test]
+    fn selected_fields_keep_their_order() {
+        let columns = Columns::named("id", &["owner.team".into(), "cpu".into(), "no".into()], &[]).unwrap();
+        let expected = "id,owner.team,cpu,no\n7,\"core, \"\"one\"\"\",8,\nk,,1.0,\n";
+        assert_eq!(file(&records(), columns).unwrap(), expected);
+    }
+
+    #[test]
+    fn unrepresentable_fields_are_rejected() {
+        let columns = columns_of(&records()[1..], &["declared"], &[]);
+        let error = file(&records(), columns).unwrap_err().to_string();
+        assert!(error.starts_with("record `7` has the field `tag`, which was added during"), "{error}");
+        let dotted = Record::new(1).field("a.b", 1);
+        let mut field_paths = FieldPaths::default();
+        field_paths.add(&Record::new(0).field("a", 1)).unwrap();
+        field_paths.check().unwrap();
+        field_paths.add(&dotted).unwrap();
+        let mut nested = Record::new(2).expires_at(1);
+        nested.payload =
+            [("a".to_owned(), Value::Map([("b".to_owned(), Value::Map(Payload::new()))].into()))].into();
+        field_paths.add(&nested).unwrap();
+        field_paths.add(&Record::new(3).expires_at(1)).unwrap();
+        field_paths.add(&Record::new("0042")).unwrap();
+        field_paths.add(&Record::new("42.0")).unwrap();
+        assert_eq!(
+            field_paths.check().unwrap_err().to_string(),
+            "CSV cannot contain empty maps (`a.b` of record `2`), expiry times (`expires_at_ms` of record `2`), field names \
+             that are empty or contain a dot (`a.b` of record `1`), text keys that look like numbers (`key` of record `42.0`); \
+             export as jsonl or parquet, or select columns with --fields"
+        );
+        let error = Columns::named("cpu", &["cpu".into()], &[]).unwrap_err().to_string();
+        assert!(error.starts_with("the key and a field would both use column `cpu`"), "{error}");
+        Columns::named("key", &["a..b".into()], &[]).unwrap_err();
+    }
+}
