@@ -23,8 +23,6 @@ pub mod hibernation;
 pub mod lag;
 pub mod move_endpoints;
 mod ownership;
-#[cfg(feature = "sim")]
-mod planted;
 pub mod query_cache;
 pub mod quota;
 mod read_view;

@@ -2,10 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use flotilla_proto::v1::Coverage;
-use tonic::Status;
-
-use crate::Router;
 use crate::nodes::coverage::CoverageBuilder;
 
 static HIDES_MISSING: AtomicBool = AtomicBool::new(false);
@@ -35,16 +31,10 @@ pub(crate) fn are_aliases_unbound() -> bool {
     UNBINDS_ALIASES.load(Ordering::Relaxed)
 }
 
-impl Router {
-    /// Converts the coverage as usual, unless the bug is enabled.
-    pub(crate) fn finish_coverage(
-        &self,
-        operation: &'static str,
-        mut coverage: CoverageBuilder,
-    ) -> Result<Coverage, Status> {
-        if HIDES_MISSING.load(Ordering::Relaxed) {
-            coverage.missing.clear();
-        }
-        self.metrics.finish_coverage(operation, coverage)
+/// Returns the coverage unchanged, unless the bug is enabled.
+pub(crate) fn reported_coverage(mut coverage: CoverageBuilder) -> CoverageBuilder {
+    if HIDES_MISSING.load(Ordering::Relaxed) {
+        coverage.missing.clear();
     }
+    coverage
 }

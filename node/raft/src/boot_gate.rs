@@ -17,25 +17,21 @@ pub(crate) struct BootGate {
 
 impl BootGate {
     /// Delays reads until `index` is applied, and votes for the duration `quiet`.
-    #[cfg(not(feature = "sim"))]
     pub fn new(index: LogIndex, quiet: Duration) -> BootGate {
-        BootGate::closed(index, quiet)
-    }
-
-    /// See [`BootGate::new`].
-    pub fn closed(index: LogIndex, quiet: Duration) -> BootGate {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::BootGateOff) {
+            return BootGate { index: 0, votes_from: clock::now() };
+        }
         BootGate { index, votes_from: clock::now() + quiet }
     }
 
     /// Whether this leader has applied all acknowledged writes: it has applied an entry of its own `term`, and the boot
     /// index.
-    #[cfg(not(feature = "sim"))]
     pub fn is_passed(&self, term: u64, entry_term: u64, applied: LogIndex) -> bool {
-        self.is_state_current(term, entry_term, applied)
-    }
-
-    /// See [`BootGate::is_passed`].
-    pub fn is_state_current(&self, term: u64, entry_term: u64, applied: LogIndex) -> bool {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::BootGateOff) {
+            return true;
+        }
         entry_term == term && applied >= self.index
     }
 }

@@ -131,7 +131,7 @@ impl StoppedLog {
         let vote = Vote::from_leader_id(leader, false);
         // A higher vote is written again, which removes the floor of a replica that was joining.
         let higher = self.store.read_vote().await?.filter(|stored| *stored > vote);
-        self.store.write_vote(&higher.unwrap_or(vote)).await?;
+        self.store.store_vote(&higher.unwrap_or(vote)).await?;
         self.store.blocking_append([entry]).await.map_err(io::Error::other)
     }
 }

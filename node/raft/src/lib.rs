@@ -48,8 +48,6 @@ mod members;
 pub mod network;
 mod pause;
 pub mod peers;
-#[cfg(feature = "sim")]
-mod planted;
 mod proposals;
 mod purge;
 pub mod rollback;

@@ -85,8 +85,11 @@ impl Group {
     }
 
     /// Whether this replica has a valid leader lease and has applied all acknowledged writes.
-    #[cfg(not(feature = "sim"))]
     pub fn is_confirmed_leader(&self) -> bool {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::LocalRead) && self.is_leader() {
+            return true;
+        }
         self.has_lease()
     }
 

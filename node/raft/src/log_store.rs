@@ -132,13 +132,7 @@ impl LogStore {
     }
 
     /// Writes a vote durably.
-    #[cfg(not(feature = "sim"))]
-    async fn store_vote(&self, vote: &Vote) -> io::Result<()> {
-        self.write_vote(vote).await
-    }
-
-    /// See [`LogStore::store_vote`].
-    pub(crate) async fn write_vote(&self, vote: &Vote) -> io::Result<()> {
+    pub(crate) async fn store_vote(&self, vote: &Vote) -> io::Result<()> {
         let stored: Option<Vote> = decode_mark(self.log.vote().map_err(io::Error::other)?)?;
         vote_goes_forward::check(stored.as_ref(), vote)?;
         let record = match self.join_floor.get() {
@@ -263,6 +257,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::VoteForgotten) {
+            return Ok(());
+        }
         self.store_vote(vote).await
     }
 

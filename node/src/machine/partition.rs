@@ -12,8 +12,6 @@ mod conditional;
 mod expire;
 mod move_steps;
 mod patch;
-#[cfg(feature = "sim")]
-mod planted;
 mod record_condition;
 mod record_limit;
 mod replace;
@@ -260,8 +258,11 @@ impl PartitionMachine {
     }
 
     /// Encodes the machine's state for the manifest.
-    #[cfg(not(feature = "sim"))]
     fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::WindowDropped) {
+            return self.encode_with(&Dedup::default());
+        }
         self.encode_with(&self.published_state.dedup.lock())
     }
 

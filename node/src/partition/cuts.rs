@@ -300,10 +300,13 @@ impl Cuts {
     }
 }
 
-#[cfg(not(feature = "sim"))]
 impl Replica {
     /// Returns whether the partition is still at this log index.
     async fn is_still_at(&self, log_index: LogIndex, terms: ReadTerms<'_>) -> Result<bool, ApiError> {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::CutUnconfirmed) {
+            return Ok(true);
+        }
         Ok(self.view_for(terms).await?.at == log_index)
     }
 }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-#[cfg(not(feature = "sim"))]
-use bytes::Bytes;
 use flotilla_env::clock;
 use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
@@ -162,7 +160,14 @@ impl Replica {
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         self.resources.count_write(command.len() as u64);
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
-        self.replicate(command, affected).instrument(span).await
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::AckBeforeCommit) && self.group.is_leader() {
+            let group = self.group.clone();
+            let log_index = group.applied() + 1;
+            flotilla_env::task::spawn(async move { group.propose(command).await });
+            return Ok(Reply::Written { affected, inserted: 0, log_index });
+        }
+        self.group.propose(command).instrument(span).await
     }
 
     /// Rejects a command while a replica runs a version that would skip it.
@@ -177,12 +182,6 @@ impl Replica {
                 self.id
             ))),
         }
-    }
-
-    /// Proposes a command and waits until it is committed and applied.
-    #[cfg(not(feature = "sim"))]
-    async fn replicate(&self, command: Bytes, _affected: u64) -> Result<Reply, ApiError> {
-        self.group.propose(command).await
     }
 
     /// Returns the error for records beyond the partition's share of the tenant's limit.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use flotilla_model::ids::CollectionId;
 use flotilla_port::{PortLimits, Ports};
-#[cfg(not(feature = "sim"))]
 use flotilla_proto::v1::Coverage;
 use flotilla_security::ClusterTrust;
 use flotilla_trace::MetricsPage;
@@ -16,7 +15,6 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use crate::nodes::cluster_identity::ClusterIdentity;
-#[cfg(not(feature = "sim"))]
 use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::deadline::{Deadline, with_unknown_outcome};
 use crate::nodes::fanout::Fanout;
@@ -320,12 +318,13 @@ impl Router {
     ///
     /// # Errors
     /// If no partition answered.
-    #[cfg(not(feature = "sim"))]
     pub(crate) fn finish_coverage(
         &self,
         operation: &'static str,
         coverage: CoverageBuilder,
     ) -> Result<Coverage, Status> {
+        #[cfg(feature = "sim")]
+        let coverage = crate::planted_bug::reported_coverage(coverage);
         self.metrics.finish_coverage(operation, coverage)
     }
 

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
-#[cfg(not(feature = "sim"))]
 use flotilla_model::key_set::KeySet;
 use flotilla_model::record::Key;
 use flotilla_storage::{Fault, SegmentView, WriteCount};
@@ -27,8 +26,11 @@ pub(super) struct AdmittedItems<T> {
 
 impl PartitionMachine {
     /// Returns the keys that cannot be written here, because the partition gave them away or does not own them yet.
-    #[cfg(not(feature = "sim"))]
     fn closed(&self) -> &KeySet {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::EpochUnchecked) {
+            return &KeySet::Empty;
+        }
         &self.presence.write_closed
     }
 

@@ -38,13 +38,11 @@ impl PartitionMachine {
     }
 
     /// Deletes records. Their keys must be writable here.
-    #[cfg(not(feature = "sim"))]
     pub(super) fn delete_keys(&mut self, index: LogIndex, keys: &[Key]) -> Result<u64, Fault> {
-        self.delete_stored(index, keys)
-    }
-
-    /// See [`PartitionMachine::delete_keys`].
-    pub(super) fn delete_stored(&mut self, index: LogIndex, keys: &[Key]) -> Result<u64, Fault> {
+        #[cfg(feature = "sim")]
+        if flotilla_env::planted::has(flotilla_env::planted::Bug::DeleteSkipped) && index.is_multiple_of(4) {
+            return Ok(keys.len() as u64);
+        }
         if self.moves.outgoing.is_some() {
             let bytes: Vec<Vec<u8>> = keys.iter().map(Key::to_bytes).collect();
             self.record_touched(index, bytes.iter().map(Vec::as_slice));
