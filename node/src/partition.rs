@@ -24,8 +24,6 @@ pub mod lag;
 pub mod move_endpoints;
 mod ownership;
 mod patch_steps;
-#[cfg(feature = "sim")]
-mod planted;
 pub mod query_cache;
 pub mod quota;
 mod read_view;

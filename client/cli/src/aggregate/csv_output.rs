@@ -1,7 +1,7 @@
 //! Formats the result of `flotilla aggregate` as CSV.
 
 use super::result_cell::ResultCell;
-use crate::csv::write_row;
+use flotilla_formats::csv::write_row;
 
 /// Returns the header and the rows.
 pub(super) fn document(columns: &[String], rows: &[Vec<ResultCell>]) -> String {
