@@ -87,7 +87,7 @@ fn build(args: &EngineArgs, input: &Input, folder: &Path) -> Result<(Arc<Collect
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let options = Options { index_threads: args.threads.unwrap_or(cores), ..Options::default() };
     let (store, _) = Store::open(folder, Arc::clone(&spec), options)?;
-    let (mut records, mut index, mut row) = (path.map(Records::open).transpose()?, 0, 0u64);
+    let (mut records, mut index, mut row) = (path.map(open_records).transpose()?, 0, 0u64);
     let record_len = input.dims * input.members;
     for vectors in input.vectors.chunks(BATCH * record_len) {
         let mut batch = Vec::with_capacity(BATCH);
