@@ -138,8 +138,9 @@ impl Catalogue {
     /// Returns the replicas that the meta group should have: voters on three shard nodes, or on one if fewer than three can vote, and
     /// learners on all other nodes. `leader` is one of the present `voters`.
     ///
-    /// Active nodes vote first, and present voters before others. A draining node can vote as long as it stores replicas, so that
-    /// three running nodes have three voters. An unreachable voter stays until a reachable node can replace it.
+    /// Active nodes vote first. The voters are spread over the zones, so that the group survives the loss of one of three zones.
+    /// Otherwise, present voters stay. A draining node can vote as long as it stores replicas, so that three running nodes have three
+    /// voters. An unreachable voter stays until a reachable node can replace it.
     pub fn desired_meta_group(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -152,12 +153,17 @@ impl Catalogue {
             (node.accepts_replicas() || is_needed()) && (is_alive(node.id) || voters.contains(&node.id))
         };
         let mut candidates: Vec<&Node> = self.map.nodes.iter().filter(is_candidate).collect();
-        candidates.sort_by_key(|node| {
-            let is_voter = voters.contains(&node.id);
-            (!is_alive(node.id), !node.accepts_replicas(), !is_voter, node.id != leader)
-        });
-        candidates.truncate(if candidates.len() >= META_VOTERS { META_VOTERS } else { 1 });
-        let mut desired: Vec<NodeId> = candidates.iter().map(|node| node.id).collect();
+        let count = if candidates.len() >= META_VOTERS { META_VOTERS } else { candidates.len().min(1) };
+        let mut chosen: Vec<&Node> = Vec::with_capacity(count);
+        while chosen.len() < count {
+            candidates.sort_by_key(|node| {
+                let in_zone = chosen.iter().filter(|other| other.zone == node.zone).count();
+                let is_voter = voters.contains(&node.id);
+                (!is_alive(node.id), !node.accepts_replicas(), in_zone, !is_voter, node.id != leader, node.id)
+            });
+            chosen.push(candidates.remove(0));
+        }
+        let mut desired: Vec<NodeId> = chosen.iter().map(|node| node.id).collect();
         if desired.is_empty() {
             desired.push(leader);
         }

@@ -193,6 +193,19 @@ fn meta_group_replaces_unreachable_voters() {
 }
 
 #[test]
+fn meta_group_has_its_voters_in_different_zones() {
+    let mut catalogue = with_nodes(6);
+    for (node, zone) in catalogue.map.nodes.iter_mut().zip(["a", "c", "c", "a", "b", "b"]) {
+        node.zone = zone.to_owned();
+    }
+    assert_eq!(meta_voters(&catalogue, &[1], &[]), [1, 2, 5]);
+    assert_eq!(meta_voters(&catalogue, &[1, 2, 3], &[]), [1, 2, 5], "the first three nodes are in two zones");
+    assert_eq!(meta_voters(&catalogue, &[1, 3, 6], &[]), [1, 3, 6], "present voters stay");
+    assert_eq!(meta_voters(&catalogue, &[1, 3, 6], &[6]), [1, 3, 5]);
+    assert_eq!(meta_voters(&catalogue, &[1, 3, 6], &[5, 6]), [1, 2, 3], "a zone is lost");
+}
+
+#[test]
 fn draining_node_votes_while_it_stores_replicas_and_no_other_node_can() {
     let mut catalogue = with_nodes(3);
     let spec = CollectionSpec { partitions: 1, replication_factor: 3, ..spec("a") };
