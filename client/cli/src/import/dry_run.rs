@@ -89,8 +89,8 @@ impl DryRunReport {
 
 #[cfg(test)]
 mod tests {
+
     use super::super::batches::Batches;
-    use super::super::records::Records;
     use super::*;
 
     #[test]

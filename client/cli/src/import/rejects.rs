@@ -67,9 +67,9 @@ impl RejectsFile {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_formats::read::row::RowPosition;
     use flotilla_model::record::{Payload, Record};
 
-    use super::super::records::RowPosition;
     use super::*;
 
     fn reject(row: u64, line: Option<u64>, content: RowContent) -> RejectedRow {

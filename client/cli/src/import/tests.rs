@@ -331,7 +331,7 @@ async fn whole_records_can_create_a_collection() {
 }
 
 /// An HDF5 file with three vectors in the dataset `train`, and one in `test`.
-const DATASETS: &[u8] = include_bytes!("../vector_file/tests/ann.hdf5");
+const DATASETS: &[u8] = include_bytes!("../../../formats/src/vector_file/tests/ann.hdf5");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn datasets_of_a_file_have_different_keys() {

@@ -338,7 +338,6 @@ mod tests {
     use flotilla_model::schema::{Distance, FieldType, IndexKind, VectorSpec};
 
     use super::*;
-    use crate::read::records::Records;
     use crate::tests::payload;
 
     fn spec(fields: &[(&str, FieldType)]) -> CollectionSpec {

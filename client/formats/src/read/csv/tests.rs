@@ -1,6 +1,7 @@
 use std::io::{BufReader, Cursor};
 
 use super::*;
+use crate::read::field_paths::field_name;
 
 fn input(text: &str) -> Input {
     BufReader::new(Box::new(Cursor::new(text.as_bytes().to_vec())))
