@@ -102,40 +102,6 @@ def check_setting_names():
     return f"{count} names of values and settings"
 
 
-def check_schema_keys():
-    """Checks that the chart's schema contains the same settings and limits as the configuration reference."""
-    schema = yaml.safe_load((CHART / "values.schema.json").read_text())
-    section = rules.SETTINGS.split("## Keys")[1].split("\n## ")[0].replace("\\|", "¦")
-    # The chart itself sets the addresses, the roles and the seeds of the members.
-    own = {"server.bind", "server.port", "storage.data_dir"}
-    own |= {f"replication.{name}" for name in ("enabled", "role", "bind_address", "master_address")}
-    own |= {f"cluster.{name}" for name in ("enabled", "mode", "shards", "shard_id", "router_address")}
-    own |= {"backup.key_file", "backup.ca_file"}
-    # Backups have their own values, in camel case.
-    there = {"backup." + re.sub("[A-Z]", r"_\g<0>", name).lower(): one for name, one in schema["properties"]["backup"]["properties"].items()
-             if name not in ("env", "credentialsSecret", "podLabels", "keySecret", "caSecret")}
-
-    def walk(at, path):
-        for name, one in at["properties"].items():
-            if "properties" in one:
-                walk(one, [*path, name])
-            else:
-                there[".".join([*path, name])] = one
-
-    walk(schema["$defs"]["config"], [])
-    known = {name: legal.replace("¦", "|") for name, _, legal in re.findall(r"^\| `([a-z_0-9.]+)` \| ([^|]*) \| ([^|]*) \|", section, re.M)
-             if name not in own}
-    found = [f"{name} is not in the schema" for name in known.keys() - there.keys()] + [f"{name} is not a setting" for name in there.keys() - known.keys()]
-    for name, legal in known.items():
-        one = there.get(name, {})
-        if "minimum" in one and not legal.startswith(f"{one['minimum']} to {one['maximum']}"):
-            found.append(f"{name}: {legal}, but the schema has {one['minimum']} to {one['maximum']}")
-        if "enum" in one and " | ".join(map(str, one["enum"])) != legal.strip():
-            found.append(f"{name}: {legal}, but the schema has {one['enum']}")
-    raise_findings(found)
-    return f"{len(known)} settings"
-
-
 def check_flags(product):
     """Checks the flags of every pod and service, and every configuration file."""
     there, missing = helms()
@@ -174,7 +140,6 @@ def run(report):
     report.check("runbooks: a page for each alert", check_runbooks_exist)
     report.check("runbooks, pages about Kubernetes: settings exist", check_setting_names)
     report.check("pages about Kubernetes: the checks run the same commands", check_commands_are_run)
-    report.check("values: same settings as in the reference", check_schema_keys)
     try:
         product = binary()
     except Skip as why:

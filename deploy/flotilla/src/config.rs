@@ -1,21 +1,15 @@
 //! Configuration of a server: environment variables override the YAML file, and flags override both.
 //!
-//! One table ([`keys::KEYS`]) contains every key with its meaning, default, bounds and unit. An unknown key is an error, which
-//! suggests the most similar known key. All problems are reported at once, each with its location. This module does not use the
-//! network or the data folder.
+//! The type [`Config`] defines every key with its meaning, default, bounds and unit. An unknown key is an error, which suggests the
+//! most similar known key. All problems are reported at once, each with its location. This module does not use the network or the
+//! data folder.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
-use flotilla_backup::{Retention, Schedule};
-use flotilla_model::tenant;
-use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass};
-use flotilla_node::meta::autoscale;
-use flotilla_router::{ServerFiles, TenantSettings};
-
-use crate::telemetry;
+use flotilla_router::ServerFiles;
+use serde_json::{Value as Json, json};
 
 mod command;
 mod file;
@@ -29,6 +23,7 @@ mod restored;
 mod sections;
 pub mod security;
 mod start_check;
+mod yaml;
 
 pub use command::ConfigArgs;
 use keys::{KEYS, Key, ValueKind};
@@ -166,6 +161,9 @@ impl Settings {
         }
         settings.take_environment(environment, &mut problems);
         settings.take_flags(flags, &mut problems);
+        if let Err(error) = settings.to_config() {
+            problems.push(ConfigProblem::new("configuration", "", error.to_string()));
+        }
         (settings, InvalidConfig(problems))
     }
 
@@ -240,36 +238,6 @@ impl Settings {
         self.0.is_empty()
     }
 
-    fn number(&self, name: &str) -> u64 {
-        match (self.0.get(name), keys::find(name).map(|key| key.kind)) {
-            (Some((Setting::Number(number), _)), _) => *number,
-            (_, Some(ValueKind::Number { default, .. })) => default,
-            _ => 0,
-        }
-    }
-
-    fn flag(&self, name: &str) -> bool {
-        match (self.0.get(name), keys::find(name).map(|key| key.kind)) {
-            (Some((Setting::Flag(flag), _)), _) => *flag,
-            (_, Some(ValueKind::Flag { default })) => default,
-            _ => false,
-        }
-    }
-
-    fn text(&self, name: &str) -> String {
-        match (self.0.get(name), keys::find(name)) {
-            (Some((Setting::Text(text), _)), _) => text.clone(),
-            (_, Some(key)) => key.kind.default_text(),
-            _ => String::new(),
-        }
-    }
-}
-
-impl Settings {
-    fn path(&self, name: &str) -> Option<PathBuf> {
-        Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
-    }
-
     fn shards(&self) -> &[Shard] {
         match self.0.get("cluster.shards") {
             Some((Setting::Shards(shards), _)) => shards,
@@ -277,108 +245,38 @@ impl Settings {
         }
     }
 
-    fn hub(&self) -> Option<TenantSettings> {
-        let limits = |class: TenantClass| {
-            let limit = |name: &str| self.number(&format!("hub.tenant_limits.{}.{name}", class.name()));
-            let limits = tenant::Limits {
-                max_collections: limit("max_collections"),
-                max_vectors_per_collection: limit("max_vectors_per_collection"),
-                max_storage_bytes: limit("max_storage_bytes"),
-                max_requests_per_minute: limit("max_requests_per_minute"),
+    /// Replaces the defaults with the keys that are set.
+    fn to_config(&self) -> serde_json::Result<Config> {
+        let mut tree = serde_json::to_value(Config::default())?;
+        let mut variables = String::new();
+        for key in KEYS.iter() {
+            let Some((setting, _)) = self.get(key.name) else { continue };
+            let text = setting.to_string();
+            let value = key.name.split('.').fold(&mut tree, |section, name| &mut section[name]);
+            *value = match setting {
+                Setting::Flag(flag) => json!(flag),
+                _ if value.is_u64() => json!(text.parse::<u64>().ok()),
+                _ if value.is_f64() => json!(text.parse::<f64>().ok()),
+                _ => Json::String(text.clone()),
             };
-            (class, limits)
-        };
-        let isolation_name = self.text("hub.tenant_isolation");
-        let isolation = Isolation::ALL.into_iter().find(|isolation| isolation.name() == isolation_name);
-        let hub = TenantSettings {
-            isolation: isolation.unwrap_or_default(),
-            classes: ClassLimits(TenantClass::ALL.into_iter().map(limits).collect()),
-        };
-        self.flag("hub.enabled").then_some(hub)
-    }
-
-    fn autoscale(&self) -> autoscale::Options {
-        let number = |name: &str| self.number(&format!("autoscale.{name}"));
-        let narrow = |name: &str| u32::try_from(number(name)).unwrap_or(u32::MAX);
-        let share = |name: &str| f64::from(narrow(name)) / 100.0;
-        autoscale::Options {
-            up_after: Duration::from_secs(number("up_after_seconds")),
-            down_after: Duration::from_secs(number("down_after_seconds")),
-            cpu_up: share("cpu_up_percent"),
-            cpu_down: share("cpu_down_percent"),
-            memory_up: share("memory_up_percent"),
-            disk_up: share("disk_up_percent"),
-            usage_after_failure_max: share("fit_percent"),
-            p99: Duration::from_millis(number("p99_ms")),
-            queue: number("queue_depth"),
-            bulk_per_second: number("bulk_per_second"),
-            replicas_max: number("replicas_max"),
-            nodes_min: narrow("nodes_min"),
-            nodes_max: narrow("nodes_max"),
+            if text != key.default {
+                variables += &format!("{}={text}\n", keys::variable(key.name));
+            }
         }
-    }
-
-    fn backup(&self) -> Option<Schedule> {
-        let count = |name: &str| usize::try_from(self.number(name)).unwrap_or(usize::MAX);
-        let retention = Retention {
-            last: count("backup.keep_last"),
-            daily: count("backup.keep_daily"),
-            weekly: count("backup.keep_weekly"),
-            markers: Duration::from_secs(self.number("backup.keep_marker_hours") * 3_600),
-        };
-        Some(Schedule {
-            to: Some(self.text("backup.to")).filter(|to| !to.is_empty())?,
-            interval: Duration::from_secs(self.number("backup.interval_seconds")),
-            is_continuous: self.flag("backup.continuous"),
-            bytes_per_second: self.number("backup.bytes_per_second"),
-            key_file: self.path("backup.key_file"),
-            ca_file: self.path("backup.ca_file"),
-            retention,
+        let config: Config = serde_json::from_value(tree)?;
+        // Secrets are always in separate files, so the variables contain none.
+        let api_keys_file = config.security.api_keys_file.clone();
+        Ok(Config {
+            server_files: ServerFiles { settings: variables, api_keys_file, routers_folder: None },
+            ..config
         })
     }
+}
 
-    /// Secrets are always in separate files, so the settings contain none.
-    fn server_files(&self) -> ServerFiles {
-        let line = |key: &Key| {
-            let value = self.0.get(key.name)?.0.to_string();
-            (value != key.kind.default_text()).then(|| format!("{}={value}\n", keys::variable(key.name)))
-        };
-        let settings = KEYS.iter().filter_map(line);
-        ServerFiles {
-            settings: settings.collect(),
-            api_keys_file: self.path("security.api_keys_file"),
-            routers_folder: None,
-        }
-    }
-
-    fn telemetry(&self) -> telemetry::Options {
-        let text = |name: &str| Some(self.text(name)).filter(|text| !text.is_empty());
-        telemetry::Options {
-            otlp_endpoint: text("telemetry.otlp_endpoint"),
-            sample_ratio: self.text("telemetry.sample_ratio").parse().unwrap_or_default(),
-            service_name: text("telemetry.service_name"),
-        }
-    }
-
-    fn security(&self) -> security::Options {
-        let files = |section: &str, ca: &str| {
-            let file = |name: &str| self.path(&format!("{section}.{name}"));
-            security::TlsFiles { cert_file: file("cert_file"), key_file: file("key_file"), ca_file: file(ca) }
-        };
-        security::Options {
-            api_keys_file: self.path("security.api_keys_file"),
-            jwt_hs_secret_file: self.path("security.jwt.hs_secret_file"),
-            jwt_rs_public_key_file: self.path("security.jwt.rs_public_key_file"),
-            jwt_es_public_key_file: self.path("security.jwt.es_public_key_file"),
-            jwt_audience: self.text("security.jwt.audience"),
-            jwt_issuer: self.text("security.jwt.issuer"),
-            cluster_key_file: self.path("security.cluster_key_file"),
-            audit_file: self.path("security.audit_file"),
-            audit_bytes_max: self.number("security.audit_bytes_max"),
-            metrics_open: self.flag("security.metrics_open"),
-            tls: files("security.tls", "client_ca_file"),
-            peer_tls: files("security.peer_tls", "ca_file"),
-        }
+impl From<&Settings> for Config {
+    fn from(settings: &Settings) -> Config {
+        // The conversion cannot fail, because the loader rejects such settings.
+        settings.to_config().unwrap_or_default()
     }
 }
 
@@ -403,26 +301,24 @@ fn suggest_variable(variable: &str) -> Option<String> {
 fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
     let invalid = || format!("must be {}{}, got {text}", key.kind.allowed_values(), unit(key));
     match key.kind {
-        ValueKind::Number { min, max, .. } => match text.parse::<u64>() {
+        ValueKind::Number { min, max } => match text.parse::<u64>() {
             Ok(number) if (min..=max).contains(&number) => Ok(Setting::Number(number)),
             _ => Err(invalid()),
         },
-        ValueKind::Flag { .. } => text.parse().map(Setting::Flag).map_err(|_| invalid()),
-        ValueKind::Word { words, .. } if words.contains(&text) => Ok(Setting::Text(text.to_owned())),
-        ValueKind::Ratio { .. } if text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)) => {
+        ValueKind::Flag => text.parse().map(Setting::Flag).map_err(|_| invalid()),
+        ValueKind::Word(ref words) if words.iter().any(|word| word == text) => {
             Ok(Setting::Text(text.to_owned()))
         }
-        ValueKind::Address { .. } if text.parse::<IpAddr>().is_ok() => Ok(Setting::Text(text.to_owned())),
-        ValueKind::Address { .. } if text == "localhost" => {
-            Ok(Setting::Text(Ipv4Addr::LOCALHOST.to_string()))
+        ValueKind::Ratio if text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)) => {
+            Ok(Setting::Text(text.to_owned()))
         }
+        ValueKind::Address if text.parse::<IpAddr>().is_ok() => Ok(Setting::Text(text.to_owned())),
+        ValueKind::Address if text == "localhost" => Ok(Setting::Text(Ipv4Addr::LOCALHOST.to_string())),
         ValueKind::Path | ValueKind::Text if !text.is_empty() => Ok(Setting::Text(text.to_owned())),
         ValueKind::Shards => member::shards(text).map(Setting::Shards),
-        ValueKind::Word { .. }
-        | ValueKind::Address { .. }
-        | ValueKind::Ratio { .. }
-        | ValueKind::Path
-        | ValueKind::Text => Err(invalid()),
+        ValueKind::Word(_) | ValueKind::Address | ValueKind::Ratio | ValueKind::Path | ValueKind::Text => {
+            Err(invalid())
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::backup;
-use crate::config::Config;
+use crate::config::{Config, ShardingStrategy};
 use crate::security::Security;
 use crate::telemetry::Telemetry;
 
@@ -71,10 +71,10 @@ impl Options {
         configure(&mut options.node, config);
         options.router.limits = config.limits();
         options.router.bounds = config.server.bounds();
-        options.router.hub = config.hub.clone();
-        options.router.slow_query = config.log.slow_query;
+        options.router.hub = config.hub.settings();
+        options.router.slow_query = config.log.slow_query();
         options.router.server_files = config.server_files.clone();
-        options.backup = config.backup.clone();
+        options.backup = config.backup.schedule();
         options.security = Some(Security::open(&config.security, None)?);
         options.telemetry = Some(Telemetry::open(&config.telemetry, "flotilla")?);
         Ok(options)
@@ -93,43 +93,43 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     let to_usize = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
     node.store.seal_rows = to_usize(config.storage.seal_rows);
     node.store.seal_bytes = to_usize(config.storage.seal_bytes);
-    node.store.compression = config.storage.compression;
-    node.store.backlog_max = to_usize(config.backlog_max);
-    node.store.graph_vectors_max = config.graph_vectors_max;
+    node.store.compression = config.storage.compression();
+    node.store.backlog_max = to_usize(config.index.backlog_max);
+    node.store.graph_vectors_max = config.index.graph_vectors_max;
     node.raft.heartbeat_ms = config.raft.heartbeat_ms;
     node.lag.sync_interval_ms = config.replication.sync_interval_ms;
     node.lag.max_lag_ms = config.replication.max_lag_ms;
     node.divergence.every = Duration::from_secs(config.replication.compare_seconds);
     node.worker.verify_every = Duration::from_secs(config.storage.verify_seconds);
     node.worker.reclaim_after = Duration::from_secs(config.storage.reclaim_seconds);
-    node.recall_interval = Duration::from_secs(config.recall_seconds);
+    node.recall_interval = Duration::from_secs(config.index.recall_seconds);
     node.defaults = CollectionDefaults {
         partitions: config.cluster.partitions,
-        replication_factor: config.cluster.replication_factor,
-        is_range: config.cluster.is_range,
-        index: config.index,
-        quantization: config.quantization,
-        target_recall: config.target_recall,
+        replication_factor: config.cluster.sharding.replication_factor,
+        is_range: config.cluster.sharding.strategy == ShardingStrategy::Range,
+        index: config.index_kind(),
+        quantization: config.quantization(),
+        target_recall: (config.index.target_recall as f32).try_into().ok(),
     };
     node.resources.memory_bytes = config.memory.max_heap_mb << 20;
     node.resources.reserve_bytes = config.storage.reserve_bytes;
     node.query_cache = query_cache::Options {
         is_enabled: config.cache.enabled,
-        bytes_max: config.cache.query_size_mb.min(config.memory.cache_size_mb) << 20,
-        ttl: Duration::from_secs(config.cache.query_ttl_seconds),
+        bytes_max: config.cache.query_cache.size_mb.min(config.memory.cache_size_mb) << 20,
+        ttl: Duration::from_secs(config.cache.query_cache.ttl_seconds),
     };
     // Both caches together stay within the common limit; the query cache has priority.
-    let rest = config.memory.cache_size_mb.saturating_sub(config.cache.query_size_mb);
+    let rest = config.memory.cache_size_mb.saturating_sub(config.cache.query_cache.size_mb);
     node.vector_cache = vector_cache::Options {
-        bytes_max: if config.cache.enabled { config.cache.vector_size_mb.min(rest) << 20 } else { 0 },
-        eviction: config.cache.vector_eviction,
+        bytes_max: if config.cache.enabled { config.cache.vector_cache.size_mb.min(rest) << 20 } else { 0 },
+        eviction: config.cache.vector_cache.eviction.into(),
     };
-    node.is_mmap_enabled = config.memory.is_mapping;
-    node.tenant_classes = config.hub.as_ref().map(|hub| hub.classes.clone());
+    node.is_mmap_enabled = config.memory.mmap_enabled;
+    node.tenant_classes = config.hub.settings().map(|hub| hub.classes);
     node.growth.grow_bytes = config.cluster.grow_bytes;
     node.growth.advise_bytes = config.cluster.advise_bytes;
-    node.autoscale = config.autoscale;
-    node.healing.heal_after = config.cluster.heal_after;
+    node.autoscale = config.autoscale.options();
+    node.healing.heal_after = Duration::from_secs(config.cluster.heal_after_seconds);
     node.healing.balance_after = node.healing.balance_after.filter(|_| config.cluster.auto_balance);
 }
 
@@ -251,7 +251,7 @@ impl Embedded {
         move |config| {
             if let Some(router) = router.upgrade() {
                 router.set_limits(config.limits(), config.server.bounds());
-                router.set_slow_query(config.log.slow_query);
+                router.set_slow_query(config.log.slow_query());
             }
         }
     }

@@ -335,7 +335,7 @@ async fn serve(
         flotilla_router::Options { trust: security.trust.clone(), server_files, ..Default::default() };
     let start_backups =
         |schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page());
-    let backups = config.backup.clone().map(start_backups).transpose()?;
+    let backups = config.backup.schedule().map(start_backups).transpose()?;
     let config_watcher = tokio::spawn(
         watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.server.bounds())),
     );

@@ -123,8 +123,8 @@ impl RouterArgs {
         let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses()).await?;
         let (limits, bounds) = (config.limits(), config.server.bounds());
         let trust = security.trust.clone();
-        let hub = config.hub.clone();
-        let slow_query = config.log.slow_query;
+        let hub = config.hub.settings();
+        let slow_query = config.log.slow_query();
         let server_files = config.server_files.clone();
         let options = flotilla_router::Options {
             nodes,
@@ -158,7 +158,7 @@ impl RouterArgs {
         let configured_router = router.clone();
         let apply_live_keys = move |config: &Config| {
             configured_router.set_limits(config.limits(), config.server.bounds());
-            configured_router.set_slow_query(config.log.slow_query);
+            configured_router.set_slow_query(config.log.slow_query());
         };
         let config_watcher =
             tokio::spawn(watched.follow(reloads, security.reload_trigger(), apply_live_keys));

@@ -22,7 +22,7 @@ use flotilla_security::tls::{
 use flotilla_security::{ClientAuthenticator, ClusterTrust, Reloaded, SecurityMetrics};
 use prometheus::Registry;
 
-pub use crate::config::security::{MemberIdentity, Options, TlsFiles};
+pub use crate::config::security::{Jwt, MemberIdentity, Options, TlsFiles};
 use crate::config::{Config, ProblemList};
 
 /// Returns an error for a non-loopback address without credentials and TLS, unless `is_allowed`.
@@ -39,7 +39,7 @@ pub fn check_bind_address(bind: IpAddr, is_protected: bool, is_allowed: bool) ->
 
 /// Returns an error if tenants are enabled but callers are not identified.
 pub fn check_tenant_authentication(config: &Config) -> anyhow::Result<()> {
-    if config.hub.is_some() && !config.security.identifies_callers() {
+    if config.hub.enabled && !config.security.identifies_callers() {
         anyhow::bail!(
             "hub.enabled requires authentication: set security.api_keys_file, or a key of security.jwt"
         );
@@ -138,7 +138,7 @@ fn callers(
     let tokens = problems.record(tokens.context("security.jwt")).flatten();
     problems.into_result()?;
     watched.extend(tokens.as_ref().map(TokenValidator::watched));
-    let needs_certificate = options.tls.ca_file.is_some();
+    let needs_certificate = options.tls.client_ca_file.is_some();
     if keys.is_none() && tokens.is_none() && !needs_certificate && options.audit_file.is_none() {
         return Ok(None);
     }
@@ -166,9 +166,12 @@ fn metrics_readers(
     };
     let readers = Options {
         api_keys_file: existing(&options.api_keys_file),
-        jwt_hs_secret_file: existing(&options.jwt_hs_secret_file),
-        jwt_rs_public_key_file: existing(&options.jwt_rs_public_key_file),
-        jwt_es_public_key_file: existing(&options.jwt_es_public_key_file),
+        jwt: Jwt {
+            hs_secret_file: existing(&options.jwt.hs_secret_file),
+            rs_public_key_file: existing(&options.jwt.rs_public_key_file),
+            es_public_key_file: existing(&options.jwt.es_public_key_file),
+            ..options.jwt.clone()
+        },
         // The node checks client certificates with another authority than the public API.
         tls: TlsFiles::default(),
         ..options.clone()
@@ -192,9 +195,12 @@ fn public_tls(
     metrics: &SecurityMetrics,
     watched: &mut Vec<Arc<dyn Reload>>,
 ) -> anyhow::Result<Option<TlsServer>> {
-    let Some(certificate) = options.tls.certificate("security.tls")? else { return Ok(None) };
-    let clients =
-        options.tls.ca_file.clone().map_or(ClientCertificates::NotRequested, ClientCertificates::Optional);
+    let Some(certificate) = options.tls.certificate()? else { return Ok(None) };
+    let clients = options
+        .tls
+        .client_ca_file
+        .clone()
+        .map_or(ClientCertificates::NotRequested, ClientCertificates::Optional);
     let server = TlsServer::new(&certificate, &clients, metrics.clone()).context("security.tls")?;
     watched.push(server.watched());
     Ok(Some(server))

@@ -29,6 +29,9 @@ use opentelemetry_sdk::trace::{
     Sampler, SdkTracer, SdkTracerProvider, Span, SpanData, SpanExporter as _, SpanProcessor,
 };
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tracing::level_filters::LevelFilter;
@@ -55,13 +58,15 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `telemetry.*`
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Options {
-    /// Address of the collector; `None` disables the export.
+    /// Collector for traces (OTLP over gRPC), such as `http://127.0.0.1:4317`. If it is not set, no traces
+    /// are exported.
     pub otlp_endpoint: Option<String>,
-    /// Fraction of the traces that start here and are exported.
+    /// Fraction of calls that start an exported trace. A sampling decision of the caller overrides it.
+    #[default(0.01)]
     pub sample_ratio: f64,
-    /// Service name in traces.
+    /// Service name in traces. Default: flotilla, flotilla-node, flotilla-replica or flotilla-router.
     pub service_name: Option<String>,
 }
 

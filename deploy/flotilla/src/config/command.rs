@@ -136,10 +136,10 @@ pub(super) fn check<E: Iterator<Item = (String, String)>>(
 fn values(settings: &Settings) -> serde_json::Value {
     let value = |key: &Key| {
         let set = settings.get(key.name).map(|(setting, _)| setting.to_string());
-        let text = set.unwrap_or_else(|| key.kind.default_text());
+        let text = set.unwrap_or_else(|| key.default.clone());
         match key.kind {
             _ if text.is_empty() => json!(null),
-            ValueKind::Number { .. } | ValueKind::Flag { .. } => text.parse().unwrap_or_default(),
+            ValueKind::Number { .. } | ValueKind::Flag => text.parse().unwrap_or_default(),
             _ => json!(text),
         }
     };
@@ -170,10 +170,8 @@ pub(super) fn show_keys<'a>(keys: impl Iterator<Item = &'a Key>, settings: &Sett
 }
 
 fn show_key(text: &mut String, indent: &str, leaf: &str, key: &Key, settings: &Settings) {
-    let default = match key.kind.default_text() {
-        none if none.is_empty() => "no default".to_owned(),
-        default => format!("default {default}"),
-    };
+    let default =
+        if key.default.is_empty() { "no default".to_owned() } else { format!("default {}", key.default) };
     text.push_str(&format!("{indent}# {}\n", key.doc));
     let live_note = if key.is_live { ", can be changed without a restart" } else { "" };
     text.push_str(&format!("{indent}# {}{}, {default}{live_note}", key.kind.allowed_values(), unit(key)));
@@ -181,7 +179,7 @@ fn show_key(text: &mut String, indent: &str, leaf: &str, key: &Key, settings: &S
         Some((value, source)) => {
             text.push_str(&format!(". Set by {source}\n{indent}{leaf}: {}\n", yaml(value)))
         }
-        None => text.push_str(&format!("\n{indent}{leaf}: {}\n", key.kind.default_text())),
+        None => text.push_str(&format!("\n{indent}{leaf}: {}\n", key.default)),
     }
 }
 
@@ -193,7 +191,7 @@ fn yaml(value: &Setting) -> String {
         Setting::Number(_) | Setting::Flag(_) => return value.to_string(),
     };
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_');
-    let is_word = text.contains('/') || KEYS.iter().any(|key| key.kind.default_text() == *text);
+    let is_word = text.contains('/') || KEYS.iter().any(|key| key.default == *text);
     if is_word && text.chars().all(is_plain) && !text.starts_with('-') {
         return text.clone();
     }

@@ -1,9 +1,8 @@
 //! Reads a YAML file into values by dotted key, each with its line number.
 
-use serde_yaml_ng::Value;
-
-use super::keys::{self, Key};
+use super::keys::{self, Key, ValueKind};
 use super::member::{Shard, check_unique};
+use super::yaml::{self, Yaml};
 use super::{ConfigProblem, Setting, setting_from_text};
 
 /// The values in a file, in its order, and its problems.
@@ -11,163 +10,125 @@ use super::{ConfigProblem, Setting, setting_from_text};
 pub(super) struct Parsed {
     pub(super) settings: Vec<(&'static Key, Setting, String)>,
     pub(super) problems: Vec<ConfigProblem>,
+    file_name: String,
 }
 
 /// Parses `text`. Messages contain `name` as the file name.
 pub(super) fn parse(name: &str, text: &str) -> Parsed {
-    let mut parsed = Parsed::default();
-    match serde_yaml_ng::from_str::<Value>(text) {
-        Ok(Value::Null) => {}
-        Ok(root) => walk(&Source { name, text }, "", &root, &mut parsed),
+    let mut parsed = Parsed { file_name: name.to_owned(), ..Parsed::default() };
+    match yaml::parse(text) {
+        Ok(root) => parsed.add_section(root.referenced.line(), "", &root.value),
         Err(error) => {
-            let line = error.location().map_or(String::new(), |location| format!(":{}", location.line()));
-            let message = format!("invalid YAML: {error}");
-            parsed.problems.push(ConfigProblem::new(format!("{name}{line}"), "", message));
+            let line = error.location().map_or(0, |location| location.line());
+            let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+            parsed.add_problem(line, "", format!("invalid YAML: {message}"));
         }
     }
     parsed
 }
 
-struct Source<'a> {
-    name: &'a str,
-    text: &'a str,
-}
-
-impl Source<'_> {
-    fn location(&self, path: &str) -> String {
-        match line_of(self.text, path) {
-            Some(line) => format!("{}:{line}", self.name),
-            None => self.name.to_owned(),
-        }
-    }
-}
-
-fn walk(source: &Source, path: &str, value: &Value, parsed: &mut Parsed) {
-    let Value::Mapping(fields) = value else {
-        if !value.is_null() {
-            let subject = if path.is_empty() { "the file" } else { path };
-            parsed.problem(source, path, format!("{subject}: expected nested keys, got {}", describe(value)));
-        }
-        return;
-    };
-    for (name, value) in fields {
-        let Some(name) = name.as_str() else {
-            parsed.problem(source, path, format!("a key must be text, got {}", describe(name)));
-            continue;
-        };
-        let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
-        add_value(source, &path, value, parsed);
-    }
-}
-
-fn add_value(source: &Source, path: &str, value: &Value, parsed: &mut Parsed) {
-    if let Some(key) = keys::find(path) {
-        match setting(key, value) {
-            Ok(Some(setting)) => parsed.settings.push((key, setting, source.location(path))),
-            Ok(None) => {}
-            Err(error) => parsed.problem(source, path, format!("{path}: {error}")),
-        }
-    } else if keys::is_section(path) {
-        walk(source, path, value, parsed);
-    } else {
-        let leaf = first_leaf(path, value);
-        let similar = keys::nearest(&leaf);
-        let hint = similar.map_or(String::new(), |similar| format!("; did you mean `{similar}`?"));
-        let message = format!("unknown key `{leaf}`{hint}");
-        parsed.problems.push(ConfigProblem::new(source.location(path), similar.unwrap_or(&leaf), message));
-    }
-}
-
 impl Parsed {
-    fn problem(&mut self, source: &Source, path: &str, message: String) {
-        self.problems.push(ConfigProblem::new(source.location(path), path, message));
+    /// Line 0 means an unknown line.
+    fn location(&self, line: u64) -> String {
+        if line == 0 { self.file_name.clone() } else { format!("{}:{line}", self.file_name) }
+    }
+
+    fn add_problem(&mut self, line: u64, key: &str, message: String) {
+        self.problems.push(ConfigProblem::new(self.location(line), key, message));
+    }
+
+    fn add_section(&mut self, line: u64, path: &str, value: &Yaml) {
+        let fields = match value {
+            Yaml::Map(fields) => fields,
+            Yaml::Null => return,
+            other => {
+                let subject = if path.is_empty() { "the file" } else { path };
+                return self.add_problem(line, path, format!("{subject}: expected nested keys, got {other}"));
+            }
+        };
+        for (name, value) in fields {
+            let line = name.referenced.line();
+            match &name.value {
+                Yaml::Text(name) if path.is_empty() => self.add_value(line, name, value),
+                Yaml::Text(name) => self.add_value(line, &format!("{path}.{name}"), value),
+                other => self.add_problem(line, path, format!("a key must be text, got {other}")),
+            }
+        }
+    }
+
+    fn add_value(&mut self, line: u64, path: &str, value: &Yaml) {
+        if let Some(key) = keys::find(path) {
+            match setting(key, value) {
+                Ok(Some(setting)) => self.settings.push((key, setting, self.location(line))),
+                Ok(None) => {}
+                Err(error) => self.add_problem(line, path, format!("{path}: {error}")),
+            }
+        } else if keys::is_section(path) {
+            self.add_section(line, path, value);
+        } else {
+            let leaf = first_leaf(path, value);
+            let similar = keys::nearest(&leaf);
+            let hint = similar.map_or(String::new(), |similar| format!("; did you mean `{similar}`?"));
+            self.add_problem(line, similar.unwrap_or(&leaf), format!("unknown key `{leaf}`{hint}"));
+        }
     }
 }
 
 /// Returns the value of `key`, or `None` for an empty value, which selects the default.
-fn setting(key: &Key, value: &Value) -> Result<Option<Setting>, String> {
+fn setting(key: &Key, value: &Yaml) -> Result<Option<Setting>, String> {
     let text = match value {
-        Value::Null => return Ok(None),
-        Value::Sequence(list) if key.kind == keys::ValueKind::Shards => return shards(list).map(Some),
-        Value::Bool(flag) => flag.to_string(),
-        Value::Number(number) => number.to_string(),
-        Value::String(text) if !matches!(key.kind, keys::ValueKind::Number { .. }) => text.clone(),
-        other => return Err(format!("expected {}, got {}", key.kind.allowed_values(), describe(other))),
+        Yaml::Null => return Ok(None),
+        Yaml::List(list) if key.kind == ValueKind::Shards => return shards(list).map(Some),
+        Yaml::Literal(text) => text,
+        Yaml::Text(text) if !matches!(key.kind, ValueKind::Number { .. }) => text,
+        other => return Err(format!("expected {}, got {other}", key.kind.allowed_values())),
     };
-    setting_from_text(key, &text).map(Some)
+    setting_from_text(key, text).map(Some)
 }
 
 /// Parses the entries of `cluster.shards`.
-fn shards(list: &[Value]) -> Result<Setting, String> {
-    let shard = |(index, entry): (usize, &Value)| {
-        let fields =
-            entry.as_mapping().ok_or_else(|| format!("{index}: expected {{id, address, weight}}"))?;
-        let allowed = ["id", "address", "weight"];
-        if let Some((other, _)) =
-            fields.iter().find(|(name, _)| !allowed.iter().any(|allowed| *name == allowed))
-        {
-            return Err(format!("{index}: unknown {}; must be id, address or weight", describe_name(other)));
-        }
-        let id = fields.get("id").ok_or_else(|| format!("{index}: id is missing"))?;
-        let number = id.as_u64().and_then(|id| u32::try_from(id).ok());
-        let number =
-            number.ok_or_else(|| format!("{index}: id must be a whole number, got {}", describe(id)))?;
-        let address = fields.get("address").and_then(Value::as_str);
-        let address = address.ok_or_else(|| format!("{index}: address is missing"))?;
-        let weight = match fields.get("weight") {
-            Some(weight) => weight.as_f64().ok_or_else(|| format!("{index}: weight must be a number"))?,
-            None => 1.0,
-        };
-        Shard::new(number, address, weight).map_err(|error| format!("{index}: {error}"))
-    };
-    let shards = list.iter().enumerate().map(shard).collect::<Result<Vec<_>, _>>()?;
+fn shards(list: &[Yaml]) -> Result<Setting, String> {
+    let shards = list
+        .iter()
+        .enumerate()
+        .map(|(index, entry)| shard(entry).map_err(|error| format!("{index}: {error}")));
+    let shards = shards.collect::<Result<Vec<_>, _>>()?;
     check_unique(&shards).map(|()| Setting::Shards(shards))
 }
 
-fn describe_name(value: &Value) -> String {
-    value.as_str().map_or_else(|| describe(value), |text| format!("`{text}`"))
-}
-
-fn describe(value: &Value) -> String {
-    match value {
-        Value::Null => "nothing".to_owned(),
-        Value::Bool(flag) => flag.to_string(),
-        Value::Number(number) => number.to_string(),
-        Value::String(text) => format!("the text \"{text}\""),
-        Value::Sequence(_) => "a list".to_owned(),
-        Value::Mapping(_) => "nested keys".to_owned(),
-        Value::Tagged(_) => "a tagged value".to_owned(),
-    }
-}
-
-fn first_leaf(path: &str, value: &Value) -> String {
-    match value.as_mapping().and_then(|fields| fields.iter().next()) {
-        Some((Value::String(name), inner)) => first_leaf(&format!("{path}.{name}"), inner),
-        _ => path.to_owned(),
-    }
-}
-
-/// Returns the line number, from 1, of the dotted `path`. For a key in braces, returns the line of the innermost section that starts a
-/// line.
-fn line_of(text: &str, path: &str) -> Option<usize> {
-    let mut sections = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
-    let line = sections.find_map(|section| line_of_block_key(text, section));
-    // The whole file can be in braces.
-    line.or_else(|| Some(text.lines().position(|line| line.trim_start().starts_with('{'))? + 1))
-}
-
-/// Returns the line number, from 1, of the dotted `path` in block-style YAML, or `None` for keys in braces.
-fn line_of_block_key(text: &str, path: &str) -> Option<usize> {
-    let mut open: Vec<(usize, String)> = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let content = line.trim_start();
-        let Some((name, _)) = content.split_once(':').filter(|_| !content.starts_with('#')) else { continue };
-        let indent = line.len() - content.len();
-        open.retain(|(outer, _)| *outer < indent);
-        open.push((indent, name.trim().trim_matches(['"', '\'']).to_owned()));
-        if open.iter().map(|(_, name)| name.as_str()).eq(path.split('.')) {
-            return Some(number + 1);
+fn shard(entry: &Yaml) -> Result<Shard, String> {
+    let Yaml::Map(fields) = entry else { return Err("expected {id, address, weight}".to_owned()) };
+    let mut id = None;
+    let mut address = None;
+    let mut weight = 1.0;
+    for (name, value) in fields {
+        match &name.value {
+            Yaml::Text(name) if name == "id" => {
+                id = Some(number(value).ok_or_else(|| format!("id must be a whole number, got {value}"))?);
+            }
+            Yaml::Text(name) if name == "address" => address = Some(value),
+            Yaml::Text(name) if name == "weight" => {
+                weight = number(value).ok_or("weight must be a number")?
+            }
+            Yaml::Text(name) => return Err(format!("unknown `{name}`; must be id, address or weight")),
+            other => return Err(format!("unknown {other}; must be id, address or weight")),
         }
     }
-    None
+    let id = id.ok_or("id is missing")?;
+    let Some(Yaml::Text(address)) = address else { return Err("address is missing".to_owned()) };
+    Shard::new(id, address, weight)
+}
+
+fn number<T: std::str::FromStr>(value: &Yaml) -> Option<T> {
+    if let Yaml::Literal(text) = value { text.parse().ok() } else { None }
+}
+
+fn first_leaf(path: &str, value: &Yaml) -> String {
+    if let Yaml::Map(fields) = value
+        && let Some((name, inner)) = fields.first()
+        && let Yaml::Text(name) = &name.value
+    {
+        return first_leaf(&format!("{path}.{name}"), inner);
+    }
+    path.to_owned()
 }

@@ -12,17 +12,13 @@ pub fn config(bytes: &[u8]) {
     let Some(settings) = read(&text) else { return };
     for (name, (setting, location)) in &settings.0 {
         assert!(location.starts_with("f.yaml"), "{location}");
-        let kind = keys::find(name).map(|key| key.kind);
+        let kind = keys::find(name).map(|key| key.kind.clone());
         let is_valid = match (kind, setting) {
-            (Some(ValueKind::Number { min, max, .. }), Setting::Number(number)) => {
-                (min..=max).contains(number)
-            }
-            (Some(ValueKind::Flag { .. }), Setting::Flag(_)) => true,
-            (Some(ValueKind::Word { words, .. }), Setting::Text(text)) => words.contains(&text.as_str()),
-            (Some(ValueKind::Address { .. }), Setting::Text(text)) => {
-                text.parse::<std::net::IpAddr>().is_ok()
-            }
-            (Some(ValueKind::Ratio { .. }), Setting::Text(text)) => {
+            (Some(ValueKind::Number { min, max }), Setting::Number(number)) => (min..=max).contains(number),
+            (Some(ValueKind::Flag), Setting::Flag(_)) => true,
+            (Some(ValueKind::Word(words)), Setting::Text(text)) => words.contains(text),
+            (Some(ValueKind::Address), Setting::Text(text)) => text.parse::<std::net::IpAddr>().is_ok(),
+            (Some(ValueKind::Ratio), Setting::Text(text)) => {
                 text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio))
             }
             (Some(ValueKind::Path | ValueKind::Text), Setting::Text(text)) => !text.is_empty(),
@@ -31,6 +27,7 @@ pub fn config(bytes: &[u8]) {
         };
         assert!(is_valid, "{name}: {setting:?}");
     }
+    assert!(settings.to_config().is_ok(), "{settings:?}");
     let yaml = show(&settings);
     let reloaded = read(&yaml).map(|settings| Config::from(&settings));
     assert_eq!(reloaded, Some(Config::from(&settings)), "{yaml}");

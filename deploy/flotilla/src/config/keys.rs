@@ -1,74 +1,132 @@
-//! The [table](KEYS) of configuration keys: name, type, default, bounds, unit and description. `config show` prints it, the
-//! loader rejects all other keys, and a test compares it with the table in the README.
+//! The [list](KEYS) of configuration keys, derived from the JSON schema of [`Config`]. `config show` prints it, and the loader rejects
+//! all other keys.
 
-mod table;
+use std::sync::LazyLock;
 
 use flotilla_model::similar_names::most_similar;
-pub use table::KEYS;
+use schemars::generate::SchemaSettings;
+use serde_json::Value as Json;
+
+use super::Config;
+
+/// All keys, in the order of the fields.
+pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
+    // A schema for serialization lists all fields as required, in their order.
+    let settings =
+        SchemaSettings::default().for_serialize().with(|settings| settings.inline_subschemas = true);
+    let schema = settings.into_generator().into_root_schema_for::<Config>();
+    let mut keys = Vec::new();
+    add_section(
+        "",
+        schema.as_value(),
+        &serde_json::to_value(Config::default()).unwrap_or_default(),
+        &mut keys,
+    );
+    keys
+});
+
+fn add_section(prefix: &str, section: &Json, defaults: &Json, keys: &mut Vec<Key>) {
+    for field in section["required"].as_array().into_iter().flatten().map(text) {
+        let schema = &section["properties"][&field];
+        if schema["type"] == "object" {
+            add_section(&format!("{prefix}{field}."), schema, &defaults[&field], keys);
+        } else {
+            keys.push(Key {
+                name: format!("{prefix}{field}").leak(),
+                kind: ValueKind::of(schema),
+                default: text(&defaults[&field]),
+                unit: text(&schema["unit"]),
+                doc: text(&schema["description"]).replace('\n', " "),
+                is_live: schema["live"] == true,
+            });
+        }
+    }
+}
+
+/// Returns a value without quotes and without trailing zeros. Null results in an empty text.
+fn text(value: &Json) -> String {
+    match (value, value.as_f64()) {
+        (Json::Null, _) => String::new(),
+        (Json::String(text), _) => text.clone(),
+        (_, Some(number)) if value.is_f64() => number.to_string(),
+        _ => value.to_string(),
+    }
+}
+
+/// A key of the configuration.
+#[derive(Clone, Debug)]
+pub struct Key {
+    /// Dotted name, as nested in the file.
+    pub name: &'static str,
+    /// The type of the value.
+    pub kind: ValueKind,
+    /// Value of a key that is not set; empty without a default.
+    pub default: String,
+    /// Unit of a number; empty for a plain count.
+    pub unit: String,
+    /// Description for users.
+    pub doc: String,
+    /// Whether changes in the file take effect without a restart.
+    pub is_live: bool,
+}
 
 /// The type of a key's value.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum ValueKind {
     /// A whole number within bounds.
     Number {
-        /// Value of a key that is not set.
-        default: u64,
         /// Smallest value.
         min: u64,
         /// Largest value.
         max: u64,
     },
     /// A boolean.
-    Flag {
-        /// Value of a key that is not set.
-        default: bool,
-    },
-    /// One of several words.
-    Word {
-        /// Value of a key that is not set.
-        default: &'static str,
-        /// The allowed words.
-        words: &'static [&'static str],
-    },
+    Flag,
+    /// One of these words.
+    Word(Vec<String>),
     /// An IP address.
-    Address {
-        /// Value of a key that is not set.
-        default: &'static str,
-    },
+    Address,
     /// A fraction from 0 to 1.
-    Ratio {
-        /// Value of a key that is not set.
-        default: &'static str,
-    },
-    /// A folder or a file; no default.
+    Ratio,
+    /// A folder or a file.
     Path,
-    /// Any text; no default.
+    /// Any text.
     Text,
-    /// The shards of a cluster; no default.
+    /// The shards of a cluster.
     Shards,
 }
 
 impl ValueKind {
-    /// Returns the default as text, or an empty text without one.
-    pub fn default_text(&self) -> String {
-        match self {
-            ValueKind::Number { default, .. } => default.to_string(),
-            ValueKind::Flag { default } => default.to_string(),
-            ValueKind::Word { default, .. }
-            | ValueKind::Address { default }
-            | ValueKind::Ratio { default } => (*default).to_owned(),
-            ValueKind::Path | ValueKind::Text | ValueKind::Shards => String::new(),
+    fn of(schema: &Json) -> ValueKind {
+        if let Some(words) = schema["enum"].as_array() {
+            return ValueKind::Word(words.iter().map(text).collect());
+        }
+        // An enum with documented variants.
+        if let Some(variants) = schema["oneOf"].as_array() {
+            return ValueKind::Word(variants.iter().map(|variant| text(&variant["const"])).collect());
+        }
+        match (schema["type"].as_str(), schema["format"].as_str()) {
+            (Some("integer"), _) => ValueKind::Number {
+                min: schema["minimum"].as_u64().unwrap_or(0),
+                max: schema["maximum"].as_u64().unwrap_or(u64::MAX),
+            },
+            (Some("number"), _) => ValueKind::Ratio,
+            (Some("boolean"), _) => ValueKind::Flag,
+            (_, Some("ip")) => ValueKind::Address,
+            (_, Some("path")) => ValueKind::Path,
+            (_, Some("shards")) => ValueKind::Shards,
+            _ => ValueKind::Text,
         }
     }
 
     /// Describes the allowed values.
     pub fn allowed_values(&self) -> String {
         match self {
-            ValueKind::Number { min, max, .. } => format!("{min} to {max}"),
-            ValueKind::Flag { .. } => "true | false".to_owned(),
-            ValueKind::Word { words, .. } => words.join(" | "),
-            ValueKind::Address { .. } => "an IP address".to_owned(),
-            ValueKind::Ratio { .. } => "0 to 1".to_owned(),
+            ValueKind::Number { min, max } => format!("{min} to {max}"),
+            ValueKind::Flag => "true | false".to_owned(),
+            ValueKind::Word(words) => words.join(" | "),
+            ValueKind::Address => "an IP address".to_owned(),
+            ValueKind::Ratio => "0 to 1".to_owned(),
             ValueKind::Path => "a path".to_owned(),
             ValueKind::Text => "a text".to_owned(),
             ValueKind::Shards => {
@@ -76,56 +134,6 @@ impl ValueKind {
             }
         }
     }
-}
-
-/// A key of the configuration.
-#[derive(Clone, Copy, Debug)]
-pub struct Key {
-    /// Dotted name, as nested in the file.
-    pub name: &'static str,
-    /// The type of the value.
-    pub kind: ValueKind,
-    /// Unit of a number; empty for a plain count.
-    pub unit: &'static str,
-    /// Description for users.
-    pub doc: &'static str,
-    /// Whether changes in the file take effect without a restart.
-    pub is_live: bool,
-}
-
-const fn number(
-    name: &'static str,
-    [default, min, max]: [u64; 3],
-    unit: &'static str,
-    doc: &'static str,
-) -> Key {
-    Key { name, kind: ValueKind::Number { default, min, max }, unit, doc, is_live: false }
-}
-
-/// Marks a key as live: changes take effect without a restart.
-const fn live(key: Key) -> Key {
-    Key { is_live: true, ..key }
-}
-
-const fn path(name: &'static str, doc: &'static str) -> Key {
-    Key { name, kind: ValueKind::Path, unit: "", doc, is_live: false }
-}
-
-const fn text(name: &'static str, doc: &'static str) -> Key {
-    Key { name, kind: ValueKind::Text, unit: "", doc, is_live: false }
-}
-
-const fn flag(name: &'static str, default: bool, doc: &'static str) -> Key {
-    Key { name, kind: ValueKind::Flag { default }, unit: "", doc, is_live: false }
-}
-
-const fn word(
-    name: &'static str,
-    default: &'static str,
-    words: &'static [&'static str],
-    doc: &'static str,
-) -> Key {
-    Key { name, kind: ValueKind::Word { default, words }, unit: "", doc, is_live: false }
 }
 
 /// Returns the key with this full name, such as `cache.enabled`, or `None` if it does not exist.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use flotilla_node::server::Bootstrap;
 
-use super::{ProblemList, Settings};
+use super::{ClusterMode, Config, ProblemList, ReplicationRole, Settings};
 
 /// How long the first shard looks for other members before it creates a cluster.
 pub const BOOTSTRAP_AFTER: Duration = Duration::from_secs(10);
@@ -142,27 +142,19 @@ impl MemberRole {
 
     /// Returns the role that `settings` describe.
     pub fn of(settings: &Settings) -> MemberRole {
-        let is_clustered = settings.flag("cluster.enabled") || settings.flag("replication.enabled");
-        match settings.text("cluster.mode").as_str() {
-            _ if !is_clustered => MemberRole::Standalone,
-            "router" => MemberRole::Router,
-            _ if is_replica(settings) => MemberRole::Replica,
-            _ => MemberRole::Shard,
+        let Config { cluster, replication, .. } = Config::from(settings);
+        match (cluster.mode, replication.role) {
+            _ if !cluster.enabled && !replication.enabled => MemberRole::Standalone,
+            (ClusterMode::Router, _) => MemberRole::Router,
+            (ClusterMode::Shard, ReplicationRole::Replica) => MemberRole::Replica,
+            (ClusterMode::Shard, ReplicationRole::Master) => MemberRole::Shard,
         }
     }
 }
 
-fn is_replica(settings: &Settings) -> bool {
-    settings.text("replication.role") == "replica"
-}
-
-fn optional_text(settings: &Settings, name: &str) -> Option<String> {
-    Some(settings.text(name)).filter(|text| !text.is_empty())
-}
-
 /// Returns the value of a key that contains `host:port`, if it is set. With `allows_scheme`, it can be a URL.
-fn optional_address(settings: &Settings, name: &str, allows_scheme: bool) -> anyhow::Result<Option<String>> {
-    let Some(text) = optional_text(settings, name) else { return Ok(None) };
+fn optional_address(name: &str, text: Option<String>, allows_scheme: bool) -> anyhow::Result<Option<String>> {
+    let Some(text) = text else { return Ok(None) };
     let address = text.split_once("://").filter(|_| allows_scheme).map_or(text.as_str(), |(_, rest)| rest);
     host_and_port(address).map_err(|error| anyhow!("{name}: {error}"))?;
     Ok(Some(text))
@@ -198,11 +190,12 @@ impl Member {
     /// If keys contradict each other, or a required key is missing. Contains all problems.
     pub fn of(settings: &Settings, bind: IpAddr) -> anyhow::Result<Member> {
         let mut problems = ProblemList::default();
+        let Config { cluster, replication, .. } = Config::from(settings);
         let kind = MemberRole::of(settings);
-        if kind == MemberRole::Router && is_replica(settings) {
+        if kind == MemberRole::Router && replication.role == ReplicationRole::Replica {
             problems.add("cluster.mode is router and replication.role is replica: a router stores no data");
         }
-        let peer_address = optional_text(settings, "replication.bind_address").and_then(|text| {
+        let peer_address = replication.bind_address.and_then(|text| {
             let address = match text.strip_prefix("localhost:") {
                 Some(port) => format!("127.0.0.1:{port}").parse(),
                 None => text.parse::<SocketAddr>(),
@@ -212,7 +205,7 @@ impl Member {
             }))
         });
         let peer_address = peer_address.unwrap_or(SocketAddr::new(bind, PEER_PORT));
-        let shard_id = optional_text(settings, "cluster.shard_id");
+        let shard_id = cluster.shard_id;
         let ordinal = shard_id.as_deref().map(ordinal).transpose().context("cluster.shard_id");
         let ordinal = problems.record(ordinal).flatten();
         let shards = settings.shards();
@@ -227,9 +220,12 @@ impl Member {
         // All shards use the same peer port.
         let others = shards.iter().filter(|shard| Some(shard.id) != ordinal);
         let others = others.map(|shard| format!("{}:{}", shard.host(), peer_address.port()));
-        let master =
-            problems.record(optional_address(settings, "replication.master_address", false)).flatten();
-        let router = problems.record(optional_address(settings, "cluster.router_address", true)).flatten();
+        let master = problems
+            .record(optional_address("replication.master_address", replication.master_address, false))
+            .flatten();
+        let router = problems
+            .record(optional_address("cluster.router_address", cluster.router_address, true))
+            .flatten();
         let is_first = kind == MemberRole::Shard
             && master.is_none()
             && match shards.iter().map(|shard| shard.id).min() {

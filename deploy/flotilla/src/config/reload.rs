@@ -126,7 +126,7 @@ impl WatchedConfig {
             Some((value, _)) => value.to_string(),
             None => "the default".to_owned(),
         };
-        for key in KEYS {
+        for key in KEYS.iter() {
             let (old, new) = (value_text(&self.settings, key.name), value_text(&settings, key.name));
             match (old == new, key.is_live) {
                 (true, _) => {}

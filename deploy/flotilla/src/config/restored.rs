@@ -6,7 +6,7 @@ use super::keys::{self, KEYS};
 use super::{Setting, Settings, command};
 
 /// The keys that describe the place and the role of one process. A new installation has its own values.
-const PROCESS_KEYS: [&str; 12] = [
+pub(super) const PROCESS_KEYS: [&str; 12] = [
     "server.bind",
     "server.port",
     "storage.data_dir",

@@ -5,44 +5,95 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use flotilla_security::jwt;
 use flotilla_security::tls::{CertificatePair, CertificateRole, MemberCertificate, role_in_file};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 
 use super::ProblemList;
+use super::sections::{KIB, MIB, TIB};
 
 /// `security.*`
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Options {
-    /// File with API keys. `None`: clients cannot use API keys.
+    /// File with API keys, as written by `flotilla keys`. Every caller then needs one. Used by up and router,
+    /// and by nodes for /metrics.
+    #[schemars(extend("format" = "path"))]
     pub api_keys_file: Option<PathBuf>,
-    /// Shared secret for tokens with HS256 signature.
-    pub jwt_hs_secret_file: Option<PathBuf>,
-    /// Public key for tokens with RS256 signature.
-    pub jwt_rs_public_key_file: Option<PathBuf>,
-    /// Public key for tokens with ES256 signature.
-    pub jwt_es_public_key_file: Option<PathBuf>,
-    /// Required audience of tokens.
-    pub jwt_audience: String,
-    /// Required issuer of tokens; empty accepts any.
-    pub jwt_issuer: String,
-    /// Shared keys of the cluster members.
+    /// Signed tokens.
+    pub jwt: Jwt,
+    /// File with the shared keys of nodes and routers. They send the first line and accept every line.
+    #[schemars(extend("format" = "path"))]
     pub cluster_key_file: Option<PathBuf>,
-    /// Audit log file.
+    /// File for the audit log: one JSON line for each administrative or rejected call.
+    #[schemars(extend("format" = "path"))]
     pub audit_file: Option<PathBuf>,
-    /// Largest size of the audit log file in bytes.
+    /// Size at which the audit file is renamed to FILE.1 and a new one is created.
+    #[default(64 * MIB)]
+    #[schemars(range(min = 4 * KIB, max = TIB), extend("unit" = "bytes"))]
     pub audit_bytes_max: u64,
-    /// Whether `/metrics` is served without credentials.
+    /// Whether /metrics is served without credentials if other calls require them. It names collections,
+    /// tenants and nodes.
     pub metrics_open: bool,
     /// TLS files of the public API.
     pub tls: TlsFiles,
     /// TLS files for connections between cluster members.
-    pub peer_tls: TlsFiles,
+    pub peer_tls: PeerTlsFiles,
+}
+
+/// `security.jwt.*`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Jwt {
+    /// Shared secret for tokens with HS256 signature, at least 32 bytes.
+    #[schemars(extend("format" = "path"))]
+    pub hs_secret_file: Option<PathBuf>,
+    /// Public key (PEM) for tokens with RS256 signature.
+    #[schemars(extend("format" = "path"))]
+    pub rs_public_key_file: Option<PathBuf>,
+    /// Public key (PEM) for tokens with ES256 signature.
+    #[schemars(extend("format" = "path"))]
+    pub es_public_key_file: Option<PathBuf>,
+    /// Required audience (aud) of tokens. Must be set if tokens are used.
+    pub audience: Option<String>,
+    /// Required issuer (iss) of tokens. Without it, any issuer with the key is accepted.
+    pub issuer: Option<String>,
+}
+
+/// `security.tls.*`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TlsFiles {
+    /// Certificate (PEM) of the public API. Enables TLS. Used by up and router.
+    #[schemars(extend("format" = "path"))]
+    pub cert_file: Option<PathBuf>,
+    /// Private key (PEM) of this certificate.
+    #[schemars(extend("format" = "path"))]
+    pub key_file: Option<PathBuf>,
+    /// Certificate authorities (PEM) for client certificates. If set, every call requires a client
+    /// certificate.
+    #[schemars(extend("format" = "path"))]
+    pub client_ca_file: Option<PathBuf>,
+}
+
+/// `security.peer_tls.*`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PeerTlsFiles {
+    /// Certificate (PEM) for connections between cluster members. Contains flotilla://node or
+    /// flotilla://router as a URI.
+    #[schemars(extend("format" = "path"))]
+    pub cert_file: Option<PathBuf>,
+    /// Private key (PEM) of this certificate.
+    #[schemars(extend("format" = "path"))]
+    pub key_file: Option<PathBuf>,
+    /// Certificate authority (PEM) of the cluster members.
+    #[schemars(extend("format" = "path"))]
+    pub ca_file: Option<PathBuf>,
 }
 
 impl Options {
     /// Whether the public API requires credentials and is encrypted.
     pub fn is_public_api_protected(&self) -> bool {
-        let jwt = &[&self.jwt_hs_secret_file, &self.jwt_rs_public_key_file, &self.jwt_es_public_key_file];
+        let jwt = &[&self.jwt.hs_secret_file, &self.jwt.rs_public_key_file, &self.jwt.es_public_key_file];
         let has_credentials = self.api_keys_file.is_some()
-            || self.tls.ca_file.is_some()
+            || self.tls.client_ca_file.is_some()
             || jwt.iter().any(|file| file.is_some());
         has_credentials && self.tls.cert_file.is_some()
     }
@@ -64,7 +115,7 @@ impl Options {
     pub fn check_keys(&self, serves_api: bool) -> anyhow::Result<()> {
         let mut problems = ProblemList::default();
         if serves_api {
-            problems.record(self.tls.certificate("security.tls"));
+            problems.record(self.tls.certificate());
             problems.record(self.jwt().check_audience().context("security.jwt"));
         }
         problems.record(self.peer_certificate());
@@ -91,44 +142,43 @@ impl Options {
 
     /// Returns the certificate of a cluster member and the file of its authority, if they are set.
     pub(crate) fn peer_certificate(&self) -> anyhow::Result<Option<(CertificatePair, PathBuf)>> {
-        let Some(certificate) = self.peer_tls.certificate("security.peer_tls")? else { return Ok(None) };
-        let ca_file = self.peer_tls.ca_file.clone().context("security.peer_tls.ca_file is missing")?;
+        let PeerTlsFiles { cert_file, key_file, ca_file } = &self.peer_tls;
+        let Some(certificate) = certificate_pair("security.peer_tls", cert_file, key_file, ca_file)? else {
+            return Ok(None);
+        };
+        let ca_file = ca_file.clone().context("security.peer_tls.ca_file is missing")?;
         Ok(Some((certificate, ca_file)))
     }
 
     pub(crate) fn jwt(&self) -> jwt::JwtOptions {
         jwt::JwtOptions {
-            hs_secret_file: self.jwt_hs_secret_file.clone(),
-            rs_public_key_file: self.jwt_rs_public_key_file.clone(),
-            es_public_key_file: self.jwt_es_public_key_file.clone(),
-            audience: self.jwt_audience.clone(),
-            issuer: self.jwt_issuer.clone(),
+            hs_secret_file: self.jwt.hs_secret_file.clone(),
+            rs_public_key_file: self.jwt.rs_public_key_file.clone(),
+            es_public_key_file: self.jwt.es_public_key_file.clone(),
+            audience: self.jwt.audience.clone().unwrap_or_default(),
+            issuer: self.jwt.issuer.clone().unwrap_or_default(),
         }
     }
 }
 
-/// The files of a TLS configuration.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct TlsFiles {
-    /// Own certificate.
-    pub cert_file: Option<PathBuf>,
-    /// Private key of the certificate.
-    pub key_file: Option<PathBuf>,
-    /// Certificate authority of the other side.
-    pub ca_file: Option<PathBuf>,
+impl TlsFiles {
+    /// Returns the certificate with its key, if they are set.
+    pub(crate) fn certificate(&self) -> anyhow::Result<Option<CertificatePair>> {
+        certificate_pair("security.tls", &self.cert_file, &self.key_file, &self.client_ca_file)
+    }
 }
 
-impl TlsFiles {
-    /// Returns the own certificate with its key, if they are set.
-    pub(crate) fn certificate(&self, section: &str) -> anyhow::Result<Option<CertificatePair>> {
-        match (&self.cert_file, &self.key_file) {
-            (Some(cert), Some(key)) => {
-                Ok(Some(CertificatePair { cert_file: cert.clone(), key_file: key.clone() }))
-            }
-            (None, None) if self.ca_file.is_none() => Ok(None),
-            (None, _) => anyhow::bail!("{section}.cert_file is missing: the other keys require it"),
-            (_, None) => anyhow::bail!("{section}.key_file is missing: {section}.cert_file requires it"),
-        }
+fn certificate_pair(
+    section: &str,
+    cert_file: &Option<PathBuf>,
+    key_file: &Option<PathBuf>,
+    ca_file: &Option<PathBuf>,
+) -> anyhow::Result<Option<CertificatePair>> {
+    match (cert_file.clone(), key_file.clone()) {
+        (Some(cert_file), Some(key_file)) => Ok(Some(CertificatePair { cert_file, key_file })),
+        (None, None) if ca_file.is_none() => Ok(None),
+        (None, _) => anyhow::bail!("{section}.cert_file is missing: the other keys require it"),
+        (_, None) => anyhow::bail!("{section}.key_file is missing: {section}.cert_file requires it"),
     }
 }
 

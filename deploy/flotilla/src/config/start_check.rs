@@ -22,10 +22,10 @@ impl Config {
             problems
                 .add(format!("autoscale.nodes_min: must be at most autoscale.nodes_max ({max}), got {min}"));
         }
-        if self.lacks_repository {
+        if self.backup.continuous && self.backup.to.is_none() {
             problems.add("backup.continuous: requires backup.to");
         }
-        if let Some(schedule) = &self.backup {
+        if let Some(schedule) = self.backup.schedule() {
             problems.record(flotilla_backup::check_location(&schedule.to).context("backup.to"));
             if matches!(role, MemberRole::Standalone | MemberRole::Shard) {
                 problems.record(schedule.repository_options());

@@ -1,6 +1,10 @@
 mod certificates;
+mod chart_schema;
+
+use std::time::Duration;
 
 use flotilla_model::schema::IndexKind;
+use flotilla_node::meta::autoscale;
 
 use super::*;
 
@@ -17,7 +21,8 @@ fn unset_keys_keep_defaults() {
     let settings = load("server:\n  port: 16000\nindex:\n  hnsw:\n    m: 32\nlog:\n").unwrap();
     let config = Config::from(&settings);
     assert_eq!(config.server.port, 16_000);
-    let Some(hnsw) = config.index.hnsw() else { panic!("the default index is a graph") };
+    let index = config.index_kind();
+    let Some(hnsw) = index.hnsw() else { panic!("the default index is a graph") };
     assert_eq!((hnsw.m, hnsw.ef_construction), (32, 200));
     assert_eq!(config.log, Config::default().log);
     assert_eq!(settings.get("server.port").unwrap().1.rsplit(':').next(), Some("2"));
@@ -175,13 +180,15 @@ fn flags_override_environment_and_file() {
 
 #[test]
 fn every_key_accepts_its_bounds() {
-    for key in KEYS {
-        let ValueKind::Number { default, min, max } = key.kind else { continue };
+    for key in KEYS.iter() {
+        let ValueKind::Number { min, max } = key.kind else { continue };
+        let default: u64 = key.default.parse().unwrap();
         assert!(min <= default && default <= max, "{}", key.name);
         for bound in [min, max] {
             let flags = [(key.name, "--flag", bound.to_string())];
             let settings = Settings::load(None, std::iter::empty(), &flags).unwrap();
-            assert_eq!(settings.number(key.name), bound);
+            let config = serde_json::to_value(Config::from(&settings)).unwrap();
+            assert_eq!(key.name.split('.').fold(&config, |section, name| &section[name]), bound);
         }
         for out_of_range in [min.wrapping_sub(1), max + 1] {
             let flags = [(key.name, "--flag", out_of_range.to_string())];
@@ -195,8 +202,44 @@ fn every_key_accepts_its_bounds() {
 }
 
 #[test]
+fn every_word_is_accepted() {
+    for key in KEYS.iter() {
+        let ValueKind::Word(words) = &key.kind else { continue };
+        assert!(words.contains(&key.default), "{}", key.name);
+        for word in words {
+            let settings =
+                Settings::load(None, std::iter::empty(), &[(key.name, "--flag", word.clone())]).unwrap();
+            assert_eq!(Config::from(&settings) == Config::default(), *word == key.default, "{}", key.name);
+        }
+    }
+}
+
+#[test]
+fn yaml_scalars_follow_version_1_2() {
+    for name in ["no", "on", "y", "007", "1_000", "inf", "nan", "2026-01-01"] {
+        let settings = load(&format!("storage:\n  data_dir: {name}\n")).unwrap();
+        assert_eq!(Config::from(&settings).storage.data_dir, Some(name.into()));
+    }
+    assert_eq!(load("log: {lanes: 1.0}").unwrap_err(), "f.yaml:1: log.lanes: must be 1 to 256, got 1.0");
+    assert_eq!(load("log: {\n  lanes: 0\n}").unwrap_err(), "f.yaml:2: log.lanes: must be 1 to 256, got 0");
+    assert!(load("log:\n  lanes: 1\n  lanes: 2\n").unwrap_err().starts_with("f.yaml:3: invalid YAML"));
+    assert_eq!(load("# only a comment\n").unwrap().len(), 0);
+    assert!(!Config::from(&load("storage: {sync: False}").unwrap()).storage.sync);
+}
+
+#[test]
+fn nesting_and_aliases_are_limited() {
+    let nested: String = (0..1_000).map(|depth| format!("{}a:\n", " ".repeat(depth))).collect();
+    let doubled: String = (0..40).map(|n| format!("a{0}: &a{0} [*a{n}, *a{n}]\n", n + 1)).collect();
+    for text in [nested, "[".repeat(100_000), format!("a0: &a0 1\n{doubled}")] {
+        let error = load(&text).unwrap_err();
+        assert!(error.contains("invalid YAML") && error.lines().count() == 1, "{error}");
+    }
+}
+
+#[test]
 fn default_index_is_the_balanced_preset() {
-    assert_eq!(Config::default().index, IndexKind::default());
+    assert_eq!(Config::default().index_kind(), IndexKind::default());
 }
 
 #[test]
@@ -204,8 +247,8 @@ fn config_show_round_trips() {
     let settings = load("server:\n  port: 16000\nstorage:\n  data_dir: /tmp/x\n  sync: false\n").unwrap();
     let reloaded = load(&command::show(&settings)).unwrap();
     assert_eq!(Config::from(&reloaded), Config::from(&settings));
-    for key in KEYS {
-        assert!(command::show(&settings).contains(key.doc));
+    for key in KEYS.iter() {
+        assert!(command::show(&settings).contains(&key.doc));
     }
 }
 
@@ -218,11 +261,11 @@ fn documented_keys_are_current() {
     let (before, rest) = page.split_once(begin).unwrap();
     let (table, after) = rest.split_once(end).unwrap();
     let mut expected = "\n| key | default | allowed values | description |\n|---|---|---|---|\n".to_owned();
-    for key in KEYS {
-        let default = key.kind.default_text();
+    for key in KEYS.iter() {
+        let default = &key.default;
         let default = if default.is_empty() { "–".to_owned() } else { format!("`{default}`") };
         let allowed = format!("{} {}", key.kind.allowed_values(), key.unit).trim_end().to_owned();
-        let cells = [format!("`{}`", key.name), default, allowed, key.doc.to_owned()];
+        let cells = [format!("`{}`", key.name), default, allowed, key.doc.clone()];
         expected += &format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|")).join(" | "));
     }
     expected.push('\n');
@@ -250,10 +293,10 @@ fn config_show_quotes_any_path() {
 
 #[test]
 fn autoscale_defaults_match_node() {
-    assert_eq!(Config::default().autoscale, autoscale::Options::default());
+    assert_eq!(Config::default().autoscale.options(), autoscale::Options::default());
     let options =
         load("autoscale: {up_after_seconds: 60, cpu_up_percent: 50, p99_ms: 10, nodes_min: 3}").unwrap();
-    let options = Config::from(&options).autoscale;
+    let options = Config::from(&options).autoscale.options();
     assert_eq!((options.up_after, options.cpu_up, options.nodes_min), (Duration::from_secs(60), 0.5, 3));
     assert_eq!(options.p99, Duration::from_millis(10));
 }

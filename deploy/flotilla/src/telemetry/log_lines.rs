@@ -6,6 +6,8 @@ use std::ffi::OsString;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
@@ -17,9 +19,11 @@ use tracing_subscriber::registry::LookupSpan;
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// `log.format`
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum LogFormat {
     /// Lines for people.
+    #[default]
     Text,
     /// One JSON object per line.
     Json,

@@ -1,0 +1,183 @@
+//! Sections for ports, requests and tenants.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use flotilla_model::tenant::{self, ClassLimits, Isolation, TenantClass};
+use flotilla_router::TenantSettings;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
+
+use super::{GIB, MIB, TIB, UNLIMITED};
+
+/// `server.*`
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Server {
+    /// Address to listen on. Addresses other than loopback require credentials and TLS, or --insecure-bind.
+    #[default(IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    pub bind: IpAddr,
+    /// Port of gRPC and HTTP; 0 selects a free port.
+    #[default(15_002)]
+    pub port: u16,
+    /// Maximum number of connections per port. Further calls are rejected with RESOURCE_EXHAUSTED, except
+    /// health probes.
+    #[default(10_000)]
+    #[schemars(range(min = 1, max = 1_000_000), extend("unit" = "connections", "live" = true))]
+    pub max_connections: usize,
+    /// Timeout for the first bytes of a connection, for an HTTP/1 request header, for each 64 KiB of an
+    /// unfinished request, and for a stalled write.
+    #[default(30_000)]
+    #[schemars(range(min = 50, max = 3_600_000), extend("unit" = "ms", "live" = true))]
+    pub connection_timeout_ms: u64,
+    /// Idle time after which the server sends a keep-alive ping. Without a reply, it closes the connection.
+    #[default(60_000)]
+    #[schemars(range(min = 50, max = 3_600_000), extend("unit" = "ms", "live" = true))]
+    pub keep_alive_ms: u64,
+    /// Maximum time that a stream waits for the client to send the next request or to read a response.
+    #[default(600_000)]
+    #[schemars(range(min = 50, max = 86_400_000), extend("unit" = "ms", "live" = true))]
+    pub stream_idle_ms: u64,
+    /// Age, plus or minus 10 %, at which a client must open a new connection, which can then reach a new
+    /// router. Running calls continue. 0 disables this.
+    #[schemars(range(max = 86_400_000), extend("unit" = "ms", "live" = true))]
+    pub max_connection_age_ms: u64,
+    /// Limits on requests.
+    pub thread_pool: ThreadPool,
+}
+
+/// `server.thread_pool.*`
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ThreadPool {
+    /// Core share: requests of one class (system, read, write, background) that other classes cannot
+    /// displace.
+    #[default(16)]
+    #[schemars(range(min = 1, max = 100_000), extend("unit" = "requests per core", "live" = true))]
+    pub core_size: usize,
+    /// Maximum number of requests that run at once in a router, per worker thread (see performance.threads).
+    #[default(64)]
+    #[schemars(range(min = 1, max = 100_000), extend("unit" = "requests per core", "live" = true))]
+    pub max_size: usize,
+    /// Maximum number of waiting requests per class. Further ones are rejected with RESOURCE_EXHAUSTED and a
+    /// retry delay.
+    #[default(1_000)]
+    #[schemars(range(max = 1_000_000), extend("unit" = "requests", "live" = true))]
+    pub queue_size: usize,
+}
+
+impl Server {
+    /// Returns the connection limits for a port.
+    pub fn bounds(&self) -> flotilla_port::PortLimits {
+        flotilla_port::PortLimits {
+            connections_max: self.max_connections,
+            connection_timeout: Duration::from_millis(self.connection_timeout_ms),
+            keep_alive: Duration::from_millis(self.keep_alive_ms),
+            stream_idle: Duration::from_millis(self.stream_idle_ms),
+            connection_age_max: Some(Duration::from_millis(self.max_connection_age_ms))
+                .filter(|age| !age.is_zero()),
+        }
+    }
+}
+
+/// `qdrant.*`
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Qdrant {
+    /// Further port with the same APIs as server.port, for clients that expect Qdrant on port 6333; 0
+    /// disables it.
+    pub rest_port: u16,
+    /// Another port with the same APIs as server.port, for clients that expect the gRPC API of Qdrant on port
+    /// 6334; 0 disables it.
+    pub grpc_port: u16,
+    /// Maximum size of a write request to the REST API of Qdrant. It also applies after decompression.
+    #[default(512 * MIB)]
+    #[schemars(range(min = MIB, max = 4 * GIB), extend("unit" = "bytes"))]
+    pub body_bytes_max: u64,
+}
+
+/// `hub.*`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Hub {
+    /// Enables tenants. Every caller then needs a tenant in its credentials, or admin rights on all
+    /// collections.
+    pub enabled: bool,
+    /// Isolation of new collections: none, a namespace per tenant (collection), or also a folder per tenant
+    /// (storage).
+    pub(crate) tenant_isolation: TenantIsolation,
+    /// Limits by class of tenant.
+    pub tenant_limits: TenantClasses,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum TenantIsolation {
+    None,
+    #[default]
+    Collection,
+    Storage,
+}
+
+/// `hub.tenant_limits.*`
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TenantClasses {
+    /// Limits of ordinary tenants.
+    pub default: TenantLimits,
+    /// Limits of large tenants.
+    #[default(ENTERPRISE_LIMITS)]
+    pub enterprise: TenantLimits,
+}
+
+/// `hub.tenant_limits.CLASS.*`
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TenantLimits {
+    /// Maximum number of collections of a tenant of this class.
+    #[default(100)]
+    #[schemars(range(max = UNLIMITED), extend("unit" = "collections"))]
+    pub max_collections: u64,
+    /// Maximum number of vectors in one collection of a tenant of this class.
+    #[default(10_000_000)]
+    #[schemars(range(max = UNLIMITED), extend("unit" = "vectors"))]
+    pub max_vectors_per_collection: u64,
+    /// Maximum size of all collections of a tenant of this class.
+    #[default(100 * GIB)]
+    #[schemars(range(max = UNLIMITED), extend("unit" = "bytes"))]
+    pub max_storage_bytes: u64,
+    /// Maximum requests per minute of a tenant of this class, over all routers.
+    #[default(1_000)]
+    #[schemars(range(min = 1, max = 1_000_000_000), extend("unit" = "requests"))]
+    pub max_requests_per_minute: u64,
+}
+
+const ENTERPRISE_LIMITS: TenantLimits = TenantLimits {
+    max_collections: 1_000,
+    max_vectors_per_collection: 100_000_000,
+    max_storage_bytes: TIB,
+    max_requests_per_minute: 10_000,
+};
+
+impl Hub {
+    /// Returns `None` if tenants are disabled.
+    pub fn settings(&self) -> Option<TenantSettings> {
+        let isolation = match self.tenant_isolation {
+            TenantIsolation::None => Isolation::None,
+            TenantIsolation::Collection => Isolation::Collection,
+            TenantIsolation::Storage => Isolation::Storage,
+        };
+        let classes = TenantClass::ALL.map(|class| (class, self.tenant_limits.of(class)));
+        self.enabled.then(|| TenantSettings { isolation, classes: ClassLimits(classes.into()) })
+    }
+}
+
+impl TenantClasses {
+    fn of(&self, class: TenantClass) -> tenant::Limits {
+        let limits = match class {
+            TenantClass::Default => &self.default,
+            TenantClass::Enterprise => &self.enterprise,
+        };
+        tenant::Limits {
+            max_collections: limits.max_collections,
+            max_vectors_per_collection: limits.max_vectors_per_collection,
+            max_storage_bytes: limits.max_storage_bytes,
+            max_requests_per_minute: limits.max_requests_per_minute,
+        }
+    }
+}
