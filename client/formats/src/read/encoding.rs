@@ -7,16 +7,12 @@
 use std::io::{self, BufReader, Read};
 
 use clap::ValueEnum;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
+const BUFFER_BYTES: usize = 1 << 18;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Number of non-ASCII characters after which the encoding is certain.
 const CHARACTERS_MAX: u64 = 10_000;
-/// The characters of the bytes 0x80 to 0x9F in Windows-1252. All other bytes have the code point of the same number. Five bytes
-/// are undefined and keep theirs.
-const WINDOWS_1252: [char; 32] = [
-    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}',
-    '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
-];
 
 /// Encoding of a text file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -44,6 +40,18 @@ impl Encoding {
             Encoding::Utf16Le | Encoding::Utf16Be => "UTF-16",
             Encoding::Windows1252 => "Windows-1252",
         }
+    }
+
+    /// Converts a source to UTF-8 while it is read. Invalid UTF-16 becomes U+FFFD. UTF-8 stays unchanged, so that the readers
+    /// can reject the rows with invalid bytes.
+    pub fn decode<'a>(self, source: impl Read + Send + 'a) -> Box<dyn Read + Send + 'a> {
+        let encoding = match self {
+            Encoding::Utf8 => return Box::new(source),
+            Encoding::Utf16Le => encoding_rs::UTF_16LE,
+            Encoding::Utf16Be => encoding_rs::UTF_16BE,
+            Encoding::Windows1252 => encoding_rs::WINDOWS_1252,
+        };
+        Box::new(DecodeReaderBytesBuilder::new().encoding(Some(encoding)).bom_sniffing(false).build(source))
     }
 
     fn of_start(start: &[u8]) -> Option<Encoding> {
@@ -135,80 +143,11 @@ impl SequenceCounts {
     }
 }
 
-/// Converts a source to UTF-8 while it is read.
-#[derive(Debug)]
-pub struct Utf8Converter<R> {
-    source: R,
-    encoding: Encoding,
-    /// Bytes that are not converted yet.
-    bytes: Vec<u8>,
-    text: String,
-    /// Number of bytes of `text` that were read.
-    position: usize,
-}
-
-impl<R: Read> Utf8Converter<R> {
-    pub fn new(source: R, encoding: Encoding) -> Utf8Converter<R> {
-        Utf8Converter { source, encoding, bytes: Vec::new(), text: String::new(), position: 0 }
-    }
-
-    /// Converts the complete characters in `bytes`; at the end of the source, all bytes.
-    fn convert(&mut self, is_end: bool) {
-        self.text.clear();
-        self.position = 0;
-        let unit: fn([u8; 2]) -> u16 = match self.encoding {
-            Encoding::Utf8 | Encoding::Windows1252 => {
-                let character = |byte: u8| match byte {
-                    0x80..=0x9f => WINDOWS_1252[usize::from(byte - 0x80)],
-                    _ => char::from(byte),
-                };
-                self.text.extend(self.bytes.drain(..).map(character));
-                return;
-            }
-            Encoding::Utf16Le => u16::from_le_bytes,
-            Encoding::Utf16Be => u16::from_be_bytes,
-        };
-        let (pairs, odd) = self.bytes.as_chunks::<2>();
-        let is_high_surrogate = |pair: &[u8; 2]| (0xd800..0xdc00).contains(&unit(*pair));
-        let incomplete = if is_end { 0 } else { usize::from(pairs.last().is_some_and(is_high_surrogate)) };
-        let complete = &pairs[..pairs.len() - incomplete];
-        let characters = char::decode_utf16(complete.iter().map(|pair| unit(*pair)));
-        self.text.extend(characters.map(|character| character.unwrap_or(char::REPLACEMENT_CHARACTER)));
-        if is_end && !odd.is_empty() {
-            self.text.push(char::REPLACEMENT_CHARACTER);
-        }
-        let converted = if is_end { self.bytes.len() } else { complete.len() * 2 };
-        self.bytes.drain(..converted);
-    }
-}
-
-impl<R: Read> Read for Utf8Converter<R> {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        if self.encoding == Encoding::Utf8 {
-            return self.source.read(bytes);
-        }
-        while self.position == self.text.len() {
-            let is_end = read_chunk(&mut self.source, &mut self.bytes)? == 0;
-            if is_end && self.bytes.is_empty() {
-                return Ok(0);
-            }
-            self.convert(is_end);
-        }
-        let rest = &self.text.as_bytes()[self.position..];
-        let count = rest.len().min(bytes.len());
-        bytes[..count].copy_from_slice(&rest[..count]);
-        self.position += count;
-        Ok(count)
-    }
-}
-
-const BUFFER_BYTES: usize = 1 << 18;
-
 /// An open input in UTF-8.
 pub type Input = BufReader<Box<dyn Read + Send>>;
 
-pub fn new_input(source: impl Read + Send + 'static) -> Input {
-    BufReader::with_capacity(BUFFER_BYTES, Box::new(source))
+pub fn new_input(source: impl Read + Send + 'static, encoding: Encoding) -> Input {
+    BufReader::with_capacity(BUFFER_BYTES, encoding.decode(source))
 }
 
 #[cfg(test)]
@@ -227,7 +166,7 @@ mod tests {
 
     fn converted(bytes: &[u8], encoding: Encoding, step: usize) -> String {
         let mut text = String::new();
-        Utf8Converter::new(Trickle(bytes, step), encoding).read_to_string(&mut text).unwrap();
+        encoding.decode(Trickle(bytes, step)).read_to_string(&mut text).unwrap();
         text
     }
 
@@ -251,7 +190,9 @@ mod tests {
             {
                 assert_eq!(Encoding::detect(Trickle(bytes, 1_000)).unwrap(), encoding);
                 assert_eq!(Encoding::marked(&bytes[..]).unwrap(), encoding);
-                assert_eq!(converted(bytes, encoding, step), text, "{encoding:?}");
+                // The decoder removes the byte order mark of UTF-16.
+                let expected = if encoding == Encoding::Utf8 { text } else { &text[3..] };
+                assert_eq!(converted(bytes, encoding, step), expected, "{encoding:?}");
             }
             let windows = b"M\xfcller;\x80 5\x85\n";
             assert_eq!(Encoding::detect(Trickle(windows, step)).unwrap(), Encoding::Windows1252);

@@ -19,7 +19,7 @@ use flotilla_model::schema::FieldType;
 
 use super::compression::{decompressed, is_compressed, uncompressed_name};
 use super::csv::{ColumnTypes, CsvRecordReader, DecimalMark, MissingWords, delimiter_name, detect_delimiter};
-use super::encoding::{Encoding, Input, Utf8Converter, new_input};
+use super::encoding::{Encoding, Input, new_input};
 use super::folder::RecordFile;
 use super::format::{Format, Layout};
 use super::jsonl::JsonlRecordReader;
@@ -291,7 +291,7 @@ impl ImportSource {
             Some(encoding) => encoding,
             None => Encoding::marked(self.content()?)?,
         };
-        Ok(new_input(Utf8Converter::new(self.content()?, encoding)))
+        Ok(new_input(self.content()?, encoding))
     }
 
     /// Opens standard input and converts it to UTF-8. For CSV, also returns its start, which determines the delimiter, and the
@@ -308,9 +308,9 @@ impl ImportSource {
             Format::Jsonl | Format::Parquet => Encoding::marked(&bytes[..])?,
         };
         let encoding = self.encoding.unwrap_or(detected);
-        Utf8Converter::new(&bytes[..], encoding).read_to_end(&mut start)?;
+        encoding.decode(&bytes[..]).read_to_end(&mut start)?;
         let source = Cursor::new(bytes).chain(content);
         let detected = self.encoding.is_none().then_some(encoding);
-        Ok((new_input(Utf8Converter::new(source, encoding)), start, detected))
+        Ok((new_input(source, encoding), start, detected))
     }
 }
