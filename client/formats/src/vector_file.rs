@@ -114,7 +114,7 @@ pub fn open(path: &Path) -> Result<VectorFileReader<BufReader<File>>> {
         "u8bin" => layout_with_counts(&mut source, NumberType::U8),
         "i8bin" => layout_with_counts(&mut source, NumberType::I8),
         "ibin" => layout_with_counts(&mut source, NumberType::I32),
-        "hdf5" | "h5" => hdf5::layout(&mut source, dataset),
+        "hdf5" | "h5" => hdf5::layout(File::open(path).with_context(context)?, dataset),
         _ => npy::layout(&mut source),
     };
     layout.and_then(|layout| VectorFileReader::new(source, layout)).with_context(context)

@@ -199,7 +199,7 @@ fn damaged_hdf5_files_are_rejected() {
     // The second number is the end of the dataset.
     for (file, end) in [(BENCHMARK, 6_168), (LATEST_VERSION, 2_072)] {
         let open = |bytes: &[u8]| {
-            let layout = hdf5::layout(&mut Cursor::new(bytes), None)?;
+            let layout = hdf5::layout(Cursor::new(bytes.to_vec()), None)?;
             VectorFileReader::new(Cursor::new(bytes.to_vec()), layout)
         };
         for length in 0..=file.len() {
