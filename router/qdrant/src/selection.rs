@@ -199,7 +199,9 @@ impl Selection {
                 paths.iter().for_each(|path| path.remove_from(&mut record.payload))
             }
             WithPayload::Include(paths) => keep_only(&mut record.payload, paths),
-            WithPayload::All(_) => {}
+            WithPayload::All(true) => {}
+            // An order needs the payload, even if the response does not show it.
+            WithPayload::All(false) => record.payload.clear(),
         }
         Ok(ShownPoint { record, selection: self, score: None, order_value })
     }
