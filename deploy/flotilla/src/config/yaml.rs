@@ -5,6 +5,9 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{NonFiniteFloatPolicy, Spanned};
 
+/// Maximum number of keys and values, after aliases are expanded. The largest list of shards has about 7,200.
+const NODES_MAX: usize = 20_000;
+
 /// A value of a YAML document.
 pub(super) enum Yaml {
     Null,
@@ -18,6 +21,7 @@ pub(super) enum Yaml {
 /// Parses a document by the rules of YAML 1.2, in which `no` and `007` are texts.
 pub(super) fn parse(text: &str) -> Result<Spanned<Yaml>, Box<serde_saphyr::Error>> {
     let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! { max_nodes: NODES_MAX },
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
         underscored_numbers_as_strings: true,
