@@ -61,7 +61,7 @@ impl Default for Options {
 #[derive(Clone, Debug)]
 pub struct Client {
     channels: Arc<HostChannels>,
-    options: Options,
+    pub(crate) options: Options,
     request_ids: Arc<RequestIdPool>,
     session: Option<Arc<Session>>,
     owned_server: Option<Arc<dyn OwnedServer>>,

@@ -47,7 +47,7 @@ impl Source {
         Source::examples(vector_name, v1::examples::Objective::Recommend(examples.wire))
     }
 
-    /// By the number of pairs whose first record is nearer than the second one, then by the similarity to the record `target`.
+    /// By the number of pairs with the first record nearer than the second one, then by the similarity to the record `target`.
     pub fn discover(vector_name: &str, target: Option<Key>, pairs: &[(Key, Key)]) -> Source {
         let pairs = pairs.iter().map(|(positive, negative)| v1::discover::Pair {
             positive: Some(example(positive)),
@@ -143,7 +143,7 @@ impl Stage {
         Stage::of(Kind::Rescore(v1::Rescore { inputs: to_wire(inputs), by, filter: None }))
     }
 
-    /// Selects hits of `input` whose vectors differ (maximal marginal relevance). `diversity` is 0 (only the score counts) to 1. The
+    /// Selects hits of `input` with different vectors (maximal marginal relevance). `diversity` is 0 (only the score counts) to 1. The
     /// limit of the input is at most 1,000.
     pub fn diversify(input: Stage, vector_name: &str, diversity: f32) -> Stage {
         let input = Some(Box::new(input.0));

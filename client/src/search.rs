@@ -354,7 +354,7 @@ pub struct SearchResult {
     pub hits: Vec<Hit>,
     /// The groups, if requested, ordered by their best hits.
     pub groups: Vec<Group>,
-    /// Whether a partition stopped searching early, so that groups may be missing or incomplete.
+    /// Whether the search stopped early, so that groups may be missing or incomplete.
     pub groups_truncated: bool,
     /// Which partitions responded.
     pub coverage: v1::Coverage,
@@ -366,7 +366,7 @@ pub struct SearchResult {
     pub results: BTreeMap<String, AggregationResult>,
     /// The number of records that would be hits without any limit, if requested.
     pub total: Option<u64>,
-    /// Whether the total and the aggregations cover only the best 10,000 records of a stage.
+    /// Whether the total and the aggregations may lack matches, because a stage has reached a limit.
     pub matches_truncated: bool,
     /// The time and the number of hits of each stage, if requested with `explain`. Each stage precedes its inputs.
     pub stages: Vec<v1::StagePlan>,

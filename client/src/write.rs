@@ -1,5 +1,6 @@
 //! Conditional writes and patches.
 
+use crate::Options;
 use std::time::Duration;
 
 use flotilla_model::filter::Filter;
@@ -136,7 +137,7 @@ impl Client {
     }
 
     /// Changes all records that match `filter`. A partition changes more than 10,000 records in steps, and a retry starts
-    /// again. So for a large patch, raise both timeouts of the client's [`Options`](crate::Options).
+    /// again. So an attempt can use the whole [timeout](crate::Options::timeout); raise it for a large patch.
     pub async fn patch_filter(
         &self,
         collection: &str,
@@ -146,7 +147,8 @@ impl Client {
         let (set, unset) = edit_to_wire(edit);
         let filter = Some(filter_to_wire(filter));
         let target = Target::Matching(v1::PatchMatching { filter, set, unset });
-        self.send_patch(collection, target, |_| false).await
+        let options = Options { try_timeout: self.options.timeout, ..self.options.clone() };
+        self.clone().with_options(options).send_patch(collection, target, |_| false).await
     }
 
     async fn send_patch(

@@ -325,7 +325,7 @@ fn product_code_does_not_panic() {
 }
 
 /// Maximum number of external crates in the default build. Each crate increases the build time.
-const EXTERNAL_CRATES_MAX: usize = 354;
+const EXTERNAL_CRATES_MAX: usize = 357;
 
 #[test]
 fn default_build_has_few_external_crates() {

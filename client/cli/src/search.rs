@@ -318,7 +318,7 @@ impl SearchArgs {
             text.push_str(&format!("{omitted}; --output json shows all\n"));
         }
         if result.groups_truncated {
-            text.push_str("a partition stopped early: groups may be missing or incomplete\n");
+            text.push_str("the search stopped early: groups may be missing or incomplete\n");
         }
         if let Some(total) = result.total {
             let bound = if result.matches_truncated { "at least " } else { "" };

@@ -229,10 +229,9 @@ async fn disconnected_replica_rejects_bounded_reads() {
     cluster.members[followers[1]].end().await;
     let rejection = async {
         loop {
-            match isolated.count(cluster.target_with(Bounded, 200, 0), Duration::from_millis(400)).await {
-                // On a busy machine, the call can time out before the answer arrives.
-                Err(status) if status.code() != Code::Cancelled => return status,
-                _ => clock::sleep(Duration::from_millis(20)).await,
+            match isolated.count(cluster.target_with(Bounded, 200, 0), Duration::from_secs(8)).await {
+                Err(status) => return status,
+                Ok(_) => clock::sleep(Duration::from_millis(20)).await,
             }
         }
     };

@@ -7,6 +7,7 @@ pub mod diversify;
 pub mod examples;
 pub mod formula;
 pub mod fuse;
+pub mod matches;
 pub mod similarity;
 
 use std::cmp::Ordering;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use self::diversify::Diversity;
 use self::examples::Examples;
 use self::formula::Formula;
-use self::fuse::Fusion;
+use self::fuse::{Fusion, FusionMethod};
 use crate::filter::Filter;
 use crate::fulltext::{MatchMode, TextQuery, has_too_long_word, is_run_part};
 use crate::group::GroupBy;
@@ -180,8 +181,7 @@ impl Query {
     /// Creates a query. For groups, multiplies the limit of each input by the size of a group, as far as the limits allow.
     pub fn new(mut root: Stage, page: Page) -> Query {
         if let Page::Groups(grouping) = &page {
-            let limit_max = (QUERY_HITS_MAX / root.stage_count()).min(LIMIT_MAX as usize);
-            root.widen_inputs(grouping.size, limit_max);
+            root.widen_inputs(grouping.size, root.stage_count());
         }
         Query { root, page, highlighted: Vec::new(), warnings: Vec::new() }
     }
@@ -223,18 +223,34 @@ impl Stage {
         self.threshold.is_none_or(|threshold| score as f32 >= threshold)
     }
 
-    fn stage_count(&self) -> usize {
+    /// Returns the number of stages in the tree of this one.
+    pub fn stage_count(&self) -> usize {
         1 + self.inputs.iter().map(Stage::stage_count).sum::<usize>()
     }
 
-    fn widen_inputs(&mut self, factor: usize, limit_max: usize) {
-        let input_max = match self.operation {
-            Operation::Diversify(_) => limit_max.min(DIVERSIFIED_HITS_MAX),
-            _ => limit_max,
+    /// Returns how many lists contain each hit of an input. Weighted fusion scores the hits of all inputs in each of them.
+    pub fn lists_per_hit(&self) -> usize {
+        match &self.operation {
+            Operation::Fuse(fusion) if fusion.method == FusionMethod::Weighted => self.inputs.len(),
+            _ => 1,
+        }
+    }
+
+    /// Returns the limit to which groups and later pages can raise that of an input, in a query with this number of stages.
+    pub fn input_limit_max(&self, query_stages: usize) -> usize {
+        let limit_max = if matches!(self.operation, Operation::Diversify(_)) {
+            DIVERSIFIED_HITS_MAX
+        } else {
+            LIMIT_MAX as usize
         };
+        limit_max.min(QUERY_HITS_MAX / query_stages / self.lists_per_hit())
+    }
+
+    fn widen_inputs(&mut self, factor: usize, query_stages: usize) {
+        let limit_max = self.input_limit_max(query_stages);
         for input in &mut self.inputs {
-            input.limit = input.limit.max((input.limit * factor).min(input_max));
-            input.widen_inputs(factor, limit_max);
+            input.limit = input.limit.max((input.limit * factor).min(limit_max));
+            input.widen_inputs(factor, query_stages);
         }
     }
 }

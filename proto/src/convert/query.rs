@@ -40,7 +40,12 @@ pub fn query_from_wire(request: &v1::QueryRequest, spec: &CollectionSpec) -> Res
         Some(v1::query_request::Page::Offset(offset)) => offset_page(*offset, root.limit)?,
         Some(v1::query_request::Page::Group(grouping)) => {
             let page = grouped_page(grouping, root.limit, spec);
-            page.map_err(|violation| violation.with_prefix("group"))?
+            page.map_err(|violation| {
+                // The checks name the fields of a search.
+                let field =
+                    violation.field.replace("group_by", "group.field").replace("group_size", "group.size");
+                Violation { field, ..violation }
+            })?
         }
     };
     reader.finish(root, page, request.highlight.as_ref())
@@ -164,14 +169,18 @@ impl<'a> QueryReader<'a> {
             }
             _ => {}
         }
-        Ok(Stage {
+        let stage = Stage {
             path,
             operation,
             inputs,
             filters: lineage.filters,
             limit,
             threshold: wire.score_threshold,
-        })
+        };
+        self.hits +=
+            (stage.lists_per_hit() - 1) * stage.inputs.iter().map(|input| input.limit).sum::<usize>();
+        check_max(&stage.path, "hits and weighted scores of all inputs", QUERY_HITS_MAX, self.hits)?;
+        Ok(stage)
     }
 
     /// Checks the fields that all kinds of stages have. Returns the limit, and the ancestors of the stage's inputs.
@@ -284,7 +293,7 @@ impl<'a> QueryReader<'a> {
         // The other options must be valid with any text.
         text_query_from_wire(&v1::TextQuery { query: "word".to_owned(), ..wire.clone() }, self.spec)?;
         self.has_text = true;
-        self.warnings.push("the text query contains no word: the search used only the vector".to_owned());
+        self.warnings.push("the text query contains no word, so it finds no records".to_owned());
         Ok(Source::Nothing)
     }
 }
@@ -367,10 +376,10 @@ fn fusion_from_wire(fuse: &v1::Fuse) -> Result<Fusion, Violation> {
         let reason = format!("must contain one weight for each of {count} inputs, got {}", weights.len());
         return Err(Violation::new(location, reason));
     }
-    let weight_max = if method == FusionMethod::Weighted { FUSION_WEIGHT_MAX } else { f32::MAX };
+
     // The range does not contain NaN.
-    if let Some(weight) = weights.iter().find(|weight| !(0.0..=weight_max).contains(*weight)) {
-        return Err(Violation::range(location, 0, weight_max, weight));
+    if let Some(weight) = weights.iter().find(|weight| !(0.0..=FUSION_WEIGHT_MAX).contains(*weight)) {
+        return Err(Violation::range(location, 0, FUSION_WEIGHT_MAX, weight));
     }
     if method == FusionMethod::Weighted && !weights.is_empty() && weights.iter().all(|weight| *weight == 0.0)
     {

@@ -30,13 +30,14 @@ mod views;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flotilla_model::limits::MESSAGE_BYTES_MAX;
-use flotilla_model::query::{Candidate, Page};
+use flotilla_model::fulltext::{MatchMode, TextQuery};
+use flotilla_model::limits::{MESSAGE_BYTES_MAX, TEXT_WORDS_MAX};
+use flotilla_model::query::{Candidate, Page, Text};
 use flotilla_model::record::Key;
 use flotilla_model::schema::check_max;
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::decode_record;
-use flotilla_proto::passed;
+use flotilla_proto::{passed, shard};
 use prost::Message as _;
 use tonic::Status;
 
@@ -55,6 +56,7 @@ const CHANGED_VIEWS: &str = "the collection changed too fast to keep one state f
 /// Runs one attempt of a query.
 pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchResponse, Interruption> {
     let mut execution = Execution::new(attempt)?;
+    summary::check(&execution)?;
     // The rare steps are boxed, so that plain searches do not reserve space for them.
     let (hits, groups) = match &attempt.query.page {
         Page::Offset(offset) => (page::hits(&mut execution, *offset).await?, Vec::new()),
@@ -128,14 +130,23 @@ fn with_records(
 /// Adds the highlights to the hits, and reduces their whole payloads to the requested parts.
 async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruption> {
     let Some(options) = execution.output.highlight.clone() else { return Ok(()) };
-    let mut highlighters = Vec::new();
-    for text in &execution.query.highlighted {
-        highlighters.push(Highlighter::new(
-            &options,
-            &text.query,
-            &execution.word_weights(&text.query).await?,
-        ));
+    // Texts of the same field share a highlighter, so that one passage marks the words of all. Phrases need their own.
+    let mut searches: Vec<(&TextQuery, shard::TextScoring)> = Vec::new();
+    for Text { query, .. } in &execution.query.highlighted {
+        let scoring = execution.word_weights(query).await?;
+        let shared = searches.iter_mut().find(|(other, other_scoring)| {
+            let has_phrase = [query.match_mode, other.match_mode].contains(&MatchMode::Phrase);
+            other.field == query.field
+                && !has_phrase
+                && other_scoring.clauses.len() + scoring.clauses.len() <= TEXT_WORDS_MAX
+        });
+        match shared {
+            Some((_, shared)) => shared.clauses.extend(scoring.clauses),
+            None => searches.push((query, scoring)),
+        }
     }
+    let highlighters: Vec<_> =
+        searches.iter().map(|(query, scoring)| Highlighter::new(&options, query, scoring)).collect();
     let passed::SearchResponse { hits, groups, .. } = &mut execution.response;
     let mut all_hits: Vec<&mut passed::Hit> = hits.iter_mut().collect();
     all_hits.extend(groups.iter_mut().flat_map(|group| &mut group.hits));

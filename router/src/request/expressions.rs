@@ -18,7 +18,7 @@ const MEMORY_FACTOR: usize = 64;
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if an expression is invalid or all are too large together. `RESOURCE_EXHAUSTED` if memory is short.
-pub(crate) fn parse(message: &mut impl ScopedRequest) -> Result<Option<Reservation>, Status> {
+pub(crate) fn parse<M: ScopedRequest>(message: &mut M) -> Result<Option<Reservation>, Status> {
     let mut bytes = 0;
     message.visit_filters(&mut |filter| bytes += expression_bytes(filter));
     if bytes == 0 {
@@ -30,9 +30,11 @@ pub(crate) fn parse(message: &mut impl ScopedRequest) -> Result<Option<Reservati
     let mut result = Ok(());
     message.visit_filters(&mut |filter| {
         if result.is_ok() && expression_bytes(filter) > 0 {
-            result = filter_from_wire(std::mem::take(filter)).map(|parsed| *filter = filter_to_wire(&parsed));
+            result = filter_from_wire(filter.clone()).map(|parsed| *filter = filter_to_wire(&parsed));
         }
     });
-    result.map_err(invalid)?;
+    if !M::LOCATES_FILTER_ERRORS {
+        result.map_err(invalid)?;
+    }
     Ok(Some(memory))
 }

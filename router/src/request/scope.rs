@@ -33,6 +33,8 @@ pub(crate) enum RequestTarget<'a> {
 pub(crate) trait ScopedRequest {
     /// Whether an alias stands for its collection.
     const RESOLVES_ALIAS: bool = true;
+    /// Whether the checks of the request report an invalid filter expression themselves, with its path.
+    const LOCATES_FILTER_ERRORS: bool = false;
 
     fn target(&self) -> RequestTarget<'_>;
 
@@ -233,6 +235,8 @@ impl_scoped_request!(
         }
     },
     QueryRequest.collection {
+        const LOCATES_FILTER_ERRORS: bool = true;
+
         fn filter(&self) -> Option<&v1::Filter> {
             self.stage.as_ref()?.filter.as_ref()
         }

@@ -319,7 +319,11 @@ impl FakeNode {
             filter.map(|f| CompiledFilter::new(&f, &placement.spec)).transpose().map_err(invalid)?;
         let mut stores = self.0.common.stores.lock();
         let store = stores.entry(partition).or_default();
-        let is_match = |r: &&Record| compiled.as_ref().is_none_or(|c| c.matches(&r.key, &r.payload));
+        let is_match = |r: &&Record| {
+            compiled
+                .as_ref()
+                .is_none_or(|c| c.matches_record(&r.key, &r.payload, &|name| r.vectors.contains_key(name)))
+        };
         Ok((store.records.values().filter(is_match).cloned().collect(), store.log_index))
     }
 }

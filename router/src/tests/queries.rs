@@ -236,6 +236,27 @@ async fn hybrid_search_returns_the_best_chunks_of_the_best_files() {
     assert_eq!(response.groups[2].hits[1].highlights, ["<em>disk</em>"]);
 }
 
+/// The second hit of each group is behind the limits of the inputs.
+#[tokio::test]
+async fn groups_that_may_lack_hits_are_reported() {
+    let mut harness = new_harness(3, 1).await;
+    harness.records.upsert(upsert((0..600).map(|n| record(n).field("file", n as i64 % 300)))).await.unwrap();
+    let response = run(&mut harness, grouped(fuse(vec![source(near(0.0), None)], 2), "file", 2)).await;
+    let groups: Vec<_> = response.groups.iter().map(|group| keys(&group.hits)).collect();
+    assert_eq!((groups, response.groups_truncated), (vec![vec![0], vec![1]], true));
+}
+
+#[tokio::test]
+async fn fusion_grows_only_within_the_limit_for_all_inputs() {
+    let mut harness = new_harness(1, 1).await;
+    for first in (0..4_000).step_by(1_000) {
+        harness.records.upsert(upsert((first..first + 1_000).map(record))).await.unwrap();
+    }
+    let request = query(fuse(vec![source(near(0.0), None); 64], 10_000));
+    let response = run(&mut harness, v1::QueryRequest { explain: true, ..request }).await;
+    assert_eq!(response.stages.last().unwrap().hits, 200_000 / 65);
+}
+
 #[tokio::test]
 async fn formula_orders_times_that_a_score_cannot_distinguish() {
     let mut harness = new_harness(3, 1).await;
@@ -248,6 +269,10 @@ async fn formula_orders_times_that_a_score_cannot_distinguish() {
 #[tokio::test]
 async fn highlights_work_with_any_stage() {
     let mut harness = new_harness(3, 7).await;
+    let two_texts = query(fuse(vec![source(words("raid"), 5), source(words("rebuild"), 5)], 1));
+    let response =
+        run(&mut harness, v1::QueryRequest { highlight: Some(v1::Highlight::default()), ..two_texts }).await;
+    assert_eq!(response.hits[0].highlights, ["<em>Raid</em> <em>rebuild</em>"]);
     let boosted = formula(vec![source(words("raid"), 5)], "$score + cpu", 1);
     let by_vector = source(near(3.0), 1);
     for (stage, text) in [(boosted, None), (by_vector, Some(text_query("raid")))] {
@@ -270,16 +295,17 @@ async fn total_and_aggregations_cover_all_matches() {
     for (stage, total) in [
         (source(words("disk"), 9), 300),
         (source(SourceKind::Text(v1::TextQuery { phrase: true, ..text_query("disk full") }), 9), 200),
-        (source(prefix, 9), 500),
+        (source(prefix.clone(), 9), 500),
         (v1::QueryStage { filter: cpu(1), ..source(near(0.0), 9) }, 175),
         (source(best_score(1, 2), 9), 698),
         (
             v1::QueryStage {
                 score_threshold: Some(12.0),
-                ..formula(vec![source(near(0.0), 40)], "4 * cpu", 9)
+                ..formula(vec![source(near(0.0), 701)], "4 * cpu", 9)
             },
-            10,
+            175,
         ),
+        (rescore(vec![source(near(0.0), 40)], prefix.clone(), 9), 500),
         (fuse(vec![source(words("disk"), 9), source(words("raid"), 9)], 9), 400),
         (rescore(vec![source(words("full"), 200)], words("disk"), 9), 200),
     ] {
@@ -303,6 +329,10 @@ async fn total_and_aggregations_cover_all_matches() {
     }
     let search = v1::SearchRequest { with_total: true, ..search_text(text_query("raid"), 1) };
     assert_eq!(harness.search.search(search).await.unwrap().into_inner().total, Some(100));
+    let cut =
+        v1::QueryStage { score_threshold: Some(12.0), ..formula(vec![source(near(0.0), 40)], "4 * cpu", 9) };
+    let response = run(&mut harness, v1::QueryRequest { with_total: true, ..query(cut) }).await;
+    assert_eq!((response.total, response.matches_truncated), (Some(10), true));
 }
 
 #[tokio::test]
@@ -333,12 +363,26 @@ async fn invalid_tree_is_rejected_with_its_path_before_any_call() {
         vector: Some(v1::Vector { values: vec![1.0], ..Default::default() }),
         ..Default::default()
     });
+    let unparsable = v1::Filter { kind: Some(v1::filter::Kind::Expression("cpu == 1".into())) };
+    let method = Some(v1::fuse::Method::Weighted(v1::WeightedFusion::default()));
+    let many_scores = stage(Kind::Fuse(v1::Fuse { inputs: vec![source(near(0.0), 600); 64], method }), 1);
     let many_conditions = filter_to_wire(&Filter::All(vec![Filter::Exists("cpu".into()); 600]));
     let filtered = v1::QueryStage { filter: Some(many_conditions), ..leaf.clone() };
+    let counted = v1::QueryRequest { with_total: true, ..query(fuse(vec![filtered.clone(); 2], 1)) };
+    let error = harness.search.query(counted).await.unwrap_err();
+    assert!(
+        error.message().starts_with("with_total: the filters of all stages are too large together"),
+        "{error}"
+    );
     for (stage, message) in [
         (deep, deep_error.as_str()),
         (fuse(vec![leaf.clone(); 65], 1), "stage.fuse.inputs: must be 1 to 64 stages, got 65"),
         (fuse(Vec::new(), 1), "stage.fuse.inputs: must be 1 to 64 stages, got 0"),
+        (
+            fuse(vec![v1::QueryStage { filter: Some(unparsable), ..leaf.clone() }], 1),
+            "stage.fuse.inputs[0].filter.expression: column 5",
+        ),
+        (many_scores, "stage: 2457600 hits and weighted scores of all inputs, the limit is 200000"),
         (
             fuse(vec![wide; 4], 1),
             "stage.fuse.inputs[3].fuse.inputs[59]: 257 stages in the query, the limit is 256",

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use flotilla_model::limits::{DIVERSIFIED_HITS_MAX, EF_MAX, LIMIT_MAX, OVERSAMPLING_MAX};
+use flotilla_model::limits::{DIVERSIFIED_HITS_MAX, EF_MAX, FUSION_WEIGHT_MAX, LIMIT_MAX, OVERSAMPLING_MAX};
 use flotilla_model::record::Vector;
 use flotilla_proto::convert::vector_to_wire;
 use flotilla_proto::v1;
@@ -90,7 +90,7 @@ impl<'a> Translator<'a> {
                 };
                 let mut source = Stage::source(SourceKind::Scan(order), ScoreForm::Constant(1.0));
                 source.wire.filter = scan.filter;
-                among(inputs, source, end, Condition::AfterInputs)
+                among(inputs, source, end, FilterPlace::AfterInputs)
             }
             Some(QueryInput::Sample) => {
                 let sample = v1::Sample { seed: RandomState::new().hash_one(limit) };
@@ -98,7 +98,7 @@ impl<'a> Translator<'a> {
                     inputs,
                     Stage::source(SourceKind::Sample(sample), ScoreForm::Constant(1.0)),
                     end,
-                    Condition::InInputs,
+                    FilterPlace::InInputs,
                 )
             }
             Some(QueryInput::Vector(vector)) => {
@@ -111,17 +111,17 @@ impl<'a> Translator<'a> {
                     {
                         return Ok(all_points(0.0).with_limit(0));
                     }
-                    among(inputs, all_points(0.0), end, Condition::InInputs)
+                    among(inputs, all_points(0.0), end, FilterPlace::InInputs)
                 } else {
-                    among(inputs, options.nearest(vector)?, end, Condition::InInputs)
+                    among(inputs, options.nearest(vector)?, end, FilterPlace::InInputs)
                 }
             }
             Some(QueryInput::Point(id)) => {
                 let source = options?.examples(ExampleQuery::nearest(Example::Point(id)), self.collection)?;
-                among(inputs, source, end, Condition::InInputs)
+                among(inputs, source, end, FilterPlace::InInputs)
             }
             Some(QueryInput::Examples(query)) => {
-                among(inputs, options?.examples(query, self.collection)?, end, Condition::InInputs)
+                among(inputs, options?.examples(query, self.collection)?, end, FilterPlace::InInputs)
             }
             Some(QueryInput::Diverse(example, diversity)) => {
                 diverse(inputs, options?, example, diversity, end, self.collection)?
@@ -282,7 +282,7 @@ fn is_filter(prefetch: &Stage<'_>) -> bool {
 
 /// Where the filter of a source applies if it scores the points of prefetches.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition {
+enum FilterPlace {
     /// The points that do not match take no places in the prefetches.
     InInputs,
     AfterInputs,
@@ -293,7 +293,7 @@ fn among<'a>(
     prefetches: Vec<Stage<'a>>,
     mut source: Stage<'a>,
     count: usize,
-    condition: Condition,
+    place: FilterPlace,
 ) -> Stage<'a> {
     let (filters, mut inputs): (Vec<_>, Vec<_>) = prefetches.into_iter().partition(is_filter);
     if !filters.is_empty() {
@@ -308,7 +308,7 @@ fn among<'a>(
         inputs.push(filtered.with_limit(count.clamp(1, LIMIT_MAX as usize)));
     }
     let Some(Kind::Source(by)) = source.wire.kind.take_if(|_| !inputs.is_empty()) else { return source };
-    let filter = source.wire.filter.take_if(|_| condition == Condition::AfterInputs);
+    let filter = source.wire.filter.take_if(|_| place == FilterPlace::AfterInputs);
     let mut stage = Stage::new(inputs, source.scores, |inputs| {
         Kind::Rescore(v1::Rescore { inputs, by: Some(by), filter })
     });
@@ -346,7 +346,7 @@ fn diverse<'a>(
     let input = if count == 0 {
         no_points()
     } else {
-        among(prefetches, source, count, Condition::InInputs).with_limit(count)
+        among(prefetches, source, count, FilterPlace::InInputs).with_limit(count)
     };
     Ok(Stage::new(vec![input], scores, |mut inputs| {
         Kind::Diversify(Box::new(v1::Diversify { input: inputs.pop().map(Box::new), vector_name, diversity }))
@@ -385,7 +385,7 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
         // Qdrant's ranks start at 0, and its lists with a negative weight contribute nothing.
         Fusion::ReciprocalRank { k, weights } => v1::fuse::Method::Rank(v1::RankFusion {
             k: Some(k - 1),
-            weights: weights.into_iter().map(|weight| weight.max(0.0)).collect(),
+            weights: weights.into_iter().map(|weight| weight.clamp(0.0, FUSION_WEIGHT_MAX)).collect(),
         }),
         Fusion::DistributionBased => {
             prefetches = prefetches.into_iter().map(without_random_scores).collect();

@@ -45,6 +45,8 @@ pub(super) struct Execution<'a> {
     /// The parts of the response that are complete.
     pub(super) response: passed::SearchResponse,
     pub(super) warnings: Vec<String>,
+    /// Whether an input has reached its limit.
+    pub(super) has_cut_input: bool,
     /// The word weights of each full-text query so far.
     word_weights: Vec<(&'a TextQuery, shard::TextScoring)>,
     /// The number of stages that have begun and not ended.
@@ -68,6 +70,7 @@ impl<'a> Execution<'a> {
             records: HashMap::new(),
             response: passed::SearchResponse::default(),
             warnings: attempt.query.warnings.clone(),
+            has_cut_input: false,
             word_weights: Vec::new(),
             depth: 0,
         })

@@ -46,8 +46,8 @@ impl<'a> FusedRanking<'a> {
     ) -> Result<(), Interruption> {
         let limits = self.limits.take().unwrap_or_default();
         let longest = limits.iter().copied().max().unwrap_or(0);
-        let can_grow =
-            self.fusion.can_grow && longest < LIMIT_MAX as usize && lists.iter().any(|list| list.is_cut);
+        let limit_max = self.stage.input_limit_max(execution.query.root.stage_count());
+        let can_grow = self.fusion.can_grow && longest < limit_max && lists.iter().any(|list| list.is_cut);
         if self.fusion.method == FusionMethod::Weighted {
             let scored = self.missing_scores(execution, &lists, searches).await?;
             add_scores(&mut lists, scored, can_grow);
@@ -59,7 +59,7 @@ impl<'a> FusedRanking<'a> {
         // Behind the length of one list, the order depends on hits that the inputs have not returned yet.
         let len_max = if can_grow { longest } else { usize::MAX };
         if can_grow {
-            self.limits = Some(limits.into_iter().map(next_count).collect());
+            self.limits = Some(limits.into_iter().map(|limit| next_count(limit).min(limit_max)).collect());
         }
         if self.first_part.is_empty() && self.ranking.len() == 0 {
             hits.truncate(len_max);

@@ -159,8 +159,8 @@ async fn group_in_router<'a>(
         }
         let lacks_groups = hits.len() >= count && collector.groups.len() < root.limit;
         if !(lacks_groups && can_grow && count < LIMIT_MAX as usize) {
-            execution.response.groups_truncated =
-                lacks_groups && !matches!(root.operation, Operation::Diversify(_));
+            let has_more_hits = hits.len() >= count && !matches!(root.operation, Operation::Diversify(_));
+            execution.response.groups_truncated = has_more_hits && !collector.is_complete();
             return Ok(collector.groups);
         }
         collected = hits.len();

@@ -24,7 +24,7 @@ pub(super) async fn hits(execution: &mut Execution<'_>, offset: usize) -> Hits {
     };
     let timer = execution.begin_stage(root.kind());
     let mut search = stage::prepare(execution, root, stage::filtered_scope(root), end).await?;
-    let hits = if offset > 0 && is_approximate(source) {
+    let mut hits = if offset > 0 && is_approximate(source) {
         // Boxed, so that first pages do not reserve space for it.
         Box::pin(later_page(execution, search, offset)).await?
     } else {
@@ -38,6 +38,7 @@ pub(super) async fn hits(execution: &mut Execution<'_>, offset: usize) -> Hits {
         }
         skip(node_search::search(execution, &search).await?, offset)
     };
+    hits.retain(|hit| root.accepts(hit.score));
     execution.end_stage(timer, hits.len());
     Ok(hits)
 }

@@ -32,7 +32,10 @@ pub(super) fn run<'a, 'e>(
             }
             Operation::Fuse(fusion) => {
                 let mut ranking = fuse::FusedRanking::new(fusion, stage);
+                let had_cut_input = execution.has_cut_input;
                 while let Some(limits) = ranking.next_limits(count) {
+                    // Each part replaces the shorter lists of the previous one.
+                    execution.has_cut_input = had_cut_input;
                     let inputs = run_inputs(execution, stage, limits).await?;
                     ranking.add_part(execution, inputs.lists, &inputs.searches).await?;
                 }
@@ -110,7 +113,8 @@ pub(super) async fn prepare<'a>(
     Ok(search)
 }
 
-async fn run_source<'a>(
+/// Returns the best records of the scope. The result can contain more than `count` hits, and hits below the threshold.
+pub(super) async fn run_source<'a>(
     execution: &mut Execution<'a>,
     stage: &'a Stage,
     source: &'a Source,
@@ -183,6 +187,7 @@ async fn run_inputs<'a>(
     let mut lists = Vec::with_capacity(found.len());
     for ((mut hits, input), limit) in found.into_iter().zip(&stage.inputs).zip(limits) {
         let is_cut = hits.len() >= limit;
+        execution.has_cut_input |= is_cut;
         // A partition can fail after its first inputs. Its hits would have only a part of their score.
         hits.retain(|hit| execution.views.is_available(hit.partition));
         lists.push(RankedList { hits, is_cut, is_text: matches!(input.source(), Some(Source::Text(_))) });

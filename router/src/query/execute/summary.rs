@@ -1,20 +1,17 @@
 //! The total and the aggregations of a query. Each partition computes them in its pinned view.
-//!
-//! The matches of a query are the records that would be hits without any limit. A filter describes them in most cases. Otherwise the
-//! router runs the stage with the largest limit, and lists the keys of its hits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use flotilla_model::Violation;
 use flotilla_model::aggregate::PartialResult;
 use flotilla_model::filter::{CompiledFilter, Filter};
-use flotilla_model::limits::LIMIT_MAX;
-use flotilla_model::query::{Candidate, Operation, Source, Stage};
-use flotilla_model::schema::VectorForm;
+use flotilla_model::limits::{LIMIT_MAX, QUERY_HITS_MAX};
+use flotilla_model::query::Candidate;
+use flotilla_model::query::matches::{self, ListedPart};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire};
 use flotilla_proto::{shard, v1};
-use futures::future::BoxFuture;
 use tonic::Status;
 
 use super::execution::Execution;
@@ -42,13 +39,7 @@ pub(super) async fn add(
     if aggregates_hits && !requested.with_total {
         return Ok(());
     }
-    // The plan describes only the stages that found the hits.
-    let stage_count = execution.response.stages.len();
-    let filter = matches(execution, &execution.query.root, 0).await?;
-    execution.response.stages.truncate(stage_count);
-    CompiledFilter::new(&filter, &execution.views.context.view.spec)
-        .map_err(|violation| violation.with_prefix("matches"))?;
-    let scope = RecordScope::matching([&filter]);
+    let scope = RecordScope::matching([&find_matches(execution).await?]);
     let count = if aggregates_hits || requested.aggregations.is_empty() {
         // A node needs at least one aggregation.
         let kind = Some(v1::aggregation::Kind::Metric(v1::aggregation::Metric::Count.into()));
@@ -64,53 +55,47 @@ pub(super) async fn add(
     Ok(())
 }
 
-/// Returns the condition for the matches of a stage, without its first `inherited` filters.
-fn matches<'a, 'e>(
-    execution: &'e mut Execution<'a>,
-    stage: &'a Stage,
-    inherited: usize,
-) -> BoxFuture<'e, Result<Filter, Interruption>> {
-    Box::pin(async move {
-        let source_conditions = stage.source().map_or(Some(Vec::new()), conditions_of);
-        let Some(mut conditions) = source_conditions.filter(|_| stage.threshold.is_none()) else {
-            let hits = stage::run(execution, stage, LIMIT_MAX as usize).await?;
-            execution.response.matches_truncated |= hits.len() == LIMIT_MAX as usize;
-            return Ok(Filter::Keys(hits.into_iter().map(|hit| hit.key).collect()));
-        };
-        conditions.extend(stage.filters[inherited..].iter().map(|filter| Filter::clone(filter)));
-        match &stage.operation {
-            Operation::Rescore(_, filter) => conditions.extend(filter.clone()),
-            Operation::Diversify(diversity) => {
-                conditions.push(Filter::HasVector(diversity.vector_name.clone()))
-            }
-            Operation::Source(_) | Operation::Fuse(_) | Operation::Formula(_) => {}
-        }
-        let mut alternatives = Vec::with_capacity(stage.inputs.len());
-        for input in &stage.inputs {
-            alternatives.push(matches(execution, input, stage.filters.len()).await?);
-        }
-        match alternatives.len() {
-            0 | 1 => conditions.extend(alternatives),
-            _ => conditions.push(Filter::Any(alternatives)),
-        }
-        Ok(if conditions.len() == 1 { conditions.remove(0) } else { Filter::All(conditions) })
-    })
+/// Checks that the condition for the matches is a valid filter, if the response needs it.
+pub(super) fn check(execution: &Execution<'_>) -> Result<(), Violation> {
+    let requested = execution.output.requested;
+    if requested.with_total || !(requested.aggregations.is_empty() || execution.output.aggregates_hits) {
+        let filter = matches::filter(&execution.query.root, &mut |_| Vec::new());
+        CompiledFilter::new(&filter, &execution.views.context.view.spec).map_err(|violation| {
+            let field = if requested.with_total { "with_total" } else { "aggregations" };
+            Violation::new(
+                field,
+                format!("the filters of all stages are too large together: {}", violation.description),
+            )
+        })?;
+    }
+    Ok(())
 }
 
-/// Returns the conditions for the records that a source finds. Returns `None` if no filter can describe them.
-fn conditions_of(source: &Source) -> Option<Vec<Filter>> {
-    if source.nearest_field().is_some_and(|field| field.spec.form == VectorForm::Sparse) {
-        return None;
+/// Returns the condition for the matches. Runs the parts of the query that no filter describes, with the largest limit.
+async fn find_matches(execution: &mut Execution<'_>) -> Result<Filter, Interruption> {
+    let root = &execution.query.root;
+    let mut parts = Vec::new();
+    matches::filter(root, &mut |part| {
+        parts.push(part);
+        Vec::new()
+    });
+    let count = (QUERY_HITS_MAX / parts.len().max(1)).min(LIMIT_MAX as usize);
+    // The plan describes only the stages that found the hits.
+    let stage_count = execution.response.stages.len();
+    let mut lists = VecDeque::with_capacity(parts.len());
+    for part in parts {
+        execution.has_cut_input = false;
+        let hits = match part {
+            ListedPart::Stage(stage) => stage::run(execution, stage, count).await?,
+            ListedPart::Source(stage, source) => {
+                stage::run_source(execution, stage, source, stage::filtered_scope(stage), count).await?
+            }
+        };
+        execution.response.matches_truncated |= hits.len() >= count || execution.has_cut_input;
+        lists.push_back(hits.into_iter().map(|hit| hit.key).collect());
     }
-    Some(match source {
-        Source::Nearest(field, _) => vec![Filter::HasVector(field.name.clone())],
-        Source::Examples(field, examples) => {
-            vec![Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))]
-        }
-        Source::Text(text) => vec![text.to_filter()?],
-        Source::Scan(_) | Source::Sample(_) => Vec::new(),
-        Source::Nothing => vec![Filter::Any(Vec::new())],
-    })
+    execution.response.stages.truncate(stage_count);
+    Ok(matches::filter(root, &mut |_| lists.pop_front().unwrap_or_default()))
 }
 
 async fn aggregate(
