@@ -172,24 +172,27 @@ impl AnyIndex {
     /// Returns the result and the statistics of [`VectorIndex::search`] for each search. Overlaps the memory accesses of
     /// consecutive searches where the index supports it.
     pub fn search_batch(&self, searches: &[IndexSearch<'_>]) -> Vec<(Vec<Neighbor>, Stats)> {
-        let search_alone = |IndexSearch { query, k, effort }: &IndexSearch<'_>| {
-            let mut stats = Stats::default();
-            (self.search(query, *k, *effort, &mut stats), stats)
+        let AnyIndex::Graph(graph) = self else {
+            return searches.iter().map(|search| self.search_alone(search)).collect();
         };
-        let AnyIndex::Graph(graph) = self else { return searches.iter().map(search_alone).collect() };
         let (pairs, rest) = searches.as_chunks::<2>();
         let mut results = Vec::with_capacity(searches.len());
         for pair in pairs {
             match graph.search_pair(pair) {
                 Some(found) => results.extend(found.into_iter().zip(pair).map(|((found, stats), search)| {
-                    let accepts = |row| (row as usize) < search.query.rows.len();
-                    (self.duplicates().expand(found, search.k, accepts), stats)
+                    let len = search.query.rows.len();
+                    (self.duplicates().expand(found, search.k, |row| (row as usize) < len), stats)
                 })),
-                None => results.extend(pair.iter().map(search_alone)),
+                None => results.extend(pair.iter().map(|search| self.search_alone(search))),
             }
         }
-        results.extend(rest.iter().map(search_alone));
+        results.extend(rest.iter().map(|search| self.search_alone(search)));
         results
+    }
+
+    fn search_alone(&self, search: &IndexSearch<'_>) -> (Vec<Neighbor>, Stats) {
+        let mut stats = Stats::default();
+        (self.search(&search.query, search.k, search.effort, &mut stats), stats)
     }
 }
 
@@ -285,7 +288,8 @@ mod tests {
         let mut random = test_vectors::SeededRandom::new(2);
         let mut data: Vec<f32> = (0..1_500 * 16).map(|_| random.signed()).collect();
         data.extend_from_within(..200 * 16);
-        let (rows, distance) = (Rows::new(&data, 16).unwrap(), Distance::Euclidean);
+        let rows = Rows::new(&data, 16).unwrap();
+        let distance = Distance::Euclidean;
         let some_rows = Bitset::with_rows(rows.len(), (0..rows.len() as u32).step_by(3));
         let search = |n: usize| {
             let filter = if n == 5 { crate::RowFilter::Bits(&some_rows) } else { crate::RowFilter::All };
@@ -310,11 +314,13 @@ mod tests {
     /// 2,000 vectors with 8 values, 300 of them `[0.5; 8]`, the others normally distributed.
     #[test]
     fn every_row_finds_itself_among_copies() {
-        let (mut random, graph) = (test_vectors::SeededRandom::new(1), hnsw::HnswBuildParams::default());
+        let mut random = test_vectors::SeededRandom::new(1);
+        let graph = hnsw::HnswBuildParams::default();
         let is_copy = |row: u32| row % 20 < 3;
         let mut normal = || (0..12).map(|_| random.signed()).sum::<f32>() / 2.0;
         let data: Vec<f32> = (0..2_000 * 8).map(|i| if is_copy(i / 8) { 0.5 } else { normal() }).collect();
-        let (rows, distance) = (Rows::new(&data, 8).unwrap(), Distance::Euclidean);
+        let rows = Rows::new(&data, 8).unwrap();
+        let distance = Distance::Euclidean;
         for quantization in [Quantization::None, Quantization::Scalar, Quantization::Product] {
             let params = IndexBuildParams::Graph(quantized_graph::GraphBuildParams { graph, quantization });
             let index = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
@@ -331,7 +337,8 @@ mod tests {
     fn open_detects_index_kind() {
         let sample = test_vectors::clustered(3, 300, 8, 5);
         for params in [IndexBuildParams::default(), IndexBuildParams::Lsh(lsh::LshBuildParams::default())] {
-            let (rows, distance) = (sample.rows(), Distance::Euclidean);
+            let rows = sample.rows();
+            let distance = Distance::Euclidean;
             let mut built = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
             built.calibrate(rows, distance, 1, &Progress::new()).unwrap();
             let opened = AnyIndex::open(Arc::new(built.to_bytes())).unwrap();

@@ -98,7 +98,9 @@ impl Bitset {
 
     /// Returns the members in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
-        let (mut words, mut rest, mut base) = (self.words.iter(), 0_u64, 0_u32.wrapping_sub(64));
+        let mut words = self.words.iter();
+        let mut rest = 0_u64;
+        let mut base = 0_u32.wrapping_sub(64);
         std::iter::from_fn(move || {
             // Most words of a sparse set are zero: this tight loop skips one per cycle.
             while rest == 0 {
@@ -163,7 +165,8 @@ mod tests {
         #[test]
         fn matches_btree_set(a in proptest::collection::btree_set(0u32..300, 0..80),
                                   b in proptest::collection::btree_set(0u32..200, 0..80)) {
-            let (left, right) = (Bitset::with_rows(300, a.clone()), b.iter().copied().collect::<Bitset>());
+            let left = Bitset::with_rows(300, a.clone());
+            let right = b.iter().copied().collect::<Bitset>();
             let mut intersection = left.clone();
             intersection.and(&right);
             let mut difference = left.clone();

@@ -156,9 +156,9 @@ impl RecallCurve {
         let count = queries.iter().flatten().count().max(1) as f32;
         let mut floor = 0;
         RecallCurve(std::array::from_fn(|i| {
-            let recalls = || queries.iter().flatten().map(|recalls| recalls[i]);
-            let mean = recalls().sum::<f32>() / count;
-            let error = recalls().map(|recall| (recall - mean).powi(2)).sum::<f32>().sqrt() / count;
+            let recalls = queries.iter().flatten().map(|recalls| recalls[i]);
+            let mean = recalls.clone().sum::<f32>() / count;
+            let error = recalls.map(|recall| (recall - mean).powi(2)).sum::<f32>().sqrt() / count;
             floor = floor.max(((mean - STANDARD_ERRORS * error).clamp(0.0, 1.0) * RECALL_SCALE) as u16);
             floor
         }))
@@ -184,11 +184,11 @@ impl Measurement<'_> {
         let duplicates = self.index.duplicates();
         let mut seen = HashSet::new();
         let distinct = spread.filter(|row| seen.insert(duplicates.first(*row))).take(count);
-        let query = |(number, row): (usize, u32)| {
+        let queries = distinct.enumerate().map(|(number, row)| {
             let k = if number % MANY_SAMPLE_STEP == 0 { K_MANY } else { K };
             SampleQuery { row, excluded: duplicates.rows(row).collect(), k }
-        };
-        distinct.enumerate().map(query).collect()
+        });
+        queries.collect()
     }
 
     fn query<'q>(&'q self, query: &'q SampleQuery) -> VectorQuery<'q> {
@@ -263,16 +263,17 @@ impl Measurement<'_> {
         let mut recalls = [1.0; EFFORTS.len()];
         // Without other rows, the recall is 1.
         let Some(furthest) = nearest.last() else { return Some(recalls) };
-        let is_hit = |found: &&Neighbor| {
-            found.distance <= furthest.distance || nearest.iter().any(|neighbor| neighbor.row == found.row)
-        };
         for (i, effort) in EFFORTS.into_iter().enumerate() {
             let found =
                 self.index.search(&self.query(query), nearest.len(), effort * factor, &mut Stats::default());
             if found.is_empty() {
                 return None;
             }
-            let recall = found.iter().filter(is_hit).count() as f32 / nearest.len() as f32;
+            let hits = found.iter().filter(|found| {
+                found.distance <= furthest.distance
+                    || nearest.iter().any(|neighbor| neighbor.row == found.row)
+            });
+            let recall = hits.count() as f32 / nearest.len() as f32;
             // More effort finds at least as many.
             recalls[i..].fill(recall);
             if recall >= RECALL_SUFFICIENT {
@@ -299,7 +300,8 @@ mod tests {
         ] {
             let sample = test_vectors::clustered(5, 5_000, 64, clusters);
             let queries = test_vectors::clustered(5, 5_200, 64, clusters);
-            let (rows, distance) = (sample.rows(), Distance::Cosine);
+            let rows = sample.rows();
+            let distance = Distance::Cosine;
             let index = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
             let calibration = Calibration::measure(&index, rows, distance, 1, &Progress::new()).unwrap();
             assert_eq!(Calibration::from_bytes(&calibration.to_bytes()), calibration);
@@ -330,7 +332,8 @@ mod tests {
         let half = RecallCurve([0, u16::MAX / 4, u16::MAX / 2, u16::MAX / 2, 40_000, 40_000, 40_000]);
         let half = Calibration { few: half, ..Calibration::default() };
         assert_eq!((half.effort(0.49, K).map(|ef| ef <= 64), half.effort(0.9, K)), (Some(true), None));
-        let (few, many) = (half.effort(0.5, K).unwrap(), half.effort(0.5, 10 * K).unwrap());
+        let few = half.effort(0.5, K).unwrap();
+        let many = half.effort(0.5, 10 * K).unwrap();
         assert!(many <= 10 * few && many > 10 * (few - 1), "{few} {many}");
         for recalls in [[0; 7], [u16::MAX; 7]] {
             let calibration = Calibration { few: RecallCurve(recalls), ..Calibration::default() };
@@ -342,7 +345,8 @@ mod tests {
     fn calibration_works_with_few_rows() {
         for count in [1, 2, 11] {
             let sample = test_vectors::clustered(7, count, 8, 2);
-            let (rows, distance) = (sample.rows(), Distance::Euclidean);
+            let rows = sample.rows();
+            let distance = Distance::Euclidean;
             let index =
                 AnyIndex::build(rows, distance, &any_index::IndexBuildParams::default(), 1, &Progress::new())
                     .unwrap();

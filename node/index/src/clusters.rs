@@ -261,9 +261,10 @@ impl<'a> IndexBody<'a> {
 
     /// Requests the centroids and the blocks of consecutive lists.
     fn request_lists(&self, numbers: Range<u32>) {
-        let centroid_start = |number: u32| self.layout.centroids.start + number as usize * self.width * 4;
         self.request(self.layout.lists.clone());
-        self.request(centroid_start(numbers.start)..centroid_start(numbers.end));
+        let [start, end] = [numbers.start, numbers.end]
+            .map(|number| self.layout.centroids.start + number as usize * self.width * 4);
+        self.request(start..end);
         let blocks = self.list(numbers.start).blocks.start..self.list(numbers.end - 1).blocks.end;
         self.request_blocks(&List { blocks, ..List::default() });
     }
@@ -334,7 +335,6 @@ impl VectorIndex for Clusters {
             copy.bytes_mut().copy_from_slice(bytes);
             backing = Arc::new(copy);
         }
-        let part = |range: Range<usize>| Arc::new(ByteRange { backing: backing.clone(), range });
         let duplicates = header.duplicates();
         let checksums = PageChecksums::new(backing.clone(), header.row_codes().end);
         checksums.note(&(HEADER..HEADER + header.layout().links.end));
@@ -342,10 +342,11 @@ impl VectorIndex for Clusters {
         if !checksums.verify() {
             return Err(IndexError::InvalidHeader);
         }
-        let row_codes =
-            (header.codes_len > 0).then(|| Codes::open(part(header.row_codes()), header.rows as usize));
-        let body = part(HEADER..duplicates.start);
-        let mut index = Clusters::from_parts(header, body, part(duplicates), row_codes.transpose()?);
+        let row_codes = (header.codes_len > 0)
+            .then(|| Codes::open(ByteRange::of(&backing, header.row_codes()), header.rows as usize));
+        let body = ByteRange::of(&backing, HEADER..duplicates.start);
+        let mut index =
+            Clusters::from_parts(header, body, ByteRange::of(&backing, duplicates), row_codes.transpose()?);
         index.checksums = Some(Box::new(checksums));
         if index.duplicate_groups().is_sound() { Ok(index) } else { Err(IndexError::InvalidHeader) }
     }

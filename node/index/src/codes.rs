@@ -68,7 +68,7 @@ use super::distance::prefetch::prefetch;
 use super::distance::product_kernels::CentroidBlock;
 use super::distance::vectorized::vectorized;
 use super::rotation::Rotation;
-use super::{Backing, Cancelled, Distance, Duplicates, Graph, IndexError, Progress, Rows};
+use super::{Backing, Cancelled, Distance, Duplicates, Graph, IndexError, Progress, Rows, u64_at};
 
 const MAGIC: [u8; 8] = *b"FLCODES\n";
 const VERSION: u32 = 2;
@@ -213,13 +213,14 @@ impl CodesHeader {
             2 => CodeKind::Product,
             _ => return Err(IndexError::InvalidHeader),
         };
-        let read_u64 = |i: usize| u64::from(words[i]) | u64::from(words[i + 1]) << 32;
-        let (dims, blocks, len) = (words[3] as usize, words[9] as usize, read_u64(4));
+        let dims = words[3] as usize;
+        let blocks = words[9] as usize;
+        let len = u64_at(&words, 4);
         let is_sound = (1..=1 << 16).contains(&dims) && blocks <= 8 && len <= super::MAX_ROWS as u64;
         if crc32fast::hash(&header[..HEADER - 4]) != words[15] || !is_sound {
             return Err(IndexError::InvalidHeader);
         }
-        Ok(CodesHeader { dims, len: len as usize, seed: read_u64(6), distance, blocks, kind })
+        Ok(CodesHeader { dims, len: len as usize, seed: u64_at(&words, 6), distance, blocks, kind })
     }
 
     /// Returns the length of a row's code in bytes, without `add` and `unit`.
@@ -262,13 +263,15 @@ impl Codes {
         progress: &Progress,
     ) -> Result<Codes, Cancelled> {
         let CodeBuildParams { kind, links, seed } = params;
-        let (dims, len) = (rows.dims(), rows.len());
+        let dims = rows.dims();
+        let len = rows.len();
         let blocks = match kind {
             CodeKind::Scalar => link_sketches::blocks(links),
             CodeKind::Binary | CodeKind::Product => 0,
         };
         let header = CodesHeader { dims, len, seed, distance, blocks, kind };
-        let (layout, centre) = (header.layout(), duplicates.centre(rows));
+        let layout = header.layout();
+        let centre = duplicates.centre(rows);
         let rotation = Rotation::new(dims, seed);
         let mut buffer = AlignedBytes::new(layout.end);
         buffer.part_mut(0..HEADER).copy_from_slice(&header.encode());
@@ -287,7 +290,9 @@ impl Codes {
             .copy_from_slice(codebook_bytes);
         let (bytes, sketches) =
             buffer.part_mut(layout.rows..layout.fans).split_at_mut(layout.sketches - layout.rows);
-        let encode_row = |row: u32, code: &mut [u8], sketch: &mut [u8], buffer: &mut Vec<f32>| {
+        let codes = RowParts::new(bytes, layout.row);
+        let sketches = RowParts::new(sketches, layout.sketch);
+        in_parallel(len, threads, codes, sketches, progress, |row, code, sketch, buffer| {
             let centred = CentredVector::of_row(rows.row(row), &centre, &rotation, std::mem::take(buffer));
             let add = match distance {
                 Distance::Euclidean => centred.length * centred.length,
@@ -299,9 +304,7 @@ impl Codes {
                 None => write_bytes(&centred.values, add, code),
             }
             *buffer = centred.values;
-        };
-        let (codes, sketches) = (RowParts::new(bytes, layout.row), RowParts::new(sketches, layout.sketch));
-        in_parallel(len, threads, codes, sketches, progress, encode_row)?;
+        })?;
         Ok(Codes { storage: CodeStorage::Built(Arc::new(buffer)), header, layout, centre, rotation })
     }
 
@@ -321,20 +324,13 @@ impl Codes {
         };
         let (code_sections, fans) = unique.bytes_mut().split_at_mut(self.layout.fans);
         let sketches = &code_sections[self.layout.sketches..];
-        let (dims, stride) =
-            (self.header.dims, link_sketches::block_words(self.header.dims) * 4 * self.header.blocks);
-        let sketch = |row: u32| part(sketches, row, self.layout.sketch);
-        let write_row = |vertex: u32, to: &mut [u8], _: &mut [u8], _: &mut Vec<f32>| {
-            link_sketches::write_blocks(graph.links(vertex), dims, sketch, to)
-        };
-        in_parallel(
-            self.header.len,
-            threads,
-            RowParts::new(fans, stride),
-            RowParts::default(),
-            progress,
-            write_row,
-        )?;
+        let dims = self.header.dims;
+        let stride = link_sketches::block_words(self.header.dims) * 4 * self.header.blocks;
+        let blocks = RowParts::new(fans, stride);
+        in_parallel(self.header.len, threads, blocks, RowParts::default(), progress, |vertex, to, _, _| {
+            let links = graph.links(vertex);
+            link_sketches::write_blocks(links, dims, |row| part(sketches, row, self.layout.sketch), to)
+        })?;
         self.storage = CodeStorage::Built(buffer);
         Ok(self)
     }
@@ -422,7 +418,8 @@ impl Codes {
 
     /// Returns the codes of the rows, without the padding after the last one.
     pub(crate) fn row_codes(&self) -> RowCodes<'_> {
-        let (start, stride) = (self.layout.rows, self.layout.row);
+        let start = self.layout.rows;
+        let stride = self.layout.row;
         let bytes = self.bytes().get(start..start + self.header.len * stride).unwrap_or_default();
         RowCodes { bytes, stride }
     }

@@ -78,7 +78,8 @@ fn tiny_sets_are_exact<I: VectorIndex>(params: &I::Params) {
 }
 
 fn recall<I: VectorIndex>(index: &I, sample: &Sample, queries: &Sample, filter: RowFilter<'_>) -> f64 {
-    let (mut hits, mut total) = (0, 0);
+    let mut hits = 0;
+    let mut total = 0;
     for query in 0..queries.rows().len() as u32 {
         let query = queries.rows().row(query);
         let query = VectorQuery::new(sample.rows(), Distance::Cosine, query).with_filter(filter);
@@ -112,7 +113,8 @@ fn equal_rows_are_all_found<I: VectorIndex>(params: &I::Params) {
     }
     let sample = Sample { data, dims: 6 };
     for distance in DISTANCES {
-        let (index, rows) = (build::<I>(params, sample.rows(), distance), sample.rows());
+        let index = build::<I>(params, sample.rows(), distance);
+        let rows = sample.rows();
         let vector = [0.5, 0.5, 0.5, 0.5, 0.0, 0.0];
         let query = VectorQuery::new(rows, distance, &vector);
         let found = index.search(&query, 600, ALL, &mut Stats::default());
@@ -131,9 +133,10 @@ pub(super) fn recall_of_others<I: VectorIndex>(
     sample: &Sample,
     is_copy: &[bool],
 ) -> f64 {
-    let (index, queries) =
-        (build::<I>(params, sample.rows(), distance), clustered(17, 1300, sample.dims, 30));
-    let (mut hits, mut total) = (0, 0);
+    let index = build::<I>(params, sample.rows(), distance);
+    let queries = clustered(17, 1300, sample.dims, 30);
+    let mut hits = 0;
+    let mut total = 0;
     // Half of the queries are rows.
     for query in 1100..1300 {
         let query = VectorQuery::new(sample.rows(), distance, queries.rows().row(query));
@@ -168,7 +171,9 @@ fn limits<I: VectorIndex>(params: &I::Params) {
         let query = VectorQuery::new(sample.rows(), Distance::Euclidean, &[0.25; 4]);
         index.search(&query, k, effort, &mut Stats::default())
     };
-    let (none, one, some) = (clustered(1, 0, 4, 1), clustered(1, 1, 4, 1), clustered(1, 50, 4, 4));
+    let none = clustered(1, 0, 4, 1);
+    let one = clustered(1, 1, 4, 1);
+    let some = clustered(1, 50, 4, 4);
     assert!(search(&none, 10, 10).is_empty() && search(&none, 0, 0).is_empty());
     assert_eq!(ids(&search(&one, 10, 10)), HashSet::from([0]));
     assert!(search(&some, 0, 100).is_empty());
@@ -216,7 +221,8 @@ fn filtered_by_bits<I: VectorIndex>(params: &I::Params, is_exact: bool) {
             assert!(recall >= if is_exact { 1.0 } else { 0.95 }, "recall {recall} at one in {one_in}");
         }
     }
-    let (none, small) = (Bitset::new(2000), Bitset::full(7));
+    let none = Bitset::new(2000);
+    let small = Bitset::full(7);
     for (bits, expected) in [(&none, 0), (&small, 7)] {
         let query = VectorQuery::new(sample.rows(), Distance::Cosine, queries.rows().row(0));
         let found = index.search(&query.with_filter(RowFilter::Bits(bits)), 10, 50, &mut Stats::default());
@@ -242,7 +248,8 @@ fn filtered_by_log_index<I: VectorIndex>(params: &I::Params) {
 
 /// Rows and queries that do not match the index may return wrong results, but must not panic.
 fn mismatched_rows_and_queries<I: VectorIndex>(params: &I::Params) {
-    let (sample, small) = (clustered(2, 200, 8, 6), clustered(2, 20, 8, 6));
+    let sample = clustered(2, 200, 8, 6);
+    let small = clustered(2, 20, 8, 6);
     let index = build::<I>(params, sample.rows(), Distance::Cosine);
     let mut stats = Stats::default();
     for query in [vec![], vec![1.0], vec![0.5; 100]] {
@@ -277,10 +284,12 @@ fn round_trip<I: VectorIndex>(params: &I::Params) {
             assert!(opened.to_bytes() == bytes && opened.len() == len);
             for query in 0..len.min(20) as u32 {
                 let search = |index: &I, stats: &mut Stats| {
-                    let (rows, vector) = (sample.rows(), sample.rows().row(query));
+                    let rows = sample.rows();
+                    let vector = sample.rows().row(query);
                     index.search(&VectorQuery::new(rows, Distance::Euclidean, vector), 10, 30, stats)
                 };
-                let (mut before, mut after) = (Stats::default(), Stats::default());
+                let mut before = Stats::default();
+                let mut after = Stats::default();
                 assert_eq!(search(&index, &mut before), search(&opened, &mut after));
                 assert_eq!(before, after);
             }

@@ -69,13 +69,14 @@ impl<'a> DuplicateFinder<'a> {
 
     /// Adds the next row with its [`hash`]. Returns false if it equals an earlier row.
     pub fn is_first(&mut self, row: u32, hash: u64) -> bool {
-        let bytes = |row: u32| bytemuck::cast_slice::<f32, u8>(self.rows.row(row));
         for attempt in 0..Self::KEYS_TRIED {
             let first = *self.firsts_by_key.entry((hash as u32).wrapping_add(attempt)).or_insert(row);
             if first == row {
                 return true;
             }
-            if bytes(first) == bytes(row) {
+            if bytemuck::cast_slice::<f32, u8>(self.rows.row(first))
+                == bytemuck::cast_slice::<f32, u8>(self.rows.row(row))
+            {
                 self.pairs.push((first, row));
                 return false;
             }
@@ -108,11 +109,10 @@ impl<'a> Duplicates<'a> {
 
     /// Whether every row belongs to one group, and every group is a finite ascending list.
     pub(super) fn is_sound(self) -> bool {
-        let first = |row: u32| self.firsts.get(row as usize).copied();
         (0..).zip(self.firsts.iter().zip(self.nexts)).all(|(row, (own_first, next))| {
             *own_first <= row
-                && first(*own_first) == Some(*own_first)
-                && (*next == NONE || *next > row && first(*next) == Some(*own_first))
+                && self.firsts.get(*own_first as usize) == Some(own_first)
+                && (*next == NONE || *next > row && self.firsts.get(*next as usize) == Some(own_first))
         })
     }
 
@@ -136,8 +136,9 @@ impl<'a> Duplicates<'a> {
 
     /// Returns all rows with the same vector, in ascending order.
     pub fn rows(self, row: u32) -> impl Iterator<Item = u32> + 'a {
-        let next = move |row: &u32| self.nexts.get(*row as usize).copied().filter(|next| *next != NONE);
-        successors(Some(self.first(row)), next)
+        successors(Some(self.first(row)), move |row| {
+            self.nexts.get(*row as usize).copied().filter(|next| *next != NONE)
+        })
     }
 
     /// Returns the median of each value over a sample of the distinct rows. Unlike the mean, it stays among the rows if a few of
@@ -150,14 +151,14 @@ impl<'a> Duplicates<'a> {
             return vec![0.0; rows.dims()];
         }
         let mut values = Vec::with_capacity(sample.len());
-        let median = |dim: usize| {
+        let medians = (0..rows.dims()).map(|dim| {
             values.clear();
             values.extend(
                 sample.iter().map(|row| to_ordered(if row[dim].is_finite() { row[dim] } else { 0.0 })),
             );
             from_ordered(*values.select_nth_unstable(sample.len() / 2).1)
-        };
-        (0..rows.dims()).map(median).collect()
+        });
+        medians.collect()
     }
 
     /// Whether `accepts` returns true for the first row of a group, or for any other row of the group.

@@ -52,12 +52,13 @@ impl VectorQuery<'_> {
                 is_cancelled,
             ),
             RowFilter::Live { deleted_at, at } => {
-                let is_live = |row: &u32| is_live(deleted_at, at, base_row.saturating_add(*row));
-                self.offer(all.filter(is_live), base_row, top, is_cancelled)
+                let live = all.filter(|row| is_live(deleted_at, at, base_row.saturating_add(*row)));
+                self.offer(live, base_row, top, is_cancelled)
             }
             RowFilter::AllExcept(excluded) => {
-                let is_accepted = |row: &u32| excluded.binary_search(&base_row.saturating_add(*row)).is_err();
-                self.offer(all.filter(is_accepted), base_row, top, is_cancelled)
+                let accepted =
+                    all.filter(|row| excluded.binary_search(&base_row.saturating_add(*row)).is_err());
+                self.offer(accepted, base_row, top, is_cancelled)
             }
         }
     }
@@ -122,12 +123,10 @@ impl VectorQuery<'_> {
         is_cancelled: fn() -> bool,
     ) -> u64 {
         let VectorQuery { rows, distance, vector, .. } = *self;
-        let mut push = |row: u32, distance: f32| {
-            top.push(Neighbor { row: base_row.saturating_add(row), distance });
-        };
         let mut count = 0_u64;
         let kernel = distance.kernel();
-        let (mut batch, mut batch_len) = ([0u32; 4], 0);
+        let mut batch = [0u32; 4];
+        let mut batch_len = 0;
         for row in row_ids {
             prefetch(rows.row(row), 2);
             batch[batch_len] = row;
@@ -135,7 +134,9 @@ impl VectorQuery<'_> {
             count += 1;
             if batch_len == 4 {
                 let distances = kernel.four(vector, &rows.four(batch));
-                batch.into_iter().zip(distances).for_each(|(row, distance)| push(row, distance));
+                for (row, distance) in batch.into_iter().zip(distances) {
+                    top.push(Neighbor { row: base_row.saturating_add(row), distance });
+                }
                 batch_len = 0;
                 if count.is_multiple_of(CANCEL_CHECK_ROWS) && is_cancelled() {
                     break;
@@ -143,7 +144,8 @@ impl VectorQuery<'_> {
             }
         }
         for row in &batch[..batch_len] {
-            push(*row, kernel.one(vector, rows.row(*row)));
+            let distance = kernel.one(vector, rows.row(*row));
+            top.push(Neighbor { row: base_row.saturating_add(*row), distance });
         }
         count
     }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::row_lists::{RowLists, pairs};
-use super::{Backing, Bitset, IndexError, MAX_ROWS, Neighbor, Stats, TopK};
+use super::{Backing, Bitset, IndexError, MAX_ROWS, Neighbor, Stats, TopK, u64_at};
 
 const MAGIC: [u8; 8] = *b"FLINVERT";
 const VERSION: u32 = 1;
@@ -60,15 +60,14 @@ impl InvertedHeader {
 
     fn decode(bytes: &[u8]) -> Result<InvertedHeader, IndexError> {
         let header = bytes.first_chunk::<HEADER>().filter(|header| header[..8] == MAGIC);
-        let words = header.ok_or(IndexError::WrongMagic)?.as_chunks::<4>().0;
-        let word = |i: usize| words.get(i).map_or(0, |word| u32::from_le_bytes(*word));
-        if word(2) != VERSION {
-            return Err(IndexError::UnsupportedVersion(word(2)));
+        let header = header.ok_or(IndexError::WrongMagic)?;
+        let words = bytemuck::cast::<_, [u32; HEADER / 4]>(*header).map(u32::from_le);
+        if words[2] != VERSION {
+            return Err(IndexError::UnsupportedVersion(words[2]));
         }
-        let read_u64 = |i: usize| u64::from(word(i)) | u64::from(word(i + 1)) << 32;
-        let [lists, indices, postings] = [4, 6, 8].map(read_u64);
+        let [lists, indices, postings] = [4, 6, 8].map(|i| u64_at(&words, i));
         let is_sound = [lists, indices, postings].into_iter().all(|count| count <= MAX_ROWS as u64);
-        if crc32fast::hash(&bytes[..HEADER - 4]) != word(15) || !is_sound {
+        if crc32fast::hash(&bytes[..HEADER - 4]) != words[15] || !is_sound {
             return Err(IndexError::InvalidHeader);
         }
         Ok(InvertedHeader { lists: lists as usize, indices: indices as usize, postings: postings as usize })
@@ -127,7 +126,8 @@ pub fn write<E>(
     let mut remaining = counts.into_iter().peekable();
     while remaining.peek().is_some() {
         // Take as many indices as fit, each with the position of its next posting.
-        let (mut positions, mut total) = (Vec::new(), 0_usize);
+        let mut positions = Vec::new();
+        let mut total = 0_usize;
         while let Some((index, count)) =
             remaining.next_if(|(_, count)| total == 0 || total + *count as usize <= postings_max)
         {
@@ -188,7 +188,8 @@ impl InvertedIndex {
 
     fn is_sound(&self) -> bool {
         let Some((indices, starts, postings)) = self.parts() else { return false };
-        let (end, lists) = (starts.last().copied(), self.header.lists as u32);
+        let end = starts.last().copied();
+        let lists = self.header.lists as u32;
         indices.is_sorted_by(|a, b| a < b)
             && starts.first() == Some(&0)
             && starts.is_sorted()
@@ -343,8 +344,11 @@ mod tests {
             let written = bytes(lists, postings_max);
             prop_assert_eq!(&written, &bytes(lists, POSTINGS_PER_PASS));
             let opened = InvertedIndex::open(backing(&written), vectors.len()).unwrap();
-            let (query, accepts) = (words(&query), |list: u32| list.is_multiple_of(every));
-            let (mut found, mut scanned, mut stats) = (TopK::new(k), TopK::new(k), Stats::default());
+            let query = words(&query);
+            let accepts = |list: u32| list.is_multiple_of(every);
+            let mut found = TopK::new(k);
+            let mut scanned = TopK::new(k);
+            let mut stats = Stats::default();
             opened.search(&query, accepts, &mut found, &mut stats);
             lists.scan(accepts, |list| lists.sparse_distance(list, &query), &mut scanned);
             prop_assert_eq!(found.into_sorted(), scanned.into_sorted());

@@ -153,8 +153,8 @@ pub trait VectorIndex: Sized + Send + Sync {
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
         let found = self.search_distinct(query, k, effort, stats);
-        let accepts = |row| (row as usize) < query.rows.len() && query.filter.contains(row);
-        self.duplicates().expand(found, k, accepts)
+        self.duplicates()
+            .expand(found, k, |row| (row as usize) < query.rows.len() && query.filter.contains(row))
     }
 
     /// Like [`VectorIndex::search`], but returns only the first row of each group of [`VectorIndex::duplicates`], if any row of the
@@ -194,4 +194,9 @@ pub trait VectorIndex: Sized + Send + Sync {
     /// # Errors
     /// [`IndexError`] describes the defect; the caller rebuilds the index from its rows.
     fn open(backing: Backing) -> Result<Self, IndexError>;
+}
+
+/// Returns the 64-bit number in the header words `i` (low half) and `i + 1`.
+fn u64_at(words: &[u32], i: usize) -> u64 {
+    u64::from(words[i]) | u64::from(words[i + 1]) << 32
 }

@@ -94,8 +94,9 @@ impl HashFunctions {
     fn new(params: LshBuildParams, centre: Vec<f32>) -> HashFunctions {
         let function_count = (params.coarse + params.fine) as usize;
         let count = function_count.div_ceil(centre.len().max(1)) as u64;
-        let rotation = |number| Rotation::new(centre.len(), params.seed.wrapping_add(number));
-        HashFunctions { params, rotations: (0..count).map(rotation).collect(), centre }
+        let rotations =
+            (0..count).map(|number| Rotation::new(centre.len(), params.seed.wrapping_add(number)));
+        HashFunctions { params, rotations: rotations.collect(), centre }
     }
 
     /// Returns the signed distances from a vector to the hyperplanes, coarse functions first.
@@ -116,11 +117,13 @@ impl HashFunctions {
     /// Returns the bucket and the fine hash.
     fn hashes(&self, sides: &[f32]) -> (u32, u64) {
         let (coarse, fine) = sides.split_at(self.params.coarse as usize);
-        let bits = |sides: &[f32]| {
-            sides.iter().enumerate().fold(0u64, |bits, (i, side)| bits | u64::from(*side > 0.0) << i)
-        };
-        (bits(coarse) as u32, bits(fine))
+        (sign_bits(coarse) as u32, sign_bits(fine))
     }
+}
+
+/// Returns one bit per side, set if the side is positive.
+fn sign_bits(sides: &[f32]) -> u64 {
+    sides.iter().enumerate().fold(0u64, |bits, (i, side)| bits | u64::from(*side > 0.0) << i)
 }
 
 /// Iterates over all buckets, nearest to the query first. Each bucket differs from the query's own in some bits.
@@ -135,9 +138,8 @@ struct BucketProbes {
 
 impl BucketProbes {
     fn new(query_bucket: u32, sides: &[f32]) -> BucketProbes {
-        let finite = |side: f32| if side.is_finite() { side * side } else { f32::MAX };
-        let mut flips: Vec<(f32, u32)> =
-            sides.iter().zip(0..).map(|(side, i)| (finite(*side), 1 << i)).collect();
+        let squares = sides.iter().map(|side| if side.is_finite() { side * side } else { f32::MAX });
+        let mut flips: Vec<(f32, u32)> = squares.zip(0..).map(|(square, i)| (square, 1 << i)).collect();
         flips.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         BucketProbes { flips, query_bucket, queue: BinaryHeap::new(), is_started: false }
     }
@@ -183,8 +185,9 @@ impl Lsh {
     fn bucket(&self, bucket: u32) -> impl Iterator<Item = (u32, u64)> + '_ {
         let range = match self.buckets.binary_search(&bucket) {
             Ok(i) => {
-                let start = |i: usize| self.starts.get(i).map_or(self.rows.len(), |start| *start as usize);
-                start(i)..start(i + 1)
+                let [start, end] =
+                    [i, i + 1].map(|i| self.starts.get(i).map_or(self.rows.len(), |start| *start as usize));
+                start..end
             }
             Err(_) => 0..0,
         };
@@ -213,7 +216,8 @@ impl VectorIndex for Lsh {
             progress.advance(1)?;
         }
         hashed.sort_unstable();
-        let (mut buckets, mut starts) = (Vec::new(), Vec::new());
+        let mut buckets = Vec::new();
+        let mut starts = Vec::new();
         for (i, (bucket, ..)) in hashed.iter().enumerate() {
             if buckets.last() != Some(bucket) {
                 buckets.push(*bucket);
@@ -242,15 +246,17 @@ impl VectorIndex for Lsh {
         let sides = self.functions.hyperplane_distances(query.vector);
         let (query_bucket, hash) = self.functions.hashes(&sides);
         let effort = effort.into().width.max(k).min(self.rows.len());
-        let (collect_count, rerank_count) =
-            (effort.saturating_mul(COLLECTED_PER_EFFORT), effort.saturating_mul(RERANKED_PER_EFFORT));
+        let collect_count = effort.saturating_mul(COLLECTED_PER_EFFORT);
+        let rerank_count = effort.saturating_mul(RERANKED_PER_EFFORT);
         let duplicates = self.duplicates();
-        let accepts = |row| duplicates.is_first(row) && duplicates.any(row, |row| query.filter.contains(row));
         let mut found: Vec<(u32, u32)> = Vec::new();
         for bucket in BucketProbes::new(query_bucket, &sides[..self.functions.params.coarse as usize]) {
             for (row, fine) in self.bucket(bucket) {
                 stats.visited += 1;
-                if (row as usize) < query.rows.len() && accepts(row) {
+                if (row as usize) < query.rows.len()
+                    && duplicates.is_first(row)
+                    && duplicates.any(row, |row| query.filter.contains(row))
+                {
                     found.push(((fine ^ hash).count_ones(), row));
                 }
             }
@@ -287,7 +293,9 @@ impl VectorIndex for Lsh {
         self.fine.iter().for_each(|fine| body.extend(fine.to_le_bytes()));
         self.duplicates.iter().for_each(|word| body.extend(word.to_le_bytes()));
         let mut bytes = MAGIC.to_vec();
-        let (dims, len, buckets) = (centre.len() as u32, self.rows.len() as u32, self.buckets.len() as u32);
+        let dims = centre.len() as u32;
+        let len = self.rows.len() as u32;
+        let buckets = self.buckets.len() as u32;
         let words = [VERSION, dims, len, params.coarse, params.fine, buckets];
         words.iter().for_each(|word| bytes.extend(word.to_le_bytes()));
         bytes.extend(params.seed.to_le_bytes());
@@ -322,7 +330,9 @@ impl VectorIndex for Lsh {
         if crc32fast::hash(&header[..HEADER - 4]) != crc || !is_sound {
             return Err(IndexError::InvalidHeader);
         }
-        let (dims, len, buckets) = (dims as usize, len as usize, buckets as usize);
+        let dims = dims as usize;
+        let len = len as usize;
+        let buckets = buckets as usize;
         let duplicates = if has_duplicates { 8 * len } else { 0 };
         let expected = (HEADER + 4 * (dims + 2 * buckets) + 12 * len + duplicates) as u64;
         if expected != bytes.len() as u64 {
@@ -338,11 +348,10 @@ impl VectorIndex for Lsh {
         let (rows, rest) = rest.split_at(4 * len);
         let (hashes, duplicates) = rest.split_at(8 * len);
         let centre = centre.as_chunks::<4>().0.iter().map(|value| f32::from_le_bytes(*value)).collect();
-        let words = |bytes: &[u8]| -> Vec<u32> {
-            bytes.as_chunks::<4>().0.iter().map(|word| u32::from_le_bytes(*word)).collect()
-        };
-        let (numbers, starts, rows, duplicates) =
-            (words(numbers), words(starts), words(rows), words(duplicates));
+        let numbers = read_words(numbers);
+        let starts = read_words(starts);
+        let rows = read_words(rows);
+        let duplicates = read_words(duplicates);
         let is_sound =
             numbers.is_sorted() && starts.is_sorted() && starts.first().is_none_or(|first| *first == 0);
         let has_invalid_row = rows.iter().chain(&starts).any(|row| *row as usize >= len);
@@ -355,6 +364,10 @@ impl VectorIndex for Lsh {
         let functions = HashFunctions::new(params, centre);
         Ok(Lsh { functions, buckets: numbers, starts, rows, fine, duplicates, calibration })
     }
+}
+
+fn read_words(bytes: &[u8]) -> Vec<u32> {
+    bytes.as_chunks::<4>().0.iter().map(|word| u32::from_le_bytes(*word)).collect()
 }
 
 #[cfg(test)]

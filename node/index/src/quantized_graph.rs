@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::codes::{CodeBuildParams, CodeKind};
 use super::{
     Backing, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError, IndexSearch,
-    Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates, hnsw,
+    Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates, hnsw, u64_at,
 };
 
 const MAGIC: [u8; 8] = *b"FLQUANT\n";
@@ -90,8 +90,14 @@ impl QuantizedGraph {
 
 /// A range of the bytes of an index.
 pub(super) struct ByteRange {
-    pub backing: Backing,
-    pub range: Range<usize>,
+    backing: Backing,
+    range: Range<usize>,
+}
+
+impl ByteRange {
+    pub fn of(backing: &Backing, range: Range<usize>) -> Backing {
+        Arc::new(ByteRange { backing: backing.clone(), range })
+    }
 }
 
 impl AsRef<[u8]> for ByteRange {
@@ -170,8 +176,9 @@ impl VectorIndex for QuantizedGraph {
         if words[2] != VERSION {
             return Err(IndexError::UnsupportedVersion(words[2]));
         }
-        let read_u64 = |i: usize| u64::from(words[i]) | u64::from(words[i + 1]) << 32;
-        let (kind, graph, codes) = (words[3], read_u64(4), read_u64(6));
+        let kind = words[3];
+        let graph = u64_at(&words, 4);
+        let codes = u64_at(&words, 6);
         if crc32fast::hash(&header[..HEADER - 4]) != words[15] || kind > 1 || (kind == 0) != (codes == 0) {
             return Err(IndexError::InvalidHeader);
         }
@@ -182,12 +189,12 @@ impl VectorIndex for QuantizedGraph {
             return Err(IndexError::WrongLength { expected, actual });
         }
         // Both are smaller than the length of the file, so they fit into a `usize`.
-        let (graph, codes_offset) = (graph as usize, codes_offset.unwrap_or_default() as usize);
-        let part = |range: Range<usize>| Arc::new(ByteRange { backing: backing.clone(), range });
-        let graph = Graph::open(part(HEADER..HEADER + graph))?;
+        let graph = graph as usize;
+        let codes_offset = codes_offset.unwrap_or_default() as usize;
+        let graph = Graph::open(ByteRange::of(&backing, HEADER..HEADER + graph))?;
         let codes = match kind {
             1 if cfg!(target_endian = "little") => {
-                Some(Codes::open(part(codes_offset..bytes.len()), graph.len())?)
+                Some(Codes::open(ByteRange::of(&backing, codes_offset..bytes.len()), graph.len())?)
             }
             _ => None,
         };
@@ -266,11 +273,13 @@ mod tests {
             let packed = opened.pack(&third).unwrap();
             assert_eq!((packed.len(), packed.is_empty()), (1_000, false));
             assert!(packed.bytes() < 1_000 * 96 * 4 / 2);
-            let (mut hits, mut stats) = ([0; 4], Stats::default());
+            let mut hits = [0; 4];
+            let mut stats = Stats::default();
             for query in 0..50 {
                 let full_query = VectorQuery::new(sample.rows(), Distance::Cosine, queries.rows().row(query));
                 let third_query = full_query.with_filter(RowFilter::Bits(&third));
-                let (all, some) = (full_query.exact(10), third_query.exact(10));
+                let all = full_query.exact(10);
+                let some = third_query.exact(10);
                 let sixth = Bitset::with_rows(3_000, third.iter().filter(|row| row % 2 == 0));
                 let sixth_query = full_query.with_filter(RowFilter::Bits(&sixth));
                 let few = sixth_query.exact(10);
@@ -300,8 +309,10 @@ mod tests {
     /// Returns the correct hits (of 500) and the number of computed distances, for a graph search and for a scan.
     fn rerank_results(params: IndexBuildParams, rerank_count: Option<usize>) -> [(usize, u64); 2] {
         let (sample, index) = build_index(params);
-        let (rows, queries) = (sample.rows(), test_vectors::clustered(5, 50, 96, 30));
-        let (mut results, mut stats) = ([(0, 0); 2], [Stats::default(); 2]);
+        let rows = sample.rows();
+        let queries = test_vectors::clustered(5, 50, 96, 30);
+        let mut results = [(0, 0); 2];
+        let mut stats = [Stats::default(); 2];
         for query in 0..50 {
             let query = VectorQuery::new(rows, Distance::Cosine, queries.rows().row(query));
             let expected = query.exact(10);
@@ -343,8 +354,10 @@ mod tests {
         assert!(opened.has_codes());
         let AnyIndex::Graph(graph) = index else { unreachable!() };
         let queries = test_vectors::clustered(5, 100, 96, 30);
-        let (mut by_codes, mut by_rows) = (Stats::default(), Stats::default());
-        let (mut same, mut all) = (0, 0);
+        let mut by_codes = Stats::default();
+        let mut by_rows = Stats::default();
+        let mut same = 0;
+        let mut all = 0;
         for query in 0..100 {
             let query = VectorQuery::new(sample.rows(), Distance::Cosine, queries.rows().row(query));
             let found = opened.search(&query, 10, 64, &mut by_codes);

@@ -81,7 +81,8 @@ impl<'a> RowLists<'a> {
         similarity: impl Fn(f32) -> f32,
         stats: &mut Stats,
     ) -> f32 {
-        let (kernel, (start, end)) = (distance.kernel(), self.bounds(list));
+        let kernel = distance.kernel();
+        let (start, end) = self.bounds(list);
         stats.visited += 1;
         stats.distances += u64::from(end - start) * query.len() as u64;
         let mut sum = 0.0_f32;
@@ -105,7 +106,8 @@ impl<'a> RowLists<'a> {
     /// Returns the negated dot product of a sparse query and a list, or `None` if they have no common index. Both contain pairs
     /// of index and value in ascending order of index.
     pub fn sparse_distance(&self, list: u32, query: &[f32]) -> Option<f32> {
-        let (mut sum, mut list_pairs) = (None, pairs(self.words(list)).peekable());
+        let mut sum = None;
+        let mut list_pairs = pairs(self.words(list)).peekable();
         for (index, value) in pairs(query) {
             while list_pairs.next_if(|(other, _)| *other < index).is_some() {}
             if let Some((_, other)) = list_pairs.next_if(|(other, _)| *other == index) {

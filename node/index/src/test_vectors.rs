@@ -47,7 +47,8 @@ impl Sample {
 /// Inserts `count` copies of the first `sources` rows at random positions. Returns the new rows, and for each whether it is a copy
 /// or the source of one.
 pub(super) fn with_copies(sample: &Sample, count: usize, sources: usize, seed: u64) -> (Sample, Vec<bool>) {
-    let (mut random, rows) = (SeededRandom::new(seed), sample.rows());
+    let mut random = SeededRandom::new(seed);
+    let rows = sample.rows();
     let mut order: Vec<usize> = (0..rows.len()).chain((0..count).map(|i| i % sources)).collect();
     (1..order.len()).for_each(|i| order.swap(i, random.below(i + 1)));
     let data = order.iter().flat_map(|row| rows.row(*row as u32)).copied().collect();

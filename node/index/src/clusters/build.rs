@@ -294,7 +294,7 @@ impl ListWriter {
 
     fn table(&self, centroids: &[f32]) -> Vec<List> {
         let mut end = 0;
-        let entry = |(list, centroid): (&OpenList, &[f32])| {
+        let entries = self.lists.iter().zip(centroids.chunks_exact(self.width)).map(|(list, centroid)| {
             let start = end;
             end += list.rows.div_ceil(SLOTS as u32);
             let count = f64::from(list.rows.max(1));
@@ -303,8 +303,8 @@ impl ListWriter {
             let stretch = stretch(squared_length(centroid), (list.squared_length_sum / count) as f32);
             let term = (list.term_sum / count) as f32;
             List { blocks: start..end, term, stretch, squared_length: squared_length(centroid), is_far }
-        };
-        self.lists.iter().zip(centroids.chunks_exact(self.width)).map(entry).collect()
+        });
+        entries.collect()
     }
 
     /// Moves each block to the range of its list. The blocks of a list keep their order, so only its last one has empty slots.
@@ -357,11 +357,10 @@ impl ListWriter {
                 change_factor(to, self.width, ERROR, |error| error * FAR_ERROR_FACTOR);
             }
         }
-        let sketch = |list: u32| &sketches[list as usize * sketch_len..][..sketch_len];
         link_sketches::write_blocks(
             0..table.len() as u32,
             self.width,
-            sketch,
+            |list| &sketches[list as usize * sketch_len..][..sketch_len],
             self.body.part_mut(self.layout.routing.clone()),
         );
     }

@@ -23,7 +23,7 @@ use std::ops::Range;
 use super::checksums::HEADER;
 use super::{checksums, space};
 use crate::codes::link_sketches;
-use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration};
+use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration, u64_at};
 
 pub(super) const MAGIC: [u8; 8] = *b"FLCLUST\n";
 const VERSION: u32 = 1;
@@ -156,7 +156,6 @@ impl ClustersHeader {
             return Err(IndexError::UnsupportedVersion(words[2]));
         }
         let distance = *DISTANCES.get(words[3] as usize).ok_or(IndexError::InvalidHeader)?;
-        let read_u64 = |i: usize| u64::from(words[i]) | u64::from(words[i + 1]) << 32;
         let header = ClustersHeader {
             distance,
             words: words[4],
@@ -165,8 +164,8 @@ impl ClustersHeader {
             blocks: words[7],
             has_duplicates: words[8] != 0,
             query_length: f32::from_bits(words[9]),
-            seed: read_u64(10),
-            codes_len: read_u64(12),
+            seed: u64_at(&words, 10),
+            codes_len: u64_at(&words, 12),
             calibration: bytes[CALIBRATION..].first_chunk().map(Calibration::from_bytes).unwrap_or_default(),
         };
         let is_sound = header.words > 0 && header.width() <= WIDTH_MAX && header.rows as usize <= MAX_ROWS;

@@ -137,8 +137,8 @@ impl<'a> ListRouter<'a> {
     /// Compares the linked lists that may be among the `count` nearest of them.
     fn compare_linked(&mut self, count: usize) {
         let threshold = nth_lowest(self.linked.iter().map(|list| self.estimates[*list as usize]), count);
-        let is_excluded = |list: &u32| self.lower_bounds[*list as usize] > threshold;
-        let (excluded, lists): (Vec<u32>, Vec<u32>) = self.linked.iter().copied().partition(is_excluded);
+        let (excluded, lists): (Vec<u32>, Vec<u32>) =
+            self.linked.iter().copied().partition(|list| self.lower_bounds[*list as usize] > threshold);
         self.linked = excluded;
         self.compare(&lists);
     }

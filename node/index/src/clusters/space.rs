@@ -135,16 +135,17 @@ impl Space {
     pub fn fit(rows: Rows<'_>, distance: Distance, seed: u64) -> Space {
         let width = width(distance, rows.dims());
         let count = rows.len().min(SAMPLE_ROWS);
-        let sampled = || (0..count).map(|i| i * rows.len() / count);
-        sampled().for_each(|row| rows.will_read(row..row + 1));
+        let sampled = (0..count).map(|i| i * rows.len() / count);
+        sampled.clone().for_each(|row| rows.will_read(row..row + 1));
         let mut sample = vec![0.0; count * width];
-        let lengths: Vec<f32> = sampled()
+        let lengths: Vec<f32> = sampled
             .zip(sample.chunks_exact_mut(width))
             .map(|(row, values)| widen(distance, rows.row(row as u32), values).sqrt())
             .collect();
-        let median = |column: usize| percentile(sample.iter().skip(column).step_by(width).copied(), 50);
+        let medians =
+            (0..width).map(|column| percentile(sample.iter().skip(column).step_by(width).copied(), 50));
         let query_length = percentile(lengths.into_iter(), LENGTH_PERCENTILE);
-        Space::new(distance, (0..width).map(median).collect(), query_length, seed)
+        Space::new(distance, medians.collect(), query_length, seed)
     }
 
     pub fn width(&self) -> usize {

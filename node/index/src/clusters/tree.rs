@@ -83,8 +83,9 @@ impl CentroidTree {
         tree.prepare_lists(&ranges);
         // One more iteration lets points move to the lists of neighbouring cells.
         let tasks: Vec<&[u32]> = all.chunks(TASK_POINTS).collect();
-        let assign = |part: &&[u32]| Ok(tree.assign(&points, part[0]..part[0] + part.len() as u32));
-        let lists = parallel::map(&tasks, threads, progress, assign)?;
+        let lists = parallel::map(&tasks, threads, progress, |part| {
+            Ok(tree.assign(&points, part[0]..part[0] + part.len() as u32))
+        })?;
         tree.means.update(&points, &all, &lists.concat());
         tree.prepare_lists(&ranges);
         Ok(tree)
@@ -92,8 +93,9 @@ impl CentroidTree {
 
     /// Groups the centroids by cell. `ranges` contains the lists of each cell.
     fn prepare_lists(&mut self, ranges: &[Range<usize>]) {
-        let prepare = |range: &Range<usize>| (range.start as u32, Centroids::new(&self.means, range.clone()));
-        self.lists = ranges.iter().map(prepare).collect();
+        let lists =
+            ranges.iter().map(|range| (range.start as u32, Centroids::new(&self.means, range.clone())));
+        self.lists = lists.collect();
     }
 
     /// Returns the nearest other lists of each list, by their stretched centroids; `u32::MAX` if there are too few.

@@ -76,18 +76,18 @@ impl Codebooks {
         threads: usize,
         progress: &Progress,
     ) -> Result<Codebooks, Cancelled> {
-        let (groups, blocks) = (subvectors(dims), centroid_blocks(rows));
+        let groups = subvectors(dims);
+        let blocks = centroid_blocks(rows);
         let distinct: Vec<u32> = (0..rows as u32).filter(|row| duplicates.is_first(*row)).collect();
         let sampled_rows = train::sample_rows(distinct.len(), seed);
         let mut sample = vec![[0.0f32; SUBVECTOR_DIMS]; sampled_rows.len() * groups];
-        let write_directions = |i: u32, to: &mut [u8], _: &mut [u8], _: &mut Vec<f32>| {
+        let parts =
+            RowParts::new(bytemuck::cast_slice_mut(&mut sample), groups * size_of::<[f32; SUBVECTOR_DIMS]>());
+        in_parallel(sampled_rows.len(), threads, parts, RowParts::default(), progress, |i, to, _, _| {
             let centred = centred_row(distinct[sampled_rows[i as usize] as usize]);
             let to: &mut [[f32; SUBVECTOR_DIMS]] = bytemuck::cast_slice_mut(to);
             to.iter_mut().zip(split(&centred.direction())).for_each(|(to, group)| *to = group);
-        };
-        let parts =
-            RowParts::new(bytemuck::cast_slice_mut(&mut sample), groups * size_of::<[f32; SUBVECTOR_DIMS]>());
-        in_parallel(sampled_rows.len(), threads, parts, RowParts::default(), progress, write_directions)?;
+        })?;
         let mut centroids = vec![[[0.0; LANES]; SUBVECTOR_DIMS]; groups * blocks];
         let mut halves = vec![[f32::INFINITY; LANES]; groups * blocks];
         let parts =
@@ -96,7 +96,8 @@ impl Codebooks {
             RowParts::new(bytemuck::cast_slice_mut(&mut halves), blocks * size_of::<[f32; LANES]>());
         in_parallel(groups, threads, parts, half_parts, progress, |group, codebook, halves, _| {
             let points = sample.iter().skip(group as usize).step_by(groups).copied().collect::<Vec<_>>();
-            let (codebook, halves) = (bytemuck::cast_slice_mut(codebook), bytemuck::cast_slice_mut(halves));
+            let codebook = bytemuck::cast_slice_mut(codebook);
+            let halves = bytemuck::cast_slice_mut(halves);
             train::train_codebook(
                 &points,
                 rows.min(CENTROIDS_MAX),

@@ -97,21 +97,19 @@ impl<'a> LinkSketches<'a> {
 fn write_block<'s>(links: &[u32; SLOTS], dims: usize, sketch: &impl Fn(u32) -> &'s [u8], to: &mut [u8]) {
     let none: &[u8] = &[];
     let sketches = links.map(|row| sketch::read(if row == NONE { none } else { sketch(row) }, dims));
-    let sign = |slot: usize, i: usize| sketches[slot].bits.get(i).copied().unwrap_or_default();
     let (pairs, rest) = to.split_at_mut(dims.div_ceil(8) * SLOTS);
     for (i, pair) in pairs.as_chunks_mut::<SLOTS>().0.iter_mut().enumerate() {
         for slot in 0..SLOTS / 2 {
-            let (first, second) = (sign(slot, i), sign(slot + SLOTS / 2, i));
+            let first = sketches[slot].bits.get(i).copied().unwrap_or_default();
+            let second = sketches[slot + SLOTS / 2].bits.get(i).copied().unwrap_or_default();
             pair[slot] = first & 15 | second << 4;
             pair[slot + SLOTS / 2] = first >> 4 | second & 0xf0;
         }
     }
-    let words =
-        |factor: fn(&sketch::Sketch<'_>) -> f32| sketches.each_ref().map(|sketch| factor(sketch).to_bits());
     let factors = [
-        words(|sketch| sketch.factors.add),
-        words(|sketch| sketch.factors.scale),
-        words(|sketch| sketch.factors.error),
+        sketches.each_ref().map(|sketch| sketch.factors.add.to_bits()),
+        sketches.each_ref().map(|sketch| sketch.factors.scale.to_bits()),
+        sketches.each_ref().map(|sketch| sketch.factors.error.to_bits()),
         *links,
     ];
     let words = factors.iter().flatten();

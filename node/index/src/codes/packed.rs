@@ -29,7 +29,8 @@ impl PackedCodes {
     /// Copies the codes of these rows; it ignores rows without a code.
     pub fn new(codes: &Codes, rows: impl Iterator<Item = u32>) -> PackedCodes {
         let rows: Vec<u32> = rows.filter(|row| (*row as usize) < codes.len()).collect();
-        let (dims, len) = (codes.dims(), rows.len());
+        let dims = codes.dims();
+        let len = rows.len();
         let storage = match codes.kind() {
             CodeKind::Scalar | CodeKind::Binary => PackedStorage::Blocks(blocks(codes, &rows)),
             CodeKind::Product => {
@@ -80,8 +81,12 @@ fn blocks(codes: &Codes, rows: &[u32]) -> AlignedBytes {
     let mut blocks =
         AlignedBytes::new(link_sketches::blocks(rows.len()) * link_sketches::block_words(dims) * 4);
     let sketches = codes.sketches();
-    let sketch = |row: u32| part(sketches.bytes, row, sketches.stride);
-    link_sketches::write_blocks(rows.iter().copied(), dims, sketch, blocks.bytes_mut());
+    link_sketches::write_blocks(
+        rows.iter().copied(),
+        dims,
+        |row| part(sketches.bytes, row, sketches.stride),
+        blocks.bytes_mut(),
+    );
     blocks
 }
 

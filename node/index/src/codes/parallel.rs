@@ -50,7 +50,8 @@ pub(super) fn in_parallel(
         let mut start = 0;
         while start < len {
             let rows = start..(start + chunk_len).min(len);
-            let (first_part, second_part) = (first.take(rows.len()), second.take(rows.len()));
+            let first_part = first.take(rows.len());
+            let second_part = second.take(rows.len());
             start = rows.end;
             if start < len {
                 let process_chunk = &process_chunk;

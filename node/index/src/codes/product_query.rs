@@ -33,13 +33,15 @@ pub struct ProductQuery<'a> {
 impl<'a> ProductQuery<'a> {
     pub(super) fn new(codes: &'a Codes, centred: &CentredVector) -> ProductQuery<'a> {
         let mut products = vec![[0.0f32; CENTROIDS_MAX]; codebooks::subvectors(codes.dims())];
-        let (mut widest_range, mut lowest_sum) = (0.0f32, 0.0f32);
+        let mut widest_range = 0.0f32;
+        let mut lowest_sum = 0.0f32;
         let groups = products.iter_mut().zip(codes.codebooks()).zip(codebooks::split(&centred.values));
         let lowest_products: Vec<f32> = groups
             .map(|((products, codebook), values)| {
                 (PRODUCT_KERNELS.products)(&values, codebook, products);
                 let (lowest, highest) = value_range(products);
-                (widest_range, lowest_sum) = (widest_range.max(highest - lowest), lowest_sum + lowest);
+                widest_range = widest_range.max(highest - lowest);
+                lowest_sum += lowest;
                 lowest
             })
             .collect();
@@ -102,7 +104,8 @@ impl<'a> ProductQuery<'a> {
 /// Returns the sum of the table entries for a code.
 #[inline]
 fn sum(counts: &[[u8; CENTROIDS_MAX]], codes: &[u8]) -> u32 {
-    let ((eights, rest), (code_eights, code_rest)) = (counts.as_chunks::<8>(), codes.as_chunks::<8>());
+    let (eights, rest) = counts.as_chunks::<8>();
+    let (code_eights, code_rest) = codes.as_chunks::<8>();
     let mut sum = 0;
     for (counts, codes) in eights.iter().zip(code_eights) {
         for (i, counts) in counts.iter().enumerate() {
@@ -114,16 +117,15 @@ fn sum(counts: &[[u8; CENTROIDS_MAX]], codes: &[u8]) -> u32 {
 
 /// Returns the lowest and the highest value, ignoring NaN.
 fn value_range(products: &[f32; CENTROIDS_MAX]) -> (f32, f32) {
-    let (mut lowest, mut highest) = ([f32::INFINITY; LANES], [f32::NEG_INFINITY; LANES]);
+    let mut lowest = [f32::INFINITY; LANES];
+    let mut highest = [f32::NEG_INFINITY; LANES];
     for chunk in products.as_chunks::<LANES>().0 {
         for lane in 0..LANES {
             lowest[lane] = if chunk[lane] < lowest[lane] { chunk[lane] } else { lowest[lane] };
             highest[lane] = if chunk[lane] > highest[lane] { chunk[lane] } else { highest[lane] };
         }
     }
-    let (lowest, highest) = (
-        lowest.into_iter().fold(f32::INFINITY, f32::min),
-        highest.into_iter().fold(f32::NEG_INFINITY, f32::max),
-    );
+    let lowest = lowest.into_iter().fold(f32::INFINITY, f32::min);
+    let highest = highest.into_iter().fold(f32::NEG_INFINITY, f32::max);
     if lowest <= highest { (lowest, highest) } else { (0.0, 0.0) }
 }

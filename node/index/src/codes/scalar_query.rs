@@ -139,10 +139,12 @@ pub(crate) fn lookup_tables(query: &[f32]) -> (Vec<NibblePair>, f32, f32) {
     let mut last = [0.0; GROUP];
     last[..rest.len()].copy_from_slice(rest);
     let groups = groups.iter().chain([&last]);
-    let (mut widest, mut total) = (0.0f32, 0.0f32);
+    let mut widest = 0.0f32;
+    let mut total = 0.0f32;
     for group in groups.clone() {
         let span = group.iter().map(|value| value.abs()).sum::<f32>();
-        (widest, total) = (widest.max(span), total + span);
+        widest = widest.max(span);
+        total += span;
     }
     // The limit ensures that the sum over all groups fits into 16 bits.
     let entry_max = (65_535 / query.len().div_ceil(GROUP).max(1)).clamp(1, 255) as f32;

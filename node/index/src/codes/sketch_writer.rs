@@ -18,8 +18,8 @@ pub(crate) struct SketchWriter {
 impl Codes {
     /// Returns the range of [`Codes::bytes`] with the sketches of these rows.
     pub(crate) fn sketch_range(&self, rows: Range<usize>) -> Range<usize> {
-        let offset = |row: usize| self.layout.sketches + row.min(self.header.len) * self.layout.sketch;
-        offset(rows.start)..offset(rows.end)
+        let start = self.layout.sketches + rows.start.min(self.header.len) * self.layout.sketch;
+        start..self.layout.sketches + rows.end.min(self.header.len) * self.layout.sketch
     }
 }
 

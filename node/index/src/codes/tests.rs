@@ -28,10 +28,12 @@ fn product_code_has_one_byte_per_subvector() {
 #[test]
 fn product_code_distances_have_small_error() {
     for dims in [24, 67, 100, 384] {
-        let (sample, queries) = (clustered(3, 2_000, dims, 30), clustered(3, 20, dims, 30));
+        let sample = clustered(3, 2_000, dims, 30);
+        let queries = clustered(3, 20, dims, 30);
         for distance in DISTANCES {
             let codes = build_codes(&sample, distance, 2);
-            let (mut mean_error, mut mean_bias) = (0.0, 0.0);
+            let mut mean_error = 0.0;
+            let mut mean_bias = 0.0;
             for query in 0..20 {
                 let query = queries.rows().row(query);
                 let tables = codes.product_query(query);
@@ -113,7 +115,8 @@ fn open_accepts_only_valid_codes() {
         (CodeKind::Product, codes.header, codes.bytes())
     );
     let query = sample.rows().row(5);
-    let (before, after) = (codes.product_query(query), opened.product_query(query));
+    let before = codes.product_query(query);
+    let after = opened.product_query(query);
     assert!((0..300).all(|row| before.one(row) == after.one(row)));
     let shifted = Shifted([&[0], codes.bytes()].concat());
     let shifted = Codes::open(Arc::new(shifted), 300).unwrap();

@@ -190,15 +190,14 @@ fn planes_scalar(
     rows: &[u32],
     estimates: &mut SketchEstimates,
 ) {
-    let sum = |bits: &[u8]| {
+    estimate_rows(planes.len() * 8, sketches, terms, rows, estimates, |bits| {
         let mut sums = [0u32; PLANES];
         for (planes, word) in planes.iter().zip(bits.as_chunks::<8>().0) {
             let word = u64::from_le_bytes(*word);
             sums.iter_mut().zip(planes).for_each(|(sum, plane)| *sum += (word & plane).count_ones());
         }
         sums.iter().rev().fold(0, |all, sum| 2 * all + sum)
-    };
-    estimate_rows(planes.len() * 8, sketches, terms, rows, estimates, sum);
+    });
 }
 
 /// Estimates distances from sketches; `sum` is the part that differs between families.
@@ -212,7 +211,9 @@ fn estimate_rows(
     sum: impl Fn(&[u8]) -> u32,
 ) {
     // Separate arrays, so that the compiler vectorises the second loop.
-    let (mut signed, mut scales, mut ones) = ([0.0f32; BATCH_MAX], [0.0f32; BATCH_MAX], [0.0f32; BATCH_MAX]);
+    let mut signed = [0.0f32; BATCH_MAX];
+    let mut scales = [0.0f32; BATCH_MAX];
+    let mut ones = [0.0f32; BATCH_MAX];
     *estimates = SketchEstimates::NONE;
     for (i, row) in rows.iter().take(BATCH_MAX).enumerate() {
         let start = *row as usize * sketches.stride;

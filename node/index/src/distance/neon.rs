@@ -61,7 +61,8 @@ fn total(sums: [float32x4_t; 4]) -> f32 {
 
 fn one<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
     let len = a.len().min(b.len());
-    let ((a, a_rest), (b, b_rest)) = (a[..len].as_chunks::<16>(), b[..len].as_chunks::<16>());
+    let (a, a_rest) = a[..len].as_chunks::<16>();
+    let (b, b_rest) = b[..len].as_chunks::<16>();
     let mut sums = [zero(); 4];
     for (x, y) in a.iter().zip(b) {
         block::<OP>(&mut sums, x, y);

@@ -84,7 +84,8 @@ fn nearest_plain(
     codebook: &[CentroidBlock],
     halves: &[[f32; LANES]],
 ) -> (u8, f32) {
-    let (mut highest, mut indexes) = ([f32::NEG_INFINITY; LANES], [0u32; LANES]);
+    let mut highest = [f32::NEG_INFINITY; LANES];
+    let mut indexes = [0u32; LANES];
     for (i, (centroids, halves)) in (0u32..).zip(codebook.iter().zip(halves)) {
         let products = eight_products(values, centroids);
         for lane in 0..LANES {

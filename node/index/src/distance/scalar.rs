@@ -92,7 +92,8 @@ fn bytes<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
 pub(super) fn byte_sums<const OP: u8>(a: &[i8], b: &[i8]) -> [i32; 3] {
     let mut sums = [0_i32; 3];
     for (x, y) in a.iter().zip(b) {
-        let (x, y) = (i32::from(*x), i32::from(*y));
+        let x = i32::from(*x);
+        let y = i32::from(*y);
         let terms = match OP {
             DOT => [x * y, 0, 0],
             COSINE => [x * y, x * x, y * y],
@@ -110,7 +111,8 @@ pub(super) fn byte_sums<const OP: u8>(a: &[i8], b: &[i8]) -> [i32; 3] {
 #[inline(always)]
 pub(super) fn bits(a: &[f32], b: &[f32]) -> f32 {
     let len = a.len().min(b.len());
-    let ((a, a_last), (b, b_last)) = (a[..len].as_chunks::<2>(), b[..len].as_chunks::<2>());
+    let (a, a_last) = a[..len].as_chunks::<2>();
+    let (b, b_last) = b[..len].as_chunks::<2>();
     let differ: u32 = a.iter().zip(b).map(|(x, y)| (eight(x) ^ eight(y)).count_ones()).sum();
     let last = a_last.iter().zip(b_last).map(|(x, y)| (x.to_bits() ^ y.to_bits()).count_ones());
     (differ + last.sum::<u32>()) as f32

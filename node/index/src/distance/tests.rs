@@ -19,7 +19,8 @@ fn reference(a: &[f32], b: &[f32]) -> [Reference; 4] {
     let dot = sum(&|x, y| x * y);
     let magnitude = sum(&|x, y| (x * y).abs());
     // Each difference is rounded too, relative to its own size; the factor 2 covers that.
-    let (l2, l1) = (sum(&|x, y| (x - y) * (x - y)), sum(&|x, y| (x - y).abs()));
+    let l2 = sum(&|x, y| (x - y) * (x - y));
+    let l1 = sum(&|x, y| (x - y).abs());
     let lengths = (sum(&|x, _| x * x) * sum(&|_, y| y * y)).sqrt();
     let cosine = if lengths == 0.0 { 0.0 } else { dot / lengths };
     [(dot, magnitude), (cosine, 4.0), (l2, 2.0 * l2), (l1, 2.0 * l1)]
@@ -78,7 +79,8 @@ fn check_narrow(dims: usize, random: &mut SeededRandom) {
             .map(|halves| halves.into_iter().map(|half| f16::from_bits(half).to_f32()).collect::<Vec<f32>>());
         for family in families() {
             let [query, row] = packed.each_ref().map(|words| &words[1..]);
-            let (both, itself) = (reference(&wide[0], &wide[1]), reference(&wide[0], &wide[0]));
+            let both = reference(&wide[0], &wide[1]);
+            let itself = reference(&wide[0], &wide[0]);
             for (metric, sum) in family.halves.into_iter().enumerate() {
                 assert_near(family.name, (sum.one)(query, row), both[metric], dims);
                 let fours = sum.four(query, &[row, query, row, query]);
@@ -100,7 +102,8 @@ fn check_narrow(dims: usize, random: &mut SeededRandom) {
             for (metric, expected) in reference(&wide[0], &wide[1]).into_iter().enumerate() {
                 let [query, row] = packed.each_ref().map(|words| &words[1..]);
                 let sum = family.bytes[metric];
-                let (actual, itself) = ((sum.one)(query, row), (sum.one)(query, query));
+                let actual = (sum.one)(query, row);
+                let itself = (sum.one)(query, query);
                 assert_eq!(actual, expected.value as f32, "{} {metric} of {dims}", family.name);
                 let fours = sum.four(query, &[row, query, row, query]);
                 assert_eq!(fours, [actual, itself, actual, itself], "{}, four", family.name);
@@ -170,7 +173,8 @@ fn infinities_and_nan_are_preserved() {
 
 #[test]
 fn distances_have_expected_values() {
-    let (a, b) = ([0.6, 0.8], [1.0, 0.0]);
+    let a = [0.6, 0.8];
+    let b = [1.0, 0.0];
     assert_eq!(Distance::Dot.between(&a, &b), -0.6);
     assert_eq!(Distance::Cosine.between(&a, &b), 1.0 - 0.6);
     assert!((Distance::Euclidean.between(&a, &b) - 0.8).abs() < 1e-6);
@@ -179,7 +183,8 @@ fn distances_have_expected_values() {
     assert_eq!(Distance::UnnormalizedCosine.between(&[0.0; 3], &[1.0; 3]), 1.0);
     assert_eq!(Distance::Hamming.between(&[f32::from_bits(0b1011)], &[f32::from_bits(0b0110)]), 3.0);
     let bytes = |bytes: [i8; 4]| [f32::from_bits(u32::from_le_bytes(bytes.map(|x| x as u8)))];
-    let (a, b) = (bytes([3, 4, 0, 0]), bytes([-128, 127, 127, 0]));
+    let a = bytes([3, 4, 0, 0]);
+    let b = bytes([-128, 127, 127, 0]);
     assert_eq!(Distance::Byte(PackedMetric::Dot).between(&a, &b), -124.0);
     assert_eq!(
         Distance::Byte(PackedMetric::Euclidean).between(&a, &b),

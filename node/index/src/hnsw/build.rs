@@ -226,7 +226,7 @@ impl<M: RowMetric> LayerLinker<'_, M> {
             let mut selector = LinkSelector::new(self.metric, self.rows);
             let mut sorted = Vec::new();
             let mut reserved = Vec::new();
-            let select = |member: &u32| {
+            let links = members.iter().map(|member| {
                 let LinkCandidates { mutual, far_links } = &candidates[*member as usize];
                 sorted.clone_from(mutual);
                 sorted.sort_unstable();
@@ -235,8 +235,8 @@ impl<M: RowMetric> LayerLinker<'_, M> {
                 reserved.clone_from(far_links);
                 add_reserved(*member, &mut reserved);
                 self.final_links(&mut selector, &reserved)
-            };
-            Ok(members.iter().map(select).collect())
+            });
+            Ok(links.collect())
         })
     }
 

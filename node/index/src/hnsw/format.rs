@@ -250,7 +250,8 @@ impl GraphHeader {
         if !is_intact || !header.is_sound() || words[HAS_DUPLICATES] > 1 {
             return Err(IndexError::InvalidHeader);
         }
-        let (expected, actual) = (header.words() * 4, bytes.len() as u64);
+        let expected = header.words() * 4;
+        let actual = bytes.len() as u64;
         if expected != actual {
             return Err(IndexError::WrongLength { expected, actual });
         }
@@ -328,13 +329,13 @@ impl GraphHeader {
             return Err(IndexError::ChecksumMismatch(self.layers));
         }
         let duplicates = view.duplicates();
-        let is_first = |row: &u32| duplicates.is_first(*row);
         let bottom = view.layer(0);
         let mut upper = (1..self.layers).map(|number| view.layer(number));
-        let is_graph_of_first_rows = bottom.links.iter().all(|link| *link == NONE || is_first(link))
-            && upper.all(|layer| layer.rows.iter().all(is_first))
-            && (self.layers == 1 || view.layer(1).below.iter().all(is_first))
-            && (self.layers > 1 || is_first(&self.entry));
+        let is_graph_of_first_rows =
+            bottom.links.iter().all(|link| *link == NONE || duplicates.is_first(*link))
+                && upper.all(|layer| layer.rows.iter().all(|row| duplicates.is_first(*row)))
+                && (self.layers == 1 || view.layer(1).below.iter().all(|row| duplicates.is_first(*row)))
+                && (self.layers > 1 || duplicates.is_first(self.entry));
         if !duplicates.is_sound() || !is_graph_of_first_rows {
             return Err(IndexError::InvalidVertex(0));
         }

@@ -53,11 +53,11 @@ impl Graph {
         codes: &Codes,
     ) -> Option<[(Vec<Neighbor>, Stats); 2]> {
         let view = self.view();
-        let is_plain = |IndexSearch { query, k, .. }: &IndexSearch<'_>| {
+        let are_plain = searches.iter().all(|IndexSearch { query, k, .. }| {
             let has_same_rows = query.rows.len() == codes.len() && query.rows.dims() == codes.dims();
             matches!(query.filter, RowFilter::All) && has_same_rows && *k > 0
-        };
-        if codes.kind() != CodeKind::Scalar || view.is_empty() || !searches.iter().all(is_plain) {
+        });
+        if codes.kind() != CodeKind::Scalar || view.is_empty() || !are_plain {
             return None;
         }
         let layer = view.layer(0).cut(codes.len());
@@ -81,13 +81,21 @@ impl Graph {
             }
             running.iter_mut().for_each(RunningSearch::load_codes);
         }
-        let finish = |RunningSearch { probe, scratch, expanded }: RunningSearch<'_>, search| {
-            let found: Vec<(u32, u32)> = scratch.beam.found().collect();
-            self.pool().put_back(scratch);
-            let mut stats = Stats { visited: expanded, distances: probe.distances };
-            (self.rerank(search, codes, &probe, &found, &mut stats), stats)
-        };
         let [first, second] = running;
-        Some([finish(first, &searches[0]), finish(second, &searches[1])])
+        let first = self.finish_search(first, &searches[0], codes);
+        Some([first, self.finish_search(second, &searches[1], codes)])
+    }
+
+    /// Re-ranks the candidates of a completed search, and returns its buffers to the pool.
+    fn finish_search(
+        &self,
+        RunningSearch { probe, scratch, expanded }: RunningSearch<'_>,
+        search: &IndexSearch<'_>,
+        codes: &Codes,
+    ) -> (Vec<Neighbor>, Stats) {
+        let found: Vec<(u32, u32)> = scratch.beam.found().collect();
+        self.pool().put_back(scratch);
+        let mut stats = Stats { visited: expanded, distances: probe.distances };
+        (self.rerank(search, codes, &probe, &found, &mut stats), stats)
     }
 }

@@ -69,8 +69,8 @@ impl<'a> VectorMetric<'a> {
 
 /// Whether all rows have the same norm, except for zero vectors.
 fn has_equal_norms(rows: Rows<'_>) -> bool {
-    let squared_norm = |row| -Distance::Dot.between(rows.row(row), rows.row(row));
-    let mut squares = (0..rows.len() as u32).map(squared_norm).filter(|square| *square != 0.0);
+    let squares = (0..rows.len() as u32).map(|row| -Distance::Dot.between(rows.row(row), rows.row(row)));
+    let mut squares = squares.filter(|square| *square != 0.0);
     squares
         .next()
         .is_none_or(|first| squares.all(|square| (square - first).abs() <= SQUARED_NORM_TOLERANCE * first))

@@ -73,12 +73,14 @@ fn has_near_copies(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
         return false;
     }
     let [(middle, near), (last, far)] = [found[found.len() / 2], found[found.len() - 1]];
-    let (near, far) = (from_ordered(near), from_ordered(far));
+    let near = from_ordered(near);
+    let far = from_ordered(far);
     // Most searches end here, without reading a row.
     if far - near > DISTANCE_TOLERANCE * far.abs() {
         return false;
     }
-    let (middle, last) = (query.rows.row(middle), query.rows.row(last));
+    let middle = query.rows.row(middle);
+    let last = query.rows.row(last);
     let mut scale = Distance::Euclidean.between(query.vector, last);
     if matches!(query.distance, Distance::Dot | Distance::UnnormalizedCosine) {
         // The length of the query has no effect on the order.
@@ -128,7 +130,8 @@ mod tests {
         let (mut sample, is_copy) = with_copies(&clustered(17, 600, 64, 200), 1_400, 1, 5);
         let mut random = SeededRandom::new(4);
         sample.data.iter_mut().for_each(|value| *value += 1e-4 * random.signed());
-        let (rows, distance) = (sample.rows(), Distance::Euclidean);
+        let rows = sample.rows();
+        let distance = Distance::Euclidean;
         for quantization in [Quantization::None, Quantization::Scalar, Quantization::Product] {
             let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
             let index = QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap();

@@ -59,8 +59,9 @@ pub(super) trait QueryDistance: Sized {
         starts: &mut Vec<(u32, u32)>,
     ) {
         let view = graph.view();
-        let is_small = |number: &usize| view.layer(*number).len() <= SCANNED_PER_CANDIDATE * width;
-        let Some(top) = (1..view.layers()).find(is_small).or((1..view.layers()).last()) else { return };
+        let small =
+            (1..view.layers()).find(|number| view.layer(*number).len() <= SCANNED_PER_CANDIDATE * width);
+        let Some(top) = small.or((1..view.layers()).last()) else { return };
         fresh.clear();
         fresh.extend((0..view.layer(top).len() as u32).take(SCANNED_PER_CANDIDATE * width));
         let mut nearest = (u32::MAX, 0);
@@ -156,7 +157,8 @@ fn descend<L: Layer, M: QueryDistance>(
         let previous = vertex;
         probe.for_each(layer, fresh, |link, link_distance| {
             if link_distance < distance {
-                (vertex, distance) = (link, link_distance);
+                vertex = link;
+                distance = link_distance;
             }
         });
         if vertex == previous {

@@ -37,8 +37,8 @@ impl Graph {
         if near_copies::fill_beam(query, &found, false) {
             return query.rescore(k, self.accepted_vertices(rows.len(), filter), stats);
         }
-        let neighbor = |(row, distance)| Neighbor { row, distance: from_ordered(distance) };
-        found.into_iter().take(k).map(neighbor).collect()
+        let nearest = found.into_iter().take(k);
+        nearest.map(|(row, distance)| Neighbor { row, distance: from_ordered(distance) }).collect()
     }
 
     /// Like [`Graph::search_vectors`], but uses quantized codes, and then re-ranks the best candidates with the full vectors. If
@@ -114,7 +114,8 @@ impl Graph {
 
     /// Returns the first row of each group of equal rows that has an accepted one, among the first `rows` rows.
     fn accepted_vertices<'a>(&'a self, rows: usize, filter: RowFilter<'a>) -> impl Iterator<Item = u32> + 'a {
-        let (duplicates, len) = (self.duplicates(), rows.min(self.view().layer(0).len()));
+        let duplicates = self.duplicates();
+        let len = rows.min(self.view().layer(0).len());
         (0..len as u32)
             .filter(move |row| duplicates.is_first(*row) && duplicates.any(*row, |row| filter.contains(row)))
     }
@@ -133,7 +134,8 @@ impl Graph {
             return Vec::new();
         }
         let mut scratch = self.scratch_with_starts(probe, size);
-        let (bottom, duplicates) = (view.layer(0).cut(rows), view.duplicates());
+        let bottom = view.layer(0).cut(rows);
+        let duplicates = view.duplicates();
         let (found, expanded) = match filter {
             RowFilter::All => {
                 let expanded = scratch.search_layer(&bottom, probe, size, &[]);
@@ -183,7 +185,8 @@ fn search_filtered<M: QueryDistance>(
     accepts: impl Fn(u32) -> bool,
     scratch: &mut Scratch,
 ) -> (Vec<(u32, u32)>, u64) {
-    let (mut candidates, mut accepted) = (take(&mut scratch.candidates), take(&mut scratch.accepted));
+    let mut candidates = take(&mut scratch.candidates);
+    let mut accepted = take(&mut scratch.accepted);
     let mut results = TopK::new(k);
     let add = |row: u32,
                distance: u32,
@@ -248,6 +251,7 @@ fn search_filtered<M: QueryDistance>(
     let found = sorted.iter().map(|key| (*key as u32, (key >> 32) as u32)).collect();
     sorted.clear();
     candidates.clear();
-    (scratch.candidates, scratch.accepted) = (candidates, BinaryHeap::from(sorted));
+    scratch.candidates = candidates;
+    scratch.accepted = BinaryHeap::from(sorted);
     (found, expanded)
 }

@@ -75,7 +75,8 @@ fn dot_product_has_high_recall_near_almost_equal_rows() {
         let norm = row.iter().map(|value| value * value).sum::<f32>().sqrt();
         row.iter_mut().for_each(|value| *value /= norm);
     }
-    let (rows, params) = (sample.rows(), HnswBuildParams::default());
+    let rows = sample.rows();
+    let params = HnswBuildParams::default();
     let graph = build(rows, Distance::Dot, &params, 1, &Progress::new()).unwrap();
     let copy = rows.row(is_copy.iter().position(|is_copy| *is_copy).unwrap() as u32);
     let mut hits = 0;
@@ -140,7 +141,8 @@ fn wider_beam_improves_results() {
             .sum();
         (sum, stats.visited)
     };
-    let (narrow, wide) = (distance_sum(10), distance_sum(300));
+    let narrow = distance_sum(10);
+    let wide = distance_sum(300);
     assert!(narrow.0 >= wide.0 && narrow.1 < wide.1);
 }
 
@@ -160,7 +162,8 @@ fn open_reports_kind_of_damage() {
     assert_eq!(open_damaged(12, 1), IndexError::InvalidHeader);
     assert_eq!(open_damaged(200, 1), IndexError::ChecksumMismatch(0));
     assert_eq!(open_damaged(good.len() - 1, 1), IndexError::ChecksumMismatch(usize::from(good[16]) - 1));
-    let (truncated_len, len) = (good.len() as u64 - 4, good.len() as u64);
+    let truncated_len = good.len() as u64 - 4;
+    let len = good.len() as u64;
     let short = Graph::open(backing(good[..truncated_len as usize].to_vec())).unwrap_err();
     assert_eq!(short, IndexError::WrongLength { expected: len, actual: truncated_len });
 }

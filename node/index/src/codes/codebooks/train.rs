@@ -14,7 +14,8 @@ type Point = [f32; SUBVECTOR_DIMS];
 
 /// Returns a random sample of row numbers in ascending order, one from each interval of equal length.
 pub fn sample_rows(rows: usize, seed: u64) -> Vec<u32> {
-    let (count, mut state) = (rows.min(SAMPLE_ROWS), seed);
+    let count = rows.min(SAMPLE_ROWS);
+    let mut state = seed;
     let starts = (0..=count).map(|i| i * rows / count.max(1)).collect::<Vec<_>>();
     let intervals = starts.windows(2).map(|pair| (pair[0], pair[1] - pair[0]));
     intervals.map(|(start, len)| (start + (next(&mut state) % len.max(1) as u64) as usize) as u32).collect()

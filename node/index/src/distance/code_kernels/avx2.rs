@@ -35,8 +35,8 @@ fn total(sum: __m256i) -> i32 {
 #[target_feature(enable = "avx2")]
 pub(super) fn bytes(query: &[i8], row: &[i8]) -> i32 {
     let len = query.len().min(row.len());
-    let ((query, query_rest), (row, row_rest)) =
-        (query[..len].as_chunks::<32>(), row[..len].as_chunks::<32>());
+    let (query, query_rest) = query[..len].as_chunks::<32>();
+    let (row, row_rest) = row[..len].as_chunks::<32>();
     let mut sum = _mm256_setzero_si256();
     for (q, row) in query.iter().zip(row) {
         let q = load(q);
@@ -49,7 +49,10 @@ pub(super) fn bytes(query: &[i8], row: &[i8]) -> i32 {
 pub(super) fn bytes_four(query: &[i8], rows: &[&[i8]; 4]) -> [i32; 4] {
     let (query, [a, b, c, d]) = truncate_to_shortest(query, rows);
     let (query, query_rest) = query.as_chunks::<32>();
-    let (a, b, c, d) = (a.as_chunks::<32>(), b.as_chunks::<32>(), c.as_chunks::<32>(), d.as_chunks::<32>());
+    let a = a.as_chunks::<32>();
+    let b = b.as_chunks::<32>();
+    let c = c.as_chunks::<32>();
+    let d = d.as_chunks::<32>();
     let mut sums = [_mm256_setzero_si256(); 4];
     for ((((q, a), b), c), d) in query.iter().zip(a.0).zip(b.0).zip(c.0).zip(d.0) {
         let q = load(q);
@@ -87,11 +90,12 @@ pub(super) fn planes(
             super::estimate_rows(48, sketches, terms, rows, estimates, |bits| planes_sum(six, bits))
         }
         ([six, other], []) => {
-            let sum = |bits: &[u8]| match bits.split_at_checked(48) {
-                Some((bits, rest)) => planes_sum(six, bits) + planes_sum(other, rest),
-                None => 0,
-            };
-            super::estimate_rows(96, sketches, terms, rows, estimates, sum);
+            super::estimate_rows(96, sketches, terms, rows, estimates, |bits| {
+                match bits.split_at_checked(48) {
+                    Some((bits, rest)) => planes_sum(six, bits) + planes_sum(other, rest),
+                    None => 0,
+                }
+            });
         }
         _ => super::estimate_rows(planes.len() * 8, sketches, terms, rows, estimates, |bits| {
             planes_sum(planes, bits)
@@ -144,10 +148,13 @@ pub(super) fn rows_within_bound(
 #[target_feature(enable = "avx2")]
 pub(super) fn sketches(counts: &[NibblePair], sketches: &[NibblePair]) -> [u16; SLOTS] {
     let low_half = _mm256_set1_epi8(15);
-    let (mut low, mut low_odd) = (_mm256_setzero_si256(), _mm256_setzero_si256());
-    let (mut high, mut high_odd) = (low, low);
+    let mut low = _mm256_setzero_si256();
+    let mut low_odd = _mm256_setzero_si256();
+    let mut high = low;
+    let mut high_odd = low;
     for (counts, pair) in counts.iter().zip(sketches) {
-        let (counts, pair) = (load_pair(counts), load_pair(pair));
+        let counts = load_pair(counts);
+        let pair = load_pair(pair);
         let first = _mm256_shuffle_epi8(counts, _mm256_and_si256(pair, low_half));
         let second = _mm256_shuffle_epi8(counts, _mm256_and_si256(_mm256_srli_epi16::<4>(pair), low_half));
         low = _mm256_add_epi16(low, first);
@@ -158,9 +165,8 @@ pub(super) fn sketches(counts: &[NibblePair], sketches: &[NibblePair]) -> [u16; 
     let mut sums = [0; SLOTS];
     for (all, odd, offset) in [(low, low_odd, 0), (high, high_odd, SLOTS / 2)] {
         let even = _mm256_sub_epi16(all, _mm256_slli_epi16::<8>(odd));
-        let fold =
-            |both: __m256i| _mm_add_epi16(_mm256_castsi256_si128(both), _mm256_extracti128_si256::<1>(both));
-        let (even, odd) = (fold(even), fold(odd));
+        let even = add_halves(even);
+        let odd = add_halves(odd);
         for (part, offset) in
             [(_mm_unpacklo_epi16(even, odd), offset), (_mm_unpackhi_epi16(even, odd), offset + 8)]
         {
@@ -169,4 +175,10 @@ pub(super) fn sketches(counts: &[NibblePair], sketches: &[NibblePair]) -> [u16; 
         }
     }
     sums
+}
+
+#[inline]
+#[target_feature(enable = "avx2")]
+fn add_halves(both: __m256i) -> __m128i {
+    _mm_add_epi16(_mm256_castsi256_si128(both), _mm256_extracti128_si256::<1>(both))
 }

@@ -54,7 +54,8 @@ fn fold(sums: __m512i) -> __m128i {
 #[target_feature(enable = "avx512f,avx512bw,avx512vnni")]
 pub(super) fn bytes(query: &[i8], row: &[i8]) -> i32 {
     let len = query.len().min(row.len());
-    let (mut sum, mut all) = (_mm512_setzero_si512(), _mm512_setzero_si512());
+    let mut sum = _mm512_setzero_si512();
+    let mut all = _mm512_setzero_si512();
     for (query, row) in query[..len].chunks(64).zip(row[..len].chunks(64)) {
         let query = load(query);
         sum = step(sum, query, load(row));
@@ -70,8 +71,12 @@ pub(super) fn bytes_four(query: &[i8], rows: &[&[i8]; 4]) -> [i32; 4] {
     // they cannot inline the closure.
     let (query, [a, b, c, d]) = truncate_to_shortest(query, rows);
     let (query, rest) = query.as_chunks::<64>();
-    let (a, b, c, d) = (a.as_chunks::<64>(), b.as_chunks::<64>(), c.as_chunks::<64>(), d.as_chunks::<64>());
-    let (mut sums, mut all) = ([_mm512_setzero_si512(); 4], _mm512_setzero_si512());
+    let a = a.as_chunks::<64>();
+    let b = b.as_chunks::<64>();
+    let c = c.as_chunks::<64>();
+    let d = d.as_chunks::<64>();
+    let mut sums = [_mm512_setzero_si512(); 4];
+    let mut all = _mm512_setzero_si512();
     for ((((query, a), b), c), d) in query.iter().zip(a.0).zip(b.0).zip(c.0).zip(d.0) {
         let query = load(query);
         all = add_up(all, query);
@@ -88,7 +93,8 @@ pub(super) fn bytes_four(query: &[i8], rows: &[&[i8]; 4]) -> [i32; 4] {
     }
     // Transposes, so that the totals of the four rows are added in parallel.
     let [a, b, c, d] = sums;
-    let (ab, cd) = (_mm_hadd_epi32(fold(a), fold(b)), _mm_hadd_epi32(fold(c), fold(d)));
+    let ab = _mm_hadd_epi32(fold(a), fold(b));
+    let cd = _mm_hadd_epi32(fold(c), fold(d));
     let all = fold(all);
     let all = _mm_hadd_epi32(all, all);
     let excess = _mm_mullo_epi32(_mm_hadd_epi32(all, all), _mm_set1_epi32(UNSIGNED_OFFSET));
@@ -113,11 +119,12 @@ pub(super) fn planes(
             super::estimate_rows(48, sketches, terms, rows, estimates, |bits| planes_sum(six, bits))
         }
         ([six, other], []) => {
-            let sum = |bits: &[u8]| match bits.split_at_checked(48) {
-                Some((bits, rest)) => planes_sum(six, bits) + planes_sum(other, rest),
-                None => 0,
-            };
-            super::estimate_rows(96, sketches, terms, rows, estimates, sum);
+            super::estimate_rows(96, sketches, terms, rows, estimates, |bits| {
+                match bits.split_at_checked(48) {
+                    Some((bits, rest)) => planes_sum(six, bits) + planes_sum(other, rest),
+                    None => 0,
+                }
+            });
         }
         _ => super::estimate_rows(planes.len() * 8, sketches, terms, rows, estimates, |bits| {
             planes_sum(planes, bits)
@@ -131,7 +138,8 @@ pub(super) fn planes(
 fn planes_sum(planes: &[[u64; PLANES]], bits: &[u8]) -> u32 {
     let spread = _mm512_setr_epi64(0, 0, 0, 0, 1, 1, 1, 1);
     let mut counts = _mm512_setzero_si512();
-    let ((pairs, last), (words, last_word)) = (planes.as_chunks::<2>(), bits.as_chunks::<16>());
+    let (pairs, last) = planes.as_chunks::<2>();
+    let (words, last_word) = bits.as_chunks::<16>();
     for (planes, words) in pairs.iter().zip(words) {
         // SAFETY: the arrays are 64 and 16 readable bytes and the loads need no alignment.
         let (planes, words) =
@@ -149,29 +157,34 @@ fn planes_sum(planes: &[[u64; PLANES]], bits: &[u8]) -> u32 {
     _mm512_reduce_add_epi64(weighted) as u32
 }
 
+const HALF: usize = SLOTS / 2;
+
 /// Returns the mask of 16 rows that satisfy the condition of [`BoundCondition`]. The order of operations is the same in every family.
 #[inline]
 #[target_feature(enable = "avx512f")]
 fn half_within_bound(sums: __m256i, half: usize, block: &SketchBlock<'_>, condition: &BoundCondition) -> u16 {
-    const HALF: usize = SLOTS / 2;
-    let floats = |all: &[f32; SLOTS]| {
-        let [first, second] = [&all[..HALF], &all[HALF..]];
-        let part = if half == 0 { first } else { second };
-        // SAFETY: both parts are 16 readable floats and the load needs no alignment.
-        unsafe { _mm512_loadu_ps(part.as_ptr()) }
-    };
     let links = if half == 0 { &block.links[..HALF] } else { &block.links[HALF..] };
     // SAFETY: both parts are 16 readable integers and the load needs no alignment.
     let links = unsafe { _mm512_loadu_si512(links.as_ptr().cast()) };
     let sums = _mm512_cvtepi32_ps(_mm512_cvtepu16_epi32(sums));
     let signed =
         _mm512_add_ps(_mm512_mul_ps(_mm512_set1_ps(condition.step), sums), _mm512_set1_ps(condition.lowest));
-    let distances = _mm512_add_ps(floats(block.add), _mm512_mul_ps(floats(block.scale), signed));
-    let errors = _mm512_mul_ps(_mm512_set1_ps(condition.doubt), floats(block.error));
+    let distances =
+        _mm512_add_ps(load_half(block.add, half), _mm512_mul_ps(load_half(block.scale, half), signed));
+    let errors = _mm512_mul_ps(_mm512_set1_ps(condition.doubt), load_half(block.error, half));
     let lower_bounds = _mm512_add_ps(distances, errors);
     let within = _mm512_cmp_ps_mask::<_CMP_LE_OQ>(lower_bounds, _mm512_set1_ps(condition.bound));
     let is_nan = _mm512_cmp_ps_mask::<_CMP_UNORD_Q>(lower_bounds, lower_bounds);
     (within | is_nan) & _mm512_cmpneq_epi32_mask(links, _mm512_set1_epi32(-1))
+}
+
+#[inline]
+#[target_feature(enable = "avx512f")]
+fn load_half(all: &[f32; SLOTS], half: usize) -> __m512 {
+    let [first, second] = [&all[..HALF], &all[HALF..]];
+    let part = if half == 0 { first } else { second };
+    // SAFETY: both parts are 16 readable floats and the load needs no alignment.
+    unsafe { _mm512_loadu_ps(part.as_ptr()) }
 }
 
 #[target_feature(enable = "avx512f,avx512bw,avx512vl")]
@@ -181,8 +194,8 @@ pub(super) fn rows_within_bound(
     condition: &BoundCondition,
 ) -> u32 {
     let [first, second] = sums(counts, block.sketches);
-    let (first, second) =
-        (half_within_bound(first, 0, block, condition), half_within_bound(second, 1, block, condition));
+    let first = half_within_bound(first, 0, block, condition);
+    let second = half_within_bound(second, 1, block, condition);
     u32::from(second) << 16 | u32::from(first)
 }
 
@@ -208,8 +221,10 @@ fn load_pairs(pairs: &[NibblePair; 2]) -> __m512i {
 #[target_feature(enable = "avx512f,avx512bw,avx512vl")]
 fn sums(counts: &[NibblePair], sketches: &[NibblePair]) -> [__m256i; 2] {
     let low_half = _mm512_set1_epi8(15);
-    let (mut low, mut low_odd) = (_mm512_setzero_si512(), _mm512_setzero_si512());
-    let (mut high, mut high_odd) = (low, low);
+    let mut low = _mm512_setzero_si512();
+    let mut low_odd = _mm512_setzero_si512();
+    let mut high = low;
+    let mut high_odd = low;
     let mut add = |counts: __m512i, pairs: __m512i| {
         let first = _mm512_shuffle_epi8(counts, _mm512_and_si512(pairs, low_half));
         let second = _mm512_shuffle_epi8(counts, _mm512_and_si512(_mm512_srli_epi16::<4>(pairs), low_half));
@@ -219,8 +234,8 @@ fn sums(counts: &[NibblePair], sketches: &[NibblePair]) -> [__m256i; 2] {
         high_odd = _mm512_add_epi16(high_odd, _mm512_srli_epi16::<8>(second));
     };
     let len = counts.len().min(sketches.len());
-    let ((counts, last), (sketches, last_sketches)) =
-        (counts[..len].as_chunks::<2>(), sketches[..len].as_chunks::<2>());
+    let (counts, last) = counts[..len].as_chunks::<2>();
+    let (sketches, last_sketches) = sketches[..len].as_chunks::<2>();
     for (counts, pairs) in counts.iter().zip(sketches) {
         add(load_pairs(counts), load_pairs(pairs));
     }
@@ -235,12 +250,16 @@ fn sums(counts: &[NibblePair], sketches: &[NibblePair]) -> [__m256i; 2] {
 #[target_feature(enable = "avx512f,avx512bw,avx512vl")]
 fn sums_of_both(all: __m512i, odd: __m512i) -> __m256i {
     let even = _mm512_sub_epi16(all, _mm512_slli_epi16::<8>(odd));
-    let fold = |sums: __m512i| {
-        let two = _mm256_add_epi16(_mm512_castsi512_si256(sums), _mm512_extracti64x4_epi64::<1>(sums));
-        _mm_add_epi16(_mm256_castsi256_si128(two), _mm256_extracti128_si256::<1>(two))
-    };
-    let (even, odd) = (fold(even), fold(odd));
+    let even = add_quarters(even);
+    let odd = add_quarters(odd);
     _mm256_set_m128i(_mm_unpackhi_epi16(even, odd), _mm_unpacklo_epi16(even, odd))
+}
+
+#[inline]
+#[target_feature(enable = "avx512f,avx512bw,avx512vl")]
+fn add_quarters(sums: __m512i) -> __m128i {
+    let two = _mm256_add_epi16(_mm512_castsi512_si256(sums), _mm512_extracti64x4_epi64::<1>(sums));
+    _mm_add_epi16(_mm256_castsi256_si128(two), _mm256_extracti128_si256::<1>(two))
 }
 
 /// Returns the sums as one array.

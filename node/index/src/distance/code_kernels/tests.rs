@@ -9,7 +9,8 @@ fn code_kernels_return_identical_results() {
     };
     for len in [0, 1, 31, 32, 33, 64, 95, 384, 1000, 4096] {
         let mut row = || -> Vec<i8> { (0..len).map(|_| ((random() % 255) as i32 - 127) as i8).collect() };
-        let (query, rows) = (row(), [row(), row(), row(), row()]);
+        let query = row();
+        let rows = [row(), row(), row(), row()];
         let rows: [&[i8]; 4] = [0, 1, 2, 3].map(|i| &rows[i][..]);
         let extreme = vec![-127i8; len];
         for family in families() {
@@ -23,7 +24,9 @@ fn code_kernels_return_identical_results() {
     for words in [0usize, 1, 6, 12, 1024] {
         let mut word = || u64::from(random()) << 33 ^ u64::from(random());
         let planes: Vec<[u64; PLANES]> = (0..words).map(|_| std::array::from_fn(|_| word())).collect();
-        let (add, scale, error) = (0.5f32, 0.25f32, 2.0f32);
+        let add = 0.5f32;
+        let scale = 0.25f32;
+        let error = 2.0f32;
         let mut sketches = Vec::new();
         for _ in 0..2 {
             let bits: Vec<u8> = (0..words).flat_map(|_| word().to_le_bytes()).collect();
@@ -70,7 +73,9 @@ fn code_kernels_return_identical_results() {
             let found = (family.sketch_sums)(&counts, &sketches);
             assert_eq!(found, sums, "{} {pairs}", family.name);
         }
-        let (add, scale, error) = ([0.25; SLOTS], [-1.5; SLOTS], [2.0; SLOTS]);
+        let add = [0.25; SLOTS];
+        let scale = [-1.5; SLOTS];
+        let error = [2.0; SLOTS];
         let mut links = [7; SLOTS];
         links[3] = u32::MAX;
         let block =

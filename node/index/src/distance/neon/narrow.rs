@@ -11,10 +11,12 @@ use super::{load, step, total, zero};
 
 pub(super) fn angle(a: &[f32], b: &[f32]) -> f32 {
     let len = a.len().min(b.len());
-    let ((a, a_rest), (b, b_rest)) = (a[..len].as_chunks::<4>(), b[..len].as_chunks::<4>());
+    let (a, a_rest) = a[..len].as_chunks::<4>();
+    let (b, b_rest) = b[..len].as_chunks::<4>();
     let mut sums = [zero(); 3];
     let mut add = |x: &[f32; 4], y: &[f32; 4]| {
-        let (x, y) = (load(x), load(y));
+        let x = load(x);
+        let y = load(y);
         for (sum, (x, y)) in sums.iter_mut().zip([(x, y), (x, x), (y, y)]) {
             *sum = step::<DOT>(*sum, x, y);
         }
@@ -27,14 +29,17 @@ pub(super) fn angle(a: &[f32], b: &[f32]) -> f32 {
 #[allow(unused_unsafe)]
 pub(super) fn bytes<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
     let len = a.len().min(b.len());
-    let (a, b): (&[i8], &[i8]) = (cast_slice(&a[..len]), cast_slice(&b[..len]));
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<8>(), b.as_chunks::<8>());
+    let a: &[i8] = cast_slice(&a[..len]);
+    let b: &[i8] = cast_slice(&b[..len]);
+    let (a, a_rest) = a.as_chunks::<8>();
+    let (b, b_rest) = b.as_chunks::<8>();
     let mut totals = byte_sums::<OP>(a_rest, b_rest);
     // SAFETY: each load reads the 8 bytes of an array and needs no alignment; every aarch64 target has NEON.
     unsafe {
         let mut sums = [vdupq_n_s32(0); 3];
         for (x, y) in a.iter().zip(b) {
-            let (x, y) = (vld1_s8(x.as_ptr()), vld1_s8(y.as_ptr()));
+            let x = vld1_s8(x.as_ptr());
+            let y = vld1_s8(y.as_ptr());
             let terms = match OP {
                 DOT | COSINE => vmull_s8(x, y),
                 _ => vabdl_s8(x, y),
@@ -62,15 +67,15 @@ pub(super) fn bytes<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
 #[allow(unused_unsafe)]
 pub(super) fn bits(a: &[f32], b: &[f32]) -> f32 {
     let len = a.len().min(b.len());
-    let (a, b): (&[u8], &[u8]) = (cast_slice(&a[..len]), cast_slice(&b[..len]));
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<16>(), b.as_chunks::<16>());
+    let a: &[u8] = cast_slice(&a[..len]);
+    let b: &[u8] = cast_slice(&b[..len]);
+    let (a, a_rest) = a.as_chunks::<16>();
+    let (b, b_rest) = b.as_chunks::<16>();
     let rest: u32 = a_rest.iter().zip(b_rest).map(|(x, y)| (x ^ y).count_ones()).sum();
     // SAFETY: each load reads the 16 bytes of an array and needs no alignment; every aarch64 target has NEON.
     let sum: u32 = unsafe {
-        let count = |(x, y): (&[u8; 16], &[u8; 16])| {
-            u32::from(vaddlvq_u8(vcntq_u8(veorq_u8(vld1q_u8(x.as_ptr()), vld1q_u8(y.as_ptr())))))
-        };
-        a.iter().zip(b).map(count).sum()
+        let differences = a.iter().zip(b).map(|(x, y)| veorq_u8(vld1q_u8(x.as_ptr()), vld1q_u8(y.as_ptr())));
+        differences.map(|bits| u32::from(vaddlvq_u8(vcntq_u8(bits)))).sum()
     };
     (sum + rest) as f32
 }

@@ -13,7 +13,10 @@ pub(super) fn one(a: &[f32], b: &[f32]) -> f32 {
 pub(super) fn four(query: &[f32], rows: &[&[f32]; 4]) -> [f32; 4] {
     let (query, [a, b, c, d]) = truncate_to_shortest(query, rows);
     let (query, query_last) = query.as_chunks::<2>();
-    let (a, b, c, d) = (a.as_chunks::<2>(), b.as_chunks::<2>(), c.as_chunks::<2>(), d.as_chunks::<2>());
+    let a = a.as_chunks::<2>();
+    let b = b.as_chunks::<2>();
+    let c = c.as_chunks::<2>();
+    let d = d.as_chunks::<2>();
     let mut differ = [0; 4];
     for ((((query, a), b), c), d) in query.iter().zip(a.0).zip(b.0).zip(c.0).zip(d.0) {
         for (differ, row) in differ.iter_mut().zip([a, b, c, d]) {

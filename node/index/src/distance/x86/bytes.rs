@@ -96,11 +96,14 @@ fn finish_rows<const OP: u8, const N: usize>(
 #[target_feature(enable = "avx2")]
 pub(super) fn one16<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
     let (a, [b]) = truncate_to_shortest(a, &[b]);
-    let (a, b) = (cast_slice::<_, i8>(a).as_chunks::<16>(), cast_slice::<_, i8>(b).as_chunks::<16>());
-    let (mut sum, mut query_squares, mut square) =
-        (_mm256_setzero_si256(), _mm256_setzero_si256(), _mm256_setzero_si256());
+    let a = cast_slice::<_, i8>(a).as_chunks::<16>();
+    let b = cast_slice::<_, i8>(b).as_chunks::<16>();
+    let mut sum = _mm256_setzero_si256();
+    let mut query_squares = _mm256_setzero_si256();
+    let mut square = _mm256_setzero_si256();
     for (x, y) in a.0.iter().zip(b.0) {
-        let (x, y) = (shorts16(x), shorts16(y));
+        let x = shorts16(x);
+        let y = shorts16(y);
         sum = _mm256_add_epi32(sum, pairs16::<OP>(x, y));
         if OP == COSINE {
             query_squares = _mm256_add_epi32(query_squares, pairs16::<DOT>(x, x));
@@ -121,8 +124,9 @@ pub(super) fn four16<const OP: u8>(query: &[f32], rows: &[&[f32]; 4]) -> [f32; 4
     let (b, b_rest) = cast_slice::<_, i8>(b).as_chunks::<16>();
     let (c, c_rest) = cast_slice::<_, i8>(c).as_chunks::<16>();
     let (d, d_rest) = cast_slice::<_, i8>(d).as_chunks::<16>();
-    let (mut sums, mut squares, mut query_squares) =
-        ([_mm256_setzero_si256(); 4], [_mm256_setzero_si256(); 4], _mm256_setzero_si256());
+    let mut sums = [_mm256_setzero_si256(); 4];
+    let mut squares = [_mm256_setzero_si256(); 4];
+    let mut query_squares = _mm256_setzero_si256();
     for ((((query, a), b), c), d) in query.iter().zip(a).zip(b).zip(c).zip(d) {
         let x = shorts16(query);
         if OP == COSINE {
@@ -146,11 +150,14 @@ pub(super) fn four16<const OP: u8>(query: &[f32], rows: &[&[f32]; 4]) -> [f32; 4
 #[target_feature(enable = "avx512f,avx512bw")]
 pub(super) fn one32<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
     let (a, [b]) = truncate_to_shortest(a, &[b]);
-    let (a, b) = (cast_slice::<_, i8>(a).as_chunks::<32>(), cast_slice::<_, i8>(b).as_chunks::<32>());
-    let (mut sum, mut query_squares, mut square) =
-        (_mm512_setzero_si512(), _mm512_setzero_si512(), _mm512_setzero_si512());
+    let a = cast_slice::<_, i8>(a).as_chunks::<32>();
+    let b = cast_slice::<_, i8>(b).as_chunks::<32>();
+    let mut sum = _mm512_setzero_si512();
+    let mut query_squares = _mm512_setzero_si512();
+    let mut square = _mm512_setzero_si512();
     for (x, y) in a.0.iter().zip(b.0) {
-        let (x, y) = (shorts32(x), shorts32(y));
+        let x = shorts32(x);
+        let y = shorts32(y);
         sum = _mm512_add_epi32(sum, pairs32::<OP>(x, y));
         if OP == COSINE {
             query_squares = _mm512_add_epi32(query_squares, pairs32::<DOT>(x, x));
@@ -171,8 +178,9 @@ pub(super) fn four32<const OP: u8>(query: &[f32], rows: &[&[f32]; 4]) -> [f32; 4
     let (b, b_rest) = cast_slice::<_, i8>(b).as_chunks::<32>();
     let (c, c_rest) = cast_slice::<_, i8>(c).as_chunks::<32>();
     let (d, d_rest) = cast_slice::<_, i8>(d).as_chunks::<32>();
-    let (mut sums, mut squares, mut query_squares) =
-        ([_mm512_setzero_si512(); 4], [_mm512_setzero_si512(); 4], _mm512_setzero_si512());
+    let mut sums = [_mm512_setzero_si512(); 4];
+    let mut squares = [_mm512_setzero_si512(); 4];
+    let mut query_squares = _mm512_setzero_si512();
     for ((((query, a), b), c), d) in query.iter().zip(a).zip(b).zip(c).zip(d) {
         let x = shorts32(query);
         if OP == COSINE {

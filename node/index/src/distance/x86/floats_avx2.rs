@@ -43,8 +43,10 @@ fn total(sums: __m256) -> f32 {
 #[target_feature(enable = "avx2,fma,f16c")]
 pub(super) fn one<const OP: u8, const WORDS: usize>(a: &[f32], b: &[f32]) -> f32 {
     let (a, [b]) = truncate_to_shortest(a, &[b]);
-    let ((a, a_last), (b, b_last)) = (a.as_chunks::<WORDS>(), b.as_chunks::<WORDS>());
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<4>(), b.as_chunks::<4>());
+    let (a, a_last) = a.as_chunks::<WORDS>();
+    let (b, b_last) = b.as_chunks::<WORDS>();
+    let (a, a_rest) = a.as_chunks::<4>();
+    let (b, b_rest) = b.as_chunks::<4>();
     let mut sums = [[_mm256_setzero_ps(); 4]; 3];
     let mut add = |lane: usize, x: __m256, y: __m256| {
         sums[0][lane] = step::<OP>(sums[0][lane], x, y);
@@ -89,13 +91,11 @@ pub(super) fn four<const OP: u8, const WORDS: usize>(query: &[f32], rows: &[&[f3
             sums[i][lane] = step::<OP>(sums[i][lane], x, load(rows[i]));
         }
     };
-    let ((query, query_rest), (a, a_rest), (b, b_rest), (c, c_rest), (d, d_rest)) = (
-        query.as_chunks::<2>(),
-        a.as_chunks::<2>(),
-        b.as_chunks::<2>(),
-        c.as_chunks::<2>(),
-        d.as_chunks::<2>(),
-    );
+    let (query, query_rest) = query.as_chunks::<2>();
+    let (a, a_rest) = a.as_chunks::<2>();
+    let (b, b_rest) = b.as_chunks::<2>();
+    let (c, c_rest) = c.as_chunks::<2>();
+    let (d, d_rest) = d.as_chunks::<2>();
     for ((((query, a), b), c), d) in query.iter().zip(a).zip(b).zip(c).zip(d) {
         for lane in 0..2 {
             add(lane, &query[lane], [&a[lane], &b[lane], &c[lane], &d[lane]]);

@@ -35,8 +35,10 @@ fn step<const OP: u8>(sum: __m512, x: __m512, y: __m512) -> __m512 {
 #[target_feature(enable = "avx512f")]
 pub(super) fn one<const OP: u8, const WORDS: usize>(a: &[f32], b: &[f32]) -> f32 {
     let (a, [b]) = truncate_to_shortest(a, &[b]);
-    let ((a, a_last), (b, b_last)) = (a.as_chunks::<WORDS>(), b.as_chunks::<WORDS>());
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<4>(), b.as_chunks::<4>());
+    let (a, a_last) = a.as_chunks::<WORDS>();
+    let (b, b_last) = b.as_chunks::<WORDS>();
+    let (a, a_rest) = a.as_chunks::<4>();
+    let (b, b_rest) = b.as_chunks::<4>();
     let mut sums = [[_mm512_setzero_ps(); 4]; 3];
     let mut add = |lane: usize, x: __m512, y: __m512| {
         sums[0][lane] = step::<OP>(sums[0][lane], x, y);
@@ -73,8 +75,9 @@ pub(super) fn four<const OP: u8, const WORDS: usize>(query: &[f32], rows: &[&[f3
     let (b, b_last) = b.as_chunks::<WORDS>();
     let (c, c_last) = c.as_chunks::<WORDS>();
     let (d, d_last) = d.as_chunks::<WORDS>();
-    let (mut sums, mut squares, mut query_squares) =
-        ([_mm512_setzero_ps(); 4], [_mm512_setzero_ps(); 4], _mm512_setzero_ps());
+    let mut sums = [_mm512_setzero_ps(); 4];
+    let mut squares = [_mm512_setzero_ps(); 4];
+    let mut query_squares = _mm512_setzero_ps();
     let mut add = |query: &[f32; WORDS], rows: [&[f32; WORDS]; 4]| {
         let x = load(query);
         if OP == COSINE {
