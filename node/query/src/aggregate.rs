@@ -161,7 +161,8 @@ fn count_from_terms(
         }
         let terms_max = segment.rows() as usize / ROWS_PER_TERM;
         let Some(counts) = segment.term_counts(&field.name, terms_max)? else { return Ok(None) };
-        let (mut list, mut other_count) = (Vec::with_capacity(counts.terms.len()), 0);
+        let mut list = Vec::with_capacity(counts.terms.len());
+        let mut other_count = 0;
         for (text, count) in counts.terms {
             match GroupName::of(Datum::Text(&text), 0) {
                 Some(name) => list.push(Group { name, count, nested: vec![] }),

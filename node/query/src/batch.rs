@@ -32,12 +32,12 @@ pub fn search_batch(
         }
         search_segment(number, *segment, rounds.iter_mut().flatten().collect())?;
     }
-    let finish = |(round, search): (Option<RunningRound<'_>>, &&PartitionSearch)| {
+    let results = rounds.into_iter().zip(searches).map(|(round, search)| {
         let Some(round) = round else { return super::search(segments, spec, search, cancelled) };
         let (hits, plan) = round.finish(segments, cancelled)?;
         Ok(SearchResult { hits, plan, ..SearchResult::default() })
-    };
-    rounds.into_iter().zip(searches).map(finish).collect()
+    });
+    results.collect()
 }
 
 /// Adds the hits of the segment at position `number` to all rounds.

@@ -45,11 +45,8 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
     let search = round.search;
     let vector = search.column_name();
     let all_rows = (segment.rows() as usize).max(ALL_ROWS_EF_MIN);
-    // A scan of all lists is far cheaper than an exact scan, and misses only rows beyond its widest error bounds.
-    let has_exhaustive_search =
-        || !round.is_multi && segment.clusters(vector).is_some_and(|index| index.has_error_bounds());
     if search.recall_goal == RecallGoal::Reference {
-        return (all_rows, round.exact || !has_exhaustive_search());
+        return (all_rows, round.exact || !has_exhaustive_search(segment, round));
     }
     if let Some(target) = search.target_recall {
         return match calibrated_ef(segment, round, target) {
@@ -59,7 +56,7 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
                 (ef.max(share_of(search.ef, segment, round)), round.exact)
             }
             Some(ef) => (ef, round.exact),
-            None => (all_rows, round.exact || !has_exhaustive_search()),
+            None => (all_rows, round.exact || !has_exhaustive_search(segment, round)),
         };
     }
     let ef = share_of(search.ef, segment, round);
@@ -67,6 +64,13 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
         return (ef, round.exact);
     };
     (ef.max(calibrated_ef(segment, round, target).unwrap_or(all_rows)), round.exact || target >= 1.0)
+}
+
+/// Whether a scan of all lists can replace an exact scan. It is far cheaper, and misses only rows beyond its widest
+/// error bounds.
+fn has_exhaustive_search(segment: &dyn SegmentView, round: &SearchRound<'_>) -> bool {
+    !round.is_multi
+        && segment.clusters(round.search.column_name()).is_some_and(|index| index.has_error_bounds())
 }
 
 /// Returns the number of candidates for this recall, or `None` if no measured number reaches it.

@@ -94,8 +94,8 @@ pub(super) fn graph_request<'a>(
     let is_plain =
         round.filter.is_none() && !round.is_multi && round.search.is_by_vector() && input.accepted > 0;
     let SegmentPlan::Graph { ef } = is_plain.then(|| choose(&input))? else { return None };
-    let (vector, rerank_count) =
-        (round.search.column_name(), rerank_count(round).filter(|_| input.has_codes));
+    let vector = round.search.column_name();
+    let rerank_count = rerank_count(round).filter(|_| input.has_codes);
     Some(NearestQuery {
         vector,
         query,
@@ -144,11 +144,11 @@ pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>)
         return u64::MAX;
     }
     let Some(RoundFilter { filter, .. }) = round.filter else { return input.cost() };
-    let filter_cost = match segment.has_cached_matches(filter) {
+    let filter_cost = if segment.has_cached_matches(filter) {
         // The deleted rows must be removed from the cached ones.
-        true if input.accepted < input.rows => input.rows,
-        true => 0,
-        false => segment.cost(filter).saturating_mul(FILTER_VALUE),
+        if input.accepted < input.rows { input.rows } else { 0 }
+    } else {
+        segment.cost(filter).saturating_mul(FILTER_VALUE)
     };
     // A filter that accepts few rows makes a scan cheap, and one that accepts many rows a graph search.
     let halvings = 0..=input.accepted.max(1).ilog2();
@@ -292,8 +292,7 @@ impl SegmentSearch<'_> {
             rows: None,
         };
         let found = self.segment.nearest(&nearest, &mut self.stats)?;
-        let passes = |neighbor: &&Neighbor| self.rows.is_none_or(|rows| rows.contains(neighbor.row));
-        Ok(found.iter().filter(passes).count())
+        Ok(found.iter().filter(|neighbor| self.rows.is_none_or(|rows| rows.contains(neighbor.row))).count())
     }
 
     /// Searches exactly and includes ties with the last hit. A segment breaks ties by row, but the result needs the order of
@@ -303,9 +302,6 @@ impl SegmentSearch<'_> {
         let found = self.nearest(Method::Exact, limit.saturating_add(TIES_CHECKED))?;
         let last = limit.checked_sub(1).and_then(|last| found.get(last));
         let furthest = found.get(limit.saturating_add(TIES_CHECKED - 1));
-        let are_tied = |a: &Neighbor, b: &Neighbor| {
-            a.distance == b.distance || a.distance.is_nan() && b.distance.is_nan()
-        };
         match last.zip(furthest) {
             Some((last, furthest)) if are_tied(last, furthest) => {
                 self.nearest(Method::Exact, limit.saturating_add(TIES_MAX))
@@ -313,4 +309,8 @@ impl SegmentSearch<'_> {
             _ => Ok(found),
         }
     }
+}
+
+fn are_tied(a: &Neighbor, b: &Neighbor) -> bool {
+    a.distance == b.distance || a.distance.is_nan() && b.distance.is_nan()
 }

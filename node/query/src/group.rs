@@ -138,12 +138,6 @@ impl GroupCollector<'_> {
             Stage::Open | Stage::Fill(_) => self.wanted,
             Stage::Find | Stage::Done => self.wanted.saturating_sub(self.groups.len()),
         };
-        let is_wanted = |key: &GroupKey| match stage {
-            Stage::Open => true,
-            Stage::Find => !self.groups.contains_key(key),
-            Stage::Fill(wanted) => wanted.contains(key),
-            Stage::Done => false,
-        };
         let mut round: BTreeMap<GroupKey, (Value, Vec<PartialHit>)> = BTreeMap::new();
         for hit in hits {
             cancellation::check()?;
@@ -152,7 +146,7 @@ impl GroupCollector<'_> {
                     if hits.len() < self.grouping.size {
                         hits.push(hit.clone());
                     }
-                } else if round.len() < capacity && is_wanted(&key) {
+                } else if round.len() < capacity && self.is_wanted(stage, &key) {
                     round.insert(key, (value, vec![hit.clone()]));
                 }
             }
@@ -164,15 +158,23 @@ impl GroupCollector<'_> {
         Ok(())
     }
 
+    /// Whether a round in this stage collects the hits of the group.
+    fn is_wanted(&self, stage: &Stage, key: &GroupKey) -> bool {
+        match stage {
+            Stage::Open => true,
+            Stage::Find => !self.groups.contains_key(key),
+            Stage::Fill(wanted) => wanted.contains(key),
+            Stage::Done => false,
+        }
+    }
+
     /// Returns the next stage. `is_exhausted` means that the round returned all rows, so that its stage is
     /// complete.
     fn next(&self, stage: Stage, is_exhausted: bool, rounds: u64) -> Stage {
-        let is_full =
-            |key: &GroupKey| self.groups.get(key).is_some_and(|(_, hits)| hits.len() >= self.grouping.size);
         let has_all = self.groups.len() >= self.wanted;
         let rest: BTreeSet<GroupKey> = match &stage {
-            Stage::Fill(wanted) => wanted.iter().filter(|key| !is_full(key)).cloned().collect(),
-            _ => self.groups.keys().filter(|key| !is_full(key)).cloned().collect(),
+            Stage::Fill(wanted) => wanted.iter().filter(|key| !self.is_full(key)).cloned().collect(),
+            _ => self.groups.keys().filter(|key| !self.is_full(key)).cloned().collect(),
         };
         match stage {
             Stage::Open | Stage::Fill(_) if is_exhausted => Stage::Done,
@@ -181,6 +183,10 @@ impl GroupCollector<'_> {
             _ if rest.is_empty() => Stage::Done,
             _ => Stage::Fill(rest),
         }
+    }
+
+    fn is_full(&self, key: &GroupKey) -> bool {
+        self.groups.get(key).is_some_and(|(_, hits)| hits.len() >= self.grouping.size)
     }
 
     fn finish(self) -> Vec<Group> {

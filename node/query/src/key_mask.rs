@@ -251,10 +251,7 @@ impl SegmentView for MaskedSegment<'_> {
         &'a self,
         after: Option<&Key>,
     ) -> Box<dyn Iterator<Item = Result<(Key, u32), Fault>> + Send + 'a> {
-        let is_shown = |item: &Result<(Key, u32), Fault>| match item {
-            Ok((_, row)) => self.shown.contains(*row),
-            Err(_) => true,
-        };
-        Box::new(self.segment.by_key(after).filter(is_shown))
+        let keys = self.segment.by_key(after);
+        Box::new(keys.filter(|item| item.as_ref().map_or(true, |(_, row)| self.shown.contains(*row))))
     }
 }

@@ -243,8 +243,8 @@ impl PlanReport {
 
     /// Sets the waiting time and the duration of the search.
     pub fn set_times(&mut self, waited: Duration, time: Duration) {
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        (self.waited_micros, self.micros) = (micros(waited), micros(time));
+        self.waited_micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
+        self.micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     }
 }
 
@@ -363,11 +363,11 @@ impl<'a> RunningRound<'a> {
 
 /// Returns the number of live records that pass the filter, or of all live records without a filter.
 pub fn count(segments: &[&dyn SegmentView], filter: Option<&CompiledFilter>) -> Result<u64, Fault> {
-    let count = |segment: &&dyn SegmentView| match filter {
+    let counts = segments.iter().map(|segment| match filter {
         None => Ok(u64::from(segment.live())),
         Some(filter) => Ok(segment.matching(filter)?.count() as u64),
-    };
-    segments.iter().map(count).sum()
+    });
+    counts.sum()
 }
 
 /// Returns the keys of the live records that pass the filter, in ascending order. The result is the same on every replica with

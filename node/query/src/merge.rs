@@ -73,9 +73,10 @@ impl Merge {
     }
 
     pub(super) fn add(&mut self, segment: usize, neighbors: Vec<Neighbor>) {
-        let near_enough =
-            |neighbor: &Neighbor| self.max_distance.is_none_or(|farthest| neighbor.distance <= farthest);
-        self.found.extend(neighbors.into_iter().filter(near_enough).map(|neighbor| (segment, neighbor)));
+        let near_enough = neighbors
+            .into_iter()
+            .filter(|neighbor| self.max_distance.is_none_or(|farthest| neighbor.distance <= farthest));
+        self.found.extend(near_enough.map(|neighbor| (segment, neighbor)));
         self.prune();
     }
 
@@ -116,7 +117,8 @@ impl Merge {
         let mut hits = Vec::with_capacity(self.found.len());
         for (segment, Neighbor { row, distance }) in self.found {
             let view = segments[segment];
-            let (key, version) = (view.key(row)?, view.version(row));
+            let key = view.key(row)?;
+            let version = view.version(row);
             if !excluded.contains(&key) {
                 hits.push(PartialHit { key, distance, version, segment, row });
             }

@@ -100,7 +100,8 @@ impl<'a> FirstRows<'a> {
             (Some(start), Some(column)) => self::bound(order, column, start)?,
             _ => Bound::All,
         };
-        let (ranked, decoded) = (BinaryHeap::new(), BinaryHeap::new());
+        let ranked = BinaryHeap::new();
+        let decoded = BinaryHeap::new();
         Ok(FirstRows { segment, order, after, wanted, column, bound, start, ranked, decoded })
     }
 
@@ -115,7 +116,8 @@ impl<'a> FirstRows<'a> {
             Some(matching) => Box::new(matching.iter()),
             None => segment.live_rows(),
         };
-        let (mut block, mut scratch) = (Vec::with_capacity(BLOCK_ROWS), ColumnBuffers::default());
+        let mut block = Vec::with_capacity(BLOCK_ROWS);
+        let mut scratch = ColumnBuffers::default();
         let mut best: Vec<Option<u128>> = Vec::with_capacity(BLOCK_ROWS);
         loop {
             block.clear();
@@ -251,10 +253,9 @@ fn values(
     order: &OrderBy,
     ranked: &[(u128, Vec<u8>, u32)],
 ) -> Result<Vec<Vec<u8>>, Fault> {
-    let ascending = |rank: u128| if order.is_descending { !rank } else { rank };
     let Some(class) = column.class() else { return Ok(vec![]) };
     if class != 3 {
-        let value = |(rank, ..): &(u128, Vec<u8>, u32)| {
+        let values = ranked.iter().map(|(rank, ..)| {
             let bytes = rank.to_be_bytes();
             let width = match class {
                 1 => 1,
@@ -265,20 +266,25 @@ fn values(
             let mut value = vec![class];
             value.extend_from_slice(&bytes[16 - width..]);
             value
-        };
-        return Ok(ranked.iter().map(value).collect());
+        });
+        return Ok(values.collect());
     }
-    let ordinal = |rank: u128| u64::try_from((ascending(rank) - 1) / 2).unwrap_or(u64::MAX);
-    let mut ordinals: Vec<u64> = ranked.iter().map(|(rank, ..)| ordinal(*rank)).collect();
+    let mut ordinals: Vec<u64> = ranked.iter().map(|(rank, ..)| term_ordinal(*rank, order)).collect();
     ordinals.sort_unstable();
     ordinals.dedup();
     let mut encoded = Vec::with_capacity(ordinals.len());
     column.texts(&ordinals, |text| encoded.push(order.encode(Datum::Text(text)).unwrap_or_default()))?;
-    let value = |(rank, ..): &(u128, Vec<u8>, u32)| {
-        let index = ordinals.binary_search(&ordinal(*rank)).ok();
+    let values = ranked.iter().map(|(rank, ..)| {
+        let index = ordinals.binary_search(&term_ordinal(*rank, order)).ok();
         index.and_then(|index| encoded.get(index)).cloned().unwrap_or_default()
-    };
-    Ok(ranked.iter().map(value).collect())
+    });
+    Ok(values.collect())
+}
+
+/// Returns the ordinal of the term that has this rank in a text column.
+fn term_ordinal(rank: u128, order: &OrderBy) -> u64 {
+    let ascending = if order.is_descending { !rank } else { rank };
+    u64::try_from((ascending - 1) / 2).unwrap_or(u64::MAX)
 }
 
 /// Returns the ranks of the column that are after the sort key `after`.

@@ -208,12 +208,16 @@ pub(super) fn duration(cost: u64, words: usize) -> Duration {
 /// Returns the cheapest method.
 pub(super) fn choose(input: &PlanInput) -> SegmentPlan {
     let (cost, step) = input.scan_cost();
-    match input.is_filtered {
-        _ if input.exact => SegmentPlan::Exact,
-        _ if !input.is_indexed || cost <= input.index_cost() => step,
-        _ if input.cluster_rows.is_some() => SegmentPlan::Clusters { ef: input.width() },
-        false => SegmentPlan::Graph { ef: input.width() },
-        true => SegmentPlan::FilteredGraph { ef: input.width() },
+    if input.exact {
+        SegmentPlan::Exact
+    } else if !input.is_indexed || cost <= input.index_cost() {
+        step
+    } else if input.cluster_rows.is_some() {
+        SegmentPlan::Clusters { ef: input.width() }
+    } else if input.is_filtered {
+        SegmentPlan::FilteredGraph { ef: input.width() }
+    } else {
+        SegmentPlan::Graph { ef: input.width() }
     }
 }
 
@@ -234,7 +238,9 @@ mod tests {
     use super::*;
 
     fn plain(rows: u64, accepted: u64, is_filtered: bool) -> PlanInput {
-        let (has_codes, is_packed, probe_accepted) = (false, false, None);
+        let has_codes = false;
+        let is_packed = false;
+        let probe_accepted = None;
         PlanInput {
             rows,
             accepted,

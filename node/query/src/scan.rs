@@ -45,11 +45,10 @@ impl KeyRange {
     fn next_start(&self, key: Option<&Key>) -> Option<Key> {
         let prefix = self.prefix.as_deref()?;
         let number = Some(Key::from(prefix)).filter(|key| matches!(key, Key::Number(_)));
-        let longer = |key: &Key| match key {
+        let numbers = std::iter::successors(number, |key| match key {
             Key::Number(number) => number.checked_mul(10).filter(|longer| longer > number).map(Key::Number),
             Key::Text(_) => None,
-        };
-        let numbers = std::iter::successors(number, longer);
+        });
         numbers.chain([Key::Text(prefix.to_owned())]).find(|start| Some(start) > key)
     }
 }
@@ -67,9 +66,10 @@ pub fn scan(
     let mut page_filter =
         PageFilter { segments, filter, decoded: 0, passing: segments.iter().map(|_| None).collect() };
     // A page for a prefix reads few rows, so it is not worth evaluating the filter for whole segments.
-    let is_cheap =
-        |filter: &&CompiledFilter| segments.iter().all(|segment| segment.evaluates_cheaply(filter));
-    if let Some(filter) = filter.filter(|_| range.prefix.is_none()).filter(is_cheap) {
+    if let Some(filter) = filter
+        && range.prefix.is_none()
+        && segments.iter().all(|segment| segment.evaluates_cheaply(filter))
+    {
         let matching_max =
             segments.iter().map(|segment| segment.rows() as usize).sum::<usize>() / MATCHING_RATIO_MIN;
         let passing = segments.iter().map(|segment| MatchingRows::of(*segment, filter, matching_max));
@@ -79,7 +79,8 @@ pub fn scan(
         }
         page_filter.passing = passing.into_iter().map(Some).collect();
     }
-    let (mut page, mut key) = (Vec::new(), range.after.clone());
+    let mut page = Vec::new();
+    let mut key = range.after.clone();
     while page.len() <= limit {
         if !range.has_prefix(key.as_ref()) {
             key = range.next_start(key.as_ref());
@@ -191,14 +192,13 @@ fn scan_matching(
     let mut found = Vec::with_capacity(passing.iter().map(MatchingRows::count).sum());
     for (number, (segment, rows)) in segments.iter().zip(passing).enumerate() {
         let rows = rows.into_rows();
-        let prefetch = |row: Option<&u32>, part| {
-            if let Some(row) = row {
-                segment.prefetch(*row, part);
-            }
-        };
         for (index, row) in rows.iter().copied().enumerate() {
-            prefetch(rows.get(index + 2 * ROWS_AHEAD), PrefetchPart::KeyOffset);
-            prefetch(rows.get(index + ROWS_AHEAD), PrefetchPart::Key);
+            if let Some(ahead) = rows.get(index + 2 * ROWS_AHEAD) {
+                segment.prefetch(*ahead, PrefetchPart::KeyOffset);
+            }
+            if let Some(ahead) = rows.get(index + ROWS_AHEAD) {
+                segment.prefetch(*ahead, PrefetchPart::Key);
+            }
             let key = segment.key(row)?;
             if after.is_none_or(|after| key > *after) {
                 found.push((key, number, row));
@@ -216,18 +216,18 @@ fn scan_matching(
 /// Sorts the rows by key. The keys must be unique.
 fn sorted_by_key(mut rows: Vec<PageRow>) -> Vec<PageRow> {
     // Sort numeric keys as plain integers: they are compared without branches, and fewer bytes are moved.
-    let number = |(row, index): (&PageRow, u32)| match row.0 {
+    let numbers = rows.iter().zip(0..).map(|(row, index)| match row.0 {
         Key::Number(number) => Some((number, index)),
         Key::Text(_) => None,
-    };
-    match rows.iter().zip(0..).map(number).collect::<Option<Vec<(u64, u32)>>>() {
+    });
+    match numbers.collect::<Option<Vec<(u64, u32)>>>() {
         Some(mut numbers) => {
             numbers.sort_unstable();
-            let row = |(number, index): (u64, u32)| {
+            let sorted = numbers.into_iter().map(|(number, index)| {
                 let (_, segment, row) = rows[index as usize];
                 (Key::Number(number), segment, row)
-            };
-            numbers.into_iter().map(row).collect()
+            });
+            sorted.collect()
         }
         None => {
             rows.sort_unstable_by(|(a, ..), (b, ..)| a.cmp(b));

@@ -192,7 +192,8 @@ proptest! {
         if let Some(filter) = filter {
             prop_assert_eq!(&matching_keys(&views, filter).unwrap(), &naive);
         }
-        let (mut paged, mut after) = (Vec::new(), None);
+        let mut paged = Vec::new();
+        let mut after = None;
         loop {
             let (page, more) = scan(&views, filter, &KeyRange::after(after), limit).unwrap();
             prop_assert!(page.len() == limit || !more);
@@ -228,7 +229,8 @@ proptest! {
         let keys = passing(&segments, &filter).into_iter().map(|row| row.key.clone());
         let mut naive: Vec<Key> = keys.filter(is_wanted).collect();
         naive.sort();
-        let (mut paged, mut after) = (Vec::new(), begin.clone());
+        let mut paged = Vec::new();
+        let mut after = begin.clone();
         loop {
             let range = KeyRange { after, prefix: Some(prefix.clone()) };
             let (page, more) = scan(&views, filter.as_ref(), &range, limit).unwrap();
@@ -291,7 +293,8 @@ fn prefix_pages_contain_numbers() {
         ("18446744073709551615", ""),
     ] {
         for limit in 1..7 {
-            let (mut found, mut after) = (Vec::new(), None);
+            let mut found = Vec::new();
+            let mut after = None;
             loop {
                 let range = KeyRange { after, prefix: Some(prefix.to_owned()) };
                 let (rows, more) = scan(&views, None, &range, limit).unwrap();
@@ -324,7 +327,8 @@ fn segment(rows: std::ops::Range<u64>, is_indexed: bool) -> NaiveSegment {
 }
 
 fn new_search(limit: usize, filter: Option<&CompiledFilter>) -> PartitionSearch {
-    let (vector, query) = ("v".to_owned(), vec![0.0, 1.0]);
+    let vector = "v".to_owned();
+    let query = vec![0.0, 1.0];
     PartitionSearch { vector, query, filter: filter.cloned(), limit, ef: 10, ..PartitionSearch::default() }
 }
 
@@ -343,7 +347,8 @@ fn plan_report_describes_search() {
     assert_eq!(plain.plan.step_names(), "graph,exact");
     assert_eq!((plain.plan.segments, plain.plan.unindexed, plain.plan.matches), (2, 100, None));
     assert_eq!(plain.plan.distances, 2_100);
-    let (most, few) = (group_below(9), group_below(1));
+    let most = group_below(9);
+    let few = group_below(1);
     assert_eq!(run(&new_search(3, Some(&most))).plan.step_names(), "filtered_graph,exact");
     assert_eq!(run(&new_search(3, Some(&few))).plan.step_names(), "exact,exact");
     assert_eq!(run(&new_search(3, Some(&few))).plan.matches, Some(210));

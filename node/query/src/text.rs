@@ -22,7 +22,7 @@ use super::{PlanReport, SearchRound};
 pub struct TextSearch {
     field: TextField,
     match_mode: MatchMode,
-    terms: TermQuery,
+    term_query: TermQuery,
     weights: Vec<f64>,
     mean_length: f64,
 }
@@ -41,7 +41,7 @@ impl TextSearch {
         TextSearch {
             field: TextField::new(field, analyzer),
             match_mode,
-            terms: TermQuery::new(clauses),
+            term_query: TermQuery::new(clauses),
             weights: clauses.iter().map(|clause| clause.weight).collect(),
             mean_length,
         }
@@ -76,7 +76,7 @@ pub struct TextStatsRequest {
     field: TextField,
     expansions: Vec<TermExpansion>,
     expansions_max: usize,
-    terms: TermQuery,
+    term_query: TermQuery,
 }
 
 impl TextStatsRequest {
@@ -90,7 +90,7 @@ impl TextStatsRequest {
         clauses: &[Clause],
     ) -> TextStatsRequest {
         let field = TextField::new(field, analyzer);
-        TextStatsRequest { field, expansions, expansions_max, terms: TermQuery::new(clauses) }
+        TextStatsRequest { field, expansions, expansions_max, term_query: TermQuery::new(clauses) }
     }
 }
 
@@ -114,7 +114,7 @@ pub fn text_stats(
 ) -> Result<TextStats, Fault> {
     let expansions_max = request.expansions_max / request.expansions.len().max(1);
     let mut lists: Vec<TopWords> = request.expansions.iter().map(|_| TopWords::new(expansions_max)).collect();
-    let mut totals = TermStats::empty(request.terms.len());
+    let mut totals = TermStats::empty(request.term_query.len());
     for segment in segments {
         for (expansion, list) in request.expansions.iter().zip(&mut lists) {
             if cancelled() {
@@ -125,7 +125,7 @@ pub fn text_stats(
         if cancelled() {
             return Err(Fault::Cancelled);
         }
-        totals.add(&segment.term_stats(&request.field, &request.terms, None)?);
+        totals.add(&segment.term_stats(&request.field, &request.term_query, None)?);
     }
     Ok(TextStats { totals, expansions: lists.into_iter().map(TopWords::finish).collect() })
 }
@@ -150,7 +150,7 @@ pub(super) fn segment(
         visited += 1;
         best.offer(Neighbor { row, distance: -text.score(occurrences) })
     };
-    segment.occurrences(&text.field, &text.terms, text.match_mode, rows.as_ref(), score_row)?;
+    segment.occurrences(&text.field, &text.term_query, text.match_mode, rows.as_ref(), score_row)?;
     plan.visited += visited;
     let is_indexed = segment.has_words(&text.field);
     plan.steps.push(if is_indexed { SegmentPlan::Postings } else { SegmentPlan::Texts });

@@ -108,7 +108,8 @@ impl FieldReader<'_> {
             }
             Some(column) => {
                 self.read(&column, rows, scratch);
-                let (starts, cells) = (std::mem::take(&mut self.starts), std::mem::take(&mut self.cells));
+                let starts = std::mem::take(&mut self.starts);
+                let cells = std::mem::take(&mut self.cells);
                 for (position, row) in rows.iter().enumerate() {
                     self.starts.push(self.cells.len() as u32);
                     if column.is_unindexed(*row) {
@@ -135,7 +136,8 @@ impl FieldReader<'_> {
     }
 
     fn read(&mut self, column: &FieldColumn, rows: &[u32], scratch: &mut ColumnBuffers) {
-        let (starts, cells) = (&mut self.starts, &mut self.cells);
+        let starts = &mut self.starts;
+        let cells = &mut self.cells;
         column.read(rows, scratch, |position, cell| {
             while starts.len() <= position as usize {
                 starts.push(cells.len() as u32);
@@ -194,8 +196,10 @@ impl FieldReader<'_> {
 
     /// Returns the cells of the row at this position in the block.
     pub(super) fn cells(&self, position: u32) -> &[ColumnValue] {
-        let bound = |index: usize| self.starts.get(index).map_or(0, |start| *start as usize);
-        self.cells.get(bound(position as usize)..bound(position as usize + 1)).unwrap_or_default()
+        let Some(&[start, end]) = self.starts.get(position as usize..position as usize + 2) else {
+            return &[];
+        };
+        self.cells.get(start as usize..end as usize).unwrap_or_default()
     }
 
     /// Calls `callback` with the group and each cell of these rows. `rows` contains pairs of (position in the block, group) in

@@ -93,11 +93,10 @@ fn names(groups: &GroupTable, reader: Option<&FieldReader<'_>>) -> Result<Vec<Op
             }
         });
     }
-    let to_name = |text: String| (text.len() <= GROUP_BYTES_MAX).then_some(GroupName::Text(text));
     if let Some(prefixes) = groups.prefixes() {
         for (prefix, index) in terms {
             let text = usize::try_from(prefix).ok().and_then(|prefix| prefixes.texts.get(prefix));
-            names[index] = text.cloned().and_then(to_name);
+            names[index] = text.cloned().and_then(text_name);
         }
         return Ok(names);
     }
@@ -109,9 +108,14 @@ fn names(groups: &GroupTable, reader: Option<&FieldReader<'_>>) -> Result<Vec<Op
     for (term, index) in terms {
         while texts.next_if(|(number, _)| *number < term).is_some() {}
         names[index] =
-            texts.peek().filter(|(number, _)| *number == term).and_then(|(_, text)| to_name(text.clone()));
+            texts.peek().filter(|(number, _)| *number == term).and_then(|(_, text)| text_name(text.clone()));
     }
     Ok(names)
+}
+
+/// Returns `None` if the text is too long to name a group.
+fn text_name(text: String) -> Option<GroupName> {
+    (text.len() <= GROUP_BYTES_MAX).then_some(GroupName::Text(text))
 }
 
 /// Returns the groups for each parent group.
@@ -130,11 +134,11 @@ fn by_group(
         }
     }
     let missing = groups.missing.into_iter().chain(std::iter::repeat(0));
-    let to_partial = |((mut list, other_count), missing_count): ((Vec<(GroupValue, Group)>, u64), u64)| {
+    let partials = lists.into_iter().zip(missing).map(|((mut list, other_count), missing_count)| {
         // The order of term numbers is usually that of the texts, so this sorts most names in advance.
         list.sort_unstable_by_key(|(value, _)| *value);
         let groups = Groups::of(list.into_iter().map(|(_, group)| group).collect())?;
         Ok(PartialAggregation::Groups(Groups { other_count, missing_count, ..groups }))
-    };
-    lists.into_iter().zip(missing).map(to_partial).collect()
+    });
+    partials.collect()
 }

@@ -26,7 +26,8 @@ fn uniform_segment(keys: std::ops::Range<u64>, vector: [f32; 2], is_indexed: boo
 fn segment_with_most_hits_is_searched_with_all_candidates() {
     let segments =
         [uniform_segment(0..18_000, [0.0, 1.0], true), uniform_segment(18_000..20_000, [1.0, 0.0], true)];
-    let (vector, query) = ("v".to_owned(), vec![1.0, 0.0]);
+    let vector = "v".to_owned();
+    let query = vec![1.0, 0.0];
     let request = PartitionSearch { vector, query, limit: 10, ef: 100, ..PartitionSearch::default() };
     let result = search(&views(&segments), &spec(Distance::Dot), &request, &|| false).unwrap();
     let keys: Vec<Key> = result.hits.into_iter().map(|hit| hit.key).collect();

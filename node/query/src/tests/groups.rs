@@ -130,7 +130,8 @@ fn distant_groups_are_found_or_result_is_cut() {
         row.payload.insert("group".into(), Value::from((n / 1_000) as i64));
         far.rows.push(row);
     }
-    let (segments, spec) = ([&far as &dyn SegmentView], spec(Distance::Euclidean));
+    let segments = [&far as &dyn SegmentView];
+    let spec = spec(Distance::Euclidean);
     let request = in_groups(new_search(0, None), 20, 2, None);
     let result = search(&segments, &spec, &request, &|| false).unwrap();
     let keys: Vec<GroupKey> = result.groups.iter().map(|group| group.key.clone()).collect();

@@ -24,7 +24,8 @@ const EF: usize = 100;
 
 /// Returns a random vector near one of the centres.
 fn vector(n: u64) -> Vec<f32> {
-    let (mut centre, mut noise) = (TestRandom::new(n * 7_919 % CLUSTERS), TestRandom::new(n + 1_000_000));
+    let mut centre = TestRandom::new(n * 7_919 % CLUSTERS);
+    let mut noise = TestRandom::new(n + 1_000_000);
     centre.floats(DIMS).iter().zip(noise.floats(DIMS)).map(|(centre, noise)| centre + 0.6 * noise).collect()
 }
 
@@ -54,7 +55,9 @@ struct RecallFixture {
 }
 
 fn new_search(query: &[f32], filter: Option<&CompiledFilter>) -> PartitionSearch {
-    let (vector, query, filter) = ("v".to_owned(), query.to_vec(), filter.cloned());
+    let vector = "v".to_owned();
+    let query = query.to_vec();
+    let filter = filter.cloned();
     PartitionSearch { vector, query, filter, limit: LIMIT, ef: EF, ..PartitionSearch::default() }
 }
 
@@ -100,10 +103,11 @@ impl RecallFixture {
 
     /// Returns the fraction of the exact results that were found. Checks that the number of hits is the same.
     fn recall(&self, queries: &[Vec<f32>], filter: Option<&CompiledFilter>) -> f64 {
-        let (mut found, mut all) = (0, 0);
+        let mut found = 0;
+        let mut all = 0;
         for query in queries {
-            let (hits, exact) =
-                (self.search_keys(query, filter, false), self.search_keys(query, filter, true));
+            let hits = self.search_keys(query, filter, false);
+            let exact = self.search_keys(query, filter, true);
             assert_eq!(hits.len(), exact.len());
             found += exact.iter().filter(|key| hits.contains(key)).count();
             all += exact.len();
@@ -165,7 +169,8 @@ fn default_search_reaches_the_target_recall_at_every_limit() {
     let queries: Vec<Vec<f32>> = (0..QUERIES).map(|n| vector(600_000 + n * 10)).collect();
     let quantizations = [Quantization::Scalar, Quantization::Binary, Quantization::Product];
     for quantization in [None].into_iter().chain(quantizations.map(Some)) {
-        let (dir, index) = (tempfile::tempdir().unwrap(), graph(quantization));
+        let dir = tempfile::tempdir().unwrap();
+        let index = graph(quantization);
         let mut fixture = RecallFixture::new(dir.path(), index);
         fixture.write((0..6_000).map(|n| n * 10));
         fixture.settle();
@@ -217,12 +222,14 @@ fn recall_survives_deletes_and_inserts() {
 
 /// Returns the recall of searches over all fixtures, which each contain one partition, and the number of computed distances.
 fn measure_partitions(fixtures: &[RecallFixture], queries: &[Vec<f32>]) -> (f64, u64) {
-    let (mut found, mut distances) = (0, 0);
+    let mut found = 0;
+    let mut distances = 0;
     for query in queries {
         let [approximate, exact] = [false, true].map(|exact| {
             let request = PartitionSearch { exact, ..new_search(query, None) };
             let results = fixtures.iter().map(|fixture| fixture.search(&request));
-            let (mut hits, mut computed): (Vec<PartialHit>, u64) = (Vec::new(), 0);
+            let mut hits: Vec<PartialHit> = Vec::new();
+            let mut computed = 0_u64;
             for result in results {
                 computed += result.plan.distances;
                 hits.extend(result.hits);
@@ -302,7 +309,8 @@ fn target_recall_is_reached() {
     let queries = queries(0..1_000);
     let mut last = 0;
     for target in [0.5, 0.9, 0.99, 1.0] {
-        let (mut found, mut ef) = (0, 0);
+        let mut found = 0;
+        let mut ef = 0;
         for query in &queries {
             let target_recall = Some(target);
             let request = PartitionSearch { ef: 1, target_recall, ..new_search(query, None) };
@@ -349,7 +357,8 @@ fn multi_vector_search_has_high_recall() {
         fixture.settle();
         let most = fixture.below("anywhere", 0.95);
         for (filter, expected_plan) in [(None, "graph"), (Some(&most), "filtered_graph")] {
-            let (mut found, mut all) = (0, 0);
+            let mut found = 0;
+            let mut all = 0;
             for n in 0..QUERIES {
                 let query = several(RECORDS + n, 4).concat();
                 let request = new_search(&query, filter);

@@ -166,9 +166,10 @@ fn weighted_clauses(partitions: &[Vec<&dyn SegmentView>], query: &TextQuery) -> 
                 found.extend(words.iter().map(|(word, _)| word.clone()));
             }
             let known: BTreeSet<String> = clause.terms.iter().map(|(term, _)| term.clone()).collect();
-            let (matching, analyzer) = match expansion.matches_forms() {
-                true => (&mut clause.forms, query.analyzer),
-                false => (&mut clause.terms, Analyzer::default()),
+            let (matching, analyzer) = if expansion.matches_forms() {
+                (&mut clause.forms, query.analyzer)
+            } else {
+                (&mut clause.terms, Analyzer::default())
             };
             for word in found.into_iter().filter(|word| !known.contains(&analyzer.term_of_form(word))) {
                 let edits = expansion.edits_to(&word).unwrap().into();
@@ -334,7 +335,8 @@ fn check(seed: u64, before: Option<FieldType>, kind: FieldType) -> (usize, BTree
     let mut hits = 0;
     let mut steps = BTreeSet::new();
     for _ in 0..40 {
-        let (query, filter) = (query(&mut rng, kind), filter(&mut rng));
+        let query = query(&mut rng, kind);
+        let filter = filter(&mut rng);
         let limit = 1 + rng.below(40);
         let result = search_partitions(&views, &query, filter.as_ref(), limit);
         assert_eq!(
@@ -355,7 +357,8 @@ fn check(seed: u64, before: Option<FieldType>, kind: FieldType) -> (usize, BTree
 #[test]
 fn text_search_matches_bm25() {
     for kind in [TEXT, ENGLISH, IGNORING_ACCENTS] {
-        let (mut hits, mut steps) = (0, BTreeSet::new());
+        let mut hits = 0;
+        let mut steps = BTreeSet::new();
         for seed in 0..12 {
             let (new_hits, new_steps) = check(seed, Some(kind), kind);
             hits += new_hits;
@@ -406,7 +409,8 @@ fn check_beginnings(kind: FieldType, words: &[&str]) {
         let text = Value::Map([("text".to_owned(), Value::from(format!("7 {word}")))].into());
         parts[n % 2].upsert(vec![Record::new(n as u64).field("deep", text)]);
     }
-    let (views, analyzer) = (views(&parts), kind.analyzer());
+    let views = views(&parts);
+    let analyzer = kind.analyzer();
     let records: Vec<&Record> = parts.iter().flat_map(|part| part.records.values()).collect();
     let convert = |word: &str, analyzer: Analyzer| {
         let mut term = String::new();
@@ -450,9 +454,11 @@ fn scores_do_not_depend_on_partitions() {
                 part.seal();
             }
         }
-        let (one, four) = (views(std::slice::from_ref(&single)), views(&parts));
+        let one = views(std::slice::from_ref(&single));
+        let four = views(&parts);
         for _ in 0..40 {
-            let (query, filter) = (query(&mut rng, TEXT), filter(&mut rng));
+            let query = query(&mut rng, TEXT);
+            let filter = filter(&mut rng);
             let limit = 1 + rng.below(30);
             let search_all = |views: &[View]| search_partitions(views, &query, filter.as_ref(), limit);
             assert_eq!(search_all(&four), search_all(&one), "seed {seed}: {query:?}");
@@ -477,7 +483,8 @@ fn hidden_records_do_not_affect_scores() {
         let masked: Vec<&dyn SegmentView> =
             masked.iter().map(|segment| segment as &dyn SegmentView).collect();
         for _ in 0..20 {
-            let (query, filter) = (query(&mut rng, TEXT), filter(&mut rng));
+            let query = query(&mut rng, TEXT);
+            let filter = filter(&mut rng);
             let result = best_of_partitions(std::slice::from_ref(&masked), &query, filter.as_ref(), 50);
             assert_eq!(result, naive(&records, &query, filter.as_ref(), 50), "seed {seed}: {query:?}");
         }
