@@ -81,12 +81,12 @@ pub(super) fn stored_vectors<'a>(
     columns: impl Iterator<Item = Option<VectorColumn<'a>>>,
     row: u32,
 ) -> Vec<StoredVector> {
-    let stored_vector = |(ordinal, column): (u16, Option<VectorColumn<'_>>)| {
+    let vectors = (0..).zip(columns).filter_map(|(ordinal, column)| {
         let column = column?;
         let slot = column.slot(row)?;
         Some(StoredVector { ordinal, norm: column.norm(slot), values: column.words(slot).to_vec() })
-    };
-    (0..).zip(columns).filter_map(stored_vector).collect()
+    });
+    vectors.collect()
 }
 
 /// Returns the result of a search, or [`Fault::Cancelled`] if a cancellation may have shortened it.
@@ -220,8 +220,9 @@ impl<'a> VectorColumn<'a> {
         let accepted = (0..self.len() as u32).filter(|slot| visibility.accepts(self.row_of(*slot)));
         let NearestQuery { query, rerank_count, .. } = *request;
         let vector_query = VectorQuery::new(self.rows, self.distance, query);
-        let scan = || self.codes.scan(&vector_query, accepted, top.k(), rerank_count, stats);
-        match self.has_codes().then(scan).flatten() {
+        let found =
+            self.has_codes().then(|| self.codes.scan(&vector_query, accepted, top.k(), rerank_count, stats));
+        match found.flatten() {
             Some(found) => {
                 for neighbor in found {
                     top.push(self.in_segment(neighbor, visibility.base));
@@ -255,7 +256,8 @@ impl<'a> VectorColumn<'a> {
             }
             _ => {
                 let sparse_distance = |slot| {
-                    (stats.visited, stats.distances) = (stats.visited + 1, stats.distances + 1);
+                    stats.visited += 1;
+                    stats.distances += 1;
                     lists.sparse_distance(slot, query)
                 };
                 lists.scan(accepts, sparse_distance, nearest);

@@ -55,19 +55,21 @@ pub(super) fn row_mark(key: &[u8], version: LogIndex) -> u128 {
 /// input.
 pub(super) fn deep_row_mark(row: &StoredRow, version: LogIndex) -> u128 {
     let mut hasher = Xxh3::with_seed(2);
-    let mut part = |bytes: &[u8]| {
-        hasher.update(&(bytes.len() as u64).to_le_bytes());
-        hasher.update(bytes);
-    };
-    part(&version.to_le_bytes());
-    part(&row.key);
-    part(&row.payload);
+    hash_part(&mut hasher, &version.to_le_bytes());
+    hash_part(&mut hasher, &row.key);
+    hash_part(&mut hasher, &row.payload);
     for vector in &row.vectors {
-        part(&vector.ordinal.to_le_bytes());
-        part(&vector.norm.to_bits().to_le_bytes());
-        part(bytemuck::cast_slice(&vector.values));
+        hash_part(&mut hasher, &vector.ordinal.to_le_bytes());
+        hash_part(&mut hasher, &vector.norm.to_bits().to_le_bytes());
+        hash_part(&mut hasher, bytemuck::cast_slice(&vector.values));
     }
     hasher.digest128()
+}
+
+/// Hashes the length first, so that the boundaries between parts affect the hash.
+fn hash_part(hasher: &mut Xxh3, bytes: &[u8]) {
+    hasher.update(&(bytes.len() as u64).to_le_bytes());
+    hasher.update(bytes);
 }
 
 /// Computes the rolling digest of a view from the keys and versions of its rows.
@@ -139,7 +141,8 @@ impl DeepDigestScan {
                 }
                 self.row += 1;
             }
-            (self.segment, self.row) = (self.segment + 1, 0);
+            self.segment += 1;
+            self.row = 0;
         }
         match self.view.digest() {
             expected if expected == self.rolling => Ok(Some(self.digest)),

@@ -64,11 +64,6 @@ impl PartialMatch {
     }
 
     fn not(self) -> PartialMatch {
-        let complement = |rows: &Bitset| {
-            let mut rest = Bitset::full(rows.len());
-            rest.and_not(rows);
-            rest
-        };
         PartialMatch {
             sure: complement(self.maybe()),
             maybe: self.maybe.as_ref().map(|_| complement(&self.sure)),
@@ -101,6 +96,12 @@ impl PartialMatch {
         }
         Ok(rows)
     }
+}
+
+fn complement(rows: &Bitset) -> Bitset {
+    let mut rest = Bitset::full(rows.len());
+    rest.and_not(rows);
+    rest
 }
 
 /// If fewer than 1/16 of the rows are left, a condition is evaluated by looking up each of them.
@@ -157,16 +158,15 @@ pub(super) struct RowLookup<'a> {
 impl<'a> FilterNode<'a> {
     /// Looks up the keys and vectors of `filter`.
     pub(super) fn of(filter: &'a CompiledFilter, lookup: RowLookup<'_>) -> Result<FilterNode<'a>, Fault> {
-        let to_nodes = |parts: &'a [CompiledFilter]| -> Result<Vec<FilterNode<'a>>, Fault> {
-            parts.iter().map(|part| FilterNode::of(part, lookup)).collect()
-        };
         Ok(match filter {
-            CompiledFilter::All(parts) => FilterNode::All(to_nodes(parts)?),
-            CompiledFilter::Any(parts) => FilterNode::Any(to_nodes(parts)?),
+            CompiledFilter::All(parts) => FilterNode::All(FilterNode::of_each(parts, lookup)?),
+            CompiledFilter::Any(parts) => FilterNode::Any(FilterNode::of_each(parts, lookup)?),
             CompiledFilter::Not(part) => FilterNode::Not(Box::new(FilterNode::of(part, lookup)?)),
             CompiledFilter::Leaf(leaf) => FilterNode::Leaf(leaf),
             CompiledFilter::AtLeast(0, _) => FilterNode::All(Vec::new()),
-            CompiledFilter::AtLeast(count, parts) => FilterNode::AtLeast(*count, to_nodes(parts)?),
+            CompiledFilter::AtLeast(count, parts) => {
+                FilterNode::AtLeast(*count, FilterNode::of_each(parts, lookup)?)
+            }
             CompiledFilter::Structure(condition) => FilterNode::Structure(condition),
             CompiledFilter::HasVector(column) => {
                 (lookup.rows_with_vector)(column).map_or(FilterNode::Rows(Vec::new()), FilterNode::Set)
@@ -181,6 +181,10 @@ impl<'a> FilterNode<'a> {
                 FilterNode::Rows(rows)
             }
         })
+    }
+
+    fn of_each(parts: &'a [CompiledFilter], lookup: RowLookup<'_>) -> Result<Vec<FilterNode<'a>>, Fault> {
+        parts.iter().map(|part| FilterNode::of(part, lookup)).collect()
     }
 
     /// Evaluates the filter with the indexes. Stores at most one pair of sets per nesting level at a time.

@@ -106,8 +106,8 @@ struct BudgetedCodes(PackedCodes, Arc<CodeBudget>);
 
 impl BudgetedCodes {
     fn of(packed: PackedCodes, budget: &Arc<CodeBudget>) -> Option<BudgetedCodes> {
-        let subtract = |remaining: usize| remaining.checked_sub(packed.bytes());
-        budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract).ok()?;
+        let bytes = packed.bytes();
+        budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
         Some(BudgetedCodes(packed, Arc::clone(budget)))
     }
 }
@@ -166,9 +166,10 @@ impl FilterCache {
     /// Whether the result of the filter is cached and the filter was repeated, so that its codes are already packed.
     pub fn contains(&self, filter: &CompiledFilter) -> bool {
         let fingerprint = filter.fingerprint();
-        let is_repeated = |cached: &CachedFilter| cached.uses.load(Ordering::Relaxed) >= USES_TO_PACK;
         self.entries.lock().iter().any(|(other_fingerprint, other, cached)| {
-            *other_fingerprint == fingerprint && is_repeated(cached) && other == filter
+            *other_fingerprint == fingerprint
+                && cached.uses.load(Ordering::Relaxed) >= USES_TO_PACK
+                && other == filter
         })
     }
 

@@ -34,8 +34,10 @@ const DIMS: usize = 8;
 /// same. A store with this manifest opens only if every segment in it exists.
 pub fn manifest(bytes: &[u8]) {
     let mut input = Input::new(bytes);
-    let (is_body, folder) = (input.read_u8() % 2 == 1, flotilla_env::fuzz::temp_folder());
-    let (dir, bytes) = (folder.path(), input.read_rest());
+    let is_body = input.read_u8() % 2 == 1;
+    let folder = flotilla_env::fuzz::temp_folder();
+    let dir = folder.path();
+    let bytes = input.read_rest();
     if is_body {
         manifest::FORMAT.write(&dir.join(MANIFEST), bytes).expect("usable temp folder");
     } else {
@@ -84,7 +86,8 @@ pub fn payload(bytes: &[u8]) {
     let spec = spec();
     let filter = test_data::filter(&mut TestRandom::new(u64::from(input.read_u8())), 2);
     let filter = CompiledFilter::new(&filter, &spec).expect("the sample's filters fit its collection");
-    let (key, bytes) = (Key::Number(4), input.read_rest());
+    let key = Key::Number(4);
+    let bytes = input.read_rest();
     let result = PayloadFilter::of(&filter).decode(bytes).map(|fields| filter.matches(&key, &fields));
     if let Ok(payload) = decode_payload(bytes) {
         assert_eq!(result.ok(), Some(filter.matches(&key, &payload)), "{filter:?} of {payload:?}");
@@ -101,7 +104,8 @@ pub fn spec() -> CollectionSpec {
 
 /// Returns rows for the sample collection.
 pub fn rows(count: usize) -> Vec<StoredRow> {
-    let (spec, mut rng) = (spec(), TestRandom::new(21));
+    let spec = spec();
+    let mut rng = TestRandom::new(21);
     let row = |n: usize| {
         let key = if n.is_multiple_of(2) { (n as u64).into() } else { format!("key-{n}").into() };
         let record = test_data::record(&mut rng, key, DIMS);

@@ -56,11 +56,11 @@ pub(super) struct GrowingSegment {
 
 /// Whether a row can be stored: its vectors match the collection's, in ascending order, and its key is valid.
 pub(super) fn fits(row: &StoredRow, shapes: &[VectorShape]) -> bool {
-    let vector_fits = |vector: &super::row::StoredVector| {
+    let vectors_fit = row.vectors.iter().all(|vector| {
         let shape = shapes.get(usize::from(vector.ordinal));
         shape.is_some_and(|shape| vectors::fits(&shape.spec, &vector.values))
-    };
-    row.vectors.iter().all(vector_fits)
+    });
+    vectors_fit
         && row.vectors.is_sorted_by(|a, b| a.ordinal < b.ordinal)
         && Key::from_bytes(&row.key).is_some()
 }
@@ -105,6 +105,7 @@ impl GrowingSegment {
         if let Some((chunk, local)) = locate(&self.chunks, row)
             && let Some(mark) = chunk.deleted_at().get(local as usize)
         {
+            debug_assert_eq!(mark.load(Ordering::Relaxed), 0, "row {row} is deleted twice");
             mark.store(at, Ordering::Relaxed);
             self.dead += 1;
             self.dead_bytes += self.row_bytes.get(row as usize).map_or(0, |bytes| *bytes as usize);
@@ -328,35 +329,36 @@ impl SegmentView for GrowingView {
 
     fn cost(&self, filter: &CompiledFilter) -> u64 {
         let conditions = filter.condition_count() as u64;
-        let chunk_cost = |chunk: &Chunk| {
+        let costs = self.chunks.list.iter().map(|chunk| {
             let rows = u64::from(chunk.len());
             if chunk.lazy_indexes().is_indexed(filter) {
                 return rows * conditions;
             }
             // In the worst case, each condition reads each payload completely.
             (rows * ROW_COST).max(chunk.payload_bytes() as u64 * conditions / PAYLOAD_BYTES_PER_COST)
-        };
-        self.chunks.list.iter().map(|chunk| chunk_cost(chunk)).sum()
+        });
+        costs.sum()
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
         let payload_filter = PayloadFilter::of(filter);
         let mut matches = Bitset::new(self.chunks.rows as usize);
         for chunk in &self.chunks.list {
-            let row_of =
-                |key: &Key| Ok(chunk.rows_of(&key.to_bytes()).find(|row| self.is_live_in(chunk, *row)));
-            let rows_with_vector = |name: &str| {
-                let ordinal = ordinal(&self.shapes, name)?;
-                Some(chunk.column(ordinal, &self.shapes[ordinal])?.row_set(chunk.rows()))
+            let lookup = RowLookup {
+                row_of: &|key| Ok(chunk.rows_of(&key.to_bytes()).find(|row| self.is_live_in(chunk, *row))),
+                rows_with_vector: &|name| {
+                    let ordinal = ordinal(&self.shapes, name)?;
+                    Some(chunk.column(ordinal, &self.shapes[ordinal])?.row_set(chunk.rows()))
+                },
             };
-            let node =
-                FilterNode::of(filter, RowLookup { row_of: &row_of, rows_with_vector: &rows_with_vector })?;
+            let node = FilterNode::of(filter, lookup)?;
             let Ok(partial) = node.known(&**chunk);
             let found = partial.resolve_undecided(|local| {
-                let is_match =
-                    || payload_filter.decode(chunk.payload(local)).map(|fields| node.matches(local, &fields));
-                Ok(self.is_live_in(chunk, local)
-                    && is_match().map_err(|_| invalid_row(chunk.base() + local))?)
+                if !self.is_live_in(chunk, local) {
+                    return Ok(false);
+                }
+                let fields = payload_filter.decode(chunk.payload(local));
+                Ok(node.matches(local, &fields.map_err(|_| invalid_row(chunk.base() + local))?))
             })?;
             for local in found.iter().filter(|local| self.is_live_in(chunk, *local)) {
                 matches.insert(chunk.base() + local);

@@ -60,7 +60,8 @@ impl LazyCodes {
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
         let codes = self.get(query.rows, query.distance)?;
-        let (duplicates, error_factor) = (Duplicates::default(), ERROR_FACTOR);
+        let duplicates = Duplicates::default();
+        let error_factor = ERROR_FACTOR;
         let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor };
         Some(scan.scan_rows(accepted, stats))
     }

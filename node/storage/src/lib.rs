@@ -28,6 +28,7 @@ mod filter_cache;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod growing;
+mod io_context;
 mod lazy_codes;
 mod manifest;
 mod ownership;
@@ -142,11 +143,11 @@ fn nearest_each(
     segment: &(impl SegmentView + ?Sized),
     requests: &[NearestQuery<'_>],
 ) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
-    let nearest = |request: &NearestQuery<'_>| {
+    let results = requests.iter().map(|request| {
         let mut stats = Stats::default();
         Ok((segment.nearest(request, &mut stats)?, stats))
-    };
-    requests.iter().map(nearest).collect()
+    });
+    results.collect()
 }
 
 /// One segment as a view sees it: rows `0..rows()`, some of them live. Growing, frozen and sealed segments implement it with the

@@ -67,10 +67,9 @@ impl Manifest {
     /// Reads the file in `dir` and checks its consistency.
     pub fn read(dir: &Path) -> Result<Manifest, Fault> {
         let path = dir.join(MANIFEST);
-        let damaged = |reason: String| Fault::damaged(&path, 0, reason);
         let manifest: Manifest =
-            postcard::from_bytes(&FORMAT.read(&path)?).map_err(|error| damaged(error.to_string()))?;
-        manifest.check().map_err(damaged)?;
+            postcard::from_bytes(&FORMAT.read(&path)?).map_err(|error| damaged(dir, error.to_string()))?;
+        manifest.check().map_err(|reason| damaged(dir, reason))?;
         Ok(manifest)
     }
 
@@ -80,9 +79,8 @@ impl Manifest {
             return Err(format!("`next_number` is {}, so no number is left for a new segment", u64::MAX));
         }
         let mut numbers = BTreeSet::new();
-        let is_free = |number: u64| number >= self.next_number;
-        match self.segments.iter().find(|segment| is_free(segment.number) || !numbers.insert(segment.number))
-        {
+        let mut listed = self.segments.iter();
+        match listed.find(|segment| segment.number >= self.next_number || !numbers.insert(segment.number)) {
             Some(segment) => Err(format!(
                 "segment {} occurs twice, or its number is not below `next_number` ({})",
                 segment.number, self.next_number
@@ -112,14 +110,17 @@ impl SegmentEntry {
 
     /// Returns the deleted rows.
     pub fn tombstones(&self, dir: &Path) -> Result<RoaringBitmap, Fault> {
-        let damaged = |reason: String| Fault::damaged(dir.join(MANIFEST), 0, reason);
         let deleted = RoaringBitmap::deserialize_from(self.tombstones.as_slice())
-            .map_err(|error| damaged(error.to_string()))?;
+            .map_err(|error| damaged(dir, error.to_string()))?;
         if deleted.max().is_some_and(|row| row >= self.rows) {
-            return Err(damaged(format!("segment {} has deleted rows after its last row", self.number)));
+            return Err(damaged(dir, format!("segment {} has deleted rows after its last row", self.number)));
         }
         Ok(deleted)
     }
+}
+
+fn damaged(dir: &Path, reason: String) -> Fault {
+    Fault::damaged(dir.join(MANIFEST), 0, reason)
 }
 
 /// Returns the state of the state machine in the manifest of a store that is not open. Empty if `dir` has no manifest.

@@ -28,14 +28,15 @@ pub struct OwnershipDiff {
 pub struct OwnedKeysMissing;
 
 impl OwnershipDiff {
-    /// Returns the keys that a read must hide if the partition owns `owned`.
+    /// Returns the keys that a read must hide if the partition owns `owned_keys`.
     ///
     /// # Errors
     /// If the partition owns keys that are incomplete here.
-    pub fn keys_to_hide(&self, owned: &KeySet) -> Result<KeySet, OwnedKeysMissing> {
-        if self.incomplete.overlaps(owned) {
+    pub fn keys_to_hide(&self, owned_keys: &KeySet) -> Result<KeySet, OwnedKeysMissing> {
+        if self.incomplete.overlaps(owned_keys) {
             return Err(OwnedKeysMissing);
         }
-        Ok(if self.not_owned.is_subset(owned) { KeySet::Empty } else { self.not_owned.difference(owned) })
+        let not_owned = &self.not_owned;
+        Ok(if not_owned.is_subset(owned_keys) { KeySet::Empty } else { not_owned.difference(owned_keys) })
     }
 }

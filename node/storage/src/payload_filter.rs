@@ -86,7 +86,8 @@ mod tests {
         for round in 0..400 {
             let payload = test_data::payload(&mut rng);
             let filter = CompiledFilter::new(&test_data::filter(&mut rng, 3), &spec).unwrap();
-            let (key, bytes) = (Key::Number(round % 7), encode_payload(&payload).unwrap());
+            let key = Key::Number(round % 7);
+            let bytes = encode_payload(&payload).unwrap();
             let result =
                 PayloadFilter::of(&filter).decode(&bytes).map(|fields| filter.matches(&key, &fields));
             assert_eq!(result, Ok(filter.matches(&key, &payload)), "{payload:?} {filter:?}");

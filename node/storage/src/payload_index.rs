@@ -105,10 +105,9 @@ impl PayloadIndex {
         verify_mode: VerifyMode,
     ) -> Result<PayloadIndex, Fault> {
         let (reader, layout, folder) = open_segment(dir, fields, rows, verify_mode)?;
-        let to_fault = |error| fault(dir, error);
         let columns = Columns::new(&reader, &layout);
         let payloads = PayloadFile::open(dir, &folder, rows)?;
-        let leaves = FieldIndexes::open(dir, &reader, layout, rows).map_err(to_fault)?;
+        let leaves = FieldIndexes::open(dir, &reader, layout, rows).map_err(|error| fault(dir, error))?;
         Ok(PayloadIndex { dir: dir.to_owned(), rows, leaves, columns, payloads })
     }
 
@@ -148,13 +147,11 @@ impl PayloadIndex {
     }
 
     fn payloads_containing(&self, row: u32) -> Result<&PayloadFile, Fault> {
-        match row < self.rows {
-            true => Ok(&self.payloads),
-            false => {
-                let reason = format!("row {row} does not exist, there are {} rows", self.rows);
-                Err(damaged(&self.dir, reason))
-            }
+        if row >= self.rows {
+            let reason = format!("row {row} does not exist, there are {} rows", self.rows);
+            return Err(damaged(&self.dir, reason));
         }
+        Ok(&self.payloads)
     }
 
     /// Prefetches the offset of the row's payload, or the payload itself if `is_offset_cached`.
@@ -164,8 +161,8 @@ impl PayloadIndex {
 
     /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers must read payloads.
     pub fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
-        let unindexed_rows = || self.leaves.unindexed_rows(field);
-        self.columns.open(field, &self.dir, &unindexed_rows).map_err(|error| fault(&self.dir, error))
+        let column = self.columns.open(field, &self.dir, &|| self.leaves.unindexed_rows(field));
+        column.map_err(|error| self.fault(error))
     }
 
     /// Whether indexes can decide every row, except unindexed ones.
@@ -269,15 +266,14 @@ fn open_segment(
     rows: u32,
     verify_mode: VerifyMode,
 ) -> Result<(SegmentReader, IndexLayout, TantivyFolder), Fault> {
-    let to_fault = |error| fault(dir, error);
     let checksums = BlockChecksums::open(dir)?;
     let folder = TantivyFolder::sealed(dir, checksums, verify_mode);
-    let index = Index::open(folder.clone()).map_err(to_fault)?;
+    let index = Index::open(folder.clone()).map_err(|error| fault(dir, error))?;
     let layout = IndexLayout::new(fields);
     if layout.schema != index.schema() {
         return Err(damaged(dir, "it was written for other fields than the header lists".into()));
     }
-    let segments = index.searchable_segments().map_err(to_fault)?;
+    let segments = index.searchable_segments().map_err(|error| fault(dir, error))?;
     let [segment] = segments.as_slice() else {
         return Err(damaged(dir, format!("it contains {} tantivy segments, not 1", segments.len())));
     };
@@ -285,7 +281,7 @@ fn open_segment(
     if found != rows || segment.meta().has_deletes() {
         return Err(damaged(dir, format!("it contains {found} rows, the header lists {rows}")));
     }
-    Ok((SegmentReader::open(segment).map_err(to_fault)?, layout, folder))
+    Ok((SegmentReader::open(segment).map_err(|error| fault(dir, error))?, layout, folder))
 }
 
 fn damaged(file: &Path, reason: String) -> Fault {

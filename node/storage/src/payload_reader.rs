@@ -74,9 +74,10 @@ pub fn for_each_field(
     let input = &mut payload;
     for _ in 0..read_varint(input)? {
         let name = read_text(input)?;
-        match is_wanted(name) {
-            true => each(name, input)?,
-            false => skip_value(input)?,
+        if is_wanted(name) {
+            each(name, input)?;
+        } else {
+            skip_value(input)?;
         }
     }
     if input.is_empty() { Ok(()) } else { Err(InvalidPayload) }

@@ -183,9 +183,12 @@ fn excess_segments_step(all: &[SegmentState], limits: &PlanLimits) -> Option<Ste
 
 /// Rewrites the segment with the most deleted rows, if they are at least 40 % of its rows.
 fn deleted_rows_step(all: &[SegmentState]) -> Option<Step> {
-    let deleted = |s: &SegmentState| u64::from(s.rows.saturating_sub(s.kept));
     let candidates = all.iter().filter(|s| deleted(s) * 5 >= u64::from(s.rows) * 2);
     candidates.max_by_key(|s| (deleted(s), Reverse(s.number))).map(|s| Step::Merge(vec![s.number]))
+}
+
+fn deleted(segment: &SegmentState) -> u64 {
+    u64::from(segment.rows.saturating_sub(segment.kept))
 }
 
 /// Rewrites the smallest segment with outdated indexed fields. It keeps its graphs.
@@ -370,7 +373,9 @@ mod tests {
             let mut all: Vec<SegmentState> = (0..seed % 40)
                 .map(|n| s(n, (seed.wrapping_mul(n * 7_919 + 13) % 20_000) as u32 + 1, n % 3 == 0))
                 .collect();
-            let (total, mut inserted, mut next_number) = (all.iter().map(|s| s.kept).sum::<u32>(), 0, 1_000);
+            let total = all.iter().map(|s| s.kept).sum::<u32>();
+            let mut inserted = 0;
+            let mut next_number = 1_000;
             while let Some(step) = next(&all, &LIMITS) {
                 let numbers = match step {
                     Step::Merge(numbers) => numbers,

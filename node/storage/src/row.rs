@@ -68,7 +68,8 @@ impl StoredRow {
             }
         }
         let payload = decode_payload(&self.payload).ok()?;
-        let (key, expires_at_ms) = (Key::from_bytes(&self.key)?, self.expires_at_ms());
+        let key = Key::from_bytes(&self.key)?;
+        let expires_at_ms = self.expires_at_ms();
         Some(Record { key, vectors: found, payload, version, expires_at_ms })
     }
 
@@ -123,8 +124,8 @@ pub fn stored_vectors(
 /// Compares the bits, because packed words may look like NaN.
 impl PartialEq for StoredVector {
     fn eq(&self, other: &StoredVector) -> bool {
-        let bits = |vector: &StoredVector| (vector.ordinal, vector.norm.to_bits());
-        bits(self) == bits(other)
+        self.ordinal == other.ordinal
+            && self.norm.to_bits() == other.norm.to_bits()
             && bytemuck::cast_slice::<f32, u32>(&self.values)
                 == bytemuck::cast_slice::<f32, u32>(&other.values)
     }
@@ -148,8 +149,8 @@ pub fn for_each_stored_field(
     wanted: Option<&Projection>,
     each: &mut FieldCallback<'_>,
 ) -> Result<(), InvalidPayload> {
-    let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.selects(name));
-    payload_reader::for_each_field(split_expiry(stored).1, is_wanted, each)
+    let (_, fields) = split_expiry(stored);
+    payload_reader::for_each_field(fields, |name| wanted.is_none_or(|wanted| wanted.selects(name)), each)
 }
 
 /// Starts a stored payload that expires at `expires_at_ms`.

@@ -185,7 +185,8 @@ impl SealedSegment {
         });
         let shapes = &files.header.shapes.clone();
         let filters = FilterCache::new(files.header.rows, shapes.len());
-        let (dead, codes) = (Arc::default(), shapes.iter().map(|_| LazyCodes::default()).collect());
+        let dead = Arc::default();
+        let codes = shapes.iter().map(|_| LazyCodes::default()).collect();
         let checked = Mutex::default();
         let mut sealed =
             SealedSegment { files, graphs: Vec::new(), deleted_at, dead, filters, codes, checked };
@@ -223,7 +224,8 @@ impl SealedSegment {
 
     /// Returns the same segment without graphs.
     pub fn without_graphs(&self) -> SealedSegment {
-        let (deleted_at, dead) = (Arc::clone(&self.deleted_at), Arc::clone(&self.dead));
+        let deleted_at = Arc::clone(&self.deleted_at);
+        let dead = Arc::clone(&self.dead);
         let graphs = self.graphs.iter().map(|_| None).collect();
         let files = Arc::clone(&self.files);
         let filters = FilterCache::new(files.header.rows, self.graphs.len());
@@ -245,7 +247,8 @@ impl SealedSegment {
     }
 
     fn open_graph(&self, entry: &GraphEntry) -> Result<AnyIndex, Fault> {
-        let (dir, ordinal) = (&self.files.dir, usize::from(entry.ordinal));
+        let dir = &self.files.dir;
+        let ordinal = usize::from(entry.ordinal);
         let path = entry.file.path(dir);
         let map = Arc::new(entry.file.map(dir)?);
         // Opening reads the start of the file.
@@ -292,10 +295,10 @@ impl SealedSegment {
     /// Returns (number of vectors without a graph, number of all vectors that need one).
     pub fn unindexed(&self, rows_min: u32) -> (u64, u64) {
         let header = &self.files.header;
-        let count = |ordinal: usize| u64::from(header.columns[ordinal].count);
-        let wanted = (0..header.shapes.len())
-            .filter(|ordinal| header.shapes[*ordinal].has_index() && count(*ordinal) >= u64::from(rows_min));
-        (self.missing_graphs(rows_min).map(count).sum(), wanted.map(count).sum())
+        let counts = header.columns.iter().map(|column| column.count).zip(&header.shapes);
+        let wanted = counts.filter(|(count, shape)| shape.has_index() && *count >= rows_min);
+        let missing = self.missing_graphs(rows_min).map(|ordinal| u64::from(header.columns[ordinal].count));
+        (missing.sum(), wanted.map(|(count, _)| u64::from(count)).sum())
     }
 
     /// Returns the segment's graphs.
@@ -372,11 +375,7 @@ impl SealedSegment {
     }
 
     pub fn live_row(&self, key: &[u8]) -> Result<Option<u32>, Fault> {
-        let row = self.files.keys.find(key)?;
-        let is_live = |row: &u32| {
-            self.deleted_at.get(*row as usize).is_some_and(|mark| mark.load(Ordering::Relaxed) == 0)
-        };
-        Ok(row.filter(is_live))
+        Ok(self.files.keys.find(key)?.filter(|row| self.is_unmarked(*row)))
     }
 
     /// Returns the row's key.
@@ -420,10 +419,13 @@ impl SealedSegment {
 
     /// Returns the live rows that expire at or before `until`.
     pub fn expired_rows(&self, until: u64) -> Vec<u32> {
-        let is_live = |row: u32| {
-            self.deleted_at.get(row as usize).is_some_and(|mark| mark.load(Ordering::Relaxed) == 0)
-        };
-        self.files.expiring.as_ref().map_or_else(Vec::new, |expiring| expiring.expired_rows(until, is_live))
+        let Some(expiring) = &self.files.expiring else { return Vec::new() };
+        expiring.expired_rows(until, |row| self.is_unmarked(row))
+    }
+
+    /// Whether the row exists and is live after all commands so far.
+    fn is_unmarked(&self, row: u32) -> bool {
+        self.deleted_at.get(row as usize).is_some_and(|mark| mark.load(Ordering::Relaxed) == 0)
     }
 
     /// Returns the row's payload in its stored form.
@@ -444,8 +446,8 @@ impl SealedSegment {
 
     /// Returns the average number of members per row, of the vector with the most; 1 if no vector contains lists.
     pub fn members_per_row(&self) -> usize {
-        let members = |ordinal: usize| self.column(ordinal).map_or(0, |column| column.rows.len());
-        let members_max = (0..self.files.columns.len()).map(members).max().unwrap_or(0);
+        let columns = (0..self.files.columns.len()).filter_map(|ordinal| self.column(ordinal));
+        let members_max = columns.map(|column| column.rows.len()).max().unwrap_or(0);
         members_max.div_ceil((self.rows() as usize).max(1)).max(1)
     }
 

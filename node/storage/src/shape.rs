@@ -41,10 +41,7 @@ pub(super) type Shapes = Arc<[VectorShape]>;
 
 /// Returns the shapes with the additions and drops of `slots`, or `None` if they already contain them. `slots` may be outdated.
 pub(super) fn extended(shapes: &[VectorShape], slots: &[VectorSlot]) -> Option<Shapes> {
-    let is_known = |(ordinal, slot): (usize, &VectorSlot)| {
-        shapes.get(ordinal).is_some_and(|shape| shape.is_dropped || !slot.is_dropped)
-    };
-    if slots.iter().enumerate().all(is_known) {
+    if slots.len() <= shapes.len() && !lacks_drop(shapes, slots) {
         return None;
     }
     let mut shapes = shapes.to_vec();
@@ -174,11 +171,10 @@ impl VectorShape {
                 ..lsh::LshBuildParams::default()
             }));
         }
-        let to_u16 = |n: u32| u16::try_from(n).unwrap_or(u16::MAX);
         let Hnsw { m, ef_construction, .. } = self.spec.index.hnsw()?;
         let graph = hnsw::HnswBuildParams {
-            m: to_u16(*m),
-            ef_construction: to_u16(*ef_construction),
+            m: u16::try_from(*m).unwrap_or(u16::MAX),
+            ef_construction: u16::try_from(*ef_construction).unwrap_or(u16::MAX),
             seed: hnsw::HnswBuildParams::SEED,
         };
         let quantization = match self.spec.index.quantization() {

@@ -56,13 +56,11 @@ impl FileFormat {
         }
         drop(file);
         let mut bytes = fs::read(path).map_err(|error| Fault::io(path, &error))?;
-        let word = |offset: usize| {
-            bytes.get(offset..offset + 4).and_then(|w| w.try_into().ok()).map(u32::from_le_bytes)
-        };
         if bytes.get(..8) != Some(&self.magic) {
             return Err(Fault::damaged(path, 0, "the magic number is wrong"));
         }
-        let (Some(found), Some(body_len), Some(crc)) = (word(8), word(12), word(16)) else {
+        let [Some(found), Some(body_len), Some(crc)] = [8, 12, 16].map(|offset| u32_at(&bytes, offset))
+        else {
             return Err(Fault::damaged(path, 0, "the header is incomplete"));
         };
         if bytes.len() - HEADER_BYTES != body_len as usize
@@ -75,6 +73,11 @@ impl FileFormat {
         }
         Ok(bytes.split_off(HEADER_BYTES))
     }
+}
+
+/// Reads a little-endian number; `None` if `bytes` ends before it does.
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    bytes.get(offset..)?.first_chunk().copied().map(u32::from_le_bytes)
 }
 
 fn checksum(head: &[u8], body: &[u8]) -> u32 {

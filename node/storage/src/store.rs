@@ -46,6 +46,7 @@ pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::RestOutcome;
 use super::growing::GrowingSegment;
+use super::io_context::{IoContext, remove_folder};
 use super::manifest::MANIFEST;
 use super::sealed::{PART_BYTES_MIN, SealedSegment};
 use super::shape::Shapes;
@@ -319,17 +320,17 @@ impl Store {
     pub fn status(&self) -> StoreStatus {
         let state = self.state.lock();
         let rows_min = self.options.graph_rows_min();
-        let in_memory = || state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]);
         let mut status = StoreStatus {
-            segments: (state.sealed.len() + in_memory().filter(|rows| rows.rows() > 0).count()) as u64,
+            segments: (state.sealed.len() + state.in_memory().filter(|rows| rows.rows() > 0).count()) as u64,
             ..StoreStatus::default()
         };
         let has_graphs = state.has_graphs();
-        let (mut indexable, mut unindexed) = (0, 0);
-        for rows in in_memory() {
+        let mut indexable = 0;
+        let mut unindexed = 0;
+        for rows in state.in_memory() {
             if has_graphs && rows.rows() >= rows_min {
-                (indexable, unindexed) =
-                    (indexable + u64::from(rows.rows()), unindexed + u64::from(rows.rows()));
+                indexable += u64::from(rows.rows());
+                unindexed += u64::from(rows.rows());
             }
             status.records += u64::from(rows.live());
             status.growing_rows += u64::from(rows.rows());
@@ -341,7 +342,8 @@ impl Store {
         let scale = state.index_scale(&self.options);
         for sealed in &state.sealed {
             let (segment_unindexed, segment_indexable) = sealed.unindexed(rows_min);
-            (indexable, unindexed) = (indexable + segment_indexable, unindexed + segment_unindexed);
+            indexable += segment_indexable;
+            unindexed += segment_unindexed;
             status.unindexed_vectors += segment_unindexed;
             status.records += u64::from(sealed.live());
             if *sealed.fields() != state.spec.fields {
@@ -378,24 +380,20 @@ impl Store {
 
     fn try_link_into(&self, target: &Path) -> Result<(LogIndex, Arc<Vec<u8>>), Fault> {
         let commit = self.commit.lock();
-        let io = |error: std::io::Error| Fault::io(target, &error);
-        fs::create_dir_all(target).map_err(io)?;
+        fs::create_dir_all(target).at_path(target)?;
         // The set of segments changes only under `commit`, so it is the manifest's.
         let sealed = self.state.lock().sealed.clone();
         sealed.iter().try_for_each(|segment| segment.link_into(&segment_dir(target, segment.number())))?;
-        fs::hard_link(&self.dir.join(MANIFEST), &target.join(MANIFEST)).map_err(io)?;
-        fs::sync_dir(target).map_err(io)?;
+        fs::hard_link(&self.dir.join(MANIFEST), &target.join(MANIFEST)).at_path(target)?;
+        fs::sync_dir(target).at_path(target)?;
         Ok((commit.applied, Arc::clone(&commit.machine)))
     }
 
     /// Removes a partition's folder with its contents. No open store may use it.
     pub fn destroy(dir: &Path) -> Result<(), Fault> {
-        let io = |error: std::io::Error| Fault::io(dir, &error);
-        if fs::exists(dir).map_err(io)? {
-            fs::remove_dir_all(dir).map_err(io)?;
-        }
+        remove_folder(dir)?;
         match dir.parent() {
-            Some(parent) if fs::exists(parent).map_err(io)? => fs::sync_dir(parent).map_err(io),
+            Some(parent) if fs::exists(parent).at_path(dir)? => fs::sync_dir(parent).at_path(dir),
             _ => Ok(()),
         }
     }
@@ -406,10 +404,21 @@ impl State {
         self.frozen.len() >= apply::FROZEN_MAX
     }
 
+    /// Iterates over the frozen segments, oldest first, and then the growing one.
+    fn in_memory(&self) -> impl Iterator<Item = &GrowingSegment> {
+        self.frozen.iter().map(|frozen| &frozen.rows).chain([&self.growing])
+    }
+
+    /// Whether the manifest contains the segment with this number.
+    fn has_sealed(&self, number: u64) -> bool {
+        self.sealed.iter().any(|segment| segment.number() == number)
+    }
+
     fn is_worth_sealing(&self, options: &Options) -> bool {
-        let rows_min = match self.spec.fields.is_empty() && !self.has_graphs() {
-            true => options.graph_rows_min(),
-            false => options.graph_rows_min().min(IDLE_SEAL_ROWS_MIN),
+        let rows_min = if self.spec.fields.is_empty() && !self.has_graphs() {
+            options.graph_rows_min()
+        } else {
+            options.graph_rows_min().min(IDLE_SEAL_ROWS_MIN)
         };
         self.growing.rows() >= rows_min
     }
@@ -483,4 +492,9 @@ fn indexed_share(unindexed: u64, indexable: u64) -> f32 {
 
 pub(super) fn segment_dir(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("seg-{number}"))
+}
+
+/// Returns the number in the name of a segment's folder; `None` for other names.
+pub(super) fn segment_number(name: &str) -> Option<u64> {
+    name.strip_prefix("seg-")?.parse().ok()
 }

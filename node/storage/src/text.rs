@@ -59,7 +59,8 @@ impl TextField {
         term_into: &mut dyn FnMut(&str, &mut String),
         each: &mut dyn FnMut(u32, &str),
     ) -> usize {
-        let (mut positions, mut texts) = (PhrasePositions::default(), 0);
+        let mut positions = PhrasePositions::default();
+        let mut texts = 0;
         visit_values(payload, &self.path, &mut |value| {
             if let Value::Text(text) = value {
                 positions.for_each_term(text, &mut *term_into, &mut *each);
@@ -79,7 +80,8 @@ impl TextField {
         each: &mut MarkedWordsCallback<'_>,
     ) -> Result<(), Fault> {
         cancellation::check()?;
-        let (mut count, mut marked) = (0, Vec::new());
+        let mut count = 0;
+        let mut marked = Vec::new();
         self.words(payload, &mut |position, word| {
             count += 1;
             marked.extend(Some(wanted.of(word)).filter(|mark| *mark != 0).map(|mark| (position, mark)));
@@ -124,21 +126,20 @@ pub struct TermQuery {
 impl TermQuery {
     /// Creates the query for these clauses.
     pub fn new(clauses: &[Clause]) -> TermQuery {
-        let (mut terms, mut forms) = (FxHashMap::default(), FxHashMap::default());
+        let mut terms = FxHashMap::default();
+        let mut forms = FxHashMap::default();
         let mut clauses_by_mark = vec![Vec::new()];
-        let mut add = |marks: &mut FxHashMap<String, u32>, words: &[(String, u32)], number: usize| {
-            for (word, edits) in words {
-                let next = clauses_by_mark.len();
-                let mark = *marks.entry(word.clone()).or_insert(next as u32) as usize;
-                if mark == next {
-                    clauses_by_mark.push(Vec::new());
-                }
-                clauses_by_mark[mark].push((number, bm25::edit_shares(*edits)));
-            }
-        };
         for (number, clause) in clauses.iter().enumerate() {
-            add(&mut terms, &clause.terms, number);
-            add(&mut forms, &clause.forms, number);
+            for (marks, words) in [(&mut terms, &clause.terms), (&mut forms, &clause.forms)] {
+                for (word, edits) in words {
+                    let next = clauses_by_mark.len();
+                    let mark = *marks.entry(word.clone()).or_insert(next as u32) as usize;
+                    if mark == next {
+                        clauses_by_mark.push(Vec::new());
+                    }
+                    clauses_by_mark[mark].push((number, bm25::edit_shares(*edits)));
+                }
+            }
         }
         TermQuery { clauses: clauses.to_vec(), terms, forms, clauses_by_mark }
     }

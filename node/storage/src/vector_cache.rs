@@ -76,9 +76,6 @@ impl VectorCache {
             Eviction::Lru => EvictionPolicy::lru(),
             Eviction::Lfu => EvictionPolicy::tiny_lfu(),
         };
-        let weight = |_: &VectorKey, vector: &Arc<[f32]>| {
-            u32::try_from(size_of_val::<[f32]>(vector) + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)
-        };
         let builder =
             Cache::builder().max_capacity(options.bytes_max).weigher(weight).eviction_policy(policy);
         VectorCache {
@@ -126,9 +123,14 @@ impl VectorCache {
 
     /// Returns the statistics since the start of the process.
     pub fn stats(&self) -> VectorCacheStats {
-        let (hits, misses) = (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed));
+        let hits = self.hits.load(Ordering::Relaxed);
+        let misses = self.misses.load(Ordering::Relaxed);
         VectorCacheStats { hits, misses, bytes: self.entries.as_ref().map_or(0, Cache::weighted_size) }
     }
+}
+
+fn weight(_: &VectorKey, vector: &Arc<[f32]>) -> u32 {
+    u32::try_from(size_of_val::<[f32]>(vector) + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }
 
 /// The open files of a column with vectors that stay on disk.
@@ -187,7 +189,8 @@ mod tests {
     fn cache_returns_read_vectors_within_size_limit() {
         for eviction in [Eviction::Lru, Eviction::Lfu] {
             let cache = cache(100 * (DIMS * 4 + ENTRY_OVERHEAD_BYTES) as u64, eviction);
-            let (data, other) = (data(1_000), vec![7.0; 1_000 * DIMS]);
+            let data = data(1_000);
+            let other = vec![7.0; 1_000 * DIMS];
             let file = cache.register_file(64_000);
             file.vectors(&[1], |rows| read(&data, rows));
             assert_eq!(cache.stats(), VectorCacheStats::default(), "the memory limit is unknown");
@@ -211,7 +214,8 @@ mod tests {
     #[test]
     fn hot_vectors_are_cached_until_cleared() {
         let cache = cache(1 << 20, Eviction::Lru);
-        let (data, file) = (data(10), cache.register_file(1_000));
+        let data = data(10);
+        let file = cache.register_file(1_000);
         cache.set_memory_limit(1_000);
         (0..10).for_each(|_| drop(file.vectors(&[1, 2, 3], |rows| read(&data, rows))));
         assert_eq!((cache.stats().hits, cache.stats().misses), (27, 3));

@@ -49,6 +49,7 @@ impl ViewState {
         let mut parts: Vec<ViewSegment> =
             self.segments.iter().filter(|part| !removed.contains(&part.number)).cloned().collect();
         if let Some(part) = added {
+            debug_assert!(parts.iter().all(|other| other.number != part.number), "duplicate segment");
             parts.insert(position.unwrap_or(parts.len()).min(parts.len()), part);
         }
         let presence = Arc::clone(&self.presence);

@@ -71,12 +71,15 @@ impl ContentDigest {
 /// Returns the hash of each part of the row, with the position of its sum. Each hash also covers the key.
 fn hashes(row: &StoredRow) -> impl Iterator<Item = (usize, u128)> {
     let key = xxh3_128(&row.key);
-    let hash = move |part: usize, bytes: &[u8], seed: u32| {
-        let input = [key, xxh3_128_with_seed(bytes, seed.into())];
-        (part, xxh3_128_with_seed(bytemuck::cast_slice(&input), part as u64))
-    };
     let vectors = row.vectors.iter().map(move |vector| {
-        hash(usize::from(vector.ordinal) + 1, bytemuck::cast_slice(&vector.values), vector.norm.to_bits())
+        let part = usize::from(vector.ordinal) + 1;
+        part_hash(key, part, bytemuck::cast_slice(&vector.values), vector.norm.to_bits())
     });
-    [hash(0, &row.payload, 0)].into_iter().chain(vectors)
+    [part_hash(key, 0, &row.payload, 0)].into_iter().chain(vectors)
+}
+
+/// Hashes one part of a row together with the hash of its key.
+fn part_hash(key: u128, part: usize, bytes: &[u8], seed: u32) -> (usize, u128) {
+    let input = [key, xxh3_128_with_seed(bytes, seed.into())];
+    (part, xxh3_128_with_seed(bytemuck::cast_slice(&input), part as u64))
 }

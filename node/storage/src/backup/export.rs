@@ -125,7 +125,8 @@ impl Export {
     /// Describes all records. Reads the rows of each sealed segment once per process, and all other rows each time.
     pub fn complete(rows: OwnedRows) -> Result<Export, Fault> {
         let mut export = Export::new(rows.clone());
-        let (mut segments, mut in_pages) = (Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut in_pages = Vec::new();
         for (ordinal, segment) in (0..).zip(rows.view.segments()) {
             match segment.sealed_files() {
                 Some(SealedFiles(sealed)) if segment.live() >= segment.rows().div_ceil(2) => {
@@ -139,7 +140,8 @@ impl Export {
             }
         }
         if let Some(last) = segments.iter().map(|entry| entry.number).max() {
-            let (applied, shapes) = (rows.view.at, rows.view.shapes().to_vec());
+            let applied = rows.view.at;
+            let shapes = rows.view.shapes().to_vec();
             let manifest = Manifest { applied, machine: Vec::new(), next_number: last + 1, segments, shapes };
             let bytes = manifest.encode()?;
             let files = vec![BlobFile { path: MANIFEST.to_owned(), bytes: bytes.len() as u64 }];
@@ -156,7 +158,8 @@ impl Export {
     pub fn changes(rows: OwnedRows, base: Option<&Export>) -> Result<Export, Fault> {
         let mut export = Export::new(rows.clone());
         if let Some(base) = base {
-            (export.records, export.digest) = (base.records, base.digest.clone());
+            export.records = base.records;
+            export.digest = base.digest.clone();
             export.pending_digest.clone_from(&base.pending_digest);
             if (base.rows.view.at, &base.rows.hidden) == (rows.view.at, &rows.hidden) {
                 return Ok(export);
@@ -226,7 +229,8 @@ impl Export {
 
     /// Subtracts the records of `base` that were deleted or replaced, and adds pages for the former.
     fn add_deleted(&mut self, base: &OwnedRows) -> Result<(), Fault> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for (ordinal, row) in base.missing_in(Some(&self.rows))? {
             let segment = base.segment(ordinal)?;
             let stored = segment.stored(row)?;
@@ -245,7 +249,8 @@ impl Export {
     }
 
     fn add_written(&mut self, positions: &[RowPosition]) -> Result<(), Fault> {
-        let (mut start, mut bytes) = (0, 0);
+        let mut start = 0;
+        let mut bytes = 0;
         for (n, (ordinal, row)) in positions.iter().enumerate() {
             let stored = self.rows.segment(*ordinal)?.stored(*row)?;
             self.digest.add(&stored);
@@ -253,7 +258,8 @@ impl Export {
             bytes += stored.size();
             if bytes >= PAGE_BYTES || n + 1 == positions.len() {
                 self.add_page(BlobKind::WrittenRows, BlobSource::Written(positions[start..=n].to_vec()))?;
-                (start, bytes) = (n + 1, 0);
+                start = n + 1;
+                bytes = 0;
             }
         }
         Ok(())
@@ -263,8 +269,9 @@ impl Export {
         let mut blob = blob_of(kind, &self.encode_page(&source)?);
         if let BlobSource::Written(positions) = &source {
             // XXH3 does not resist chosen collisions. Writers cannot choose the versions, which identify the rows as well.
-            let version = |(ordinal, row): &RowPosition| Ok(self.rows.segment(*ordinal)?.version(*row));
-            let versions: Vec<u64> = positions.iter().map(version).collect::<Result<_, Fault>>()?;
+            let versions =
+                positions.iter().map(|(ordinal, row)| Ok(self.rows.segment(*ordinal)?.version(*row)));
+            let versions: Vec<u64> = versions.collect::<Result<_, Fault>>()?;
             blob.fingerprint.extend(xxh3_128(bytemuck::cast_slice(&versions)).to_le_bytes());
         }
         self.blobs.push((blob, source));
@@ -311,21 +318,24 @@ impl Export {
     /// Returns `len` bytes of a blob from `offset` on; `None` if the blob or the range does not exist. The first read of a
     /// segment verifies all its files, and each read compares its bytes with those, so that damage never reaches a backup.
     pub fn read(&self, blob: usize, offset: u64, len: usize) -> Result<Option<Vec<u8>>, Fault> {
-        let is_inside = |(blob, _): &&(Blob, BlobSource)| offset.saturating_add(len as u64) <= blob.bytes;
-        let Some((_, source)) = self.blobs.get(blob).filter(is_inside) else { return Ok(None) };
-        let part = |bytes: &[u8]| bytes.get(offset as usize..offset as usize + len).map(<[u8]>::to_vec);
+        let end = offset.saturating_add(len as u64);
+        let Some((_, source)) = self.blobs.get(blob).filter(|(blob, _)| end <= blob.bytes) else {
+            return Ok(None);
+        };
+        let range = offset as usize..end as usize;
         let (sealed, files, verified) = match source {
             BlobSource::Files(sealed, files, verified) => (sealed, files, verified),
-            BlobSource::Manifest(bytes) => return Ok(part(bytes)),
+            BlobSource::Manifest(bytes) => return Ok(bytes.get(range).map(<[u8]>::to_vec)),
             BlobSource::Deleted(_) | BlobSource::Written(_) | BlobSource::Kept(..) => {
-                return Ok(part(&self.encode_page(source)?));
+                return Ok(self.encode_page(source)?.get(range).map(<[u8]>::to_vec));
             }
         };
         let checksums =
             verified.get_or_init(|| block_checksums(sealed.dir(), files)).as_ref().map_err(Fault::clone)?;
-        let (first, total) = (offset / BLOCK_BYTES, files.iter().map(|file| file.len).sum::<u64>());
-        let (start, end) =
-            (first * BLOCK_BYTES, (offset + len as u64).next_multiple_of(BLOCK_BYTES).min(total));
+        let first = offset / BLOCK_BYTES;
+        let total = files.iter().map(|file| file.len).sum::<u64>();
+        let start = first * BLOCK_BYTES;
+        let end = (offset + len as u64).next_multiple_of(BLOCK_BYTES).min(total);
         let mut data = vec![0; (end - start) as usize];
         read_files(sealed.dir(), files, start, &mut data, |_, _| {})?;
         let mut blocks = data.chunks(BLOCK_BYTES as usize).zip(checksums.iter().skip(first as usize));
@@ -369,8 +379,9 @@ fn read_files(
 /// Verifies the files, and returns the checksum of each block of the verified bytes.
 fn block_checksums(dir: &Path, files: &[FileEntry]) -> Result<Vec<u32>, Fault> {
     let total: u64 = files.iter().map(|file| file.len).sum();
-    let (mut hashers, mut checksums, mut block) =
-        (vec![crc32fast::Hasher::new(); files.len()], Vec::new(), Vec::new());
+    let mut hashers = vec![crc32fast::Hasher::new(); files.len()];
+    let mut checksums = Vec::new();
+    let mut block = Vec::new();
     for start in (0..total).step_by(BLOCK_BYTES as usize) {
         block.resize(BLOCK_BYTES.min(total - start) as usize, 0);
         read_files(dir, files, start, &mut block, |index, piece| hashers[index].update(piece))?;

@@ -15,6 +15,7 @@ use flotilla_model::schema::CollectionSpec;
 use roaring::RoaringBitmap;
 
 use super::page::{self, ChangePage, KeptKeys};
+use crate::io_context::IoContext;
 use crate::manifest::{MANIFEST, Manifest};
 use crate::{Digest, Fault, Options, Store, View, digest};
 
@@ -95,26 +96,24 @@ impl StagedFolder {
             return Ok(());
         }
         let path = self.dir.join(file);
-        let io = |error: std::io::Error| Fault::io(&path, &error);
-        path.parent().into_iter().try_for_each(fs::create_dir_all).map_err(io)?;
-        let file = if fs::exists(&path).map_err(io)? { fs::open_write(&path) } else { fs::create(&path) };
-        let file = file.map_err(io)?;
-        match file.len().map_err(io)? {
+        path.parent().into_iter().try_for_each(fs::create_dir_all).at_path(&path)?;
+        let file = if fs::exists(&path).at_path(&path)? { fs::open_write(&path) } else { fs::create(&path) };
+        let file = file.at_path(&path)?;
+        match file.len().at_path(&path)? {
             len if len < offset => Err(Fault::damaged(&path, len, "a piece of the file is missing")),
-            _ => file.write_at(data, offset).map_err(io),
+            _ => file.write_at(data, offset).at_path(&path),
         }
     }
 
     /// Ends the first phase: makes the files durable, verifies them and opens the store.
     fn store(&mut self) -> Result<&mut (Store, u64), Fault> {
         if self.opened.is_none() {
-            let io = |error: std::io::Error| Fault::io(&self.dir, &error);
-            let mut sync = |path: &str, is_folder| match is_folder {
-                true => fs::sync_dir(&self.dir.join(path)),
-                false => fs::open_write(&self.dir.join(path))?.sync_all(),
-            };
-            self.visit("", &mut sync).map_err(io)?;
-            if fs::exists(&self.dir.join(MANIFEST)).map_err(io)? {
+            self.visit("", &mut |path, is_folder| {
+                let path = self.dir.join(path);
+                if is_folder { fs::sync_dir(&path) } else { fs::open_write(&path)?.sync_all() }
+            })
+            .at_path(&self.dir)?;
+            if fs::exists(&self.dir.join(MANIFEST)).at_path(&self.dir)? {
                 // Opening a store ignores damaged graphs, but a restore must not hide damage.
                 for entry in Manifest::read(&self.dir)?.segments {
                     let dir = crate::store::segment_dir(&self.dir, entry.number);
@@ -122,7 +121,7 @@ impl StagedFolder {
                 }
             }
             Store::open(&self.dir, self.spec.clone(), self.options)?.0.verify()?;
-            fs::write_atomic(&self.dir.join(STAGED), &[]).map_err(io)?;
+            fs::write_atomic(&self.dir.join(STAGED), &[]).at_path(&self.dir)?;
             self.open_store()?;
         }
         self.opened.as_mut().ok_or(Fault::Cancelled)
@@ -173,7 +172,8 @@ impl StagedFolder {
         if !self.is_next(sequence)? {
             return Ok(());
         }
-        let (view, mut kept) = (self.view()?, std::mem::take(&mut self.kept));
+        let view = self.view()?;
+        let mut kept = std::mem::take(&mut self.kept);
         kept.resize(view.len(), RoaringBitmap::new());
         for key in &page.keys {
             let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
@@ -235,15 +235,17 @@ const SEGMENTS_MAX: u64 = 64;
 
 /// Whether the path is `MANIFEST`, `seg-N/NAME` or `seg-N/payload/NAME`. Such a path never leaves the folder.
 fn is_partition_file(path: &str) -> bool {
-    let is_segment =
-        |name: &str| name.strip_prefix("seg-").is_some_and(|number| number.parse::<u64>().is_ok());
-    let is_name = |name: &str| {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        name.len() <= 128 && name.bytes().all(is_allowed) && name.bytes().any(|byte| byte != b'.')
-    };
     match path.split('/').collect::<Vec<_>>()[..] {
         [name] => name == MANIFEST,
-        [segment, name] | [segment, "payload", name] => is_segment(segment) && is_name(name),
+        [segment, name] | [segment, "payload", name] => {
+            crate::store::segment_number(segment).is_some() && is_file_name(name)
+        }
         _ => false,
     }
+}
+
+fn is_file_name(name: &str) -> bool {
+    name.len() <= 128
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        && name.bytes().any(|byte| byte != b'.')
 }

@@ -87,11 +87,13 @@ fn change(store: &Store, random: &mut SmallRng) {
 #[test]
 fn backup_and_changes_restore_the_owned_records() {
     for seed in 0..4 {
-        let (dir, mut random) = (tempfile::tempdir().unwrap(), SmallRng::seed_from_u64(seed));
+        let dir = tempfile::tempdir().unwrap();
+        let mut random = SmallRng::seed_from_u64(seed);
         let store = Store::open(&dir.path().join("source"), spec(), options()).unwrap().0;
         let mut folder = StagedFolder::open(&dir.path().join("target"), spec(), options()).unwrap();
         let mut base: Option<Export> = None;
-        let (mut state, mut pending) = (BaseState::default(), None::<PendingDigest>);
+        let mut state = BaseState::default();
+        let mut pending = None::<PendingDigest>;
         for round in 0..10 {
             change(&store, &mut random);
             let hidden = slots(0..[0, 0, 300, 600][random.random_range(0..4)]);
@@ -109,7 +111,8 @@ fn backup_and_changes_restore_the_owned_records() {
             };
             let export = base.insert(export);
             restore(export, &mut folder);
-            let (log_index, live) = (store.view().at, export.content().records);
+            let log_index = store.view().at;
+            let live = export.content().records;
             state = BaseState { history_id: 1, log_index, records: live, owned };
             assert_eq!(export.content().digests.is_none(), pending.is_some());
             // The digest arrives when the next export exists.
@@ -117,7 +120,8 @@ fn backup_and_changes_restore_the_owned_records() {
                 continue;
             }
             pending.take().inspect(|digest| digest.compute().unwrap());
-            let (restored, content) = (folder.view().unwrap(), export.content());
+            let restored = folder.view().unwrap();
+            let content = export.content();
             assert_eq!(records(&restored, &KeySet::Empty), records(&store.view(), &hidden), "seed {seed}");
             assert_eq!(restored.live(), content.records);
             let digest = ContentDigest::from_wire(&content.digests.unwrap()).total(&spec());
@@ -198,7 +202,8 @@ fn damaged_segment_is_not_exported() {
     store.freeze(1, Vec::new());
     store.seal().unwrap();
     let export = || Export::complete(OwnedRows { view: store.view(), hidden: KeySet::Empty }).unwrap();
-    let (started, new) = (export(), export());
+    let started = export();
+    let new = export();
     assert!(started.read(0, 0, 1).unwrap().is_some());
     let path = dir.path().join("seg-1/versions");
     std::fs::remove_file(&path).unwrap();

@@ -69,8 +69,10 @@ pub fn segment(bytes: &[u8]) {
 
 /// Damages a bit, a byte or a range, or truncates, extends or removes a file.
 fn damage(files: &mut BTreeMap<String, Vec<u8>>, input: &mut Input<'_>) {
-    let (change, file_index, offset, value) =
-        (input.read_u8(), input.read_u8(), input.read_u16(), input.read_u8());
+    let change = input.read_u8();
+    let file_index = input.read_u8();
+    let offset = input.read_u16();
+    let value = input.read_u8();
     let Some(name) = files.keys().nth(usize::from(file_index) % files.len().max(1)).cloned() else { return };
     let Some(bytes) = files.get_mut(&name).filter(|bytes| !bytes.is_empty()) else { return };
     let offset = usize::from(offset) % bytes.len();
@@ -79,7 +81,7 @@ fn damage(files: &mut BTreeMap<String, Vec<u8>>, input: &mut Input<'_>) {
         0 | 1 => bytes[offset] ^= 1 << (value % 8),
         2 => bytes[offset] = value,
         3 => bytes.truncate(offset),
-        4 => bytes[offset..end].fill(if value % 2 == 0 { 0 } else { 0xff }),
+        4 => bytes[offset..end].fill(if value.is_multiple_of(2) { 0 } else { 0xff }),
         5 => bytes.extend(vec![value; usize::from(value)]),
         6 => bytes[offset..end].copy_from_slice(&vec![value; end - offset]),
         _ => drop(files.remove(&name)),
@@ -116,7 +118,8 @@ fn correct_checksums(dir: &Path, segment_path: &Path) {
 
 /// Returns the results of all kinds of reads, as one text.
 fn read_everything(view: &View) -> Result<String, Fault> {
-    let (mut text, mut rng) = (String::new(), TestRandom::new(1));
+    let mut text = String::new();
+    let mut rng = TestRandom::new(1);
     let mut append = |value: &dyn std::fmt::Debug| write!(text, "{value:?} ").expect("writable text");
     for segment in view.segments() {
         for row in 0..segment.rows().min(4 * ROWS as u32) + 1 {
@@ -181,9 +184,10 @@ fn read_files(dir: &Path, subfolder: &str, files: &mut BTreeMap<String, Vec<u8>>
     for entry in std::fs::read_dir(dir.join(subfolder)).expect("usable temp folder") {
         let name = entry.expect("usable temp folder").file_name().to_string_lossy().into_owned();
         let path = if subfolder.is_empty() { name } else { format!("{subfolder}/{name}") };
-        match dir.join(&path).is_dir() {
-            true => read_files(dir, &path, files),
-            false => drop(files.insert(path.clone(), std::fs::read(dir.join(&path)).expect("a file"))),
+        if dir.join(&path).is_dir() {
+            read_files(dir, &path, files);
+        } else {
+            files.insert(path.clone(), std::fs::read(dir.join(&path)).expect("a file"));
         }
     }
 }

@@ -49,13 +49,13 @@ impl Chunk {
         let mut keys = ByteStrings::with_capacity(rows.len(), rows.iter().map(|row| row.key.len()).sum());
         let mut payloads =
             ByteStrings::with_capacity(rows.len(), rows.iter().map(|row| row.payload.len()).sum());
-        let empty_column = |ordinal: usize| {
+        let mut columns = Vec::with_capacity(shapes.len());
+        for ordinal in 0..shapes.len() {
             let vectors = rows.iter().flat_map(|row| &row.vectors);
             let own = vectors.filter(|vector| usize::from(vector.ordinal) == ordinal);
             let data = Vec::with_capacity(own.map(|vector| vector.values.len()).sum());
-            ColumnData { data, ..ColumnData::default() }
-        };
-        let mut columns: Vec<ColumnData> = (0..shapes.len()).map(empty_column).collect();
+            columns.push(ColumnData { data, ..ColumnData::default() });
+        }
         for (row, position) in rows.iter().zip(0..) {
             keys.push(&row.key);
             payloads.push(&row.payload);
@@ -92,6 +92,8 @@ impl Chunk {
     /// sets the marks, may merge chunks.
     pub fn join(left: &Chunk, right: &Chunk) -> Chunk {
         let shift = left.len();
+        assert_eq!(left.base + shift, right.base, "merged chunks must be neighbours");
+        assert!(left.columns.len() <= right.columns.len(), "a newer chunk must not have fewer vectors");
         let total = left.rows() + right.rows();
         let mut keys = ByteStrings::with_capacity(total, left.keys.total() + right.keys.total());
         let payloads = SharedByteStrings::join(&left.payloads, &right.payloads);
@@ -221,7 +223,8 @@ impl ColumnData {
 /// Merges two sorted lists of rows. Adds `shift` to the rows of the right list; left rows precede equal right rows.
 fn merge(left: &[u32], right: &[u32], shift: u32, order: impl Fn(u32, u32) -> Order) -> Vec<u32> {
     let mut merged = Vec::with_capacity(left.len() + right.len());
-    let (mut a, mut b) = (left.iter().peekable(), right.iter().peekable());
+    let mut a = left.iter().peekable();
+    let mut b = right.iter().peekable();
     while let (Some(x), Some(y)) = (a.peek(), b.peek()) {
         if order(**x, **y) == Order::Greater {
             merged.push(**y + shift);

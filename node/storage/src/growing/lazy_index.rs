@@ -71,8 +71,8 @@ impl<K: Clone + PartialEq, T: FieldIndex> IndexSet<K, T> {
 
     fn parts(&self, shift: u32) -> Vec<(K, IndexPart<T>)> {
         let built = self.built.lock();
-        let complete_part = |(key, slot): &(K, IndexSlot<T>)| Some((key.clone(), (0, slot.get()?.clone()?)));
-        let mut parts: Vec<(K, IndexPart<T>)> = built.iter().filter_map(complete_part).collect();
+        let complete = built.iter().filter_map(|(key, slot)| Some((key.clone(), (0, slot.get()?.clone()?))));
+        let mut parts: Vec<(K, IndexPart<T>)> = complete.collect();
         parts.extend(self.inherited.lock().iter().cloned());
         parts.iter_mut().for_each(|(_, (from, _))| *from += shift);
         parts
@@ -97,7 +97,7 @@ impl<K: Clone + PartialEq, T: FieldIndex> IndexSet<K, T> {
                 None => return None,
             }
         };
-        let build = || {
+        let index = slot.get_or_init(|| {
             let parts = self
                 .inherited
                 .lock()
@@ -105,8 +105,8 @@ impl<K: Clone + PartialEq, T: FieldIndex> IndexSet<K, T> {
                 .map(|(_, part)| part)
                 .collect();
             build(parts).map(Arc::new)
-        };
-        slot.get_or_init(build).clone()
+        });
+        index.clone()
     }
 
     fn bytes(&self) -> usize {
@@ -171,7 +171,8 @@ impl FieldIndex for FieldValues {
 
 impl FieldValues {
     fn of(chunk: &Chunk, leaf: &FieldCondition, parts: Vec<IndexPart<FieldValues>>) -> Option<FieldValues> {
-        let (mut sorted, mut present) = (Vec::new(), Bitset::new(chunk.rows()));
+        let mut sorted = Vec::new();
+        let mut present = Bitset::new(chunk.rows());
         visit_rows(chunk.len(), parts, |row, part: Option<&FieldValues>| {
             if let Some(part) = part {
                 sorted
@@ -179,8 +180,9 @@ impl FieldValues {
                 part.present.iter().for_each(|local_row| _ = present.insert(row + local_row));
                 return Some(());
             }
-            let is_wanted = |name: &str| is_on_path(name, &leaf.path);
-            let fields = payload_filter::decode_fields(chunk.payload(row), is_wanted).ok()?;
+            let fields =
+                payload_filter::decode_fields(chunk.payload(row), |name| is_on_path(name, &leaf.path))
+                    .ok()?;
             visit_values(&fields, &leaf.path, &mut |value| {
                 present.insert(row);
                 let scalar = Scalar::of(value, leaf.kind).filter(is_ordered);
@@ -191,7 +193,6 @@ impl FieldValues {
         })?;
         // The stable sort is faster here, because the parts are sorted already.
         sorted.sort_by(|(a, _), (b, _)| order(a, b));
-        let text_bytes = |scalar: &Scalar| if let Scalar::Text(text) = scalar { text.capacity() } else { 0 };
         let texts: usize = sorted.iter().map(|(scalar, _)| text_bytes(scalar)).sum();
         let bytes = texts + size_of_val(&*sorted);
         Some(FieldValues { sorted, present, bytes })
@@ -200,16 +201,12 @@ impl FieldValues {
     /// Returns the rows with a value that passes; `None` if the index cannot evaluate the test.
     fn matching_rows(&self, leaf: &FieldCondition) -> Option<Bitset> {
         let FieldValues { sorted, present, .. } = self;
-        let before = |bound: &Scalar| sorted.partition_point(|(value, _)| order(value, bound).is_lt());
-        let after = |bound: &Scalar| sorted.partition_point(|(value, _)| order(value, bound).is_le());
-        let rows =
-            |from: usize, to: usize| sorted.get(from..to).unwrap_or_default().iter().map(|(_, row)| *row);
         let mut matching = Bitset::new(present.len());
         match &leaf.test {
             Predicate::Exists => return Some(present.clone()),
             Predicate::In(values) => {
                 for value in values.iter().filter(|value| is_ordered(value)) {
-                    rows(before(value), after(value)).for_each(|row| _ = matching.insert(row));
+                    self.insert_rows(self.first_from(value)..self.first_after(value), &mut matching);
                 }
             }
             Predicate::Range { from, to } => {
@@ -220,15 +217,15 @@ impl FieldValues {
                 }
                 let start = match from {
                     None => sorted.partition_point(|(value, _)| class(value) < bound_class),
-                    Some((from, true)) => before(from),
-                    Some((from, false)) => after(from),
+                    Some((from, true)) => self.first_from(from),
+                    Some((from, false)) => self.first_after(from),
                 };
                 let end = match to {
                     None => sorted.partition_point(|(value, _)| class(value) <= bound_class),
-                    Some((to, true)) => after(to),
-                    Some((to, false)) => before(to),
+                    Some((to, true)) => self.first_after(to),
+                    Some((to, false)) => self.first_from(to),
                 };
-                rows(start, end).for_each(|row| _ = matching.insert(row));
+                self.insert_rows(start..end, &mut matching);
             }
             // The index does not contain the text of datetimes.
             Predicate::Prefix(_) | Predicate::Glob(_) if leaf.kind != Some(FieldType::Datetime) => {
@@ -245,6 +242,24 @@ impl FieldValues {
         }
         Some(matching)
     }
+
+    /// Returns the position of the first value that is not below `bound`.
+    fn first_from(&self, bound: &Scalar) -> usize {
+        self.sorted.partition_point(|(value, _)| order(value, bound).is_lt())
+    }
+
+    /// Returns the position of the first value above `bound`.
+    fn first_after(&self, bound: &Scalar) -> usize {
+        self.sorted.partition_point(|(value, _)| order(value, bound).is_le())
+    }
+
+    fn insert_rows(&self, positions: Range<usize>, rows: &mut Bitset) {
+        self.sorted.get(positions).unwrap_or_default().iter().for_each(|(_, row)| _ = rows.insert(*row));
+    }
+}
+
+fn text_bytes(scalar: &Scalar) -> usize {
+    if let Scalar::Text(text) = scalar { text.capacity() } else { 0 }
 }
 
 /// The words of a text field.
@@ -337,7 +352,8 @@ impl FieldWords {
         if let Some(number) = self.numbers.get(word.as_ref()) {
             return *number;
         }
-        let (number, word) = (self.words.len() as u32, create(word));
+        let number = self.words.len() as u32;
+        let word = create(word);
         self.words.push(Arc::clone(&word));
         self.numbers.insert(word, number);
         number
@@ -345,8 +361,9 @@ impl FieldWords {
 
     /// Returns the range of a row's words in `occurrences`.
     fn occurrence_range(&self, row: u32) -> Range<usize> {
-        let end = |row: usize| self.ends.get(row).copied().unwrap_or(self.occurrences.len());
-        (row as usize).checked_sub(1).map_or(0, end)..end(row as usize)
+        let len = self.occurrences.len();
+        let start = (row as usize).checked_sub(1).map_or(0, |row| self.ends.get(row).copied().unwrap_or(len));
+        start..self.ends.get(row as usize).copied().unwrap_or(len)
     }
 
     /// Implements [`SegmentView::words`](crate::SegmentView::words) for a chunk that starts at the row `base`. Requests the mark
@@ -390,8 +407,8 @@ impl FieldWords {
         &self,
         words: impl Iterator<Item = (&'a String, T)>,
     ) -> (Vec<T>, Bitset) {
-        let (mut values, mut containing) =
-            (vec![T::default(); self.words.len()], Bitset::new(self.ends.len()));
+        let mut values = vec![T::default(); self.words.len()];
+        let mut containing = Bitset::new(self.ends.len());
         for (word, value) in words {
             let Some(number) = self.numbers.get(word.as_str()).map(|number| *number as usize) else {
                 continue;
@@ -416,7 +433,8 @@ impl FieldWords {
             candidates = Bitset::full(self.ends.len());
         }
         let all_bits = wanted.iter().zip(0..u64::BITS).fold(0_u64, |all_bits, (_, bit)| all_bits | 1 << bit);
-        let (mut sure, mut maybe) = (Bitset::new(self.ends.len()), Bitset::new(self.ends.len()));
+        let mut sure = Bitset::new(self.ends.len());
+        let mut maybe = Bitset::new(self.ends.len());
         let mut occurrences = Vec::new();
         for row in candidates.iter() {
             occurrences.clear();

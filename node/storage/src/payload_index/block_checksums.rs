@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::Fault;
 use super::{damaged, io_fault};
+use crate::stamped_file::u32_at;
 
 pub(super) const CHECKSUMS_FILE: &str = "checks";
 const MAGIC: [u8; 8] = *b"FLPAYIDX";
@@ -55,12 +56,11 @@ impl BlockChecksums {
     /// Computes and writes the checksums of the files in `dir`, and makes the files and the folder durable.
     pub(super) fn seal(dir: &Path) -> Result<(), Fault> {
         let mut checksums = BlockChecksums::default();
-        let io = |path: &Path, error: std::io::Error| io_fault(path, &error);
-        for name in fs::read_dir(dir).map_err(|error| io(dir, error))? {
+        for name in fs::read_dir(dir).map_err(|error| io_fault(dir, &error))? {
             let path = dir.join(&name);
-            let file = fs::open_write(&path).map_err(|error| io(&path, error))?;
-            file.sync_all().map_err(|error| io(&path, error))?;
-            let bytes = Mmap::of(&file).map_err(|error| io(&path, error))?;
+            let file = fs::open_write(&path).map_err(|error| io_fault(&path, &error))?;
+            file.sync_all().map_err(|error| io_fault(&path, &error))?;
+            let bytes = Mmap::of(&file).map_err(|error| io_fault(&path, &error))?;
             let blocks = bytes.chunks(BLOCK).map(crc32fast::hash).collect();
             checksums.files.insert(name, FileChecksums { len: bytes.len() as u64, blocks });
         }
@@ -70,7 +70,7 @@ impl BlockChecksums {
         bytes.extend(VERSION.to_le_bytes());
         bytes.extend(crc32fast::hash(&body).to_le_bytes());
         bytes.extend(body);
-        fs::write_atomic(&dir.join(CHECKSUMS_FILE), &bytes).map_err(|error| io(dir, error))
+        fs::write_atomic(&dir.join(CHECKSUMS_FILE), &bytes).map_err(|error| io_fault(dir, &error))
     }
 
     pub(super) fn open(dir: &Path) -> Result<BlockChecksums, Fault> {
@@ -82,16 +82,14 @@ impl BlockChecksums {
                 format!("it has {} bytes, but its header needs {HEADER}", bytes.len()),
             ));
         };
-        let word =
-            |offset: usize| header[offset..].first_chunk::<4>().map_or(0, |bytes| u32::from_le_bytes(*bytes));
         if header[..MAGIC.len()] != MAGIC {
             return Err(damaged(&path, "the magic number is wrong".into()));
         }
-        let version = word(MAGIC.len());
+        let version = u32_at(header, MAGIC.len()).unwrap_or(0);
         if version != VERSION {
             return Err(Fault::other_format(path, version, VERSION));
         }
-        if word(MAGIC.len() + 4) != crc32fast::hash(body) {
+        if u32_at(header, MAGIC.len() + 4) != Some(crc32fast::hash(body)) {
             return Err(damaged(&path, "its own checksum is wrong".into()));
         }
         let checksums: BlockChecksums = postcard::from_bytes(body)
@@ -111,14 +109,17 @@ impl BlockChecksums {
     /// Returns the guard for reads of the file at `path` with `len` bytes.
     pub(super) fn guard(&self, path: &Path, len: usize) -> std::io::Result<BlockVerifier> {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let damage = |offset| std::io::Error::other(BlockDamage { file: path.to_owned(), offset });
-        let Some(checksums) = self.files.get(name) else { return Err(damage(0)) };
+        let Some(checksums) = self.files.get(name) else { return Err(block_damage(path, 0)) };
         if checksums.len != len as u64 || checksums.blocks.len() != len.div_ceil(BLOCK) {
-            return Err(damage(checksums.len.min(len as u64)));
+            return Err(block_damage(path, checksums.len.min(len as u64)));
         }
         let verified = (0..checksums.blocks.len().div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
         Ok(BlockVerifier { path: path.to_owned(), checksums: checksums.blocks.clone(), verified })
     }
+}
+
+fn block_damage(path: &Path, offset: u64) -> std::io::Error {
+    std::io::Error::other(BlockDamage { file: path.to_owned(), offset })
 }
 
 /// Verifies each block of a file when it is first read.
@@ -135,10 +136,10 @@ impl BlockVerifier {
     pub(super) fn verify(&self, file: &[u8], range: &std::ops::Range<usize>) -> std::io::Result<()> {
         // Fast path: usually one block that is verified already.
         let first = range.start / BLOCK;
-        match range.end <= (first + 1) * BLOCK && self.is_verified(first) {
-            true => Ok(()),
-            false => self.verify_each(file, range),
+        if range.end <= (first + 1) * BLOCK && self.is_verified(first) {
+            return Ok(());
         }
+        self.verify_each(file, range)
     }
 
     fn is_verified(&self, block: usize) -> bool {

@@ -95,17 +95,6 @@ struct ValueLocations {
 
 impl Columns {
     pub(super) fn new(reader: &SegmentReader, layout: &IndexLayout) -> Columns {
-        let has_column = |kind| match kind {
-            FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_) | FieldType::Geo => {
-                false
-            }
-            FieldType::Keyword
-            | FieldType::Integer
-            | FieldType::Float
-            | FieldType::Bool
-            | FieldType::Datetime
-            | FieldType::Uuid => true,
-        };
         let fields = layout.declared.iter().filter(|(_, declared)| has_column(declared.kind));
         let fields: Vec<_> =
             fields.map(|(path, declared)| (path.clone(), declared.name.clone(), declared.kind)).collect();
@@ -144,6 +133,18 @@ impl Columns {
             is_complete,
             prefixes,
         }))
+    }
+}
+
+fn has_column(kind: FieldType) -> bool {
+    match kind {
+        FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_) | FieldType::Geo => false,
+        FieldType::Keyword
+        | FieldType::Integer
+        | FieldType::Float
+        | FieldType::Bool
+        | FieldType::Datetime
+        | FieldType::Uuid => true,
     }
 }
 
@@ -255,13 +256,12 @@ impl FieldColumn {
     /// Returns the ordinal of a term; if the column does not contain it, `Err` with the ordinal of the next term.
     pub fn ordinal_of(&self, term: &[u8]) -> Result<Result<u64, u64>, Fault> {
         let Some(column) = self.dictionary() else { return Ok(Err(0)) };
-        let io = |error: std::io::Error| io_fault(&self.dir, &error);
-        let (lower, upper) = (Bound::Included(term), Bound::Excluded(term));
-        let found = column.dictionary().term_ord(term).map_err(io)?;
+        let found = column.dictionary().term_ord(term).map_err(|error| io_fault(&self.dir, &error))?;
         if let Some(ordinal) = found {
             return Ok(Ok(ordinal));
         }
-        let (next, _) = column.dictionary().term_bounds_to_ord(lower, upper).map_err(io)?;
+        let bounds = column.dictionary().term_bounds_to_ord(Bound::Included(term), Bound::Excluded(term));
+        let (next, _) = bounds.map_err(|error| io_fault(&self.dir, &error))?;
         Ok(Err(match next {
             Bound::Included(next) => next,
             Bound::Excluded(last) => last.saturating_add(1),

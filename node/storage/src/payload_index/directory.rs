@@ -59,18 +59,15 @@ impl TantivyFolder {
 
     pub(super) fn map(&self, path: &Path) -> Result<VerifiedFile, OpenReadError> {
         let full_path = self.dir.join(path);
-        let wrap = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => OpenReadError::FileDoesNotExist(path.to_owned()),
-            _ => OpenReadError::wrap_io_error(error, path.to_owned()),
-        };
-        let map = Mmap::open(&full_path).map_err(wrap)?;
+        let map = Mmap::open(&full_path).map_err(|error| open_error(error, path))?;
         let bytes = map.into_owned_with(OwnedBytes::new, OwnedBytes::new);
         let guard = match &self.checksums {
             None => None,
             Some((checksums, verify_mode)) => {
-                let guard = checksums.guard(&full_path, bytes.len()).map_err(wrap)?;
+                let guard =
+                    checksums.guard(&full_path, bytes.len()).map_err(|error| open_error(error, path))?;
                 if *verify_mode == VerifyMode::OnOpen {
-                    guard.verify(&bytes, &(0..bytes.len())).map_err(wrap)?;
+                    guard.verify(&bytes, &(0..bytes.len())).map_err(|error| open_error(error, path))?;
                 }
                 Some(guard)
             }
@@ -86,6 +83,13 @@ impl TantivyFolder {
     }
 }
 
+fn open_error(error: io::Error, path: &Path) -> OpenReadError {
+    match error.kind() {
+        io::ErrorKind::NotFound => OpenReadError::FileDoesNotExist(path.to_owned()),
+        _ => OpenReadError::wrap_io_error(error, path.to_owned()),
+    }
+}
+
 /// A mapped file, with checksums if its folder is sealed.
 #[derive(Debug)]
 pub(super) struct VerifiedFile {
@@ -97,11 +101,10 @@ impl VerifiedFile {
     /// Returns these bytes. Verifies the checksums of their blocks on the first read.
     #[inline]
     pub(super) fn read(&self, range: std::ops::Range<usize>) -> io::Result<&[u8]> {
-        let out_of_range = || {
+        let read = self.bytes.get(range.clone()).ok_or_else(|| {
             let reason = format!("cannot read bytes {range:?}: the file has {} bytes", self.bytes.len());
             io::Error::new(io::ErrorKind::UnexpectedEof, reason)
-        };
-        let read = self.bytes.get(range.clone()).ok_or_else(out_of_range)?;
+        })?;
         if let Some(guard) = &self.guard {
             guard.verify(&self.bytes, &range)?;
         }

@@ -27,6 +27,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::fulltext::Analyzer;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_micros, uuid_of, uuid_text};
 use tantivy::schema::{Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions};
@@ -75,28 +76,25 @@ impl IndexLayout {
         // These names are part of the storage format.
         let [exists, unindexed, hidden, several] = ["exists", "odd", "hidden", "several"]
             .map(|name| schema.add_u64_field(name, NumericOptions::default().set_indexed()));
-        let column = || NumericOptions::default().set_fast();
-        let words = |analyzer, has_lengths| {
-            terms(&tokenizer_name(analyzer), IndexRecordOption::WithFreqsAndPositions, has_lengths)
-        };
+        let column = NumericOptions::default().set_fast();
         let mut declared = BTreeMap::new();
         for (ordinal, (path, kind)) in (0..).zip(fields) {
             let name = format!("f{ordinal}_{:016x}", xxhash_rust::xxh3::xxh3_64(path.as_bytes()));
             let field = match kind {
-                FieldType::Integer | FieldType::Datetime => schema.add_i64_field(&name, column()),
+                FieldType::Integer | FieldType::Datetime => schema.add_i64_field(&name, column.clone()),
                 FieldType::Keyword | FieldType::Uuid => {
                     let terms = terms("raw", IndexRecordOption::Basic, false);
                     schema.add_text_field(&name, terms.set_fast("raw"))
                 }
-                FieldType::Float | FieldType::Geo => schema.add_f64_field(&name, column()),
-                FieldType::Bool => schema.add_bool_field(&name, column()),
+                FieldType::Float | FieldType::Geo => schema.add_f64_field(&name, column.clone()),
+                FieldType::Bool => schema.add_bool_field(&name, column.clone()),
                 FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_) => {
                     schema.add_text_field(&name, words(kind.analyzer(), true))
                 }
             };
             let lon = (*kind == FieldType::Geo).then(|| {
                 let name = format!("{name}_lon");
-                let field = schema.add_f64_field(&name, column());
+                let field = schema.add_f64_field(&name, column.clone());
                 (name, field)
             });
             let forms = kind.is_text().then(|| match kind.analyzer().unstemmed() {
@@ -109,6 +107,10 @@ impl IndexLayout {
         }
         IndexLayout { schema: schema.build(), exists, unindexed, hidden, several, declared }
     }
+}
+
+fn words(analyzer: Analyzer, has_lengths: bool) -> TextOptions {
+    terms(&tokenizer_name(analyzer), IndexRecordOption::WithFreqsAndPositions, has_lengths)
 }
 
 fn terms(tokenizer: &str, option: IndexRecordOption, has_lengths: bool) -> TextOptions {

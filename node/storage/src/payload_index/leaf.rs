@@ -43,6 +43,12 @@ struct OrdinalField {
     terms: Arc<InvertedIndexReader>,
 }
 
+impl OrdinalField {
+    fn open(reader: &SegmentReader, field: Field) -> tantivy::Result<OrdinalField> {
+        Ok(OrdinalField { field, terms: reader.inverted_index(field)? })
+    }
+}
+
 /// The structure that contains a declared field's values; `None` if the segment has no such value.
 enum FieldStructure {
     Terms(KeywordTerms),
@@ -60,9 +66,6 @@ impl FieldIndexes {
         layout: IndexLayout,
         rows: u32,
     ) -> tantivy::Result<FieldIndexes> {
-        let ordinals = |field| -> tantivy::Result<_> {
-            Ok(OrdinalField { field, terms: reader.inverted_index(field)? })
-        };
         let outdated_rows = outdated_words::rows_by_field(reader, &layout)?;
         let columns = reader.fast_fields();
         let mut fields = BTreeMap::new();
@@ -90,8 +93,10 @@ impl FieldIndexes {
             };
             fields.insert(path, (declared, values));
         }
-        let (hidden, several) = (ordinals(layout.hidden)?, ordinals(layout.several)?);
-        let (exists, unindexed) = (ordinals(layout.exists)?, ordinals(layout.unindexed)?);
+        let hidden = OrdinalField::open(reader, layout.hidden)?;
+        let several = OrdinalField::open(reader, layout.several)?;
+        let exists = OrdinalField::open(reader, layout.exists)?;
+        let unindexed = OrdinalField::open(reader, layout.unindexed)?;
         let mut is_regular = BTreeSet::new();
         for (declared, _) in fields.values() {
             let term = Term::from_field_u64(unindexed.field, declared.ordinal);
@@ -244,9 +249,8 @@ impl FilterIndex for FieldIndexes {
         let Some((declared, values)) = self.fields.get(&leaf.field) else {
             return Ok(PartialMatch::undecided(self.rows()));
         };
-        let exists = || self.rows_with(&self.exists, declared.ordinal);
         if leaf.test == Predicate::Exists {
-            return Ok(PartialMatch::decided(exists()?));
+            return Ok(PartialMatch::decided(self.rows_with(&self.exists, declared.ordinal)?));
         }
         if leaf.kind == Some(declared.kind)
             && let Some((sure, possible)) = self.evaluate_regular(declared, values, &leaf.test)?
@@ -264,7 +268,8 @@ impl FilterIndex for FieldIndexes {
                 }
             });
         }
-        Ok(PartialMatch::with_undecided(Bitset::new(self.rows()), exists()?))
+        let with_field = self.rows_with(&self.exists, declared.ordinal)?;
+        Ok(PartialMatch::with_undecided(Bitset::new(self.rows()), with_field))
     }
 
     fn cost(&self, leaf: &FieldCondition) -> tantivy::Result<u64> {
@@ -273,14 +278,13 @@ impl FilterIndex for FieldIndexes {
         if leaf.kind != Some(declared.kind) {
             return Ok(u64::MAX);
         }
-        let value_count = |count: Option<u32>| u64::from(count.unwrap_or(0));
         Ok(match structure {
             FieldStructure::Terms(terms) => terms.cost(&leaf.test, self.rows)?,
             FieldStructure::Integer(column) => {
-                value_count(column.as_ref().map(|column| column.values.num_vals())) / 4
+                column.as_ref().map_or(0, |column| u64::from(column.values.num_vals()) / 4)
             }
             FieldStructure::Float(column) => {
-                value_count(column.as_ref().map(|column| column.values.num_vals())) / 4
+                column.as_ref().map_or(0, |column| u64::from(column.values.num_vals()) / 4)
             }
             FieldStructure::Bool(_) => rows / 4,
             FieldStructure::Points(_) => rows,
@@ -338,6 +342,6 @@ where
 {
     let wanted = wanted?;
     let Some(column) = column else { return Some(Bitset::new(rows.len())) };
-    let passes = |row: &u32| column.values_for_doc(*row).any(|value| wanted.accepts(value));
-    Some(Bitset::with_rows(rows.len(), rows.iter().filter(passes)))
+    let passing = rows.iter().filter(|row| column.values_for_doc(*row).any(|value| wanted.accepts(value)));
+    Some(Bitset::with_rows(rows.len(), passing))
 }

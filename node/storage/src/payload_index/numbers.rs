@@ -36,10 +36,7 @@ pub(super) enum AcceptedValues<T> {
 impl AcceptedValues<i64> {
     /// Returns the values of an integer column that `test` accepts; `None` if a column cannot evaluate the test.
     pub(super) fn integers(test: &Predicate, kind: FieldType) -> Option<AcceptedValues<i64>> {
-        let fits = |scalar: &&Scalar| match kind {
-            FieldType::Datetime => matches!(scalar, Scalar::Time(_)),
-            _ => matches!(scalar, Scalar::Int(_) | Scalar::Float(_)),
-        };
+        let fits = if kind == FieldType::Datetime { is_time } else { is_number };
         match test {
             Predicate::In(wanted) => {
                 let mut values: Vec<i64> = wanted.iter().filter(fits).filter_map(integer_equal).collect();
@@ -57,12 +54,12 @@ impl AcceptedValues<i64> {
                 )
             }
             Predicate::OtherGroup(groups) => {
-                let value = |key: &GroupKey| match (key, kind) {
+                let values = groups.iter().filter_map(|key| match (key, kind) {
                     (GroupKey::Time(integer), FieldType::Datetime) => Some(*integer),
                     (GroupKey::Int(integer), FieldType::Integer) => i64::try_from(*integer).ok(),
                     _ => None,
-                };
-                Some(AcceptedValues::Except(groups.iter().filter_map(value).collect()))
+                });
+                Some(AcceptedValues::Except(values.collect()))
             }
             Predicate::Prefix(_)
             | Predicate::Glob(_)
@@ -78,17 +75,16 @@ impl AcceptedValues<i64> {
 impl AcceptedValues<f64> {
     /// Returns the values of a float column that `test` accepts; `None` if a column cannot evaluate the test.
     pub(super) fn float(test: &Predicate) -> Option<AcceptedValues<f64>> {
-        let fits = |scalar: &&Scalar| matches!(scalar, Scalar::Int(_) | Scalar::Float(_));
         match test {
             Predicate::In(wanted) => {
-                let mut values: Vec<f64> = wanted.iter().filter(fits).filter_map(float_equal).collect();
+                let mut values: Vec<f64> = wanted.iter().filter(is_number).filter_map(float_equal).collect();
                 values.sort_unstable_by(f64::total_cmp);
                 values.dedup();
                 Some(AcceptedValues::Values(values))
             }
             Predicate::Range { from, to } => {
-                let low = convert_bound(from, fits, f64::NEG_INFINITY, float_from);
-                let high = convert_bound(to, fits, f64::INFINITY, float_to);
+                let low = convert_bound(from, is_number, f64::NEG_INFINITY, float_from);
+                let high = convert_bound(to, is_number, f64::INFINITY, float_to);
                 Some(
                     low.zip(high).map_or(AcceptedValues::Values(vec![]), |(low, high)| {
                         AcceptedValues::Range(low..=high)
@@ -107,13 +103,23 @@ impl AcceptedValues<f64> {
     }
 }
 
+fn is_number(scalar: &&Scalar) -> bool {
+    matches!(scalar, Scalar::Int(_) | Scalar::Float(_))
+}
+
+fn is_time(scalar: &&Scalar) -> bool {
+    matches!(scalar, Scalar::Time(_))
+}
+
 impl AcceptedValues<bool> {
     /// Returns the values of a boolean column that `test` accepts; `None` if a column cannot evaluate the test.
     pub(super) fn booleans(test: &Predicate) -> Option<AcceptedValues<bool>> {
-        let accepts = |value: &bool| test.matches(&Value::Bool(*value), Some(FieldType::Bool));
         match test {
             Predicate::In(_) | Predicate::Range { .. } | Predicate::OtherGroup(_) => {
-                Some(AcceptedValues::Values([false, true].into_iter().filter(accepts).collect()))
+                let accepted = [false, true]
+                    .into_iter()
+                    .filter(|value| test.matches(&Value::Bool(*value), Some(FieldType::Bool)));
+                Some(AcceptedValues::Values(accepted.collect()))
             }
             Predicate::Prefix(_)
             | Predicate::Glob(_)
@@ -265,7 +271,8 @@ fn scan_range<T>(column: &Column<T>, range: &RangeInclusive<T>, rows: u32, found
 where
     T: PartialOrd + Copy + Debug + Send + Sync + 'static,
 {
-    let (min, max) = (column.min_value(), column.max_value());
+    let min = column.min_value();
+    let max = column.max_value();
     if range.is_empty() || *range.end() < min || *range.start() > max {
         // Required, not only faster: tantivy 0.27 treats a range below the smallest value as the smallest value itself.
         return;

@@ -70,6 +70,16 @@ struct PayloadFooter {
 const FOOTER_BYTES: usize = 24;
 
 impl PayloadFooter {
+    /// Returns the ends of the payloads, the row offsets and the group offsets; `None` if the shapes after them do not
+    /// end at `footer_start`.
+    fn part_ends(&self, rows: usize, footer_start: usize) -> Option<[usize; 3]> {
+        let payloads = usize::try_from(self.payloads).ok()?;
+        let groups_start = payloads.checked_add(rows * 4)?;
+        let shapes_start = groups_start.checked_add(rows.div_ceil(GROUP) * 8)?;
+        let shapes_end = shapes_start.checked_add(usize::try_from(self.shapes).ok()?)?;
+        (shapes_end == footer_start).then_some([payloads, groups_start, shapes_start])
+    }
+
     fn to_bytes(self) -> [u8; FOOTER_BYTES] {
         let mut bytes = [0; FOOTER_BYTES];
         for (part, word) in bytes.chunks_exact_mut(8).zip([self.payloads, self.rows, self.shapes]) {
@@ -123,12 +133,11 @@ impl PayloadShape {
             if remaining == 0 {
                 return Ok(());
             }
-            match wanted.is_none_or(|wanted| wanted.selects(name)) {
-                true => {
-                    each(name, &mut values)?;
-                    remaining -= 1;
-                }
-                false => payload_reader::skip_value(&mut values)?,
+            if wanted.is_none_or(|wanted| wanted.selects(name)) {
+                each(name, &mut values)?;
+                remaining -= 1;
+            } else {
+                payload_reader::skip_value(&mut values)?;
             }
         }
         if values.is_empty() { Ok(()) } else { Err(InvalidPayload) }
@@ -215,19 +224,16 @@ impl PayloadWriter {
         let (expires, mut rest) = split_expiry(payload);
         self.key.clear();
         self.values.clear();
-        let copy = |output: &mut Vec<u8>, before: &[u8], rest: &[u8]| {
-            output.extend_from_slice(&before[..before.len() - rest.len()]);
-        };
         let before = rest;
         let fields = payload_reader::read_varint(&mut rest)?;
-        copy(&mut self.key, before, rest);
+        copy_consumed(&mut self.key, before, rest);
         for _ in 0..fields {
             let before = rest;
             payload_reader::read_text(&mut rest)?;
-            copy(&mut self.key, before, rest);
+            copy_consumed(&mut self.key, before, rest);
             let before = rest;
             payload_reader::skip_value(&mut rest)?;
-            copy(&mut self.values, before, rest);
+            copy_consumed(&mut self.values, before, rest);
         }
         if !rest.is_empty() {
             return Err(InvalidPayload);
@@ -298,6 +304,11 @@ impl PayloadWriter {
     }
 }
 
+/// Appends the bytes that a reader consumed between the positions `before` and `rest`.
+fn copy_consumed(output: &mut Vec<u8>, before: &[u8], rest: &[u8]) {
+    output.extend_from_slice(&before[..before.len() - rest.len()]);
+}
+
 #[derive(Debug)]
 pub(super) struct PayloadFile {
     path: PathBuf,
@@ -315,35 +326,25 @@ impl PayloadFile {
     pub fn open(dir: &Path, folder: &TantivyFolder, rows: u32) -> Result<PayloadFile, Fault> {
         let path = dir.join(ROWS);
         let file = folder.map(Path::new(ROWS)).map_err(|error| folder.fault(error.into()))?;
-        let damage = |reason: &str| damaged(&path, reason.to_owned());
-        let read = |range| file.read(range).map_err(|error| io_fault(&path, &error));
         let Some(footer_start) = file.len().checked_sub(FOOTER_BYTES) else {
-            return Err(damage(&format!("it has {} bytes, but its footer needs {FOOTER_BYTES}", file.len())));
+            let reason = format!("it has {} bytes, but its footer needs {FOOTER_BYTES}", file.len());
+            return Err(damaged(&path, reason));
         };
-        let footer = PayloadFooter::of(read(footer_start..file.len())?)
-            .ok_or_else(|| damage("its footer is invalid"))?;
+        let footer = file.read(footer_start..file.len()).map_err(|error| io_fault(&path, &error))?;
+        let footer =
+            PayloadFooter::of(footer).ok_or_else(|| damaged(&path, "its footer is invalid".into()))?;
         if footer.rows != u64::from(rows) {
-            return Err(damage(&format!("it contains {} rows, the header lists {rows}", footer.rows)));
+            let reason = format!("it contains {} rows, the header lists {rows}", footer.rows);
+            return Err(damaged(&path, reason));
         }
         let rows = rows as usize;
-        let groups = rows.div_ceil(GROUP);
-        let to_usize = |bytes: u64| usize::try_from(bytes).ok();
-        let parts = to_usize(footer.payloads).zip(to_usize(footer.shapes)).and_then(|(payloads, shapes)| {
-            let groups_start = payloads.checked_add(rows * 4)?;
-            let shapes_start = groups_start.checked_add(groups * 8)?;
-            (shapes_start.checked_add(shapes)? == footer_start).then_some((
-                payloads,
-                groups_start,
-                shapes_start,
-            ))
-        });
-        let Some((payloads, groups_start, shapes_start)) = parts else {
-            return Err(damage("the lengths in its footer do not match the file"));
+        let Some([payloads, groups_start, shapes_start]) = footer.part_ends(rows, footer_start) else {
+            return Err(damaged(&path, "the lengths in its footer do not match the file".into()));
         };
-        let groups = read(groups_start..shapes_start)?;
+        let groups = file.read(groups_start..shapes_start).map_err(|error| io_fault(&path, &error))?;
         let groups = groups.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word)).collect();
-        let shape_bytes = read(shapes_start..footer_start)?;
-        let shapes = shapes_of(shape_bytes).map_err(|_| damage("its shapes do not decode"))?;
+        let shape_bytes = file.read(shapes_start..footer_start).map_err(|error| io_fault(&path, &error))?;
+        let shapes = shapes_of(shape_bytes).map_err(|_| damaged(&path, "its shapes do not decode".into()))?;
         let hasher = crc32fast::Hasher::new();
         Ok(PayloadFile { path, file, payloads, rows, groups, shapes, hasher })
     }
@@ -385,11 +386,11 @@ impl PayloadFile {
 
     /// Returns the packed payload of a row, uncompressed.
     fn packed(&self, row: u32) -> Result<Cow<'_, [u8]>, Fault> {
-        let invalid = || self.invalid_payload(row);
-        let range = self.range(row as usize)?.ok_or_else(invalid)?;
+        let range = self.range(row as usize)?.ok_or_else(|| self.invalid_payload(row))?;
         // The payload has its own checksum, so its block need not be verified.
         let bytes = self.file.peek(range.start).get(..range.len());
-        let (checksum, packed) = bytes.and_then(<[u8]>::split_first_chunk::<4>).ok_or_else(invalid)?;
+        let (checksum, packed) =
+            bytes.and_then(<[u8]>::split_first_chunk::<4>).ok_or_else(|| self.invalid_payload(row))?;
         let mut hasher = self.hasher.clone();
         hasher.update(packed);
         if hasher.finalize() != u32::from_le_bytes(*checksum) {
@@ -402,8 +403,10 @@ impl PayloadFile {
             Some((&kind @ (LZ4 | ZSTD), mut rest)) => {
                 let len =
                     payload_reader::read_varint(&mut rest).ok().and_then(|len| usize::try_from(len).ok());
-                let len = len.filter(|len| *len <= UNCOMPRESSED_BYTES_MAX).ok_or_else(invalid)?;
-                decompress(kind, rest, len).map(Cow::Owned).ok_or_else(invalid)
+                let len = len
+                    .filter(|len| *len <= UNCOMPRESSED_BYTES_MAX)
+                    .ok_or_else(|| self.invalid_payload(row))?;
+                decompress(kind, rest, len).map(Cow::Owned).ok_or_else(|| self.invalid_payload(row))
             }
             _ => Ok(Cow::Borrowed(packed)),
         }
@@ -431,15 +434,15 @@ impl PayloadFile {
         let offset = self.payloads + row * 4;
         let ends = self.bytes(if is_first { offset } else { offset - 4 }..offset + 4)?;
         let (words, _) = ends.as_chunks::<4>();
-        let position = |word: Option<&[u8; 4]>| {
-            let word = word.map_or(0, |word| u64::from(u32::from_le_bytes(*word)));
-            usize::try_from(group.saturating_add(word)).ok().filter(|offset| *offset <= self.payloads)
-        };
-        let start = position(words.first().filter(|_| !is_first));
-        Ok(start
-            .zip(position(words.last()))
-            .map(|(start, end)| start..end)
-            .filter(|range| range.start <= range.end))
+        let start = self.position(group, words.first().filter(|_| !is_first));
+        let end = self.position(group, words.last());
+        Ok(start.zip(end).map(|(start, end)| start..end).filter(|range| range.start <= range.end))
+    }
+
+    /// Returns the position `word` bytes after the start of a group; `None` if it is beyond the payloads.
+    fn position(&self, group: u64, word: Option<&[u8; 4]>) -> Option<usize> {
+        let word = word.map_or(0, |word| u64::from(u32::from_le_bytes(*word)));
+        usize::try_from(group.saturating_add(word)).ok().filter(|offset| *offset <= self.payloads)
     }
 
     fn bytes(&self, range: Range<usize>) -> Result<&[u8], Fault> {

@@ -19,15 +19,16 @@ pub(super) struct Points {
 impl Points {
     /// Returns the rows that surely have a point in the region, and a superset with the rows that may have one.
     pub(super) fn within(&self, region: &Region, rows: u32) -> (Bitset, Bitset) {
-        let empty = || Bitset::new(rows as usize);
-        let (Some(lat), Some(lon)) = (&self.lat, &self.lon) else { return (empty(), empty()) };
-        let (mut candidates, mut lon_matches) = (empty(), empty());
+        let mut sure = Bitset::new(rows as usize);
+        let mut maybe = Bitset::new(rows as usize);
+        let (Some(lat), Some(lon)) = (&self.lat, &self.lon) else { return (sure, maybe) };
+        let mut candidates = Bitset::new(rows as usize);
+        let mut lon_matches = Bitset::new(rows as usize);
         scan(lat, &AcceptedValues::Range(region.lat_range()), rows, &mut candidates);
         for range in region.lon_ranges() {
             scan(lon, &AcceptedValues::Range(range), rows, &mut lon_matches);
         }
         candidates.and(&lon_matches);
-        let (mut sure, mut maybe) = (empty(), empty());
         for row in candidates.iter() {
             match (single_value(lat, row), single_value(lon, row)) {
                 (Some(lat), Some(lon)) if Point::new(lat, lon).is_ok_and(|point| region.contains(point)) => {

@@ -37,8 +37,8 @@ pub(super) struct KeywordTerms {
 
 impl KeywordTerms {
     pub(super) fn open(reader: &SegmentReader, declared: &DeclaredField) -> tantivy::Result<KeywordTerms> {
-        let (postings, column) =
-            (reader.inverted_index(declared.field)?, reader.fast_fields().str(&declared.name)?);
+        let postings = reader.inverted_index(declared.field)?;
+        let column = reader.fast_fields().str(&declared.name)?;
         Ok(KeywordTerms { field: declared.field, postings, column })
     }
 
@@ -71,7 +71,8 @@ impl KeywordTerms {
         if wanted.len() > VALUES_MAX {
             return Ok(None);
         }
-        let (mut rows, mut postings) = (Vec::new(), Postings::new(&self.postings));
+        let mut rows = Vec::new();
+        let mut postings = Postings::new(&self.postings);
         for scalar in wanted {
             let Scalar::Text(text) = scalar else { continue };
             let term = Term::from_field_text(self.field, text);
@@ -92,11 +93,6 @@ impl KeywordTerms {
     /// Returns those of `rows` with a term that passes; `None` if the test cannot be evaluated row by row.
     pub(super) fn among(&self, test: &Predicate, rows: &Bitset) -> tantivy::Result<Option<Bitset>> {
         let Some(column) = &self.column else { return Ok(None) };
-        let ordinals = column.ords();
-        let rows_with = |passes: &dyn Fn(u64) -> bool| {
-            let passes = |row: &u32| ordinals.values_for_doc(*row).any(passes);
-            Some(Bitset::with_rows(rows.len(), rows.iter().filter(passes)))
-        };
         match test {
             Predicate::In(wanted) if wanted.len() <= VALUES_MAX => {
                 let mut found = Vec::with_capacity(wanted.len());
@@ -105,10 +101,11 @@ impl KeywordTerms {
                         found.extend(column.dictionary().term_ord(text)?);
                     }
                 }
-                Ok(rows_with(&|ordinal| found.contains(&ordinal)))
+                Ok(Some(rows_with(column, rows, |ordinal| found.contains(&ordinal))))
             }
             Predicate::Prefix(_) | Predicate::Range { .. } => {
-                Ok(term_range(column, test)?.and_then(|range| rows_with(&|ordinal| range.contains(&ordinal))))
+                let range = term_range(column, test)?;
+                Ok(range.map(|range| rows_with(column, rows, |ordinal| range.contains(&ordinal))))
             }
             _ => Ok(None),
         }
@@ -201,6 +198,12 @@ impl KeywordTerms {
     }
 }
 
+/// Returns the rows among `rows` with a term whose ordinal passes.
+fn rows_with(column: &StrColumn, rows: &Bitset, passes: impl Fn(u64) -> bool) -> Bitset {
+    let ordinals = column.ords();
+    Bitset::with_rows(rows.len(), rows.iter().filter(|row| ordinals.values_for_doc(*row).any(&passes)))
+}
+
 /// Returns the ordinals of the terms that pass a prefix or a range; `None` if a bound is not text.
 fn term_range(column: &StrColumn, test: &Predicate) -> tantivy::Result<Option<Range<u64>>> {
     let end: Vec<u8>;
@@ -211,57 +214,56 @@ fn term_range(column: &StrColumn, test: &Predicate) -> tantivy::Result<Option<Ra
             (Bound::Included(prefix.as_bytes()), upper)
         }
         Predicate::Range { from, to } => {
-            let bound = |bound: &'_ Option<(Scalar, bool)>| match bound {
-                None => Some(Bound::Unbounded),
-                Some((Scalar::Text(text), true)) => Some(Bound::Included(text.clone())),
-                Some((Scalar::Text(text), false)) => Some(Bound::Excluded(text.clone())),
-                Some(_) => None,
-            };
-            let (Some(from), Some(to)) = (bound(from), bound(to)) else { return Ok(None) };
-            return ordinals(column, as_bytes(&from), as_bytes(&to)).map(Some);
+            let (Some(from), Some(to)) = (text_bound(from), text_bound(to)) else { return Ok(None) };
+            return ordinals(column, from, to).map(Some);
         }
         _ => return Ok(None),
     };
     ordinals(column, lower, upper).map(Some)
 }
 
-fn as_bytes(bound: &Bound<String>) -> Bound<&[u8]> {
+/// Returns `None` if the bound is not a text.
+fn text_bound(bound: &Option<(Scalar, bool)>) -> Option<Bound<&[u8]>> {
     match bound {
-        Bound::Included(text) => Bound::Included(text.as_bytes()),
-        Bound::Excluded(text) => Bound::Excluded(text.as_bytes()),
-        Bound::Unbounded => Bound::Unbounded,
+        None => Some(Bound::Unbounded),
+        Some((Scalar::Text(text), true)) => Some(Bound::Included(text.as_bytes())),
+        Some((Scalar::Text(text), false)) => Some(Bound::Excluded(text.as_bytes())),
+        Some(_) => None,
     }
 }
 
 fn ordinals(column: &StrColumn, lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> tantivy::Result<Range<u64>> {
     let terms = column.num_terms() as u64;
     // Each bound needs its own request, because the dictionary replaces a missing bound by the next term.
-    let first_from = |key: &[u8]| -> tantivy::Result<u64> {
-        if let Some(ordinal) = column.dictionary().term_ord(key)? {
-            return Ok(ordinal);
-        }
-        let (next, _) = column.dictionary().term_bounds_to_ord(Bound::Included(key), Bound::Unbounded)?;
-        Ok(match next {
-            Bound::Included(next) => next,
-            Bound::Excluded(last) => last.saturating_add(1),
-            Bound::Unbounded => terms,
-        })
-    };
-    let first_after = |key: &[u8]| -> tantivy::Result<u64> {
-        let exists = column.dictionary().term_ord(key)?.is_some();
-        Ok(first_from(key)? + u64::from(exists))
-    };
     let from = match lower {
-        Bound::Included(key) => first_from(key)?,
-        Bound::Excluded(key) => first_after(key)?,
+        Bound::Included(key) => first_from(column, key)?,
+        Bound::Excluded(key) => first_after(column, key)?,
         Bound::Unbounded => 0,
     };
     let to = match upper {
-        Bound::Included(key) => first_after(key)?,
-        Bound::Excluded(key) => first_from(key)?,
+        Bound::Included(key) => first_after(column, key)?,
+        Bound::Excluded(key) => first_from(column, key)?,
         Bound::Unbounded => terms,
     };
     Ok(from.min(terms)..to.min(terms).max(from.min(terms)))
+}
+
+/// Returns the ordinal of the first term that is not below `key`.
+fn first_from(column: &StrColumn, key: &[u8]) -> tantivy::Result<u64> {
+    if let Some(ordinal) = column.dictionary().term_ord(key)? {
+        return Ok(ordinal);
+    }
+    let (next, _) = column.dictionary().term_bounds_to_ord(Bound::Included(key), Bound::Unbounded)?;
+    Ok(match next {
+        Bound::Included(next) => next,
+        Bound::Excluded(last) => last.saturating_add(1),
+        Bound::Unbounded => column.num_terms() as u64,
+    })
+}
+
+fn first_after(column: &StrColumn, key: &[u8]) -> tantivy::Result<u64> {
+    let exists = column.dictionary().term_ord(key)?.is_some();
+    Ok(first_from(column, key)? + u64::from(exists))
 }
 
 /// Returns the smallest byte string above all strings with this prefix; empty if there is none.

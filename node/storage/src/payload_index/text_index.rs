@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
 use flotilla_model::filter::Predicate;
-use flotilla_model::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25, count_phrases, fold_part};
+use flotilla_model::fulltext::{Analyzer, MatchMode, TermExpansion, bm25, count_phrases, fold_part};
 use tantivy::error::DataCorruption;
 use tantivy::fieldnorm::{FieldNormReader, FieldNormReaders};
 use tantivy::index::InvertedIndexReader;
@@ -402,11 +402,10 @@ impl TextIndex {
         rows: &AcceptedRows<'_>,
         each: &mut dyn FnMut(u32, &TermOccurrences<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let to_fault = |error| super::fault(&self.dir, error);
-        let lengths = self.lengths().map_err(to_fault)?;
-        let cursors = self.cursors(query).map_err(to_fault)?;
+        let lengths = self.lengths().map_err(|error| super::fault(&self.dir, error))?;
+        let cursors = self.cursors(query).map_err(|error| super::fault(&self.dir, error))?;
         let mut positions = match mode {
-            MatchMode::Phrase => Some(self.positions(query).map_err(to_fault)?),
+            MatchMode::Phrase => Some(self.positions(query).map_err(|error| super::fault(&self.dir, error))?),
             MatchMode::Any | MatchMode::All => None,
         };
         // Cheap checks come before reading positions.
@@ -423,8 +422,9 @@ impl TextIndex {
             }
             if occurrences.satisfies(mode) { each(row, &occurrences) } else { Ok(()) }
         };
-        let has_one_word = |clause: &Clause| clause.terms.len() == 1 && clause.forms.is_empty();
-        if first_mode == MatchMode::All && query.clauses().iter().all(has_one_word) {
+        if first_mode == MatchMode::All
+            && query.clauses().iter().all(|clause| clause.terms.len() == 1 && clause.forms.is_empty())
+        {
             return intersect(cursors, query.len(), &mut visit);
         }
         let mut window = TallyWindow::new(cursors, query.len());

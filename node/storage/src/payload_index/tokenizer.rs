@@ -78,7 +78,8 @@ impl TokenStream for WordTokenStream<'_> {
     fn advance(&mut self) -> bool {
         let Some(word) = self.words.next() else { return false };
         self.cache.term_into(word.text, &mut self.token.text);
-        (self.token.offset_from, self.token.offset_to) = (word.offset, word.range().end);
+        self.token.offset_from = word.offset;
+        self.token.offset_to = word.range().end;
         self.token.position = word.position as usize;
         true
     }
@@ -111,7 +112,8 @@ mod tests {
         let expected = ["run", "run", "disk", "run", "disk", "disk"];
         assert_eq!(stems(), expected);
         assert_eq!(stems(), expected);
-        let (mut cache, mut term) = (TermCache::new(Language::German.into()), String::new());
+        let mut cache = TermCache::new(Language::German.into());
+        let mut term = String::new();
         for _ in 0..2 {
             cache.term_into("HÄUSER", &mut term);
             assert_eq!(term, "haus");

@@ -66,15 +66,13 @@ pub fn write(
 /// current layout, or if one may lack words.
 pub(super) fn merge_complete(dir: &Path, layout: &IndexLayout, sources: &[PathBuf]) -> Result<bool, Fault> {
     // All files are read and verified before tantivy uses them.
-    let open = |from: &PathBuf| {
+    let mut indices = Vec::with_capacity(sources.len());
+    for from in sources {
         let folder = TantivyFolder::sealed(from, BlockChecksums::open(from)?, VerifyMode::OnOpen);
-        Index::open(folder).map_err(|error| fault(from, error))
-    };
-    let indices = sources.iter().map(open).collect::<Result<Vec<Index>, Fault>>()?;
+        indices.push(Index::open(folder).map_err(|error| fault(from, error))?);
+    }
     let Some(first) = indices.first() else { return Ok(false) };
-    let is_compatible =
-        |index: &Index| index.schema() == layout.schema && index.settings() == first.settings();
-    if !indices.iter().all(is_compatible) {
+    if !indices.iter().all(|index| index.schema() == layout.schema && index.settings() == first.settings()) {
         return Ok(false);
     }
     for (index, from) in indices.iter().zip(sources) {
@@ -155,9 +153,9 @@ impl<'a> IndexParts<'a> {
     /// Merges the parts into one index in the folder itself.
     fn join(self) -> Result<(), Fault> {
         if let [(part, _)] = self.sealed.as_slice() {
-            let io = |error| io_fault(part, &error);
-            for name in fs::read_dir(part).map_err(io)? {
-                fs::rename(&part.join(&name), &self.dir.join(&name)).map_err(io)?;
+            for name in fs::read_dir(part).map_err(|error| io_fault(part, &error))? {
+                fs::rename(&part.join(&name), &self.dir.join(&name))
+                    .map_err(|error| io_fault(part, &error))?;
             }
         } else {
             let indices: Vec<Index> = self.sealed.iter().map(|(_, index)| index.clone()).collect();
@@ -207,7 +205,10 @@ fn add_field(
     declared: &DeclaredField,
     payload: &Payload,
 ) {
-    let (mut exists, mut is_unindexed, mut has_hidden, mut texts) = (false, false, false, 0_u32);
+    let mut exists = false;
+    let mut is_unindexed = false;
+    let mut has_hidden = false;
+    let mut texts = 0_u32;
     visit_values(payload, &declared.path, &mut |value| {
         exists = true;
         // Points are read below, because a point can consist of several values.

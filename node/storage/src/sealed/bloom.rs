@@ -27,7 +27,8 @@ pub(super) fn may_contain(filter: &[u64], key: &[u8]) -> bool {
 
 fn probes(key: &[u8], words: usize) -> impl Iterator<Item = usize> {
     let hash = xxh3_64(key);
-    let (start, step) = (hash & 0xffff_ffff, hash >> 32 | 1);
+    let start = hash & 0xffff_ffff;
+    let step = hash >> 32 | 1;
     let bits = (words as u64 * 64).max(1);
     // Smaller than the number of bits in memory, so it fits a `usize`.
     (0..PROBES).map(move |n| (start.wrapping_add(step.wrapping_mul(u64::from(n))) % bits) as usize)

@@ -22,6 +22,7 @@ use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, SegmentHeader};
 use super::{SealedSegment, keys};
 use crate::growing::ChunkList;
+use crate::io_context::{IoContext, remove_folder};
 use crate::shape::VectorShape;
 use crate::{Fault, payload_index};
 
@@ -102,13 +103,19 @@ pub(crate) struct Draft {
 impl Draft {
     /// Selects the rows that are live at `floor`.
     pub fn new(sources: Vec<Source>, floor: LogIndex) -> Draft {
-        let (mut kept, mut starts, mut rows) = (Vec::new(), Vec::new(), 0_u32);
+        let mut kept = Vec::new();
+        let mut starts = Vec::new();
+        let mut rows = 0_u32;
         for source in &sources {
-            let is_live = |row: &u32| match source.mark(*row) {
-                0 => true,
-                deleted => deleted > floor,
-            };
-            let kept_rows: Vec<u32> = (0..source.rows()).filter(is_live).collect();
+            // The mark of a live row is 0.
+            let kept_rows: Vec<u32> =
+                (0..source.rows()).filter(|row| !(1..=floor).contains(&source.mark(*row))).collect();
+            // Sealed sources are exempt, because their versions come from files.
+            debug_assert!(
+                matches!(source, Source::Sealed(_))
+                    || kept_rows.iter().all(|row| source.version(*row) <= floor),
+                "a frozen row is newer than the log index {floor} of its state"
+            );
             starts.push(rows);
             rows = rows.saturating_add(u32::try_from(kept_rows.len()).unwrap_or(u32::MAX));
             kept.push(kept_rows);
@@ -156,11 +163,8 @@ impl Draft {
 
     /// Writes the folder durably. Removes an existing folder of the same name first.
     pub fn write(&self, options: &DraftOptions<'_>) -> Result<(), Fault> {
-        let io = |error: std::io::Error| Fault::io(options.dir, &error);
-        if fs::exists(options.dir).map_err(io)? {
-            fs::remove_dir_all(options.dir).map_err(io)?;
-        }
-        fs::create_dir_all(options.dir).map_err(io)?;
+        remove_folder(options.dir)?;
+        fs::create_dir_all(options.dir).at_path(options.dir)?;
         let mut files = Vec::from(keys::write(options.dir, self.rows, &|row| self.key(row))?);
         options.check_cancelled()?;
         files.push(self.write_versions(options.dir)?);
@@ -179,8 +183,8 @@ impl Draft {
             files,
         };
         header.write(options.dir)?;
-        fs::sync_dir(options.dir).map_err(io)?;
-        options.dir.parent().map_or(Ok(()), |parent| fs::sync_dir(parent).map_err(io))
+        fs::sync_dir(options.dir).at_path(options.dir)?;
+        options.dir.parent().map_or(Ok(()), |parent| fs::sync_dir(parent).at_path(options.dir))
     }
 
     fn write_versions(&self, dir: &Path) -> Result<FileEntry, Fault> {
@@ -193,15 +197,18 @@ impl Draft {
 
     /// Writes no file if no row expires.
     fn write_expiries(&self, dir: &Path) -> Result<Option<FileEntry>, Fault> {
-        let times = || self.row_sources().map(|(source, row)| self.sources[source].expires_at_ms(row));
-        if times().all(|time| time == 0) {
+        if self.expiry_times().all(|time| time == 0) {
             return Ok(None);
         }
         let mut file = FileWriter::create(dir, EXPIRIES)?;
-        for time in times() {
+        for time in self.expiry_times() {
             file.write(&time.to_le_bytes())?;
         }
         file.finish().map(Some)
+    }
+
+    fn expiry_times(&self) -> impl Iterator<Item = u64> + '_ {
+        self.row_sources().map(|(source, row)| self.sources[source].expires_at_ms(row))
     }
 
     fn write_column(
@@ -224,18 +231,18 @@ impl Draft {
 
     /// Returns the payload indexes of the source segments, if all sources are sealed and intact, and all their rows are kept.
     fn complete_payload_folders(&self) -> Vec<PathBuf> {
-        let complete_folder = |(source, kept): (&Source, &Vec<u32>)| match source {
+        let folders = self.sources.iter().zip(&self.kept).map(|(source, kept)| match source {
             Source::Sealed(sealed) if sealed.rows() as usize == kept.len() && !sealed.needs_rewrite() => {
                 Some(super::payload_dir(sealed.dir()))
             }
             _ => None,
-        };
-        self.sources.iter().zip(&self.kept).map(complete_folder).collect::<Option<_>>().unwrap_or_default()
+        });
+        folders.collect::<Option<_>>().unwrap_or_default()
     }
 
     fn write_payloads(&self, options: &DraftOptions<'_>, files: &mut Vec<FileEntry>) -> Result<(), Fault> {
         let dir = super::payload_dir(options.dir);
-        fs::create_dir_all(&dir).map_err(|error| Fault::io(&dir, &error))?;
+        fs::create_dir_all(&dir).at_path(&dir)?;
         let mut payloads = self.row_sources().zip(0_u32..).map(|((source, row), new_row)| {
             if new_row.is_multiple_of(CANCEL_CHECK_ROWS) {
                 options.check_cancelled()?;
@@ -249,7 +256,7 @@ impl Draft {
             &self.complete_payload_folders(),
             &mut payloads,
         )?;
-        for name in fs::read_dir(&dir).map_err(|error| Fault::io(&dir, &error))? {
+        for name in fs::read_dir(&dir).at_path(&dir)? {
             files.push(FileEntry::of(options.dir, &format!("{}/{name}", super::PAYLOAD_DIR))?);
         }
         Ok(())

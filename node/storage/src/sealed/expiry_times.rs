@@ -55,7 +55,8 @@ impl ExpiryTimes {
             return Vec::new();
         }
         let live = self.times().zip(0_u32..).filter(|(time, row)| *time != 0 && is_live(*row));
-        let (mut due, mut earliest) = (Vec::new(), u64::MAX);
+        let mut due = Vec::new();
+        let mut earliest = u64::MAX;
         for (time, row) in live {
             earliest = earliest.min(time);
             if time <= until {

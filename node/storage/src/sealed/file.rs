@@ -131,8 +131,10 @@ impl FileEntry {
 
     /// Fails if the checksum is wrong.
     pub fn verify_crc(&self, path: &Path, crc: u32) -> Result<(), Fault> {
-        let reason = || format!("the checksum is {crc:08x} instead of {:08x}", self.crc);
-        if crc == self.crc { Ok(()) } else { Err(Fault::damaged(path, 0, reason())) }
+        if crc == self.crc {
+            return Ok(());
+        }
+        Err(Fault::damaged(path, 0, format!("the checksum is {crc:08x} instead of {:08x}", self.crc)))
     }
 
     /// Maps the file. Checks its length, but not its content.

@@ -39,7 +39,8 @@ impl SealedSegment {
         let mut graph = AnyIndex::build(column.rows, column.distance, &params, threads, progress)
             .map_err(|_| Fault::Cancelled)?;
         graph.calibrate(column.rows, column.distance, threads, progress).map_err(|_| Fault::Cancelled)?;
-        let (name, staged) = (graph_name(ordinal), format!("{}.new", graph_name(ordinal)));
+        let name = graph_name(ordinal);
+        let staged = format!("{}.new", graph_name(ordinal));
         let result = FileWriter::create(dir, &staged).and_then(|mut file| {
             graph.sections().iter().try_for_each(|section| file.write(section))?;
             file.finish()
@@ -76,7 +77,8 @@ impl SealedSegment {
     /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the manifest before they are
     /// used.
     pub fn link_graphs(&self, source: &SealedSegment) -> Result<Vec<GraphEntry>, Fault> {
-        let (from, to) = (&source.files.dir, &self.files.dir);
+        let from = &source.files.dir;
+        let to = &self.files.dir;
         let mut graphs = source.graphs();
         graphs.retain(|graph| !self.files.header.shapes[usize::from(graph.ordinal)].is_dropped);
         for GraphEntry { file, .. } in &graphs {

@@ -97,16 +97,14 @@ impl SegmentHeader {
     /// Reads the header and checks its consistency.
     pub fn read(dir: &Path) -> Result<SegmentHeader, Fault> {
         let path = dir.join(HEADER);
-        let damaged = |reason: String| Fault::damaged(&path, 0, reason);
         let body = FORMAT.read_since(&path, SINGLE_PART_FORMAT.version)?;
         let header: SegmentHeader =
-            postcard::from_bytes(&body).map_err(|error| damaged(error.to_string()))?;
-        let fits = |column: &ColumnHeader| match column.has_map {
-            true => column.count < header.rows,
-            false => column.count == header.rows,
-        };
-        if header.columns.len() != header.shapes.len() || !header.columns.iter().all(fits) {
-            return Err(damaged("its columns do not match its rows".to_owned()));
+            postcard::from_bytes(&body).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
+        let columns_fit = header.columns.iter().all(|column| {
+            if column.has_map { column.count < header.rows } else { column.count == header.rows }
+        });
+        if header.columns.len() != header.shapes.len() || !columns_fit {
+            return Err(Fault::damaged(&path, 0, "its columns do not match its rows"));
         }
         Ok(header)
     }

@@ -93,7 +93,8 @@ impl Keys {
     /// Opens both files and verifies every byte.
     pub fn open(dir: &Path, rows: u32, keys: &FileEntry, bloom: &FileEntry) -> Result<Keys, Fault> {
         let path = keys.path(dir);
-        let (keys, bloom) = (keys.map_checked(dir)?, bloom.map_checked(dir)?);
+        let keys = keys.map_checked(dir)?;
+        let bloom = bloom.map_checked(dir)?;
         if keys.len() < rows as usize * 12 || bloom.len() % 8 != 0 {
             let reason = format!(
                 "{} bytes of keys or {} bytes of Bloom filter do not fit {rows} rows",
@@ -130,14 +131,11 @@ impl Keys {
     /// Returns the row's key.
     pub fn get(&self, row: u32) -> Result<&[u8], Fault> {
         let row = row as usize;
-        let key = || {
-            let range = match self.key_len {
-                Some(key_len) => row * key_len..(row + 1) * key_len,
-                None => self.start(row)?..self.end(row)?,
-            };
-            self.keys[self.rows * 12..].get(range)
+        let range = match self.key_len {
+            Some(key_len) => Some(row * key_len..(row + 1) * key_len),
+            None => self.start(row).zip(self.end(row)).map(|(start, end)| start..end),
         };
-        key().ok_or_else(|| self.damaged(row * 8))
+        range.and_then(|range| self.keys[self.rows * 12..].get(range)).ok_or_else(|| self.damaged(row * 8))
     }
 
     /// Prefetches the offset of the row's key, or the key itself if `is_offset_cached`.
@@ -174,7 +172,8 @@ impl Keys {
     }
 
     fn first_position(&self, is_before: impl Fn(&[u8]) -> bool) -> Result<usize, Fault> {
-        let (mut low, mut high) = (0, self.rows);
+        let mut low = 0;
+        let mut high = self.rows;
         while low < high {
             let middle = low + (high - low) / 2;
             let row = self.by_key(middle).ok_or_else(|| self.damaged(self.rows * 8 + middle * 4))?;

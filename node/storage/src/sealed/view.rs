@@ -53,9 +53,9 @@ impl SealedView {
 
     fn key_of(&self, row: u32) -> Result<Key, Fault> {
         let bytes = self.sealed.key_bytes(row)?;
-        let damaged =
-            || Fault::damaged(self.sealed.dir().join(keys::KEYS), u64::from(row), "the key is invalid");
-        Key::from_bytes(bytes).ok_or_else(damaged)
+        Key::from_bytes(bytes).ok_or_else(|| {
+            Fault::damaged(self.sealed.dir().join(keys::KEYS), u64::from(row), "the key is invalid")
+        })
     }
 
     /// Searches the inverted index, or scans if that reads less. Both return the same result.
@@ -111,10 +111,13 @@ impl SealedView {
         work: impl FnOnce(&AcceptedRows<'_>) -> T,
     ) -> T {
         let outdated = self.sealed.files.payloads.outdated_rows(&field.name);
-        let is_accepted =
-            |row| self.is_accepted(rows, row) && outdated.is_none_or(|outdated| !outdated.contains(row));
         let is_all = rows.is_none() && self.live == self.rows() && outdated.is_none();
-        work(&AcceptedRows { is_accepted: &is_accepted, is_all })
+        work(&AcceptedRows {
+            is_accepted: &|row| {
+                self.is_accepted(rows, row) && outdated.is_none_or(|outdated| !outdated.contains(row))
+            },
+            is_all,
+        })
     }
 
     /// Returns the accepted rows that [`SealedView::with_accepted`] omits, if the segment has such rows.
@@ -130,8 +133,8 @@ impl SealedView {
 
     fn dead(&self) -> Option<&Bitset> {
         let rows = self.rows();
-        let compute = || Bitset::with_rows(rows as usize, (0..rows).filter(|row| !self.is_live(*row)));
-        (self.live < rows).then(|| self.dead.get_or_init(compute))
+        let dead_rows = (0..rows).filter(|row| !self.is_live(*row));
+        (self.live < rows).then(|| self.dead.get_or_init(|| Bitset::with_rows(rows as usize, dead_rows)))
     }
 
     /// Searches the graph, or its quantized codes. Returns `None` if the caller must scan.
@@ -182,7 +185,8 @@ impl SealedView {
     fn search_graph_batch(&self, requests: &[NearestQuery<'_>]) -> Option<Vec<(Vec<Neighbor>, Stats)>> {
         let vector = requests.first()?.vector;
         let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
-        let ((_, graph), column) = (self.sealed.graphs[ordinal].as_ref()?, self.sealed.column(ordinal)?);
+        let (_, graph) = self.sealed.graphs[ordinal].as_ref()?;
+        let column = self.sealed.column(ordinal)?;
         if column.ends.is_some() || column.slot_rows.is_some() || self.live != self.sealed.rows() {
             return None;
         }
@@ -216,12 +220,11 @@ impl SealedView {
     ) -> Vec<Neighbor> {
         let Ok(query) = Rows::new(request.query, column.rows.dims()) else { return vec![] };
         let visibility = self.visibility(request.rows.map(|rows| &**rows));
-        let accepts = |slot: &u32| visibility.accepts(column.row_of(*slot));
         let members;
         let row_filter = if request.rows.is_none() && self.live == self.sealed.rows() {
             RowFilter::All
         } else {
-            let slots = (0..lists.len() as u32).filter(accepts);
+            let slots = (0..lists.len() as u32).filter(|slot| visibility.accepts(column.row_of(*slot)));
             let rows = slots.flat_map(|slot| {
                 let (start, end) = lists.bounds(slot);
                 start..end
@@ -243,7 +246,8 @@ impl SealedView {
                     let (gain, last) = gains.entry(slot).or_insert((0.0, u32::MAX));
                     // Neighbours are sorted by distance, so the first one of a record is its best.
                     if *last != index {
-                        (*gain, *last) = (*gain + (furthest - neighbor.distance), index);
+                        *gain += furthest - neighbor.distance;
+                        *last = index;
                     }
                 }
             }
@@ -363,17 +367,15 @@ impl SegmentView for SealedView {
     }
 
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
-        let row_of = |key: &Key| self.sealed.files.keys.find(&key.to_bytes());
-        let rows_with_vector = |name: &str| {
-            Some(
-                self.sealed
-                    .column(ordinal(&self.sealed.files.header.shapes, name)?)?
-                    .row_set(self.rows() as usize),
-            )
+        let super::Files { keys, header, payloads, .. } = &*self.sealed.files;
+        let lookup = RowLookup {
+            row_of: &|key| keys.find(&key.to_bytes()),
+            rows_with_vector: &|name| {
+                Some(self.sealed.column(ordinal(&header.shapes, name)?)?.row_set(self.rows() as usize))
+            },
         };
-        let lookup = RowLookup { row_of: &row_of, rows_with_vector: &rows_with_vector };
-        let evaluate = || self.sealed.files.payloads.matching_rows(filter, lookup);
-        Ok(FilterMatches::live(self.sealed.filters.get(filter, evaluate)?, self.dead()))
+        let matches = self.sealed.filters.get(filter, || payloads.matching_rows(filter, lookup))?;
+        Ok(FilterMatches::live(matches, self.dead()))
     }
 
     fn few_matching(&self, filter: &CompiledFilter, max: usize) -> Result<Option<Vec<u32>>, Fault> {
@@ -481,9 +483,10 @@ impl SegmentView for SealedView {
             return Ok(());
         }
         let visibility = self.visibility(None);
-        let is_live = |slot: &u32| visibility.accepts(column.row_of(*slot));
         let records = column.accepted_slots(&visibility).count();
-        stats.add_counts(records, |index| inverted.lists_with(index).filter(is_live).count());
+        stats.add_counts(records, |index| {
+            inverted.lists_with(index).filter(|slot| visibility.accepts(column.row_of(*slot))).count()
+        });
         Ok(())
     }
 

@@ -47,6 +47,12 @@ struct LiveRow {
     mark: u128,
 }
 
+impl LiveRow {
+    fn new(key: &[u8], location: RowLocation, version: LogIndex) -> LiveRow {
+        LiveRow { location, version, mark: digest::row_mark(key, version) }
+    }
+}
+
 enum RowLocation {
     Growing(u32),
     /// Position in the queue of frozen states, and row.
@@ -73,6 +79,10 @@ impl Store {
         let replaced: Vec<LiveRow> = replaced.collect::<Result<_, _>>()?;
         let inserted = (rows.len() - replaced.len()) as u64;
         replaced.into_iter().for_each(|row| state.mark(row, index));
+        debug_assert!(
+            rows.iter().all(|row| !matches!(state.growing.newest(&row.key), Some((_, Some(_))))),
+            "the command at log index {index} would add a second live row for a key"
+        );
         rows.iter().for_each(|row| state.digest.add(digest::row_mark(&row.key, index)));
         let shapes = Arc::clone(&state.shapes);
         state.growing.append(index, &rows, &shapes);
@@ -92,19 +102,18 @@ impl Store {
     /// Returns the vectors after all commands so far, by ordinal.
     pub fn vector_slots(&self) -> Vec<VectorSlot> {
         let shapes = Arc::clone(&self.state.lock().shapes);
-        let slot = |shape: &crate::shape::VectorShape| VectorSlot {
+        let slots = shapes.iter().map(|shape| VectorSlot {
             column: shape.name.clone(),
             spec: shape.spec,
             is_dropped: shape.is_dropped,
-        };
-        shapes.iter().map(slot).collect()
+        });
+        slots.collect()
     }
 
     /// Returns the number of live records after all commands so far, published or not.
     pub fn live(&self) -> u64 {
         let state = self.state.lock();
-        let in_memory = state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]);
-        let in_memory: u64 = in_memory.map(|rows| u64::from(rows.live())).sum();
+        let in_memory: u64 = state.in_memory().map(|rows| u64::from(rows.live())).sum();
         in_memory + state.sealed.iter().map(|sealed| u64::from(sealed.live())).sum::<u64>()
     }
 
@@ -128,8 +137,7 @@ impl Store {
     /// Whether a record may have an expiry time.
     pub fn has_expiring_records(&self) -> bool {
         let state = self.state.lock();
-        let mut in_memory = state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]);
-        in_memory.any(|rows| rows.has_expiring_rows())
+        state.in_memory().any(|rows| rows.has_expiring_rows())
             || state.sealed.iter().any(|sealed| sealed.has_expiring_rows())
     }
 
@@ -139,11 +147,12 @@ impl Store {
     /// # Errors
     /// If a sealed segment is damaged or cannot be read.
     pub fn expired_keys(&self, until: u64, keys_max: usize, bytes_max: usize) -> Result<Vec<Vec<u8>>, Fault> {
-        let (mut due, mut bytes) = (Vec::new(), 0);
+        let mut due = Vec::new();
+        let mut bytes = 0;
         let sealed = {
             let state = self.state.lock();
             let closed = &state.presence.write_closed;
-            let in_memory = state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]);
+            let in_memory = state.in_memory();
             for key in in_memory.flat_map(|rows| rows.expired_keys(until)).filter(|key| !closed.contains(key))
             {
                 if due.len() >= keys_max || bytes >= bytes_max {
@@ -205,6 +214,7 @@ impl Store {
     }
 
     pub(super) fn publish_locked(&self, state: &State) {
+        debug_assert!(state.last_applied >= self.published.load().at, "the published log index decreases");
         self.published.store(Arc::new(state.published(state.last_applied)));
     }
 
@@ -251,25 +261,26 @@ fn last_per_key(rows: Vec<StoredRow>) -> Vec<StoredRow> {
     if last.len() == rows.len() {
         return rows;
     }
-    let is_last = |(position, row): &(usize, StoredRow)| last.get(&row.key) == Some(position);
-    rows.into_iter().enumerate().filter(is_last).map(|(_, row)| row).collect()
+    let kept = rows.into_iter().enumerate().filter(|(position, row)| last.get(&row.key) == Some(position));
+    kept.map(|(_, row)| row).collect()
 }
 
 impl State {
     /// Returns the live row of a key. The newest segment that contains the key decides.
     fn find(&self, key: &[u8]) -> Result<Option<LiveRow>, Fault> {
-        let live = |location, version| LiveRow { location, version, mark: digest::row_mark(key, version) };
         if let Some((row, version)) = self.growing.newest(key) {
-            return Ok(version.map(|version| live(RowLocation::Growing(row), version)));
+            return Ok(version.map(|version| LiveRow::new(key, RowLocation::Growing(row), version)));
         }
         for (position, frozen) in self.frozen.iter().enumerate().rev() {
             if let Some((row, version)) = frozen.rows.newest(key) {
-                return Ok(version.map(|version| live(RowLocation::Frozen(position, row), version)));
+                return Ok(
+                    version.map(|version| LiveRow::new(key, RowLocation::Frozen(position, row), version))
+                );
             }
         }
         for (position, sealed) in self.sealed.iter().enumerate().rev() {
             if let Some(row) = sealed.live_row(key)? {
-                return Ok(Some(live(RowLocation::Sealed(position, row), sealed.version(row))));
+                return Ok(Some(LiveRow::new(key, RowLocation::Sealed(position, row), sealed.version(row))));
             }
         }
         Ok(None)
@@ -284,6 +295,7 @@ impl State {
     }
 
     fn mark(&mut self, row: LiveRow, index: LogIndex) {
+        debug_assert_ne!(index, 0, "no command has log index 0, which is the mark of a live row");
         self.digest.remove(row.mark);
         self.last_change = index;
         match row.location {

@@ -1,6 +1,5 @@
 //! Background work: writes segment folders, commits a manifest, then swaps segments.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,6 +9,7 @@ use flotilla_model::ids::LogIndex;
 
 use super::{DurableMachine, FrozenState, Options, RetiredSegment, State, Store, segment_dir};
 use crate::Fault;
+use crate::io_context::{IoContext, remove_folder};
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
 use crate::plan::{self, PlanLimits, SegmentState, Step};
@@ -70,7 +70,8 @@ impl Store {
                 Some((Arc::new(sealed), Some(draft)))
             }
         };
-        let (applied, mut commit) = (next.applied, self.commit.lock());
+        let applied = next.applied;
+        let mut commit = self.commit.lock();
         let result = self.commit_and_swap(&mut commit, next, SegmentChange { removed, added });
         self.clean_up_if_failed(number, result)?;
         drop(commit);
@@ -89,6 +90,7 @@ impl Store {
         let count = if seals_all { state.frozen.len() } else { 1 };
         let frozen: Vec<&FrozenState> = state.frozen.iter().take(count).collect();
         let Some(FrozenState { applied, machine, shapes, .. }) = frozen.last() else { return Ok(None) };
+        assert!(*applied > state.durable, "the frozen state at log index {applied} is already durable");
         let next =
             DurableMachine { applied: *applied, machine: Arc::clone(machine), shapes: Arc::clone(shapes) };
         let numbers = frozen.iter().map(|frozen| frozen.number).collect();
@@ -198,8 +200,8 @@ impl Store {
 
     /// Returns the free disk space that a merge may use, in bytes.
     pub(super) fn free_bytes(&self) -> Result<u64, Fault> {
-        let io = |error: std::io::Error| Fault::io(&self.dir, &error);
-        let (free, total) = (fs::free_bytes(&self.dir).map_err(io)?, fs::total_bytes(&self.dir).map_err(io)?);
+        let free = fs::free_bytes(&self.dir).at_path(&self.dir)?;
+        let total = fs::total_bytes(&self.dir).at_path(&self.dir)?;
         Ok(free.saturating_sub(RESERVE_BYTES_MAX.min(total / RESERVE_DIVISOR)))
     }
 
@@ -207,7 +209,7 @@ impl Store {
     /// any other error the folder stays, because the manifest on disk may already contain it.
     fn clean_up_if_failed<T>(&self, number: u64, result: Result<T, Fault>) -> Result<T, Fault> {
         if let Err(Fault::Cancelled | Fault::Io { is_full: true, .. }) = &result
-            && let Err(fault) = self.remove_folder(&segment_dir(&self.dir, number))
+            && let Err(fault) = remove_folder(&segment_dir(&self.dir, number))
         {
             tracing::warn!(%fault, "cannot remove an incomplete segment; the next start removes it");
         }
@@ -259,7 +261,10 @@ impl Store {
         shapes: &Shapes,
         progress: &Progress,
     ) -> Result<SealedSegment, Fault> {
-        let (dir, spec) = (segment_dir(&self.dir, number), self.spec());
+        // The draft replaces an existing folder, and a sealed folder never changes.
+        assert!(!self.state.lock().has_sealed(number), "segment {number} is already sealed");
+        let dir = segment_dir(&self.dir, number);
+        let spec = self.spec();
         let Options { compression, part_bytes_min, .. } = self.options;
         let fields = &spec.fields;
         draft.write(&DraftOptions {
@@ -286,8 +291,9 @@ impl Store {
             Step::Merge(numbers) => numbers.clone(),
             Step::Index(number) => vec![*number],
         };
-        let is_claimed = |segment: &&Arc<SealedSegment>| numbers.contains(&segment.number());
-        let segments = state.sealed.iter().filter(is_claimed).cloned().collect();
+        assert!(numbers.iter().all(|number| !state.busy.contains(number)), "{numbers:?} are claimed twice");
+        let segments =
+            state.sealed.iter().filter(|segment| numbers.contains(&segment.number())).cloned().collect();
         state.busy.extend(&numbers);
         drop(state);
         Some((SegmentClaim { store: self, segments }, step))
@@ -306,6 +312,8 @@ impl Store {
         next: DurableMachine,
         change: SegmentChange,
     ) -> Result<(), Fault> {
+        assert!(next.applied >= commit.applied, "the log index of the manifest must not decrease");
+        assert!(next.shapes.len() >= commit.shapes.len(), "the manifest must keep all vector ordinals");
         let (mut sealed, next_number) = {
             let state = self.state.lock();
             (state.sealed.clone(), state.next_number)
@@ -317,7 +325,8 @@ impl Store {
         }
         let segments = sealed.iter().map(|segment| SegmentEntry::of(segment, next.applied));
         let segments = segments.collect::<Result<_, _>>()?;
-        let (applied, machine) = (next.applied, next.machine.to_vec());
+        let applied = next.applied;
+        let machine = next.machine.to_vec();
         Manifest { applied, machine, next_number, segments, shapes: next.shapes.to_vec() }
             .write(&self.dir)?;
         *commit = next;
@@ -327,24 +336,27 @@ impl Store {
 
     /// Replaces the set of segments for the writer, and for new views at the published index.
     fn swap(&self, sealed: Vec<Arc<SealedSegment>>, durable: &DurableMachine, change: &SegmentChange) {
+        debug_assert!(self.commit.is_locked(), "the set of segments changes only under `commit`");
         let mut state = self.state.lock();
         if let Some((segment, draft)) = &change.added {
+            // The writer may have deleted more rows while the manifest was written.
             copy_deletions(segment, draft.as_ref());
         }
         let old = std::mem::replace(&mut state.sealed, sealed);
-        let is_dropped =
-            |segment: &Arc<SealedSegment>| state.sealed.iter().all(|s| s.number() != segment.number());
         let marked_until = state.last_applied;
         let retired: Vec<RetiredSegment> = old
             .into_iter()
-            .filter(is_dropped)
+            .filter(|segment| !state.has_sealed(segment.number()))
             .map(|segment| RetiredSegment { segment, marked_until })
             .collect();
         state.retired.extend(retired);
         state.frozen.retain(|frozen| !change.removed.contains(&frozen.number));
-        (state.durable, state.durable_shapes) = (durable.applied, Arc::clone(&durable.shapes));
+        state.durable = durable.applied;
+        state.durable_shapes = Arc::clone(&durable.shapes);
         let published = self.published.load();
         let at = published.at;
+        // The new segment lacks rows that were deleted up to the durable index. An older view would need them.
+        assert!(at >= durable.applied, "the published log index {at} is older than the manifest");
         let added = change.added.as_ref().map(|(segment, _)| view_segment(segment, at));
         let swapped: ViewState = published.with_replaced(&change.removed, added);
         self.published.store(Arc::new(swapped));
@@ -363,17 +375,16 @@ impl Store {
             .into_iter()
             .partition(|retired| retired.segment.is_last_holder());
         state.retired = in_use;
+        assert!(
+            unused.iter().all(|retired| !state.has_sealed(retired.segment.number())),
+            "a folder is removed only after a manifest without it is durable"
+        );
         drop(state);
         for RetiredSegment { segment, .. } in unused {
-            if let Err(fault) = self.remove_folder(segment.dir()) {
+            if let Err(fault) = remove_folder(segment.dir()) {
                 tracing::warn!(%fault, "cannot remove a merged segment; the next start removes it");
             }
         }
-    }
-
-    fn remove_folder(&self, dir: &Path) -> Result<(), Fault> {
-        let io = |error: std::io::Error| Fault::io(dir, &error);
-        if fs::exists(dir).map_err(io)? { fs::remove_dir_all(dir).map_err(io) } else { Ok(()) }
     }
 }
 
@@ -417,8 +428,9 @@ impl State {
         let rows_min = options.graph_rows_min();
         let scale = self.index_scale(options);
         let idle = self.sealed.iter().filter(|segment| !self.busy.contains(&segment.number()));
-        let segment_state = |segment: &Arc<SealedSegment>| {
-            let (weight, kept) = (weight(segment), segment.kept_at(self.durable));
+        let states = idle.map(|segment| {
+            let weight = weight(segment);
+            let kept = segment.kept_at(self.durable);
             SegmentState {
                 number: segment.number(),
                 rows: segment.rows().saturating_mul(weight),
@@ -430,8 +442,8 @@ impl State {
                     || segment.has_dropped_values(&self.durable_shapes)
                     || segment.needs_rewrite(),
             }
-        };
-        idle.map(segment_state).collect()
+        });
+        states.collect()
     }
 }
 

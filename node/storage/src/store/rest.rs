@@ -8,7 +8,7 @@ use flotilla_index::Progress;
 use super::background::MergeKind;
 use super::{Options, State, Store};
 use crate::Fault;
-use crate::plan::{self, PlanLimits, SegmentState};
+use crate::plan::{self, PlanLimits};
 
 /// A merge at rest leaves 1/16 of the disk free. With less than 1/20, the node may reject writes.
 const FREE_DISK_DIVISOR: u64 = 16;
@@ -46,7 +46,7 @@ impl Store {
         // `choose` runs under the lock of the state.
         let usual_limits = self.limits();
         let mut outcome = RestOutcome::NotNeeded;
-        let choose = |segments: &[SegmentState], limits: &PlanLimits| {
+        let claimed = self.claim(&limits, |segments, limits| {
             match plan::merge_at_rest(segments, limits) {
                 Some(merge) if merge.pause <= pause => return Some(merge.step),
                 Some(merge) => outcome = RestOutcome::Waiting(merge.pause),
@@ -56,8 +56,8 @@ impl Store {
                 None => {}
             }
             None
-        };
-        match self.claim(&limits, choose) {
+        });
+        match claimed {
             Some((claim, _)) => self.merge(claim, MergeKind::AtRest, progress).map(|_| RestOutcome::Merged),
             None => Ok(outcome),
         }

@@ -10,8 +10,9 @@ use flotilla_env::fs;
 use flotilla_model::schema::CollectionSpec;
 use parking_lot::Mutex;
 
-use super::{DurableMachine, Options, RestoredState, State, Store, segment_dir};
+use super::{DurableMachine, Options, RestoredState, State, Store, segment_dir, segment_number};
 use crate::growing::GrowingSegment;
+use crate::io_context::IoContext;
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::payload_index::VerifyMode;
 use crate::sealed::{SealedSegment, is_graph_file};
@@ -82,14 +83,13 @@ impl Store {
 /// was lost, because the first manifest is written before any segment. Returns whether the manifest exists on disk: on a full disk,
 /// [`Store::seal`] creates it later.
 fn find_manifest(dir: &Path) -> Result<(Manifest, bool), Fault> {
-    let io = |error: std::io::Error| Fault::io(dir, &error);
-    fs::make_dir(dir).map_err(io)?;
-    if fs::exists(&dir.join(MANIFEST)).map_err(io)? {
+    fs::make_dir(dir).at_path(dir)?;
+    if fs::exists(&dir.join(MANIFEST)).at_path(dir)? {
         // Completes a folder sync that may have failed before the restart.
-        fs::sync_dir(dir).map_err(io)?;
+        fs::sync_dir(dir).at_path(dir)?;
         return Ok((Manifest::read(dir)?, true));
     }
-    if fs::read_dir(dir).map_err(io)?.iter().any(|name| segment_number(name).is_some()) {
+    if fs::read_dir(dir).at_path(dir)?.iter().any(|name| segment_number(name).is_some()) {
         return Err(Fault::damaged(dir.join(MANIFEST), 0, "missing, but the folder contains segments"));
     }
     let first = Manifest::first();
@@ -97,10 +97,6 @@ fn find_manifest(dir: &Path) -> Result<(Manifest, bool), Fault> {
         Err(Fault::Io { is_full: true, .. }) => Ok((first, false)),
         written => written.map(|()| (first, true)),
     }
-}
-
-fn segment_number(name: &str) -> Option<u64> {
-    name.strip_prefix("seg-")?.parse().ok()
 }
 
 fn open_segment(dir: &Path, entry: &SegmentEntry, shapes: &Shapes) -> Result<Arc<SealedSegment>, Fault> {
@@ -117,28 +113,27 @@ fn open_segment(dir: &Path, entry: &SegmentEntry, shapes: &Shapes) -> Result<Arc
 }
 
 fn remove_orphans(dir: &Path, manifest: &Manifest) -> Result<(), Fault> {
-    let io = |error: std::io::Error| Fault::io(dir, &error);
     let mut removed = false;
-    for name in fs::read_dir(dir).map_err(io)? {
+    for name in fs::read_dir(dir).at_path(dir)? {
         let is_staged = name == format!("{MANIFEST}.new");
         let orphan = segment_number(&name)
             .filter(|number| manifest.segments.iter().all(|entry| entry.number != *number));
         if orphan.is_some() {
             tracing::info!(folder = %dir.join(&name).display(), "removing a segment that is not in the manifest");
-            fs::remove_dir_all(&dir.join(&name)).map_err(io)?;
+            fs::remove_dir_all(&dir.join(&name)).at_path(dir)?;
         } else if is_staged {
-            fs::remove_file(&dir.join(&name)).map_err(io)?;
+            fs::remove_file(&dir.join(&name)).at_path(dir)?;
         }
         removed |= orphan.is_some() || is_staged;
     }
     for entry in &manifest.segments {
         let folder = segment_dir(dir, entry.number);
-        for name in fs::read_dir(&folder).map_err(io)? {
+        for name in fs::read_dir(&folder).at_path(dir)? {
             let is_listed = entry.graphs.iter().any(|graph| graph.file.name == name);
             if is_graph_file(&name) && !is_listed {
-                fs::remove_file(&folder.join(&name)).map_err(io)?;
+                fs::remove_file(&folder.join(&name)).at_path(dir)?;
             }
         }
     }
-    if removed { fs::sync_dir(dir).map_err(io) } else { Ok(()) }
+    if removed { fs::sync_dir(dir).at_path(dir) } else { Ok(()) }
 }

@@ -142,7 +142,8 @@ fn compare_gets(view: &View, oracle: &Oracle) {
         assert_eq!(segment.version(row), record.version);
         assert_eq!(segment.payload(row).unwrap(), record.payload);
         for name in ["a", "b"] {
-            let (actual, expected) = (segment.vector(name, row).unwrap(), record.vectors.get(name));
+            let actual = segment.vector(name, row).unwrap();
+            let expected = record.vectors.get(name);
             assert_eq!(actual.is_some(), expected.is_some(), "{name} of {key}");
             let dense = |vector: Option<&Vector>| vector.and_then(Vector::dense).unwrap_or_default().to_vec();
             let pairs = dense(actual.as_ref()).into_iter().zip(dense(expected));

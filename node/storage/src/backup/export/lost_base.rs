@@ -35,16 +35,17 @@ impl PendingDigest {
 }
 
 impl Export {
-    /// Describes the changes since `base`, which must be an earlier state of the same log. `owned` contains the keys that the
+    /// Describes the changes since `base`, which must be an earlier state of the same log. `owned_keys` contains the keys that the
     /// partition owns now. Returns `None` if the rows contradict `base`.
     pub fn changes_without_view(
         rows: OwnedRows,
-        owned: &KeySet,
+        owned_keys: &KeySet,
         base: &BaseState,
     ) -> Result<Option<(Export, PendingDigest)>, Fault> {
         // The rows of a moving slot arrive before the partition owns them.
-        let gained = owned.difference(&base.owned);
-        let (mut written, mut kept) = (Vec::new(), RoaringTreemap::new());
+        let gained = owned_keys.difference(&base.owned);
+        let mut written = Vec::new();
+        let mut kept = RoaringTreemap::new();
         for (ordinal, segment) in (0..).zip(rows.view.segments()) {
             for row in 0..segment.rows() {
                 if !rows.contains(segment, row)? {
@@ -68,14 +69,17 @@ impl Export {
         }
         export.add_written(&written)?;
         let (result, pending) = watch::channel(None);
-        (export.digest, export.pending_digest) = (ContentDigest::default(), Some(pending));
+        export.digest = ContentDigest::default();
+        export.pending_digest = Some(pending);
         Ok(Some((export, PendingDigest { rows, result })))
     }
 
     fn add_kept(&mut self, kept: &RoaringTreemap, covered: &KeySet) -> Result<(), Fault> {
         let mut rest = kept.iter().peekable();
         loop {
-            let (mut page, mut positions, mut bytes) = (KeptKeys::default(), RoaringTreemap::new(), 0);
+            let mut page = KeptKeys::default();
+            let mut positions = RoaringTreemap::new();
+            let mut bytes = 0;
             while let Some(position) = rest.next_if(|_| bytes < PAGE_BYTES) {
                 let key = self.rows.key_at(position)?;
                 bytes += key.len() + size_of_val(&key);

@@ -34,14 +34,15 @@ fn sealed_and_growing_rows_match_the_same_forms() {
         "certify it",
         "They certified certain cities",
     ];
-    let (payloads, kind) = (payloads(&texts), FieldType::TextIn(Language::English));
+    let payloads = payloads(&texts);
+    let kind = FieldType::TextIn(Language::English);
     let mut growing = GrowingSegment::default();
     growing.append(1, &rows(&payloads), &[]);
     let growing = growing.chunks().bind(1, growing.live(), [].into());
     let (_dir, index) = write_index(&field_of(kind), &payloads, 1 << 30);
     let sealed = index.tokens("t", kind.analyzer()).unwrap();
-    let (field, all) =
-        (TextField::new("t", kind.analyzer()), AcceptedRows { is_accepted: &|_| true, is_all: true });
+    let field = TextField::new("t", kind.analyzer());
+    let all = AcceptedRows { is_accepted: &|_| true, is_all: true };
 
     let expand = |form: &str, is_prefix, edits| {
         let expansion = TermExpansion::of_forms(form, is_prefix, edits);
@@ -61,7 +62,8 @@ fn sealed_and_growing_rows_match_the_same_forms() {
         forms: forms.iter().map(|form| ((*form).to_owned(), 0)).collect(),
         weight: 0.0,
     };
-    let (the, beginning) = (clause("the", &[]), clause("certificat", &["certificate", "certificates"]));
+    let the = clause("the", &[]);
+    let beginning = clause("certificat", &["certificate", "certificates"]);
     for (clauses, mode, expected) in [
         (vec![beginning.clone()], MatchMode::Any, vec![0, 1]),
         (vec![clause("certifi", &["certification"])], MatchMode::Any, vec![1, 2, 3]),

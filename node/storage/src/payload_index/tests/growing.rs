@@ -58,7 +58,8 @@ proptest! {
         let plain = Analyzer::default();
         for (path, analyzer) in [("prose", plain), ("said", Language::English.into()), ("disks.name", plain)] {
             let field = TextField::new(path, analyzer);
-            let (mut wanted, mut counts) = (vec![], vec![]);
+            let mut wanted = vec![];
+            let mut counts = vec![];
             for row in &selected_rows {
                 let mut count = 0;
                 field.words(&payloads[*row as usize], &mut |position, word| {
@@ -72,7 +73,8 @@ proptest! {
             let marks: FxHashMap<String, u32> = wanted_words.iter().cloned().zip(1..).collect();
             let mut mark_of = |word: &str| if is_wanted(word) { marks[word] } else { 0 };
             for mut word_marks in [WordMarks::By(&mut mark_of), WordMarks::Of(&marks)] {
-                let (mut found, mut counted) = (vec![], vec![]);
+                let mut found = vec![];
+                let mut counted = vec![];
                 let mut each = |row, count: usize, marked: &[(u32, u32)]| {
                     counted.push((row, count));
                     let word = |mark: &u32| wanted_words.iter().nth(*mark as usize - 1).cloned().unwrap();

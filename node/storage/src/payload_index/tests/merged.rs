@@ -43,7 +43,8 @@ proptest! {
         filters in prop::collection::vec(filter(), 60),
     ) {
         let (root, sources) = segments(&declared(), &payloads.chunks(run).collect::<Vec<_>>());
-        let (layout, merge_dir) = (IndexLayout::new(&declared()), root.path().join("apart"));
+        let layout = IndexLayout::new(&declared());
+        let merge_dir = root.path().join("apart");
         std::fs::create_dir(&merge_dir).unwrap();
         prop_assert!(write::merge_complete(&merge_dir, &layout, &sources).unwrap(), "the indexes are merged");
         let (dir, result) = write_merged(&root, "all", &sources, &payloads);

@@ -65,13 +65,13 @@ pub(super) fn degrees(max: i32) -> impl Strategy<Value = f64> {
 
 fn pair(lat: f64, lon: f64, is_map: bool) -> Value {
     // Integers represent whole degrees.
-    let number = |degrees: f64| match degrees.fract() == 0.0 {
-        true => Value::Int(degrees as i64),
-        false => Value::Float(degrees),
+    let number = |degrees: f64| {
+        if degrees.fract() == 0.0 { Value::Int(degrees as i64) } else { Value::Float(degrees) }
     };
-    match is_map {
-        true => Value::Map(Payload::from([("lat".into(), number(lat)), ("lon".into(), number(lon))])),
-        false => Value::List(vec![number(lon), number(lat)]),
+    if is_map {
+        Value::Map(Payload::from([("lat".into(), number(lat)), ("lon".into(), number(lon))]))
+    } else {
+        Value::List(vec![number(lon), number(lat)])
     }
 }
 

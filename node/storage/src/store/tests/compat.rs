@@ -27,7 +27,9 @@ fn record(rng: &mut TestRandom, spec: &CollectionSpec) -> Record {
 
 /// Applies the commands that the folder contains, and returns the expected content.
 fn history(store: Option<&Store>) -> Oracle {
-    let (mut rng, mut oracle, spec) = (TestRandom::new(2_026), Oracle::default(), spec());
+    let mut rng = TestRandom::new(2_026);
+    let mut oracle = Oracle::default();
+    let spec = spec();
     for index in 1..=6 {
         let command = match index % 3 {
             2 => delete(&mut rng, 12),
@@ -72,7 +74,8 @@ fn fixture_of_earlier_version_opens() {
     let (store, restored) = Store::open(dir.path(), spec(), options()).unwrap();
     assert_eq!(restored, RestoredState { applied: 6, machine: b"machine".to_vec() });
     store.verify().unwrap();
-    let (view, oracle) = (store.view(), history(None));
+    let view = store.view();
+    let oracle = history(None);
     assert!(["bit", "late-graph"].into_iter().all(|name| view.segments().any(|s| s.is_indexed(name))));
     vector_forms::check(&view, &oracle, &spec(), &mut TestRandom::new(2));
     for filter in fields::filters() {

@@ -111,7 +111,8 @@ fn recalls(view: &View) -> Vec<(String, f64)> {
         } else {
             &[Method::Graph { ef: 100 }]
         };
-        let (mut hits, mut total) = (vec![0; methods.len()], 0);
+        let mut hits = vec![0; methods.len()];
+        let mut total = 0;
         for query in 0..QUERIES {
             // Every other query is a stored vector.
             let seed = if query % 2 == 0 { 1 + query * 6 } else { 500_000 + query };

@@ -58,7 +58,8 @@ fn assert_restores(dir: &Path, index: LogIndex, states: &[Oracle], rng: &mut Tes
 
 #[test]
 fn crash_during_seal_is_recovered() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(5));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(5);
     let store_dir = dir.path().join("p");
     let (store, _) = open(&store_dir);
     let states = fill(&store, &mut rng, 12, 4);
@@ -68,7 +69,8 @@ fn crash_during_seal_is_recovered() {
 
     // The segment's folder exists, but the manifest is still the old one. A new one may exist under its temporary name, complete
     // or truncated.
-    let (store_dir, mut rng) = (dir.path().join("q"), TestRandom::new(5));
+    let store_dir = dir.path().join("q");
+    let mut rng = TestRandom::new(5);
     let (store, _) = open(&store_dir);
     let _ = fill(&store, &mut rng, 8, 4);
     let old_manifest = fs::read(store_dir.join(MANIFEST)).unwrap();
@@ -89,7 +91,8 @@ fn crash_during_seal_is_recovered() {
 
 #[test]
 fn crash_during_compaction_is_recovered() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(6));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(6);
     let store_dir = dir.path().join("p");
     let (store, _) = open(&store_dir);
     let states = fill(&store, &mut rng, 16, 4);
@@ -118,7 +121,8 @@ fn crash_during_compaction_is_recovered() {
 
 #[test]
 fn graph_missing_from_manifest_is_ignored() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(8));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(8);
     let store_dir = dir.path().join("p");
     let (store, _) = open(&store_dir);
     let states = fill(&store, &mut rng, 14, 14);
@@ -137,7 +141,8 @@ fn graph_missing_from_manifest_is_ignored() {
 
 #[test]
 fn lost_manifest_is_an_error() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(9));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(9);
     let (store, restored) = open(dir.path());
     assert_eq!(restored, RestoredState { applied: 0, machine: Vec::new() });
     let _ = fill(&store, &mut rng, 4, 4);
@@ -152,7 +157,8 @@ fn lost_manifest_is_an_error() {
 
 #[test]
 fn cancelled_compaction_leaves_no_files() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(10));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(10);
     let (store, _) = open(dir.path());
     let states = fill(&store, &mut rng, 16, 4);
     let old_segments = segments(dir.path());
@@ -166,7 +172,8 @@ fn cancelled_compaction_leaves_no_files() {
 
 #[test]
 fn hard_linked_copy_opens_as_store() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(12));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(12);
     let (store, _) = open(&dir.path().join("p"));
     let states = fill(&store, &mut rng, 13, 4);
     assert!(store.compact(&Progress::new()).unwrap());

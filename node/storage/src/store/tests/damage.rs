@@ -62,7 +62,8 @@ fn compare_returned_rows(view: &View, oracle: &Oracle) -> usize {
 
 #[test]
 fn flipped_bytes_are_detected_or_harmless() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(21));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(21);
     let (store, _) = open(dir.path());
     let mut oracle = Oracle::default();
     for index in 1..=9 {
@@ -81,7 +82,10 @@ fn flipped_bytes_are_detected_or_harmless() {
     let mut paths = Vec::new();
     files(dir.path(), &mut paths);
     assert!(paths.len() > 10);
-    let (mut detected, mut detected_late, mut harmless, mut unreadable) = (0, 0, 0, 0);
+    let mut detected = 0;
+    let mut detected_late = 0;
+    let mut harmless = 0;
+    let mut unreadable = 0;
     for path in &paths {
         let intact = fs::read(path).unwrap();
         let offsets = (0..intact.len()).step_by((intact.len() / 24).max(1));
@@ -130,7 +134,8 @@ fn flipped_bytes_are_detected_or_harmless() {
 
 #[test]
 fn failed_hard_links_are_removed() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(5));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(5);
     let (store, _) = open(&dir.path().join("store"));
     apply(&store, 1, &upsert(&mut rng, 30));
     assert!(store.freeze(1, Vec::new()));
@@ -148,7 +153,8 @@ fn failed_hard_links_are_removed() {
 
 #[test]
 fn store_opens_on_full_disk_and_seals_later() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(7);
     let path = dir.path().join("store");
     let manifest = path.join("MANIFEST").display().to_string();
     let fault = inject(manifest, FileOp::Create, Failure::Full, Some(2));
@@ -165,7 +171,8 @@ fn store_opens_on_full_disk_and_seals_later() {
 
 #[test]
 fn verify_next_rebuilds_damaged_graph() {
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), TestRandom::new(6));
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = TestRandom::new(6);
     // With this limit, a build merges no other segment.
     let (store, _) = Store::open(dir.path(), spec(), Options { seal_rows: 1, ..options() }).unwrap();
     for index in 1..=2 {

@@ -66,7 +66,8 @@ fn deep(view: &View, bytes: usize) -> Digest {
 }
 
 fn sums(oracle: &Oracle) -> (Digest, Digest) {
-    let (mut rolling, mut deep) = (Digest::default(), Digest::default());
+    let mut rolling = Digest::default();
+    let mut deep = Digest::default();
     for (key, record) in &oracle.0 {
         rolling.add(row_mark(&key.to_bytes(), record.version));
         deep.add(deep_row_mark(&StoredRow::from_domain(record, &spec()).unwrap(), record.version));
@@ -79,12 +80,15 @@ fn digests_do_not_depend_on_layout() {
     let mut merged = 0;
     for seed in 0..12 {
         let mut rng = TestRandom::new(4_000 + seed);
-        let (mut replicas, mut oracle, mut log) =
-            ([Replica::new(), Replica::new()], Oracle::default(), Vec::new());
+        let mut replicas = [Replica::new(), Replica::new()];
+        let mut oracle = Oracle::default();
+        let mut log = Vec::new();
         for _ in 0..80 {
-            let (rows, keys) = (1 + rng.below(12), 1 + rng.below(6));
+            let rows = 1 + rng.below(12);
+            let keys = 1 + rng.below(6);
             log.push(if rng.one_in(3) { delete(&mut rng, keys) } else { upsert(&mut rng, rows) });
-            let (index, command) = (log.len() as LogIndex, &log[log.len() - 1]);
+            let index = log.len() as LogIndex;
+            let command = &log[log.len() - 1];
             oracle.apply(index, command);
             let (rolling, deep_sum) = sums(&oracle);
             for replica in &mut replicas {
@@ -93,7 +97,7 @@ fn digests_do_not_depend_on_layout() {
                 let view = replica.store().view();
                 assert_eq!((view.at, view.digest()), (index, rolling), "seed {seed}");
                 assert_eq!(recount(&view, &|| false).unwrap(), rolling, "seed {seed}");
-                if index % 5 == 0 {
+                if index.is_multiple_of(5) {
                     assert_eq!(deep(&view, 1 + rng.below(4_000)), deep_sum, "seed {seed}");
                 }
             }
@@ -104,7 +108,8 @@ fn digests_do_not_depend_on_layout() {
 
 #[test]
 fn old_view_keeps_its_digest() {
-    let (replica, mut rng) = (Replica::new(), TestRandom::new(8));
+    let replica = Replica::new();
+    let mut rng = TestRandom::new(8);
     let mut oracle = Oracle::default();
     let mut views = Vec::new();
     for index in 1..=30 {
@@ -126,7 +131,9 @@ fn old_view_keeps_its_digest() {
 
 #[test]
 fn digests_detect_divergence() {
-    let (first, second, mut rng) = (Replica::new(), Replica::new(), TestRandom::new(5));
+    let first = Replica::new();
+    let second = Replica::new();
+    let mut rng = TestRandom::new(5);
     let log: Vec<Command> = (0..6).map(|_| upsert(&mut rng, 10)).collect();
     for (index, command) in (1..).zip(&log) {
         apply(first.store(), index, command);
@@ -163,7 +170,8 @@ fn digests_detect_divergence() {
 
 #[test]
 fn digest_scan_can_be_cancelled() {
-    let (replica, mut rng) = (Replica::new(), TestRandom::new(6));
+    let replica = Replica::new();
+    let mut rng = TestRandom::new(6);
     apply(replica.store(), 1, &upsert(&mut rng, 30));
     let mut scan = DeepDigestScan::new(replica.store().view());
     assert!(scan.step(10, &|| false).unwrap().is_none());

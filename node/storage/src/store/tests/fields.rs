@@ -54,7 +54,8 @@ pub(super) fn record(rng: &mut TestRandom, key: u64) -> Record {
         }
     };
     let point = |rng: &mut TestRandom| {
-        let (lat, lon) = (rng.below(20) as i64 - 10, rng.below(50) as i64 + 155);
+        let lat = rng.below(20) as i64 - 10;
+        let lon = rng.below(50) as i64 + 155;
         let lon = if lon > 180 { lon - 360 } else { lon };
         match rng.below(5) {
             0 => Value::Map(Payload::from([("lat".into(), lat.into()), ("lon".into(), lon.into())])),

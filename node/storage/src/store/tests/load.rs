@@ -24,7 +24,8 @@ fn resident_mib() -> u64 {
 
 /// Returns a unit vector near one of 300 centres.
 fn vector(n: u64) -> Vec<f32> {
-    let (mut centre, mut noise) = (TestRandom::new(n * 7_919 % 300), TestRandom::new(n + 1_000_000));
+    let mut centre = TestRandom::new(n * 7_919 % 300);
+    let mut noise = TestRandom::new(n + 1_000_000);
     let values: Vec<f32> =
         centre.floats(DIMS).iter().zip(noise.floats(DIMS)).map(|(a, b)| a + 0.8 * b).collect();
     crate::vectors::normalized(&values).0
@@ -44,9 +45,11 @@ fn import() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::default();
     let (store, _) = Store::open(dir.path(), wide_spec(), options).unwrap();
-    let (written, done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let written = AtomicU64::new(0);
+    let done = AtomicBool::new(false);
     let start = Instant::now();
-    let (mut writing, mut indexed) = (Duration::ZERO, Duration::ZERO);
+    let mut writing = Duration::ZERO;
+    let mut indexed = Duration::ZERO;
     std::thread::scope(|threads| {
         threads.spawn(|| {
             while !done.load(Relaxed) {
@@ -149,7 +152,8 @@ fn search(view: &View, total: u64) {
         found.truncate(10);
         found
     };
-    let (mut hits, mut elapsed) = (0, Duration::ZERO);
+    let mut hits = 0;
+    let mut elapsed = Duration::ZERO;
     for n in 0..100 {
         let query = vector(total + n);
         let exact = nearest(&query, Method::Exact);

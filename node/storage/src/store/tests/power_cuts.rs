@@ -39,7 +39,8 @@ fn states() -> Vec<(Command, Oracle)> {
 
 /// Applies the commands until the disk stops. Returns the index of the last successful seal, and of the last one attempted.
 fn run_until_disk_stops(dir: &Path, states: &[(Command, Oracle)]) -> (LogIndex, LogIndex) {
-    let (mut last_sealed, mut last_attempted) = (0, 0);
+    let mut last_sealed = 0;
+    let mut last_attempted = 0;
     let Ok((store, _)) = Store::open(dir, spec(), options()) else { return (0, 0) };
     for (index, (command, _)) in (1..).zip(states) {
         apply(&store, index, command);

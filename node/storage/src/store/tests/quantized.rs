@@ -55,7 +55,9 @@ fn nearest(
 fn agreement(view: &View, filter: Option<&CompiledFilter>, uses: usize) -> (usize, usize, bool) {
     let segment = view.segment(0).unwrap();
     assert!(segment.has_codes("a"));
-    let (mut common, mut total, mut is_repeated) = (0, 0, false);
+    let mut common = 0;
+    let mut total = 0;
+    let mut is_repeated = false;
     for query in 0..20 {
         let query = crate::vectors::normalized(&TestRandom::new(10_000 + query).floats(DIMS)).0;
         let mut rows = None;
@@ -212,7 +214,8 @@ fn lsh_search_matches_scan() {
     assert!(segment.is_indexed("a") && !segment.has_codes("a"));
     let matches = segment.matching(&below(30)).unwrap();
     for rows in [None, Some(&matches)] {
-        let (mut common, mut total) = (0, 0);
+        let mut common = 0;
+        let mut total = 0;
         for query in 0..20 {
             let query = TestRandom::new(10_000 + query).floats(8);
             let found = nearest(segment, &query, Method::Graph { ef: 20 }, rows);

@@ -20,8 +20,10 @@ impl RandomHistory {
     fn new(seed: u64) -> RandomHistory {
         let dir = tempfile::tempdir().unwrap();
         let store = Some(open(dir.path()).0);
-        let (log, oracle, old_views, rng) =
-            (Vec::new(), Oracle::default(), Vec::new(), TestRandom::new(seed));
+        let log = Vec::new();
+        let oracle = Oracle::default();
+        let old_views = Vec::new();
+        let rng = TestRandom::new(seed);
         RandomHistory { dir, store, log, oracle, old_views, rng, reopened: 0, merged: 0, indexed: 0 }
     }
 
@@ -35,7 +37,8 @@ impl RandomHistory {
 
     fn command(&mut self, command: Command) {
         self.log.push(command);
-        let (index, command) = (self.index(), &self.log[self.log.len() - 1]);
+        let index = self.index();
+        let command = &self.log[self.log.len() - 1];
         let result = apply(self.store.as_ref().unwrap(), index, command);
         assert_eq!(result, self.oracle.apply(index, command), "the reply to {command:?}");
     }
@@ -100,7 +103,9 @@ fn machine(index: LogIndex) -> Vec<u8> {
 
 #[test]
 fn random_histories_match_the_map() {
-    let (mut reopened, mut merged, mut indexed) = (0, 0, 0);
+    let mut reopened = 0;
+    let mut merged = 0;
+    let mut indexed = 0;
     for seed in 0..12 {
         let mut history = RandomHistory::new(seed);
         for _ in 0..150 {
@@ -116,8 +121,9 @@ fn random_histories_match_the_map() {
         let status = history.store().status();
         assert_eq!(status.records, history.oracle.0.len() as u64);
         history.store().verify().unwrap();
-        (reopened, merged, indexed) =
-            (reopened + history.reopened, merged + history.merged, indexed + history.indexed);
+        reopened += history.reopened;
+        merged += history.merged;
+        indexed += history.indexed;
     }
     assert!(reopened > 20 && merged > 20 && indexed > 2, "too few steps: {reopened} {merged} {indexed}");
 }

@@ -65,7 +65,8 @@ fn one_graph_remains_at_rest() {
     assert_eq!(merge(PAUSE, 0), (RestOutcome::LacksResources, 0));
     let merged = merge(PAUSE, u64::MAX);
     assert_eq!(merged, (RestOutcome::Merged, 340));
-    let (status, view) = (store.status(), store.view());
+    let status = store.status();
+    let view = store.view();
     assert_eq!((status.segments, status.records, status.unindexed_vectors), (1, 340, 0));
     assert!(view.segments().all(|segment| segment.is_indexed("a")));
     assert_eq!(merge(PAUSE, u64::MAX), nothing);

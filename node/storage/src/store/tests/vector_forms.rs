@@ -202,11 +202,14 @@ fn check_nearest(
 fn all_vector_forms_match_naive_search() {
     let spec = spec();
     spec.check().unwrap();
-    let (mut indexed, mut merged) = (0, 0);
+    let mut indexed = 0;
+    let mut merged = 0;
     for seed in 0..6 {
         let dir = tempfile::tempdir().unwrap();
         let open = || Store::open(dir.path(), Arc::clone(&spec), options()).unwrap().0;
-        let (mut store, mut oracle, mut rng) = (open(), Oracle::default(), TestRandom::new(seed));
+        let mut store = open();
+        let mut oracle = Oracle::default();
+        let mut rng = TestRandom::new(seed);
         let progress = Progress::new();
         let mut durable = 0;
         for index in 1..=40 {
@@ -251,7 +254,8 @@ fn all_vector_forms_match_naive_search() {
 
 /// Writes two sealed segments.
 fn fill(store: &Store) {
-    let (mut rng, spec) = (TestRandom::new(2_027), spec());
+    let mut rng = TestRandom::new(2_027);
+    let spec = spec();
     for index in 1..=6 {
         let row = |_| {
             let key = test_data::key(&mut rng, KEYS);
@@ -281,7 +285,8 @@ fn damaged_lists_are_detected_without_panic() {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         ["ends.", "inverted.", "vectors."].iter().any(|kind| name.starts_with(kind))
     };
-    let (mut rng, spec) = (TestRandom::new(5), spec());
+    let mut rng = TestRandom::new(5);
+    let spec = spec();
     for path in files.filter(has_lists) {
         let intact = std::fs::read(&path).unwrap();
         for _ in 0..12 {
