@@ -86,14 +86,15 @@ impl Graph {
     ) -> Vec<Neighbor> {
         let IndexSearch { ref query, k, effort } = *search;
         let duplicates = Duplicates::default();
-        let rerank_count = effort.rerank_count;
+        let is_complete = found.len() < self.beam_size(k, effort.width).width;
+        // The error bounds of codes hold only with a high probability. A search that has found all rows compares all of them.
+        let rerank_count = effort.rerank_count.or(is_complete.then_some(found.len()));
         let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
         if near_copies::fill_beam(query, found, true) {
             return scan
                 .scan_rows(self.accepted_vertices(query.rows.len().min(codes.len()), query.filter), stats);
         }
-        let is_complete = found.len() < self.beam_size(k, effort.width).width;
-        let may_fall_back = !is_complete && rerank_count.is_none();
+        let may_fall_back = rerank_count.is_none();
         let has_scalar_codes = codes.kind() == CodeKind::Scalar;
         if may_fall_back && has_scalar_codes && coarse_codes::errors_hide_order(probe, found, k) {
             return self.search_vectors(query, k, effort.width, stats);

@@ -212,9 +212,7 @@ fn compare_nearest(
         let mut actual = Vec::new();
         for (ordinal, segment) in view.segments().enumerate() {
             let rows = rows.as_ref().map(|rows| &rows[ordinal]);
-            // By default, a graph search re-ranks only the candidates that are probably among the best.
-            let rerank_count = matches!(method, Method::Graph { .. }).then_some(500);
-            let request = NearestQuery { vector, query: &query, limit, method, rerank_count, rows };
+            let request = NearestQuery { vector, query: &query, limit, method, rerank_count: None, rows };
             let found = segment.nearest(&request, &mut Stats::default()).unwrap();
             assert!(found.is_sorted() && found.len() <= limit);
             assert!(found.iter().all(|n| segment.is_live(n.row)));
