@@ -17,6 +17,9 @@ use super::merge::by_distance;
 use super::plan::SegmentPlan;
 use super::{PlanReport, SearchRound};
 
+/// Texts with fewer words than this have their scores stored.
+const STORED_LENGTHS: usize = 64;
+
 /// The parameters of a text search.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TextSearch {
@@ -53,20 +56,41 @@ impl TextSearch {
         self.weights.iter().for_each(|weight| weight.to_bits().hash(hasher));
         self.mean_length.to_bits().hash(hasher);
     }
+}
 
-    fn score(&self, occurrences: &TermOccurrences<'_>) -> f32 {
-        match self.match_mode {
-            MatchMode::Any | MatchMode::All => {
-                let words = self.weights.iter().copied().zip(occurrences.shares.iter().copied());
-                bm25::score(words, occurrences.length, self.mean_length)
-            }
-            MatchMode::Phrase => {
-                // Score a phrase like a single word with the total weight of its words.
-                let weight = self.weights.iter().fold(0.0, |sum, weight| sum + weight);
-                let shares = occurrences.phrases.saturating_mul(bm25::SHARES);
-                bm25::score(std::iter::once((weight, shares)), occurrences.length, self.mean_length)
-            }
+/// Computes the scores of one search. Most words occur once in a short text, so it stores these contributions.
+struct Scorer<'a> {
+    search: &'a TextSearch,
+    /// By word and by the length of the text: the contribution of one exact occurrence; 0 if it is not computed yet.
+    single_scores: Vec<[f64; STORED_LENGTHS]>,
+}
+
+impl Scorer<'_> {
+    fn score(&mut self, occurrences: &TermOccurrences<'_>) -> f32 {
+        let TextSearch { weights, mean_length, match_mode, .. } = self.search;
+        let length = occurrences.length;
+        if *match_mode == MatchMode::Phrase {
+            // Score a phrase like a single word with the total weight of its words.
+            let weight = weights.iter().fold(0.0, |sum, weight| sum + weight);
+            let shares = occurrences.phrases.saturating_mul(bm25::SHARES);
+            return bm25::score(std::iter::once((weight, shares)), length, *mean_length);
         }
+        // The same sum as in `bm25::score`, without the words that contribute 0.
+        let mut sum = 0.0;
+        for ((weight, shares), stored) in weights.iter().zip(occurrences.shares).zip(&mut self.single_scores)
+        {
+            sum += match (*shares, stored.get_mut(length as usize)) {
+                (0, _) => continue,
+                (bm25::SHARES, Some(score)) => {
+                    if *score == 0.0 {
+                        *score = bm25::word_score(*weight, bm25::SHARES, length, *mean_length);
+                    }
+                    *score
+                }
+                (shares, _) => bm25::word_score(*weight, shares, length, *mean_length),
+            };
+        }
+        sum as f32
     }
 }
 
@@ -145,10 +169,11 @@ pub(super) fn segment(
         *plan.matches.get_or_insert(0) += rows.count() as u64;
     }
     let mut best = BestRows { segment, limit: round.limit, bound, found: Vec::new() };
+    let mut scorer = Scorer { search: text, single_scores: vec![[0.0; STORED_LENGTHS]; text.weights.len()] };
     let mut visited = 0_u64;
     let score_row = &mut |row: u32, occurrences: &TermOccurrences<'_>| {
         visited += 1;
-        best.offer(Neighbor { row, distance: -text.score(occurrences) })
+        best.offer(Neighbor { row, distance: -scorer.score(occurrences) })
     };
     segment.occurrences(&text.field, &text.term_query, text.match_mode, rows.as_ref(), score_row)?;
     plan.visited += visited;
