@@ -37,9 +37,9 @@ impl From<Language> for Analyzer {
 impl Analyzer {
     /// Returns the analyzers of all text types, without unstemmed variants.
     pub fn all() -> impl Iterator<Item = Analyzer> {
-        let languages = || std::iter::once(None).chain(Language::ALL.map(Some));
         [false, true].into_iter().flat_map(move |ignores_accents| {
-            languages().map(move |language| Analyzer { language, ignores_accents, is_unstemmed: false })
+            let languages = std::iter::once(None).chain(Language::ALL.map(Some));
+            languages.map(move |language| Analyzer { language, ignores_accents, is_unstemmed: false })
         })
     }
 
@@ -100,12 +100,12 @@ impl Analyzer {
 
 fn fold_case(chars: impl Iterator<Item = char>, is_turkish: bool, term: &mut String) {
     const DOTTED_I: &str = "i\u{307}";
-    let lower_i = |char| match char {
+    let chars = chars.filter(|char| !is_ignorable(*char)).map(|char| match char {
         'I' if is_turkish => 'ı',
         'İ' if is_turkish => 'i',
         char => char,
-    };
-    term.extend(chars.filter(|char| !is_ignorable(*char)).map(lower_i).default_case_fold());
+    });
+    term.extend(chars.default_case_fold());
     // Unicode folds `İ` to an `i` with a second dot, which nobody types.
     if term.contains(DOTTED_I) {
         *term = term.replace(DOTTED_I, "i");
@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn unstemmed_words_keep_their_beginnings() {
-        let (english, turkish) = (Analyzer::from(Language::English), Analyzer::from(Language::Turkish));
+        let english = Analyzer::from(Language::English);
+        let turkish = Analyzer::from(Language::Turkish);
         assert_eq!(
             (term(english, "Certificates"), english.unstemmed()),
             ("certif".into(), Analyzer::default())

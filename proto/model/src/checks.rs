@@ -10,8 +10,7 @@ pub fn check_name(field: &str, name: &str) -> Result<(), Violation> {
         return Err(Violation::new(field, "a name has at least 1 character"));
     }
     check_max(field, "bytes", NAME_BYTES_MAX, name.len())?;
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-    if let Some(bad) = name.chars().find(|c| !is_allowed(*c)) {
+    if let Some(bad) = name.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))) {
         return Err(Violation::new(
             field,
             format!("character {bad:?} is not allowed in a name; allowed are A-Z a-z 0-9 _ - ."),

@@ -23,15 +23,15 @@ mod fingerprint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod generator;
 mod glob;
+mod operand;
 mod predicate;
 mod structure;
 pub mod text;
 
-use std::ops::RangeInclusive;
-
 use serde::{Deserialize, Serialize};
 
 pub use self::glob::{Glob, LoneBackslash};
+use self::operand::{covered_scalars, range};
 use self::predicate::analyzer_of;
 pub use self::predicate::{FieldCondition, Predicate};
 pub use self::structure::{StructureCondition, StructureTest};
@@ -240,14 +240,13 @@ fn compile(
     check_max("filter", "conditions", FILTER_NODES_MAX, *nodes)?;
     position.list.map_or(Ok(()), |list| structure::check_within(list, filter))?;
     let deeper = FilterPosition { depth: position.depth + 1, ..position };
-    let mut compile_all = |parts: &[Filter]| -> Result<Vec<CompiledFilter>, Violation> {
-        parts.iter().map(|part| compile(part, spec, deeper, nodes)).collect()
-    };
     Ok(match filter {
-        Filter::All(parts) => CompiledFilter::All(compile_all(parts)?),
-        Filter::Any(parts) => CompiledFilter::Any(compile_all(parts)?),
+        Filter::All(parts) => CompiledFilter::All(compile_all(parts, spec, deeper, nodes)?),
+        Filter::Any(parts) => CompiledFilter::Any(compile_all(parts, spec, deeper, nodes)?),
         Filter::Not(part) => CompiledFilter::Not(Box::new(compile(part, spec, deeper, nodes)?)),
-        Filter::AtLeast(count, parts) => CompiledFilter::AtLeast(*count as usize, compile_all(parts)?),
+        Filter::AtLeast(count, parts) => {
+            CompiledFilter::AtLeast(*count as usize, compile_all(parts, spec, deeper, nodes)?)
+        }
         Filter::Element { field, index, filter } => {
             check_field(field, spec)?;
             let inner = compile(filter, spec, FilterPosition { list: Some(field), ..deeper }, nodes)?;
@@ -341,6 +340,15 @@ fn compile(
     })
 }
 
+fn compile_all(
+    parts: &[Filter],
+    spec: &CollectionSpec,
+    position: FilterPosition<'_>,
+    nodes: &mut usize,
+) -> Result<Vec<CompiledFilter>, Violation> {
+    parts.iter().map(|part| compile(part, spec, position, nodes)).collect()
+}
+
 fn region(
     field: &str,
     test: &str,
@@ -359,7 +367,9 @@ fn region(
 /// Returns the tests for any of the words. A word in a script without spaces has several terms, which must be adjacent.
 fn match_any(field: &str, query: &str, kind: Option<FieldType>) -> Result<Vec<Predicate>, Violation> {
     needs_text(field, "match", kind)?;
-    let (location, mut words, mut tests) = (format!("filter.{field}.match"), Vec::new(), Vec::new());
+    let location = format!("filter.{field}.match");
+    let mut words = Vec::new();
+    let mut tests = Vec::new();
     for mut run in query_runs(&location, query, analyzer_of(kind))? {
         check_max(&location, "characters of a word", TEXT_WORDS_MAX, run.len())?;
         // The pair of two characters is sufficient.
@@ -379,7 +389,8 @@ fn any_value(
     values: &[Value],
     kind: Option<FieldType>,
 ) -> Result<Vec<Predicate>, Violation> {
-    let (mut scalars, mut tests) = (Vec::with_capacity(values.len()), Vec::new());
+    let mut scalars = Vec::with_capacity(values.len());
+    let mut tests = Vec::new();
     for value in values {
         let (first, last) = covered_scalars(field, test, value, kind)?.into_inner();
         if first == last {
@@ -476,8 +487,8 @@ fn field_condition(field: &str, kind: Option<FieldType>, test: Predicate) -> Fie
 fn check_field(field: &str, spec: &CollectionSpec) -> Result<Option<FieldType>, Violation> {
     check_path("filter", field)?;
     let kind = spec.fields.get(field).copied();
-    let is_nested = |path: &String| path.starts_with(&format!("{field}."));
-    if spec.strict && kind.is_none() && !spec.fields.keys().any(is_nested) {
+    if spec.strict && kind.is_none() && !spec.fields.keys().any(|path| path.starts_with(&format!("{field}.")))
+    {
         let declared = similar_names::list(field, spec.fields.keys().map(String::as_str));
         return Err(Violation::new(
             format!("filter.{field}"),
@@ -492,101 +503,13 @@ fn except(field: &str, values: &[Value], spec: &CollectionSpec) -> Result<Compil
     let location = format!("filter.{field}.except");
     check_max(&location, "values", FILTER_VALUES_MAX, values.len())?;
     let (kind, tests) = typed_tests(field, spec, |kind| any_value(field, "except", values, kind))?;
-    let leaf = |test| CompiledFilter::Leaf(field_condition(field, kind, test));
-    let has_other = leaf(Predicate::NoneOf(tests.clone()));
+    let has_other = CompiledFilter::Leaf(field_condition(field, kind, Predicate::NoneOf(tests.clone())));
     // Each date without a time is another test.
     let Ok([excluded]) = <[Predicate; 1]>::try_from(tests) else { return Ok(has_other) };
-    let has_only_others = vec![leaf(Predicate::Exists), CompiledFilter::Not(Box::new(leaf(excluded)))];
+    let [exists, excluded] =
+        [Predicate::Exists, excluded].map(|test| CompiledFilter::Leaf(field_condition(field, kind, test)));
+    let has_only_others = vec![exists, CompiledFilter::Not(Box::new(excluded))];
     Ok(CompiledFilter::Any(vec![CompiledFilter::All(has_only_others), has_other]))
-}
-
-/// Checks a value of a condition. Returns the first and the last scalar that it covers.
-fn covered_scalars(
-    field: &str,
-    test: &str,
-    value: &Value,
-    kind: Option<FieldType>,
-) -> Result<RangeInclusive<Scalar>, Violation> {
-    let location = || format!("filter.{field}.{test}");
-    let type_error = |expected: &str| {
-        Violation::new(location(), format!("expected {expected}, got a value of type {}", value.type_name()))
-    };
-    if kind == Some(FieldType::Geo) {
-        let description = "the field is declared as geo, which supports only within, within_box and exists";
-        return Err(Violation::new(location(), description));
-    }
-    match value {
-        Value::Null => {
-            return Err(Violation::new(
-                location(),
-                "null equals nothing; use `not exists` for missing values",
-            ));
-        }
-        Value::List(_) | Value::Map(_) => return Err(type_error("a single value")),
-        Value::Float(f) if !f.is_finite() => {
-            return Err(Violation::new(location(), format!("the value is {f}, not a finite number")));
-        }
-        _ => {}
-    }
-    let has_valid_type = match kind {
-        None | Some(FieldType::Datetime | FieldType::Uuid) => true,
-        Some(
-            FieldType::Keyword | FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_),
-        ) => {
-            matches!(value, Value::Text(_))
-        }
-        Some(FieldType::Integer | FieldType::Float) => {
-            matches!(value, Value::Int(_) | Value::Unsigned(_) | Value::Float(_))
-        }
-        Some(FieldType::Bool) => matches!(value, Value::Bool(_)),
-        Some(FieldType::Geo) => false,
-    };
-    match Scalar::covered_by(value, kind) {
-        Some(covered) if has_valid_type => Ok(covered),
-        _ => {
-            let is_number = matches!(value, Value::Int(_) | Value::Unsigned(_) | Value::Float(_));
-            let hint = match kind {
-                Some(kind) if is_number && (kind == FieldType::Keyword || kind.is_text()) => {
-                    " (text in quotes, also if it contains only digits)"
-                }
-                _ => kind.map_or("", FieldType::hint),
-            };
-            Err(type_error(&format!("{}{hint}", kind.map_or("a single value", FieldType::name))))
-        }
-    }
-}
-
-fn range(field: &str, bounds: &Bounds, kind: Option<FieldType>) -> Result<Predicate, Violation> {
-    let location = || format!("filter.{field}.range");
-    if bounds.set().next().is_none() {
-        return Err(Violation::new(location(), "needs at least one of gt, gte, lt, lte"));
-    }
-    if bounds.gt.is_some() && bounds.gte.is_some() || bounds.lt.is_some() && bounds.lte.is_some() {
-        return Err(Violation::new(location(), "takes one of gt and gte, and one of lt and lte"));
-    }
-    let bound = |open: &Option<Value>, closed: &Option<Value>, open_name: &str, closed_name: &str| {
-        let selected = open
-            .as_ref()
-            .map(|value| (open_name.to_owned(), value, false))
-            .or(closed.as_ref().map(|value| (closed_name.to_owned(), value, true)));
-        selected
-            .map(|(name, value, inclusive)| {
-                if matches!(value, Value::Bool(_)) {
-                    return Err(Violation::new(format!("filter.{field}.{name}"), "booleans have no order"));
-                }
-                let covered = covered_scalars(field, &name, value, kind)?;
-                Ok((range_bound(covered, &name), inclusive))
-            })
-            .transpose()
-    };
-    let from = bound(&bounds.gt, &bounds.gte, "gt", "gte")?;
-    let to = bound(&bounds.lt, &bounds.lte, "lt", "lte")?;
-    if let (Some((from, _)), Some((to, _))) = (&from, &to)
-        && from.compare(to).is_none()
-    {
-        return Err(Violation::new(location(), "the bounds are of different types"));
-    }
-    Ok(Predicate::Range { from, to })
 }
 
 #[cfg(test)]

@@ -145,9 +145,6 @@ impl Expression {
     /// # Errors
     /// A field has no value or several values, or the result is not finite.
     pub fn value(&self, point: &ScoredRecord<'_>) -> Result<f64, String> {
-        let values = |list: &[Expression]| {
-            list.iter().map(|expression| expression.value(point)).collect::<Result<Vec<f64>, String>>()
-        };
         match self {
             Expression::Constant(constant) => Ok(*constant),
             Expression::Score(index) => Ok(point.score(*index)),
@@ -158,7 +155,7 @@ impl Expression {
                 Ok(f64::from(u8::from(filter.matches(&point.record.key, &point.record.payload))))
             }
             Expression::Function(name, function, argument) => finite(name, function(argument.value(point)?)),
-            Expression::Sum(list) => Ok(values(list)?.iter().sum()),
+            Expression::Sum(list) => Ok(values(list, point)?.iter().sum()),
             Expression::Product(list) => {
                 let mut product = 1.0;
                 for factor in list {
@@ -170,8 +167,10 @@ impl Expression {
                 }
                 Ok(product)
             }
-            Expression::Maximum(list) => Ok(values(list)?.into_iter().fold(f64::NEG_INFINITY, f64::max)),
-            Expression::Minimum(list) => Ok(values(list)?.into_iter().fold(f64::INFINITY, f64::min)),
+            Expression::Maximum(list) => {
+                Ok(values(list, point)?.into_iter().fold(f64::NEG_INFINITY, f64::max))
+            }
+            Expression::Minimum(list) => Ok(values(list, point)?.into_iter().fold(f64::INFINITY, f64::min)),
             Expression::Quotient { dividend, divisor, by_zero } => {
                 let dividend = dividend.value(point)?;
                 if dividend == 0.0 {
@@ -190,6 +189,10 @@ impl Expression {
     }
 }
 
+fn values(list: &[Expression], point: &ScoredRecord<'_>) -> Result<Vec<f64>, String> {
+    list.iter().map(|expression| expression.value(point)).collect()
+}
+
 impl Decay {
     fn value(&self, point: &ScoredRecord<'_>) -> Result<f64, String> {
         let distance = (self.x.value(point)? - self.target.value(point)?).abs() / self.scale;
@@ -205,12 +208,13 @@ impl ScoredRecord<'_> {
     /// Returns the score of an input. If it did not find the point, returns the default, or else 0.
     fn score(&self, index: usize) -> f64 {
         let score = self.scores.iter().find(|(search, _)| *search == index);
-        let default = || {
-            let names = [format!("$score[{index}]"), "$score".to_owned()];
-            let names = if index == 0 { &names[..] } else { &names[..1] };
-            names.iter().find_map(|name| number(self.defaults.get(name)?))
-        };
-        score.map(|(_, score)| *score).or_else(default).unwrap_or(0.0)
+        score.map(|(_, score)| *score).or_else(|| self.default_score(index)).unwrap_or(0.0)
+    }
+
+    fn default_score(&self, index: usize) -> Option<f64> {
+        let names = [format!("$score[{index}]"), "$score".to_owned()];
+        let names = if index == 0 { &names[..] } else { &names[..1] };
+        names.iter().find_map(|name| number(self.defaults.get(name)?))
     }
 
     /// Returns the places that can contain the value of a field, in the order of precedence. A default is either nested like the

@@ -49,14 +49,7 @@ impl Point {
     /// Converts a payload value.
     fn of(value: &Value) -> Result<Point, String> {
         match value {
-            Value::Map(fields) => {
-                let degrees = |name: &str| {
-                    let value = fields.get(name).ok_or_else(|| format!("`{name}` is missing{FORMS}"))?;
-                    number(value)
-                        .ok_or_else(|| format!("`{name}` is of type {}, not a number", value.type_name()))
-                };
-                Point::new(degrees("lat")?, degrees("lon")?)
-            }
+            Value::Map(fields) => Point::new(degrees_in(fields, "lat")?, degrees_in(fields, "lon")?),
             other => Err(format!("a value of type {} is not a point{FORMS}", other.type_name())),
         }
     }
@@ -75,6 +68,11 @@ impl Point {
     pub fn distance_m(self, other: Point) -> f64 {
         2.0 * EARTH_RADIUS_M * libm::asin(haversine(self, other).min(1.0).sqrt())
     }
+}
+
+fn degrees_in(fields: &crate::record::Payload, name: &str) -> Result<f64, String> {
+    let value = fields.get(name).ok_or_else(|| format!("`{name}` is missing{FORMS}"))?;
+    number(value).ok_or_else(|| format!("`{name}` is of type {}, not a number", value.type_name()))
 }
 
 /// The valid notations of a point, for error messages.
@@ -188,7 +186,6 @@ fn is_inside(ring: &[[f64; 2]], Point { lat, lon }: Point) -> Option<bool> {
     let mut is_inside = false;
     for ([lat_a, lon_a], [lat_b, lon_b]) in ring.iter().zip(ring.iter().cycle().skip(1)) {
         let side = (lon_b - lon_a) * (lat - lat_a) - (lat_b - lat_a) * (lon - lon_a);
-        let is_between = |value: f64, a: f64, b: f64| (a.min(b)..=a.max(b)).contains(&value);
         if side == 0.0 && is_between(lat, *lat_a, *lat_b) && is_between(lon, *lon_a, *lon_b) {
             return None;
         }
@@ -197,10 +194,14 @@ fn is_inside(ring: &[[f64; 2]], Point { lat, lon }: Point) -> Option<bool> {
     Some(is_inside)
 }
 
+fn is_between(value: f64, a: f64, b: f64) -> bool {
+    (a.min(b)..=a.max(b)).contains(&value)
+}
+
 /// Returns the range of the latitudes (`axis` 0) or longitudes (1) of a polygon.
 fn extent(rings: &[Ring], axis: usize) -> RangeInclusive<f64> {
-    let degrees = || rings.iter().take(1).flatten().map(|corner| corner[axis] + 0.0);
-    degrees().fold(f64::INFINITY, f64::min)..=degrees().fold(f64::NEG_INFINITY, f64::max)
+    let degrees = rings.iter().take(1).flatten().map(|corner| corner[axis] + 0.0);
+    degrees.clone().fold(f64::INFINITY, f64::min)..=degrees.fold(f64::NEG_INFINITY, f64::max)
 }
 
 impl Region {
@@ -245,8 +246,8 @@ impl Region {
     /// # Errors
     /// A ring has fewer than 3 corners, all have more than [`FILTER_VALUES_MAX`], or a corner is invalid.
     pub fn polygon(rings: &[Ring]) -> Result<Region, BadArgument> {
-        let (fewest, total) =
-            (rings.iter().map(Vec::len).min().unwrap_or(0), rings.iter().map(Vec::len).sum::<usize>());
+        let fewest = rings.iter().map(Vec::len).min().unwrap_or(0);
+        let total = rings.iter().map(Vec::len).sum::<usize>();
         if fewest < 3 {
             return Err(BadArgument {
                 name: "rings",
@@ -311,11 +312,11 @@ fn degrees_of(radius_m: f64) -> f64 {
 
 /// Returns all longitudes from `left` eastwards to `right`.
 fn meridians(left: f64, right: f64) -> Vec<RangeInclusive<f64>> {
-    match left <= right {
+    if left <= right {
         // Points on the 180 degree meridian have the longitude 180.
-        true if left == -180.0 => vec![left..=right, 180.0..=180.0],
-        true => vec![left..=right],
-        false => vec![left..=180.0, -180.0..=right],
+        if left == -180.0 { vec![left..=right, 180.0..=180.0] } else { vec![left..=right] }
+    } else {
+        vec![left..=180.0, -180.0..=right]
     }
 }
 
@@ -328,7 +329,8 @@ fn longitudes_around(center: Point, radius_degrees: f64) -> Vec<RangeInclusive<f
     }
     let east = libm::asin((libm::sin(radians(radius_degrees)) / cos_lat(center.lat)).min(1.0)) * (180.0 / PI)
         + MARGIN;
-    let (from, to) = (center.lon - east, center.lon + east);
+    let from = center.lon - east;
+    let to = center.lon + east;
     match (from <= -180.0, to >= 180.0) {
         (true, true) => all,
         (true, false) => vec![-180.0..=to, (from + 360.0).min(180.0)..=180.0],

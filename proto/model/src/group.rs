@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn datetime_notations_form_one_group() {
         let group_by = group_by("f", Some(FieldType::Datetime));
-        let (utc, paris) = ("2026-01-01T00:00:00Z", "2026-01-01T01:00:00+01:00");
+        let utc = "2026-01-01T00:00:00Z";
+        let paris = "2026-01-01T01:00:00+01:00";
         assert_eq!(group_by.key(&utc.into()), group_by.key(&paris.into()));
     }
 

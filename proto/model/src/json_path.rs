@@ -48,8 +48,8 @@ impl JsonPath {
     /// A description for the client.
     pub fn parse(text: &str) -> Result<JsonPath, String> {
         let invalid = || format!("invalid JSON path {text:?}");
-        let too_long = || format!("a JSON path has more than {STEPS_MAX} steps");
-        let (mut steps, mut rest) = (Vec::new(), text);
+        let mut steps = Vec::new();
+        let mut rest = text;
         loop {
             let (name, after_name) = match rest.strip_prefix('"') {
                 Some(quoted) => quoted.split_once('"').ok_or_else(invalid)?,
@@ -81,7 +81,8 @@ impl JsonPath {
     /// Returns the dotted path of Flotilla without the indexes of elements, and these elements. `list` is the dotted path of the list in
     /// whose elements this path starts, if any.
     pub fn with_elements(&self, list: Option<&str>) -> (String, Vec<ListElement>) {
-        let (mut names, mut elements) = (Vec::from_iter(list), Vec::new());
+        let mut names = Vec::from_iter(list);
+        let mut elements = Vec::new();
         for step in &self.steps {
             match step {
                 PathStep::Field(name) => names.push(name),
@@ -137,6 +138,10 @@ impl JsonPath {
     pub fn remove_from(&self, payload: &mut Payload) {
         remove_below(payload, &self.steps);
     }
+}
+
+fn too_long() -> String {
+    format!("a JSON path has more than {STEPS_MAX} steps")
 }
 
 fn count_branches(value: &Value, steps: &[PathStep]) -> usize {

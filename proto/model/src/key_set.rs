@@ -63,11 +63,11 @@ impl KeySet {
                 let mut slots: Vec<usize> = slots.into_iter().filter(|s| *s <= splits.len()).collect();
                 slots.sort_unstable();
                 slots.dedup();
-                let range = |slot: usize| KeyRange {
+                let ranges = slots.into_iter().map(|slot| KeyRange {
                     from: slot.checked_sub(1).map_or(Vec::new(), |previous| splits[previous].to_bytes()),
                     to: splits.get(slot).map(|key| key.to_bytes()),
-                };
-                KeySet::ranges(slots.into_iter().map(range).collect())
+                });
+                KeySet::ranges(ranges.collect())
             }
         }
     }
@@ -299,13 +299,15 @@ mod tests {
                 1 => parts(b'/', &spread(slots)),
                 _ => range(&splits, slots),
             };
-            let (left, right) = (key_set(&a), key_set(&b));
+            let left = key_set(&a);
+            let right = key_set(&b);
             prop_assert_eq!(left.overlaps(&right), !left.intersection(&right).is_empty());
             prop_assert_eq!(left.is_subset(&right), left.union(&right) == right);
             let texts = (0..2_000_u64).map(|n| Key::Text(format!("{n}/{}", n % 3)));
             for key in (0..2_000).map(Key::Number).chain(texts) {
                 let key = key.to_bytes();
-                let (l, r) = (left.contains(&key), right.contains(&key));
+                let l = left.contains(&key);
+                let r = right.contains(&key);
                 prop_assert_eq!(left.union(&right).contains(&key), l || r);
                 prop_assert_eq!(left.intersection(&right).contains(&key), l && r);
                 prop_assert_eq!(left.difference(&right).contains(&key), l && !r);

@@ -173,16 +173,15 @@ impl OrderBy {
         if position.first() == Some(&NO_VALUE) {
             return Some((None, &position[1..]));
         }
-        let ascending = |byte: u8| if self.is_descending { !byte } else { byte };
-        let len = match ascending(*position.first()?) {
+        let len = match self.ascending(*position.first()?) {
             1 => 2,
             2 => 17,
             3 => {
                 let mut index = 1;
                 loop {
                     match (
-                        ascending(*position.get(index)?),
-                        position.get(index + 1).map(|byte| ascending(*byte)),
+                        self.ascending(*position.get(index)?),
+                        position.get(index + 1).map(|byte| self.ascending(*byte)),
                     ) {
                         (0, Some(0)) => break index + 2,
                         (0, Some(0xff)) => index += 2,
@@ -195,11 +194,16 @@ impl OrderBy {
             _ => return None,
         };
         let (value, key) = position.split_at_checked(len)?;
-        let value = match self.is_descending {
-            true => Cow::Owned(value.iter().map(|byte| !byte).collect()),
-            false => Cow::Borrowed(value),
+        let value = if self.is_descending {
+            Cow::Owned(value.iter().map(|byte| !byte).collect())
+        } else {
+            Cow::Borrowed(value)
         };
         Some((Some(value), key))
+    }
+
+    fn ascending(&self, byte: u8) -> u8 {
+        if self.is_descending { !byte } else { byte }
     }
 }
 
@@ -288,9 +292,11 @@ mod tests {
     proptest! {
         #[test]
         fn positions_sort_like_values(a in datum(), b in datum()) {
-            let (a, b) = (of(&a), of(&b));
+            let a = of(&a);
+            let b = of(&b);
             let values = GroupName::of(a, 0).unwrap().cmp(&GroupName::of(b, 0).unwrap());
-            let (up, down) = (by(false), by(true));
+            let up = by(false);
+            let down = by(true);
             prop_assert_eq!(up.encode(a).unwrap().cmp(&up.encode(b).unwrap()), values);
             prop_assert_eq!(down.encode(b).unwrap().cmp(&down.encode(a).unwrap()), values);
             for order in [up, down] {
@@ -319,7 +325,8 @@ mod tests {
         let spec = CollectionSpec { fields, ..Default::default() };
         let order = OrderBy::new("f", false, &spec).unwrap();
         let value_of = |notation: &str| order.value_of(&Payload::from([("f".to_owned(), notation.into())]));
-        let (low, high) = ("0191d2a4-7b3c-7def-8abc-0123456789ab", "0191d2a4-7b3c-7def-8abc-0123456789ac");
+        let low = "0191d2a4-7b3c-7def-8abc-0123456789ab";
+        let high = "0191d2a4-7b3c-7def-8abc-0123456789ac";
         assert_eq!(value_of(low), value_of(&format!("{{{}}}", low.to_uppercase())));
         assert!(value_of(&low.to_uppercase()) < value_of(&high.replace('-', "")));
         assert_eq!(value_of("none"), vec![NO_VALUE]);
@@ -331,7 +338,8 @@ mod tests {
     fn min_or_max_value_determines_the_position() {
         let payload = |value: Value| Payload::from([("f".to_owned(), value)]);
         let list = payload(Value::List(vec![5.into(), 2.into(), 9.into()]));
-        let (up, down) = (by(false), by(true));
+        let up = by(false);
+        let down = by(true);
         assert_eq!(up.value_of(&list), up.value_of(&payload(2.into())));
         assert_eq!(down.value_of(&list), down.value_of(&payload(9.into())));
         for no_value in [Value::Null, Value::List(vec![]), Value::Map(Payload::new())] {

@@ -104,8 +104,7 @@ fn replace(fields: &mut Payload, path: &str, value: &Value) -> bool {
 /// Adds a value that the payload does not contain yet. Creates missing maps on the way. Returns the type of the value that blocks
 /// the path, if any.
 fn create(fields: &mut Payload, path: &str, value: &Value) -> Result<(), &'static str> {
-    let is_map = |name: &str| matches!(fields.get(name), Some(Value::Map(_)));
-    let existing = splits(path).rev().find(|(name, _)| is_map(name));
+    let existing = splits(path).rev().find(|(name, _)| matches!(fields.get(*name), Some(Value::Map(_))));
     if let Some((name, rest)) = existing
         && let Some(Value::Map(inner)) = fields.get_mut(name)
     {

@@ -379,7 +379,8 @@ pub fn initial_slots(spec: &CollectionSpec) -> Vec<u16> {
     match &spec.strategy {
         Strategy::ConsistentHash | Strategy::ShardKey { .. } => ring_slots(spec.partitions),
         Strategy::Range { splits } => {
-            let (ranges, partitions) = (splits.len() + 1, spec.partitions as usize);
+            let ranges = splits.len() + 1;
+            let partitions = spec.partitions as usize;
             (0..ranges).map(|n| u16::try_from(n * partitions / ranges).unwrap_or(u16::MAX)).collect()
         }
     }

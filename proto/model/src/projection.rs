@@ -56,8 +56,10 @@ impl Projection {
 
     /// Selects these top-level fields.
     pub fn of_fields<'a>(names: impl IntoIterator<Item = &'a str>) -> Projection {
-        let leaf = |name: &str| (name.to_owned(), PathTree { is_end: true, children: BTreeMap::new() });
-        let children: BTreeMap<String, PathTree> = names.into_iter().map(leaf).collect();
+        let children: BTreeMap<String, PathTree> = names
+            .into_iter()
+            .map(|name| (name.to_owned(), PathTree { is_end: true, children: BTreeMap::new() }))
+            .collect();
         let fields = children.keys().cloned().collect();
         Projection { root: PathTree { is_end: false, children }, fields, has_whole_fields_only: true }
     }
@@ -89,17 +91,18 @@ impl Projection {
 
 impl PathTree {
     fn map(&self, fields: Payload) -> Payload {
-        let part = |(name, value): (String, Value)| {
+        let parts = fields.into_iter().filter_map(|(name, value)| {
             let part = self.find(&name)?.value(value)?;
             Some((name, part))
-        };
-        fields.into_iter().filter_map(part).collect()
+        });
+        parts.collect()
     }
 
     /// Returns the tree below a field. The name can consist of several steps.
     fn find(&self, name: &str) -> Option<&PathTree> {
-        let step_down = || name.split('.').try_fold(self, |tree, step| tree.children.get(step));
-        self.children.get(name).or_else(step_down)
+        self.children
+            .get(name)
+            .or_else(|| name.split('.').try_fold(self, |tree, step| tree.children.get(step)))
     }
 
     fn value(&self, value: Value) -> Option<Value> {

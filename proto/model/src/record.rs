@@ -402,7 +402,8 @@ pub struct Record {
 impl Record {
     /// Creates an empty record.
     pub fn new(key: impl Into<Key>) -> Record {
-        let (vectors, payload) = (BTreeMap::new(), Payload::new());
+        let vectors = BTreeMap::new();
+        let payload = Payload::new();
         Record { key: key.into(), vectors, payload, version: 0, expires_at_ms: None }
     }
 
@@ -497,7 +498,8 @@ mod tests {
     }
 
     fn found(payload: &Payload, path: &str) -> Vec<Value> {
-        let (steps, mut found): (Vec<String>, _) = (path.split('.').map(str::to_owned).collect(), Vec::new());
+        let steps: Vec<String> = path.split('.').map(str::to_owned).collect();
+        let mut found = Vec::new();
         visit_values(payload, &steps, &mut |value| {
             found.push(value.clone());
             false

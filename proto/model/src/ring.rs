@@ -99,10 +99,8 @@ pub fn assign_slots(members: &[(u64, f64)]) -> Vec<u16> {
     }
     let mut ring = Ring::with_hasher(BuildHasherDefault::default());
     ring.batch_add(tokens);
-    let owner = |slot: u64| {
-        first_with_free_slots(&ring, xxh3_64_with_seed(&slot.to_le_bytes(), SEED), &mut free_slots)
-    };
-    (0..SLOTS as u64).filter_map(owner).collect()
+    let hashes = (0..SLOTS as u64).map(|slot| xxh3_64_with_seed(&slot.to_le_bytes(), SEED));
+    hashes.filter_map(|hash| first_with_free_slots(&ring, hash, &mut free_slots)).collect()
 }
 
 /// Returns the first member clockwise of `position` with free capacity, and reduces the capacity by 1.

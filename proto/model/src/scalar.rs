@@ -158,9 +158,11 @@ mod tests {
         for (i, a) in classes.iter().enumerate().flat_map(|(i, class)| class.iter().map(move |a| (i, a))) {
             for (j, b) in classes.iter().enumerate().flat_map(|(j, class)| class.iter().map(move |b| (j, b)))
             {
-                let (x, y) = (Scalar::of(a, None).unwrap(), Scalar::of(b, None).unwrap());
+                let x = Scalar::of(a, None).unwrap();
+                let y = Scalar::of(b, None).unwrap();
                 assert_eq!(x.compare(&y), Some(i.cmp(&j)), "{a:?} {b:?}");
-                let (x, y) = (GroupKey::of(a, None), GroupKey::of(b, None));
+                let x = GroupKey::of(a, None);
+                let y = GroupKey::of(b, None);
                 assert!(x.is_none() || y.is_none() || (x == y) == (i == j), "{a:?} {b:?}");
             }
         }

@@ -57,20 +57,24 @@ impl Distance {
     /// Returns the largest distance with a score of at least `score`. Exact inverse of [`Distance::score`]. Returns `None` if no
     /// distance has such a score, or if `score` is NaN.
     pub fn max_distance(self, score: f32) -> Option<f32> {
-        let is_near = |distance: f32| self.score(distance) >= score;
         // The score decreases monotonically with the distance, so a binary search over the sorted floats finds the limit.
-        let (mut near, mut far) = (float_rank(f32::NEG_INFINITY), float_rank(f32::INFINITY));
-        if !is_near(f32::NEG_INFINITY) {
+        let mut near = float_rank(f32::NEG_INFINITY);
+        let mut far = float_rank(f32::INFINITY);
+        if !self.reaches(f32::NEG_INFINITY, score) {
             return None;
         }
-        if is_near(f32::INFINITY) {
+        if self.reaches(f32::INFINITY, score) {
             return Some(f32::INFINITY);
         }
         while far - near > 1 {
             let middle = near + (far - near) / 2;
-            if is_near(float_of_rank(middle)) { near = middle } else { far = middle }
+            if self.reaches(float_of_rank(middle), score) { near = middle } else { far = middle }
         }
         Some(float_of_rank(near))
+    }
+
+    fn reaches(self, distance: f32, score: f32) -> bool {
+        self.score(distance) >= score
     }
 }
 
@@ -82,8 +86,8 @@ fn float_rank(float: f32) -> i64 {
 
 /// Returns the float with this index. Inverse of [`float_rank`].
 fn float_of_rank(rank: i64) -> f32 {
-    let bits = |magnitude: i64| u32::try_from(magnitude).unwrap_or(0);
-    if rank < 0 { f32::from_bits(bits(-rank - 1) | SIGN) } else { f32::from_bits(bits(rank)) }
+    let (magnitude, sign) = if rank < 0 { (-rank - 1, SIGN) } else { (rank, 0) };
+    f32::from_bits(u32::try_from(magnitude).unwrap_or(0) | sign)
 }
 
 const SIGN: u32 = 1 << 31;
@@ -274,8 +278,11 @@ impl Strategy {
             Strategy::ConsistentHash | Strategy::ShardKey { .. } => 0..SLOTS,
             Strategy::Range { splits } => {
                 let first = self.slot(&Key::Text(prefix.to_owned()));
-                let is_within = |split: &Key| matches!(split, Key::Text(text) if text.starts_with(prefix));
-                let further = splits.iter().skip(first).take_while(|split| is_within(split)).count();
+                let further = splits
+                    .iter()
+                    .skip(first)
+                    .take_while(|split| matches!(split, Key::Text(text) if text.starts_with(prefix)))
+                    .count();
                 // Numbers with the prefix `42` begin at 42, and all numbers precede the texts.
                 self.slot(&prefix.into())..first + further + 1
             }
@@ -301,7 +308,8 @@ impl Strategy {
             let description = format!("must ascend, but `{}` comes before `{}`", pair[0], pair[1]);
             return Err(Violation::new("spec.split_points", description));
         }
-        let (split_count, partition_count) = (splits.len(), partitions as usize);
+        let split_count = splits.len();
+        let partition_count = partitions as usize;
         if split_count >= SLOTS {
             return Err(Violation::range("spec.split_points", 0, SLOTS - 1, split_count));
         }
@@ -354,10 +362,10 @@ impl CollectionSpec {
             check_name("spec.vectors", name)?;
             vector.check(name)?;
         }
-        let is_sparse =
-            |name: &&String| self.vectors.get(*name).is_some_and(|vector| vector.form == VectorForm::Sparse);
-        if let Some(name) = self.idf_vectors.iter().find(|name| !is_sparse(name)) {
-            return Err(Violation::new(format!("spec.vectors[{name}].idf"), "requires a sparse vector"));
+        for name in &self.idf_vectors {
+            if self.vectors.get(name).is_none_or(|vector| vector.form != VectorForm::Sparse) {
+                return Err(Violation::new(format!("spec.vectors[{name}].idf"), "requires a sparse vector"));
+            }
         }
         self.check_target_recalls()?;
         self.check_fields()
@@ -374,10 +382,9 @@ impl CollectionSpec {
         }
         self.fields.keys().try_for_each(|path| check_path("spec.fields", path))?;
         for (path, _) in self.checked_fields() {
-            let is_nested = |other: &&String| {
-                other.len() > path.len() && other.starts_with(path) && other.as_bytes()[path.len()] == b'.'
-            };
-            if let Some(other) = self.checked_fields().map(|(other, _)| other).find(is_nested) {
+            if let Some(other) =
+                self.checked_fields().map(|(other, _)| other).find(|other| is_nested_in(other, path))
+            {
                 return Err(Violation::new(
                     "spec.fields",
                     format!("field `{path}` cannot hold both values and the declared field `{other}`"),
@@ -448,11 +455,10 @@ impl CollectionSpec {
             .and_then(|bytes| check_max("", "bytes", PAYLOAD_BYTES_MAX, bytes))
             .map_err(|violation| violation.with_prefix(format!("{location}.payload")))?;
         for (path, kind) in self.checked_fields() {
-            let mismatch = match path.contains('.') {
-                false => type_mismatch(*kind, payload, std::slice::from_ref(path)),
-                true => {
-                    type_mismatch(*kind, payload, &path.split('.').map(str::to_owned).collect::<Vec<_>>())
-                }
+            let mismatch = if path.contains('.') {
+                type_mismatch(*kind, payload, &path.split('.').map(str::to_owned).collect::<Vec<_>>())
+            } else {
+                type_mismatch(*kind, payload, std::slice::from_ref(path))
             };
             if let Some(mismatch) = mismatch {
                 return Err(Violation::new(format!("{location}.payload.{path}"), mismatch));
@@ -464,10 +470,7 @@ impl CollectionSpec {
     fn check_declared(&self, location: &str, payload: &Payload) -> Result<(), Violation> {
         for name in payload.keys() {
             // A declared path leads to fields with the name of its first steps.
-            let is_declared = |path: &String| {
-                path.strip_prefix(name.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-            };
-            if !self.fields.keys().any(is_declared) {
+            if !self.fields.keys().any(|path| path == name || is_nested_in(path, name)) {
                 let similar =
                     crate::similar_names::most_similar(name, self.fields.keys().map(String::as_str));
                 let advice =
@@ -483,6 +486,10 @@ impl CollectionSpec {
         }
         Ok(())
     }
+}
+
+fn is_nested_in(other: &str, path: &str) -> bool {
+    other.len() > path.len() && other.starts_with(path) && other.as_bytes()[path.len()] == b'.'
 }
 
 /// Number of characters that errors show of an invalid datetime.

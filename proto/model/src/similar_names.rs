@@ -42,10 +42,14 @@ fn similarity(name: &str, known: &str) -> f64 {
     if name.len().max(known.len()) > NAME_BYTES_MAX {
         return 0.0;
     }
-    let (name, known) = (name.to_lowercase(), known.to_lowercase());
-    let last_step = |path: &str| path.rsplit('.').next().unwrap_or_default().to_owned();
+    let name = name.to_lowercase();
+    let known = known.to_lowercase();
     similarity_of_text(&name, &known)
-        .max(LAST_STEP_FACTOR * similarity_of_text(&last_step(&name), &last_step(&known)))
+        .max(LAST_STEP_FACTOR * similarity_of_text(last_step(&name), last_step(&known)))
+}
+
+fn last_step(path: &str) -> &str {
+    path.rsplit('.').next().unwrap_or_default()
 }
 
 fn similarity_of_text(name: &str, known: &str) -> f64 {

@@ -165,21 +165,21 @@ impl PartialOrd for GroupName {
 impl Ord for GroupName {
     fn cmp(&self, other: &GroupName) -> Ordering {
         use GroupName::{Float, Index, Text, Time, Truth, Whole};
-        let mixed = |int: i128, float: f64| {
-            let order = Scalar::Int(int).compare(&Scalar::Float(float));
-            order.unwrap_or(Ordering::Less)
-        };
         match (self, other) {
             (Truth(a), Truth(b)) => a.cmp(b),
             (Whole(a), Whole(b)) => a.cmp(b),
             (Time(a), Time(b)) | (Index(a), Index(b)) => a.cmp(b),
             (Float(a), Float(b)) => a.total_cmp(b),
-            (Whole(a), Float(b)) => mixed(*a, *b),
-            (Float(a), Whole(b)) => mixed(*b, *a).reverse(),
+            (Whole(a), Float(b)) => compare_mixed(*a, *b),
+            (Float(a), Whole(b)) => compare_mixed(*b, *a).reverse(),
             (Text(a), Text(b)) => a.as_bytes().cmp(b.as_bytes()),
             _ => self.sort_class().cmp(&other.sort_class()),
         }
     }
+}
+
+fn compare_mixed(int: i128, float: f64) -> Ordering {
+    Scalar::Int(int).compare(&Scalar::Float(float)).unwrap_or(Ordering::Less)
 }
 
 impl GroupName {
@@ -215,7 +215,8 @@ mod tests {
             (Value::Float(0.0), Value::Float(-0.0)),
             (Value::unsigned(1 << 63), Value::Float(9_223_372_036_854_775_808.0)),
         ] {
-            let (a, b) = (Datum::of(&a, None).unwrap(), Datum::of(&b, None).unwrap());
+            let a = Datum::of(&a, None).unwrap();
+            let b = Datum::of(&b, None).unwrap();
             assert_eq!(GroupName::of(a, 0), GroupName::of(b, 0));
             assert_eq!(a.hash(), b.hash());
         }

@@ -89,18 +89,19 @@ impl Aggregation {
 
     /// Returns the requested groups of a merged result, in the requested order.
     pub fn select_groups(&self, mut groups: Groups) -> Groups {
-        let meets = |group: &Group, condition: &GroupCondition| {
-            condition.metric.value(self, group).is_some_and(|value| condition.contains(&value))
-        };
-        groups.list.retain(|group| self.having.iter().all(|condition| meets(group, condition)));
+        groups.list.retain(|group| {
+            self.having.iter().all(|condition| {
+                condition.metric.value(self, group).is_some_and(|value| condition.contains(&value))
+            })
+        });
         let (order, size) = match (self.order_by, &self.kind) {
             (None, AggregationKind::Terms { size, order, .. }) => return groups.into_first(*size, *order),
             (None, _) => return groups,
             (Some(order), AggregationKind::Terms { size, .. }) => (order, *size),
             (Some(order), _) => (order, order.size),
         };
-        let number = |group: Group| (order.metric.value(self, &group), group);
-        let mut numbered: Vec<(Option<Scalar>, Group)> = groups.list.into_iter().map(number).collect();
+        let mut numbered: Vec<(Option<Scalar>, Group)> =
+            groups.list.into_iter().map(|group| (order.metric.value(self, &group), group)).collect();
         // The sort is stable, so groups with equal numbers stay in the order of their names.
         numbered.sort_by(|(a, _), (b, _)| order.compare(a.as_ref(), b.as_ref()));
         let omitted: u64 = numbered.iter().skip(size).map(|(_, group)| group.count).sum();

@@ -10,18 +10,13 @@ pub fn ignored_values<'a>(
     results: &[PartialAggregation],
 ) -> BTreeMap<&'a str, u64> {
     let mut ignored: BTreeMap<&str, u64> = BTreeMap::new();
-    // Several metrics of one field ignore the same values.
-    let mut add = |field: &'a str, count: u64| {
-        let max = ignored.entry(field).or_default();
-        *max = count.max(*max);
-    };
     for (NamedAggregation { aggregation, .. }, result) in aggregations.iter().zip(results) {
         match (result, &aggregation.field) {
             (PartialAggregation::Moments(moments), Some(field))
                 if aggregation.kind != AggregationKind::Metric(Metric::Count)
                     && moments.other_count() > 0 =>
             {
-                add(&field.name, moments.other_count());
+                keep_max(&mut ignored, &field.name, moments.other_count());
             }
             (PartialAggregation::Groups(groups), _) => {
                 let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
@@ -30,12 +25,18 @@ pub fn ignored_values<'a>(
                         *totals.entry(field).or_default() += count;
                     }
                 }
-                totals.into_iter().for_each(|(field, count)| add(field, count));
+                totals.into_iter().for_each(|(field, count)| keep_max(&mut ignored, field, count));
             }
             _ => {}
         }
     }
     ignored
+}
+
+/// Several metrics of one field ignore the same values, so their counts must not be added.
+fn keep_max<'a>(ignored: &mut BTreeMap<&'a str, u64>, field: &'a str, count: u64) {
+    let max = ignored.entry(field).or_default();
+    *max = count.max(*max);
 }
 
 #[cfg(test)]

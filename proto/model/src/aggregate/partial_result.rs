@@ -210,7 +210,8 @@ impl Groups {
         }
         let mine = std::mem::take(&mut self.list);
         let mut list = Vec::with_capacity(mine.len().max(other.list.len()));
-        let (mut mine, mut theirs) = (mine.into_iter().peekable(), other.list.into_iter().peekable());
+        let mut mine = mine.into_iter().peekable();
+        let mut theirs = other.list.into_iter().peekable();
         loop {
             let order = match (mine.peek(), theirs.peek()) {
                 (Some(a), Some(b)) => a.name.cmp(&b.name),

@@ -194,11 +194,10 @@ impl Buckets {
             return self.greatest;
         }
         let factor = log_factor(self.level);
-        // The point with the same relative error to both ends of the bucket: 2 g^i / (g + 1).
-        let middle = |bucket: i64| (factor * bucket as f64).exp() * 2.0 / (factor.exp() + 1.0);
         let mut remaining = rank;
-        let negative = self.negative.iter().rev().map(|(bucket, count)| (-middle(bucket), count));
-        let positive = self.positive.iter().map(|(bucket, count)| (middle(bucket), count));
+        let negative =
+            self.negative.iter().rev().map(|(bucket, count)| (-bucket_middle(factor, bucket), count));
+        let positive = self.positive.iter().map(|(bucket, count)| (bucket_middle(factor, bucket), count));
         for (value, count) in negative.chain([(0.0, self.zeros)]).chain(positive) {
             if remaining < count {
                 return value.clamp(self.least, self.greatest);
@@ -207,6 +206,11 @@ impl Buckets {
         }
         self.greatest
     }
+}
+
+/// Returns the point with the same relative error to both ends of the bucket: 2 g^i / (g + 1), where `factor` is ln g.
+fn bucket_middle(factor: f64, bucket: i64) -> f64 {
+    (factor * bucket as f64).exp() * 2.0 / (factor.exp() + 1.0)
 }
 
 impl Quantiles {
@@ -256,43 +260,44 @@ impl Quantiles {
         }
         let mut sorted = self.exact.clone();
         sorted.sort_unstable_by(f64::total_cmp);
-        let value_at = |rank: u64| match &self.buckets {
-            Some(buckets) => buckets.value_at(rank),
-            None => usize::try_from(rank).ok().and_then(|rank| sorted.get(rank)).copied().unwrap_or(0.0),
-        };
-        let value = |percent: &f64| {
+        let values = percents.iter().map(|percent| {
             let position = percent * (len - 1) as f64 / 100.0;
             // Only rounding puts a position this close to a rank.
             let nearest = position.round();
             let position = if (position - nearest).abs() < 1e-9 { nearest } else { position };
             let lower = (position as u64).min(len - 1);
-            let (low, high) = (value_at(lower), value_at((lower + 1).min(len - 1)));
+            let [low, high] = [lower, (lower + 1).min(len - 1)].map(|rank| match &self.buckets {
+                Some(buckets) => buckets.value_at(rank),
+                None => usize::try_from(rank).ok().and_then(|rank| sorted.get(rank)).copied().unwrap_or(0.0),
+            });
             interpolate(low, high, position - lower as f64)
-        };
-        percents.iter().map(value).collect()
+        });
+        values.collect()
     }
 
     /// Returns the relative error of [`Quantiles::values`]; 0: exact.
     pub fn relative_error(&self) -> f64 {
-        let error = |level| (log_factor(level) / 2.0).tanh();
-        self.buckets.as_ref().map_or(0.0, |buckets| error(buckets.level))
+        self.buckets.as_ref().map_or(0.0, |buckets| (log_factor(buckets.level) / 2.0).tanh())
     }
 
     /// Returns the approximate memory size in bytes.
     pub fn bytes(&self) -> usize {
-        let bucket_count = |buckets: &Buckets| buckets.positive.counts.len() + buckets.negative.counts.len();
-        8 * (self.exact.len() + self.buckets.as_ref().map_or(0, |buckets| bucket_count(buckets)))
+        let bucket_count = self
+            .buckets
+            .as_ref()
+            .map_or(0, |buckets| buckets.positive.counts.len() + buckets.negative.counts.len());
+        8 * (self.exact.len() + bucket_count)
     }
 
     /// Returns whether the sizes are possible. Checks data received from other processes.
     pub(super) fn is_valid(&self) -> bool {
-        let is_valid_span = |counts: &BucketCounts| counts.span() <= SPAN_MAX && counts.first.abs() < 1 << 20;
         self.exact.len() <= EXACT_MAX
             && self.exact.iter().all(|value| value.is_finite())
             && self.buckets.as_ref().is_none_or(|buckets| {
                 buckets.level <= LEVEL_MAX
-                    && is_valid_span(&buckets.positive)
-                    && is_valid_span(&buckets.negative)
+                    && [&buckets.positive, &buckets.negative]
+                        .iter()
+                        .all(|counts| counts.span() <= SPAN_MAX && counts.first.abs() < 1 << 20)
                     && buckets.zeros < 1 << 62
             })
     }
@@ -314,7 +319,8 @@ mod tests {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
         let position = percent / 100.0 * (sorted.len() - 1) as f64;
-        let (low, high) = (position.floor() as usize, position.ceil() as usize);
+        let low = position.floor() as usize;
+        let high = position.ceil() as usize;
         sorted[low] * (1.0 - (position - low as f64)) + sorted[high] * (position - low as f64)
     }
 

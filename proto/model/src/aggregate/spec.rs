@@ -142,9 +142,8 @@ pub struct ValueRange {
 impl ValueRange {
     fn contains(&self, value: &Scalar) -> bool {
         use std::cmp::Ordering::{Equal, Greater, Less};
-        let is_above = |bound: &Scalar| matches!(value.compare(bound), Some(Equal | Greater));
-        let is_below = |bound: &Scalar| value.compare(bound) == Some(Less);
-        self.from.as_ref().is_none_or(is_above) && self.to.as_ref().is_none_or(is_below)
+        self.from.as_ref().is_none_or(|bound| matches!(value.compare(bound), Some(Equal | Greater)))
+            && self.to.as_ref().is_none_or(|bound| value.compare(bound) == Some(Less))
     }
 }
 

@@ -89,7 +89,8 @@ impl Sum {
             return 0.0 - self.negated().divided_by(count);
         }
         let count = i128::from(count.max(1));
-        let (mut quotient, mut remainder) = ((carry / count).to_string(), carry % count);
+        let mut quotient = (carry / count).to_string();
+        let mut remainder = carry % count;
         let mut exponent = PART_DIGITS * first_part;
         loop {
             let digit = match digits.pop() {
@@ -119,7 +120,8 @@ impl Sum {
         *units = units.saturating_add(self.units);
         let first_part = parts.first_key_value().map_or(0, |(part, _)| *part);
         let last_part = parts.last_key_value().map_or(0, |(part, _)| *part);
-        let (mut digits, mut carry) = (Vec::new(), 0_i128);
+        let mut digits = Vec::new();
+        let mut carry = 0_i128;
         for part in first_part..=last_part {
             let amount = parts.get(&part).copied().unwrap_or_default().saturating_add(carry);
             digits.push(amount.rem_euclid(BASE));

@@ -94,7 +94,8 @@ impl Glob {
         if self.literal.find(text.as_bytes()).is_none() {
             return false;
         }
-        let (mut index, mut rest) = (0, text.chars());
+        let mut index = 0;
+        let mut rest = text.chars();
         // The step after the latest run, and the text that remains after the run.
         let mut latest: Option<(usize, Chars<'_>)> = None;
         loop {
@@ -119,7 +120,8 @@ impl Glob {
                 None => return false,
                 Some((step, from)) => {
                     from.next();
-                    (index, rest) = (*step, from.clone());
+                    index = *step;
+                    rest = from.clone();
                 }
             }
         }
@@ -127,11 +129,11 @@ impl Glob {
 
     /// Returns a text that every match starts with.
     pub fn literal_prefix(&self) -> String {
-        let literal = |step: &Step| match step {
+        let chars = self.steps.iter().map_while(|step| match step {
             Step::Char(char) if !self.ignores_case => Some(*char),
             Step::Char(_) | Step::AnyText | Step::AnyChar => None,
-        };
-        self.steps.iter().map_while(literal).collect()
+        });
+        chars.collect()
     }
 
     /// Returns the longest run of letters and digits that every match contains. If the pattern ignores case, a match
@@ -170,7 +172,8 @@ fn has_one_form(folded: char) -> bool {
 
 /// Returns the longest run of literal characters that satisfy `is_wanted`.
 fn longest(steps: &[Step], is_wanted: impl Fn(char) -> bool) -> String {
-    let (mut longest, mut run) = (String::new(), String::new());
+    let mut longest = String::new();
+    let mut run = String::new();
     for step in steps.iter().chain([&Step::AnyText]) {
         match step {
             Step::Char(char) if is_wanted(*char) => run.push(*char),

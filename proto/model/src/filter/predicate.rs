@@ -80,17 +80,7 @@ impl Predicate {
                 expected_values.iter().any(|expected| actual.compare(expected) == Some(Ordering::Equal))
             }),
             Predicate::Range { from, to } => Scalar::of(value, kind).is_some_and(|actual| {
-                let above = |(bound, inclusive): &(Scalar, bool)| match actual.compare(bound) {
-                    Some(Ordering::Greater) => true,
-                    Some(Ordering::Equal) => *inclusive,
-                    _ => false,
-                };
-                let below = |(bound, inclusive): &(Scalar, bool)| match actual.compare(bound) {
-                    Some(Ordering::Less) => true,
-                    Some(Ordering::Equal) => *inclusive,
-                    _ => false,
-                };
-                from.as_ref().is_none_or(above) && to.as_ref().is_none_or(below)
+                is_on_side(&actual, from, Ordering::Greater) && is_on_side(&actual, to, Ordering::Less)
             }),
         }
     }
@@ -158,4 +148,13 @@ impl FieldCondition {
 
 pub(super) fn analyzer_of(kind: Option<FieldType>) -> Analyzer {
     kind.map(FieldType::analyzer).unwrap_or_default()
+}
+
+/// Returns whether `actual` is on the given side of a bound, or equals an inclusive one. Without a bound, every value is.
+#[inline]
+fn is_on_side(actual: &Scalar, bound: &Option<(Scalar, bool)>, side: Ordering) -> bool {
+    bound.as_ref().is_none_or(|(bound, inclusive)| match actual.compare(bound) {
+        Some(Ordering::Equal) => *inclusive,
+        order => order == Some(side),
+    })
 }

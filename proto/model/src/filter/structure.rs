@@ -57,14 +57,14 @@ impl StructureCondition {
             (StructureTest::Count(count), Value::List(items)) => count.contains(&(items.len() as u64)),
             (StructureTest::Count(count), value) => count.contains(&u64::from(*value != Value::Null)),
             (StructureTest::Element(index, filter), Value::List(items)) => {
-                // The name of a field can consist of several steps, so the paths of the filter lead into this payload.
-                let holds = |item: &Value| {
-                    filter.matches(&Key::Number(0), &[(self.field.clone(), item.clone())].into())
+                let candidates = match index {
+                    Some(index) => items.get(*index as usize).map_or(&[][..], std::slice::from_ref),
+                    None => items,
                 };
-                match index {
-                    Some(index) => items.get(*index as usize).is_some_and(holds),
-                    None => items.iter().any(holds),
-                }
+                // The name of a field can consist of several steps, so the paths of the filter lead into this payload.
+                candidates
+                    .iter()
+                    .any(|item| filter.matches(&Key::Number(0), &[(self.field.clone(), item.clone())].into()))
             }
             (StructureTest::Element(..), _) => false,
         }
@@ -125,16 +125,10 @@ fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> boo
 
 /// Rejects a condition that does not apply to an element of the list `list`.
 pub(super) fn check_within(list: &str, filter: &Filter) -> Result<(), Violation> {
-    let invalid = |found: &str| {
-        let reason = format!(
-            "contains a condition on {found}; only `{list}` and paths that start with `{list}.` are allowed"
-        );
-        Err(Violation::new(format!("filter.{list}.element"), reason))
-    };
     let field = match filter {
         Filter::All(_) | Filter::Any(_) | Filter::Not(_) | Filter::AtLeast(..) => return Ok(()),
-        Filter::Keys(_) => return invalid("keys"),
-        Filter::HasVector(_) => return invalid("vectors"),
+        Filter::Keys(_) => return reject_outside(list, "keys"),
+        Filter::HasVector(_) => return reject_outside(list, "vectors"),
         Filter::Equal(field, _)
         | Filter::In(field, _)
         | Filter::Except(field, _)
@@ -155,8 +149,15 @@ pub(super) fn check_within(list: &str, filter: &Filter) -> Result<(), Violation>
     };
     match field.strip_prefix(list) {
         Some(rest) if rest.is_empty() || rest.starts_with('.') => Ok(()),
-        _ => invalid(&format!("`{field}`")),
+        _ => reject_outside(list, &format!("`{field}`")),
     }
+}
+
+fn reject_outside(list: &str, found: &str) -> Result<(), Violation> {
+    let reason = format!(
+        "contains a condition on {found}; only `{list}` and paths that start with `{list}.` are allowed"
+    );
+    Err(Violation::new(format!("filter.{list}.element"), reason))
 }
 
 #[cfg(test)]

@@ -91,7 +91,8 @@ impl<'a> FormulaParser<'a> {
         let mut factors = vec![self.factor()?];
         while let Some(operator) = self.accept(&['*', '/']) {
             let factor = self.factor()?;
-            let (dividend, by_zero) = (Box::new(Expression::Constant(1.0)), None);
+            let dividend = Box::new(Expression::Constant(1.0));
+            let by_zero = None;
             factors.push(match operator {
                 '*' => factor,
                 _ => Expression::Quotient { dividend, divisor: Box::new(factor), by_zero },
@@ -181,7 +182,8 @@ impl<'a> FormulaParser<'a> {
         };
         let x = self.sum()?;
         self.require(',')?;
-        let (target, scale) = (self.sum()?, self.next_number()?);
+        let target = self.sum()?;
+        let scale = self.next_number()?;
         let midpoint = if self.accept(&[',']).is_some() { self.number()? } else { 0.5 };
         Expression::decay(kind, x, target, scale, midpoint)
     }

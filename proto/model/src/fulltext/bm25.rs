@@ -98,7 +98,8 @@ mod tests {
         for (records, containing, words) in
             counts.iter().flat_map(|n| counts.iter().flat_map(move |m| counts.map(|w| (*n, *m, w))))
         {
-            let (weight, mean) = (weight(records, containing), mean_length(records, words));
+            let weight = weight(records, containing);
+            let mean = mean_length(records, words);
             assert!(weight > 0.0 && weight.is_finite() && mean > 0.0 && mean.is_finite());
             for (shares, length) in [(0, 0), (1, 1), (u32::MAX, 0), (1, u32::MAX), (u32::MAX, u32::MAX)] {
                 assert!(score([(weight, shares)].into_iter(), length, mean).is_finite());

@@ -47,7 +47,8 @@ pub fn count_phrases(found: &[(u32, u64)], words: usize) -> u32 {
 /// state is set if the first `n + 1` words of the phrase end at the current position.
 pub fn phrase_ends(found: &[(u32, u64)], words: usize) -> impl Iterator<Item = u32> + '_ {
     let last_word = u32::try_from(words).ok().and_then(|words| 1_u64.checked_shl(words.checked_sub(1)?));
-    let (mut state, mut next) = (0_u64, None);
+    let mut state = 0_u64;
+    let mut next = None;
     found.chunk_by(|(a, _), (b, _)| a == b).filter_map(move |same| {
         let position = same.first()?.0;
         let bits = same.iter().fold(0, |all, (_, bits)| all | bits);

@@ -104,9 +104,10 @@ impl TextQuery {
         let mut has_omitted_words = false;
         for (index, form) in forms.iter().enumerate() {
             // These terms match within longer words anyway, and are too short for edits.
-            let word = match is_run_part(form) {
-                true => QueryWord::new(form, analyzer, false, 0),
-                false => QueryWord::new(form, analyzer, prefix_last && index == last, edits),
+            let word = if is_run_part(form) {
+                QueryWord::new(form, analyzer, false, 0)
+            } else {
+                QueryWord::new(form, analyzer, prefix_last && index == last, edits)
             };
             if !is_phrase && words.contains(&word) {
                 continue;

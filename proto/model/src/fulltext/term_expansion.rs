@@ -86,7 +86,8 @@ impl TermExpansion {
         next.push(first);
         let mut left = first;
         for (pair, expected) in row.0.windows(2).zip(&self.chars) {
-            let (diagonal, above) = (pair[0], pair[1]);
+            let diagonal = pair[0];
+            let above = pair[1];
             let replaced = diagonal + u8::from(*expected != char);
             left = replaced.min(above + 1).min(left + 1).min(self.above_limit());
             next.push(left);

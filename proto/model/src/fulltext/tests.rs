@@ -41,7 +41,8 @@ fn runs_without_spaces_contain_characters_and_pairs() {
 
 #[test]
 fn long_words_are_skipped_but_counted() {
-    let (longest, too_long) = ("a".repeat(TEXT_WORD_BYTES_MAX), "a".repeat(TEXT_WORD_BYTES_MAX + 1));
+    let longest = "a".repeat(TEXT_WORD_BYTES_MAX);
+    let too_long = "a".repeat(TEXT_WORD_BYTES_MAX + 1);
     assert_eq!(
         words_of(&format!("x {too_long} {longest} y")),
         [(0, "x".into()), (2, longest), (3, "y".into())]
@@ -120,7 +121,8 @@ fn count_naively(values: &[String], phrase: &[&str]) -> usize {
 
 /// Computes the edit distance with the full Levenshtein table.
 fn levenshtein(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
+    let a: Vec<char> = a.chars().collect();
+    let b: Vec<char> = b.chars().collect();
     let mut table = vec![vec![0; b.len() + 1]; a.len() + 1];
     for i in 0..=a.len() {
         for j in 0..=b.len() {
@@ -150,7 +152,8 @@ proptest! {
         phrase in "[ab]( [ab]){0,3}",
     ) {
         let phrase: Vec<&str> = phrase.split(' ').collect();
-        let (mut positions, mut found) = (PhrasePositions::default(), Vec::new());
+        let mut positions = PhrasePositions::default();
+        let mut found = Vec::new();
         for value in &values {
             positions.for_each_word(value, Analyzer::default(), |position, word| {
                 let matching = phrase.iter().enumerate().filter(|(_, other)| **other == word);

@@ -96,7 +96,8 @@ pub(super) fn spans(text: &str) -> Spans<'_> {
 /// for the exceptions.
 pub fn fold_part(part: &str, analyzer: Analyzer) -> String {
     let analyzer = analyzer.unstemmed();
-    let (mut folded, mut buffer) = (String::with_capacity(part.len()), String::new());
+    let mut folded = String::with_capacity(part.len());
+    let mut buffer = String::new();
     for char in part.chars() {
         analyzer.term_into(char.encode_utf8(&mut [0; 4]), &mut buffer);
         folded.push_str(&buffer);
@@ -110,24 +111,28 @@ pub fn hides_parts(text: &str, analyzer: Analyzer) -> bool {
     if text.is_ascii() && text.len() <= TEXT_WORD_BYTES_MAX {
         return false;
     }
-    let (analyzer, mut form) = (analyzer.unstemmed(), String::new());
+    let analyzer = analyzer.unstemmed();
+    let mut form = String::new();
     spans(text).any(|word| {
-        let is_changed = |form: &mut String| {
-            analyzer.term_into(word.text, form);
-            *form != fold_part(word.text, analyzer)
-        };
         word.part != RunPart::Whole
             || word.text.chars().next().is_some_and(is_unspaced)
             || word.is_too_long()
-            || !has_separate_chars(word.text) && is_changed(&mut form)
+            || !has_separate_chars(word.text) && folds_differently(word.text, analyzer, &mut form)
     })
+}
+
+/// Returns whether the term of a word differs from the word folded character by character. `form` is a buffer.
+fn folds_differently(word: &str, analyzer: Analyzer, form: &mut String) -> bool {
+    analyzer.term_into(word, form);
+    *form != fold_part(word, analyzer)
 }
 
 /// Returns true only if the characters of the word do not affect each other, so that its form consists of their forms. This is
 /// faster than a comparison, and true for most words.
 fn has_separate_chars(word: &str) -> bool {
-    let is_joined = |char: char| is_combining_mark(char) || is_ignorable(char) || is_accent(char);
-    word.is_ascii() || is_nfkc_quick(word.chars()) == IsNormalized::Yes && !word.chars().any(is_joined)
+    word.is_ascii()
+        || is_nfkc_quick(word.chars()) == IsNormalized::Yes
+            && !word.chars().any(|char| is_combining_mark(char) || is_ignorable(char) || is_accent(char))
 }
 
 /// Whether a term is a character or a pair of characters from a run without spaces.
@@ -189,12 +194,12 @@ impl<'a> Spans<'a> {
         let mut chars = rest.get(start..)?.char_indices();
         let class = chars.next().and_then(|(_, first)| class_of(first));
         self.is_unspaced = class == Some(CharClass::Unspaced);
-        let is_other = |char: char| match class_of(char) {
+        let other = chars.find(|(_, char)| match class_of(*char) {
             None => true,
             Some(CharClass::Mark) => false,
             Some(class) => (class == CharClass::Unspaced) != self.is_unspaced,
-        };
-        let len = chars.find(|(_, char)| is_other(*char)).map_or(rest.len() - start, |(len, _)| len);
+        });
+        let len = other.map_or(rest.len() - start, |(len, _)| len);
         self.offset = self.end + start;
         self.end = self.offset + len;
         Some(())

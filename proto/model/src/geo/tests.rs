@@ -18,7 +18,8 @@ fn map(lat: impl Into<Value>, lon: impl Into<Value>) -> Value {
 
 /// Returns the points of a value, and the number of values that are not points.
 fn points(value: Value) -> (Vec<(f64, f64)>, usize) {
-    let (mut points, mut others) = (Vec::new(), 0);
+    let mut points = Vec::new();
+    let mut others = 0;
     visit_points(&payload(value), &["at".to_owned()], &mut |point| {
         match point {
             Ok(point) => points.push((point.lat(), point.lon())),
@@ -144,7 +145,8 @@ fn boxes_extend_eastwards_and_include_their_edges() {
     let contains = |(top, left, bottom, right): (f64, f64, f64, f64), lat, lon| {
         Region::rectangle(top, left, bottom, right).unwrap().contains(point(lat, lon))
     };
-    let (europe, pacific) = ((60.0, -10.0, 35.0, 30.0), (10.0, 170.0, -10.0, -170.0));
+    let europe = (60.0, -10.0, 35.0, 30.0);
+    let pacific = (10.0, 170.0, -10.0, -170.0);
     for (lat, lon, expected) in
         [(50.0, 0.0, true), (60.0, -10.0, true), (35.0, 30.0, true), (61.0, 0.0, false)]
     {
@@ -244,7 +246,8 @@ proptest! {
     /// The comparison of haversines agrees with the distance, except for rounding.
     #[test]
     fn circles_agree_with_distances(a in (degrees(90), degrees(180)), b in (degrees(90), degrees(180)), radius in radius()) {
-        let (a, b) = (point(a.0, a.1), point(b.0, b.1));
+        let a = point(a.0, a.1);
+        let b = point(b.0, b.1);
         let distance = a.distance_m(b);
         // Near the antipode, the haversine cannot resolve differences below 0.5 m.
         if (distance - radius).abs() > 1.0 {

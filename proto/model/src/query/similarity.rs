@@ -21,29 +21,28 @@ pub fn similarity(distance: Distance, a: &Vector, b: &Vector) -> f32 {
     match (a, b) {
         (Vector::Dense(a), Vector::Dense(b)) => dense_similarity(distance, a, b),
         (Vector::Sparse(a), Vector::Sparse(b)) => sparse_product(a, b),
-        (Vector::Multi(a), Vector::Multi(b)) => {
-            let best = |a: &Vec<f32>| {
-                b.iter().map(|b| dense_similarity(distance, a, b)).fold(f32::NEG_INFINITY, f32::max)
-            };
-            a.iter().map(best).sum()
-        }
+        (Vector::Multi(a), Vector::Multi(b)) => a
+            .iter()
+            .map(|a| b.iter().map(|b| dense_similarity(distance, a, b)).fold(f32::NEG_INFINITY, f32::max))
+            .sum(),
         _ => 0.0,
     }
 }
 
 /// Scales a vector to unit length if the distance is cosine.
 pub fn normalize(distance: Distance, vector: &mut Vector) {
-    let scale = |values: &mut Vec<f32>| {
-        let length = product(values, values).sqrt();
-        if length > 0.0 {
-            values.iter_mut().for_each(|value| *value /= length);
-        }
-    };
     match vector {
         _ if distance != Distance::Cosine => {}
-        Vector::Dense(values) => scale(values),
-        Vector::Multi(members) => members.iter_mut().for_each(scale),
+        Vector::Dense(values) => scale_to_unit_length(values),
+        Vector::Multi(members) => members.iter_mut().for_each(|values| scale_to_unit_length(values)),
         Vector::Sparse(_) => {}
+    }
+}
+
+fn scale_to_unit_length(values: &mut [f32]) {
+    let length = product(values, values).sqrt();
+    if length > 0.0 {
+        values.iter_mut().for_each(|value| *value /= length);
     }
 }
 
@@ -61,7 +60,8 @@ fn product(a: &[f32], b: &[f32]) -> f32 {
 
 /// Returns the sum of `term` over all components.
 fn sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<LANES>(), b.as_chunks::<LANES>());
+    let (a, a_rest) = a.as_chunks::<LANES>();
+    let (b, b_rest) = b.as_chunks::<LANES>();
     let mut sums = [0.0; LANES];
     for (a, b) in a.iter().zip(b) {
         sums.iter_mut().zip(a.iter().zip(b)).for_each(|(sum, (a, b))| *sum += term(*a, *b));
@@ -70,8 +70,11 @@ fn sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
 }
 
 fn sparse_product(a: &[(u32, f32)], b: &[(u32, f32)]) -> f32 {
-    let value = |index: u32| b.binary_search_by_key(&index, |(index, _)| *index).map_or(0.0, |at| b[at].1);
-    a.iter().map(|(index, weight)| weight * value(*index)).sum()
+    a.iter().map(|(index, weight)| weight * sparse_value(b, *index)).sum()
+}
+
+fn sparse_value(pairs: &[(u32, f32)], index: u32) -> f32 {
+    pairs.binary_search_by_key(&index, |(index, _)| *index).map_or(0.0, |at| pairs[at].1)
 }
 
 #[cfg(test)]

@@ -68,12 +68,10 @@ impl CollectionSpec {
         if !self.vector_slots.is_empty() {
             return self.vector_slots.clone();
         }
-        let slot = |(name, spec): (&String, &VectorSpec)| VectorSlot {
-            column: name.clone(),
-            spec: *spec,
-            is_dropped: false,
-        };
-        self.vectors.iter().map(slot).collect()
+        self.vectors
+            .iter()
+            .map(|(name, spec)| VectorSlot { column: name.clone(), spec: *spec, is_dropped: false })
+            .collect()
     }
 
     /// Returns the slots that the collection had when it was created.
@@ -85,9 +83,10 @@ impl CollectionSpec {
 
     /// Returns the ordinal of the vector with this name, or `None` if it does not exist.
     pub fn vector_ordinal(&self, name: &str) -> Option<usize> {
-        match self.vector_slots.is_empty() {
-            true => self.vectors.keys().position(|other| other == name),
-            false => self.vector_slots.iter().position(|slot| slot.stores(name)),
+        if self.vector_slots.is_empty() {
+            self.vectors.keys().position(|other| other == name)
+        } else {
+            self.vector_slots.iter().position(|slot| slot.stores(name))
         }
     }
 
@@ -145,7 +144,8 @@ impl CollectionSpec {
         for (path, kind) in &change.add_fields {
             match self.fields.insert(path.clone(), *kind) {
                 Some(declared) if declared != *kind => {
-                    let (declared, kind) = (declared.name(), kind.name());
+                    let declared = declared.name();
+                    let kind = kind.name();
                     let reason = format!(
                         "is declared as {declared} and cannot become {kind}; drop the field in the same request"
                     );
@@ -171,17 +171,14 @@ impl CollectionSpec {
             self.target_recalls.remove(name);
         }
         for (name, spec) in &change.add_vectors {
-            let invalid = |reason: String| Err(Violation::new(format!("add_vectors[{name}]"), reason));
             if self.vectors.insert(name.clone(), *spec).is_some() {
-                return invalid(format!(
-                    "a vector of this name already exists in collection `{}`",
-                    self.name
-                ));
+                let reason = format!("a vector of this name already exists in collection `{}`", self.name);
+                return Err(Violation::new(format!("add_vectors[{name}]"), reason));
             }
             if slots.len() >= VECTOR_SLOTS_MAX {
-                return invalid(format!(
-                    "a collection can have {VECTOR_SLOTS_MAX} vectors, including the dropped ones"
-                ));
+                let reason =
+                    format!("a collection can have {VECTOR_SLOTS_MAX} vectors, including the dropped ones");
+                return Err(Violation::new(format!("add_vectors[{name}]"), reason));
             }
             let column = format!("{name}{ORDINAL_SEPARATOR}{}", slots.len());
             slots.push(VectorSlot { column, spec: *spec, is_dropped: false });

@@ -194,7 +194,8 @@ mod tests {
     proptest! {
         #[test]
         fn uuid_texts_sort_like_bytes(a in any::<u128>(), b in any::<u128>()) {
-            let (a, b) = (Uuid::from_u128(a), Uuid::from_u128(b));
+            let a = Uuid::from_u128(a);
+            let b = Uuid::from_u128(b);
             prop_assert_eq!(uuid_text(a).cmp(&uuid_text(b)), a.as_bytes().cmp(b.as_bytes()));
             prop_assert_eq!(uuid_of(&uuid_text(a).into()), Some(a));
         }

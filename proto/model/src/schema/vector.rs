@@ -161,47 +161,48 @@ impl VectorSpec {
     }
 
     pub(super) fn check(&self, name: &str) -> Result<(), Violation> {
-        let field = |part: &str| format!("spec.vectors[{name}].{part}");
         if self.form == VectorForm::Sparse {
             if self.dims != 0 {
                 let description = format!("a sparse vector has no dimensions: must be 0, got {}", self.dims);
-                return Err(Violation::new(field("dims"), description));
+                return Err(Violation::new(spec_path(name, "dims"), description));
             }
             if self.distance != Distance::Dot {
-                return Err(Violation::new(field("distance"), "sparse vectors support only distance dot"));
+                let description = "sparse vectors support only distance dot";
+                return Err(Violation::new(spec_path(name, "distance"), description));
             }
         } else if self.dims == 0 || self.dims > DIMS_MAX {
-            return Err(Violation::range(field("dims"), 1, DIMS_MAX, self.dims));
+            return Err(Violation::range(spec_path(name, "dims"), 1, DIMS_MAX, self.dims));
         }
         if self.form == VectorForm::Sparse && self.index != IndexKind::Flat {
             let description = "a sparse vector has no graph: omit the index";
-            return Err(Violation::new(field("index"), description));
+            return Err(Violation::new(spec_path(name, "index"), description));
         }
         if (self.distance == Distance::Hamming) != (self.form.datatype() == Datatype::Bit) {
             let description = "datatype bit requires distance hamming, and hamming requires datatype bit";
-            return Err(Violation::new(field("distance"), description));
+            return Err(Violation::new(spec_path(name, "distance"), description));
         }
         if let IndexKind::Lsh(lsh) = self.index {
             if self.form != VectorForm::default() {
                 let description = "lsh needs dense vectors of datatype f32";
-                return Err(Violation::new(field("index"), description));
+                return Err(Violation::new(spec_path(name, "index"), description));
             }
             for (part, max, value) in
                 [("coarse", LSH_COARSE_MAX, lsh.coarse), ("fine", LSH_FINE_MAX, lsh.fine)]
             {
                 if value == 0 || value > max {
-                    return Err(Violation::range(field(&format!("lsh.{part}")), 1, max, value));
+                    return Err(Violation::range(spec_path(name, &format!("lsh.{part}")), 1, max, value));
                 }
             }
         }
         if let Some(hnsw) = self.index.hnsw() {
-            let field = |part: &str| field(&format!("hnsw.{part}"));
             if hnsw.m < M_RANGE.0 || hnsw.m > M_RANGE.1 {
-                return Err(Violation::range(field("m"), M_RANGE.0, M_RANGE.1, hnsw.m));
+                return Err(Violation::range(spec_path(name, "hnsw.m"), M_RANGE.0, M_RANGE.1, hnsw.m));
             }
-            for (part, ef) in [("ef_construction", hnsw.ef_construction), ("ef_search", hnsw.ef_search)] {
+            for (part, ef) in
+                [("hnsw.ef_construction", hnsw.ef_construction), ("hnsw.ef_search", hnsw.ef_search)]
+            {
                 if ef == 0 || ef > EF_MAX {
-                    return Err(Violation::range(field(part), 1, EF_MAX, ef));
+                    return Err(Violation::range(spec_path(name, part), 1, EF_MAX, ef));
                 }
             }
         }
@@ -220,7 +221,8 @@ impl VectorSpec {
                 self.check_multi(field, &[])
             }
             (form, vector) => {
-                let (form, actual) = (form.name(), vector.form_name());
+                let form = form.name();
+                let actual = vector.form_name();
                 Err(Violation::new(field, format!("expected a {form} vector, got a {actual} one")))
             }
         }
@@ -254,7 +256,8 @@ impl VectorSpec {
                 format!("expected {} dimensions, got {}", self.dims, values.len()),
             ));
         }
-        let (datatype, squared) = (self.form.datatype(), squared_length(values));
+        let datatype = self.form.datatype();
+        let squared = squared_length(values);
         let has_direction = self.distance != Distance::Cosine || squared > 0.0;
         // If a component is not finite, the squared length is not finite either.
         if datatype == Datatype::F32 && has_direction && (squared as f32).is_finite() {
@@ -279,10 +282,13 @@ impl VectorSpec {
     }
 }
 
+fn spec_path(name: &str, part: &str) -> String {
+    format!("spec.vectors[{name}].{part}")
+}
+
 /// Returns the sum of the squares, which cannot overflow. It has four partial sums, so that an addition does not wait for the
 /// previous one.
 pub fn squared_length(values: &[f32]) -> f64 {
-    let square = |value: &f32| f64::from(*value) * f64::from(*value);
     let (groups, rest) = values.as_chunks::<4>();
     let mut sums = [0.0; 4];
     for [a, b, c, d] in groups {
@@ -294,6 +300,11 @@ pub fn squared_length(values: &[f32]) -> f64 {
     sums.iter().sum::<f64>() + rest.iter().map(square).sum::<f64>()
 }
 
+#[inline]
+fn square(value: &f32) -> f64 {
+    f64::from(*value) * f64::from(*value)
+}
+
 /// Rejects pairs that are empty, too many, not in ascending order, or not finite.
 fn check_sparse(field: &str, pairs: &[(u32, f32)]) -> Result<(), Violation> {
     if pairs.is_empty() {
@@ -301,7 +312,8 @@ fn check_sparse(field: &str, pairs: &[(u32, f32)]) -> Result<(), Violation> {
     }
     check_max(field, "indices", SPARSE_PAIRS_MAX, pairs.len())?;
     if let Some(pair) = pairs.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
-        let (a, b) = (pair[0].0, pair[1].0);
+        let a = pair[0].0;
+        let b = pair[1].0;
         return Err(Violation::new(
             field,
             format!("indices must ascend, each once, but {a} comes before {b}"),
@@ -352,7 +364,8 @@ mod tests {
             form: VectorForm::Multi(Datatype::F32),
             ..VectorSpec::new(2, distance, IndexKind::Flat)
         };
-        let (dot, cosine) = (multi(Distance::Dot), multi(Distance::Cosine));
+        let dot = multi(Distance::Dot);
+        let cosine = multi(Distance::Cosine);
         dot.check_vector("v", &Vector::Multi(vec![vec![1.0, 2.0], vec![0.0, 0.0]])).expect("admitted");
         for empty in [Vector::Multi(vec![]), Vector::Dense(vec![])] {
             assert_eq!(error_of(&dot, empty), "v: a multivector needs at least 1 vector");

@@ -221,15 +221,14 @@ impl<'a> Lexer<'a> {
 
     fn number(&mut self) -> Result<TokenKind<'a>, ParseError> {
         let start = self.at;
-        let digits = |lexer: &mut Lexer<'a>| !lexer.take_while(|char| char.is_ascii_digit()).is_empty();
         self.take('-');
-        let mut is_number = digits(self);
+        let mut is_number = self.take_digits();
         if self.take('.') {
-            is_number &= digits(self);
+            is_number &= self.take_digits();
         }
         if self.take('e') || self.take('E') {
             let _sign = self.take('+') || self.take('-');
-            is_number &= digits(self);
+            is_number &= self.take_digits();
         }
         let trailing = self.take_while(|char| is_in_name(char) || char == '.');
         if is_number && trailing.is_empty() {
@@ -238,6 +237,11 @@ impl<'a> Lexer<'a> {
         let text = shorten(self.since(start));
         let message = format!("{text} is not a number; write text in quotes, a field name in backquotes");
         Err(ParseError::at(start, message))
+    }
+
+    /// Returns whether there was at least one digit.
+    fn take_digits(&mut self) -> bool {
+        !self.take_while(|char| char.is_ascii_digit()).is_empty()
     }
 
     /// Reads a path, or a keyword if the path is a single name without backquotes.
@@ -282,7 +286,8 @@ impl<'a> Lexer<'a> {
 /// Splits the text after an opening backquote into the name and the text after the closing backquote. Two backquotes within the
 /// name represent one. Returns `None` without a closing backquote.
 pub fn backquoted_name(text: &str) -> Option<(String, &str)> {
-    let (mut name, mut rest) = (String::new(), text);
+    let mut name = String::new();
+    let mut rest = text;
     loop {
         let (part, after) = rest.split_once('`')?;
         name.push_str(part);

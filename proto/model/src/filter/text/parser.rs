@@ -80,7 +80,8 @@ impl<'a> Parser<'a> {
         if self.token.kind != TokenKind::Keyword(word) {
             return Ok(first);
         }
-        let (mut parts, mut levels) = (vec![first.filter], first.levels);
+        let mut parts = vec![first.filter];
+        let mut levels = first.levels;
         while self.accept(&TokenKind::Keyword(word))? {
             let next = part(self)?;
             levels = levels.max(next.levels);
@@ -231,8 +232,7 @@ impl<'a> Parser<'a> {
                 let filter = Filter::Within { field, lat: *lat, lon: *lon, radius_m: *radius_m };
                 (Region::circle(*lat, *lon, *radius_m), filter)
             }
-            [top, left, bottom, right] => {
-                let (top, left, bottom, right) = (*top, *left, *bottom, *right);
+            &[top, left, bottom, right] => {
                 let filter = Filter::WithinBox { field, top, left, bottom, right };
                 (Region::rectangle(top, left, bottom, right), filter)
             }
@@ -367,11 +367,13 @@ impl<'a> Parser<'a> {
         let query_offset = self.advance()?.at;
         let query = literal::text(query_offset + 1, content)?;
         // Report an invalid query at its own position.
-        let (analyzer, any) = (Analyzer::default(), quantifier == Some("any"));
+        let analyzer = Analyzer::default();
+        let any = quantifier == Some("any");
         let match_mode = if is_phrase { MatchMode::Phrase } else { MatchMode::All };
-        let checked = match any {
-            true => query_runs("", &query, analyzer).map(drop),
-            false => query_words("", &query, analyzer, match_mode, false).map(drop),
+        let checked = if any {
+            query_runs("", &query, analyzer).map(drop)
+        } else {
+            query_words("", &query, analyzer, match_mode, false).map(drop)
         };
         checked.map_err(|violation| {
             ParseError::at(query_offset, format!("invalid query: {}", violation.description))

@@ -181,15 +181,15 @@ fn list<T>(items: &[T], item: impl Fn(&T) -> String) -> String {
 pub(super) fn path_text(path: &str) -> String {
     let steps: Vec<&str> = path.split('.').collect();
     let is_word = steps.len() == 1 && Keyword::of(path).is_some();
-    let step = |(index, name): (usize, &&str)| {
+    let names = steps.iter().enumerate().map(|(index, name)| {
         let is_valid_start = name.chars().next().is_some_and(|first| index > 0 || starts_path(first));
         if is_valid_start && !is_word && name.chars().all(is_in_name) {
             (*name).to_owned()
         } else {
             format!("`{}`", name.replace('`', "``"))
         }
-    };
-    steps.iter().enumerate().map(step).collect::<Vec<_>>().join(".")
+    });
+    names.collect::<Vec<_>>().join(".")
 }
 
 fn value_text(value: &Value) -> String {

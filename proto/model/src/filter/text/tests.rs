@@ -291,7 +291,10 @@ fn paths() {
 
 #[test]
 fn combined_conditions() {
-    let (a, b, c, d) = (|| equal("a", 1), || equal("b", 2), || equal("c", 3), || equal("d", 4));
+    let a = || equal("a", 1);
+    let b = || equal("b", 2);
+    let c = || equal("c", 3);
+    let d = || equal("d", 4);
     assert_parses([
         (
             "power_state = \"on\" and cpu >= 8 and name ~ \"web*\"",

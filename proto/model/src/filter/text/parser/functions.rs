@@ -34,7 +34,8 @@ impl Parser<'_> {
                 Filter::Except(field, values)
             }
             "value_count" => {
-                let (field, min) = (self.parse_first_field()?, self.parse_count()?);
+                let field = self.parse_first_field()?;
+                let min = self.parse_count()?;
                 let max = self.accept(&COMMA)?.then(|| self.parse_count()).transpose()?;
                 Filter::ValueCount { field, min, max }
             }
@@ -48,7 +49,8 @@ impl Parser<'_> {
                 Filter::Element { field, index, filter: Box::new(self.parse_argument(&mut levels)?) }
             }
             "at_least" => {
-                let (count, mut parts) = (self.parse_count()?, Vec::new());
+                let count = self.parse_count()?;
+                let mut parts = Vec::new();
                 while self.accept(&COMMA)? {
                     parts.push(self.parse_argument(&mut levels)?);
                 }
@@ -96,7 +98,9 @@ impl Parser<'_> {
     }
 
     fn parse_rings(&mut self) -> Result<Vec<Ring>, ParseError> {
-        let (start, mut rings, mut corners) = (self.token.at, Vec::new(), 0);
+        let start = self.token.at;
+        let mut rings = Vec::new();
+        let mut corners = 0;
         loop {
             let degrees = self.parse_list("coordinates", |parser| parser.parse_float("of a coordinate"))?;
             let (ring @ [_, ..], []) = degrees.as_chunks::<2>() else {
