@@ -79,16 +79,16 @@ impl ConnectionState {
     /// Returns the reason to close the connection, if it has exceeded a timeout.
     pub(crate) fn close_reason(&self, timeout: Duration, stall_timeout: Duration) -> Option<&'static str> {
         let now = self.now();
-        let exceeds = |since: u64, limit: Duration| Duration::from_millis(now.saturating_sub(since)) > limit;
         let has_started = self.has_requests.load(Ordering::Relaxed)
             || self.bytes_read.load(Ordering::Relaxed) >= PREFACE_BYTES;
-        if !has_started && exceeds(0, timeout) {
+        if !has_started && exceeds(now, 0, timeout) {
             return Some("idle");
         }
         let stalled_since = self.stalled_since.load(Ordering::Relaxed);
-        let is_write_stalled = stalled_since > 0 && exceeds(stalled_since - 1, timeout);
+        let is_write_stalled = stalled_since > 0 && exceeds(now, stalled_since - 1, timeout);
         let has_unread = self.unread_bytes() > 0;
-        let is_read_stalled = has_unread && exceeds(self.last_read_at.load(Ordering::Relaxed), stall_timeout);
+        let is_read_stalled =
+            has_unread && exceeds(now, self.last_read_at.load(Ordering::Relaxed), stall_timeout);
         (is_write_stalled || is_read_stalled).then_some("stalled")
     }
 
@@ -112,6 +112,11 @@ impl ConnectionState {
         }
         outcome
     }
+}
+
+/// `now` and `since` are in milliseconds.
+fn exceeds(now: u64, since: u64, limit: Duration) -> bool {
+    Duration::from_millis(now.saturating_sub(since)) > limit
 }
 
 fn signed(bytes: usize) -> i64 {

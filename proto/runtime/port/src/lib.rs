@@ -21,6 +21,7 @@
 //! The limits can change at run time ([`Ports::set`]). The number of connections and the timeouts for stalled ones apply
 //! immediately, all others to new connections.
 
+mod accepted;
 mod body;
 pub mod budget;
 mod connection_state;
@@ -57,13 +58,14 @@ use hyper_util::server::conn::auto;
 use prometheus::core::Collector;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::server::Connected;
 use tower::ServiceExt as _;
 
+use crate::accepted::Accepted;
 use crate::body::{InFlight, RequestBody, RequestRemainder, ResponseBody};
 use crate::budget::{MemoryBudget, RequestAccount};
 use crate::connection_state::{ConnectionState, TrackedIo};
@@ -202,13 +204,6 @@ struct PortState {
     penalties: AddressPenalties,
 }
 
-/// An accepted connection.
-struct Accepted<IO> {
-    io: IO,
-    /// Whether the client does not use TLS although the port requires it.
-    lacks_tls: bool,
-}
-
 /// A slot for a connection. Dropping it frees the slot.
 struct ConnectionPermit {
     port: Arc<PortState>,
@@ -240,14 +235,10 @@ impl PortState {
 
     /// Reserves a slot, either a regular one or one for a single response. Returns `None` if the connection must be closed.
     fn reserve(self: &Arc<PortState>, from: Option<IpAddr>) -> Option<ConnectionPermit> {
-        let permit = |is_overflow| {
-            self.open.inc();
-            ConnectionPermit { port: self.clone(), from, is_overflow }
-        };
         let connections_max = self.shared.limits.load().connections_max;
         if self.connection_count.fetch_add(1, Ordering::Relaxed) < connections_max {
             self.is_full.store(false, Ordering::Relaxed);
-            return Some(permit(false));
+            return Some(self.permit(from, false));
         }
         self.connection_count.fetch_sub(1, Ordering::Relaxed);
         if !self.is_full.swap(true, Ordering::Relaxed) {
@@ -255,11 +246,16 @@ impl PortState {
         }
         if self.overflow_count.fetch_add(1, Ordering::Relaxed) < OVERFLOW_MAX {
             self.count_closed("full");
-            return Some(permit(true));
+            return Some(self.permit(from, true));
         }
         self.overflow_count.fetch_sub(1, Ordering::Relaxed);
         self.count_closed("flood");
         None
+    }
+
+    fn permit(self: &Arc<PortState>, from: Option<IpAddr>, is_overflow: bool) -> ConnectionPermit {
+        self.open.inc();
+        ConnectionPermit { port: self.clone(), from, is_overflow }
     }
 
     /// Returns the HTTP settings for a new connection.
@@ -327,17 +323,7 @@ impl PortServer {
                     }
                 }
             });
-            let open = |stream: TcpStream| {
-                let tls = self.tls.clone();
-                async move {
-                    let lacks_tls = match &tls {
-                        Some(tls) => !tls.is_requested_by(&stream).await?,
-                        None => false,
-                    };
-                    let io = tls::accept(stream, tls.as_ref().filter(|_| !lacks_tls)).await?;
-                    Ok(Accepted { io, lacks_tls })
-                }
-            };
+            let open = |stream| Accepted::open(stream, self.tls.clone());
             self.accept_connections(incoming, open, routes, shutdown).await;
         })
     }
@@ -370,7 +356,8 @@ impl PortServer {
         let mut connections =
             Connections { tasks: JoinSet::new(), connections: Vec::new(), next_check: Instant::now() };
         {
-            let (mut incoming, mut shutdown) = (pin!(incoming), pin!(shutdown));
+            let mut incoming = pin!(incoming);
+            let mut shutdown = pin!(shutdown);
             loop {
                 tokio::select! {
                     () = &mut shutdown => break,
@@ -480,23 +467,30 @@ async fn serve_connection<IO, F>(
         Err(_) => return port.count_closed("handshake"),
     };
     let http = port.http(&limits);
-    let (connect_info, connections_max) = (io.connect_info(), limits.connections_max);
+    let connect_info = io.connect_info();
+    let connections_max = limits.connections_max;
     let idle = (!port.kind.allows_idle_streams).then_some(limits.stream_idle);
-    let (is_overflow, response_ready) = (permit.is_overflow, Arc::new(Notify::new()));
-    let (has_single_response, kind) = (is_overflow || lacks_tls, port.kind);
+    let is_overflow = permit.is_overflow;
+    let response_ready = Arc::new(Notify::new());
+    let has_single_response = is_overflow || lacks_tls;
+    let kind = port.kind;
     let service = service_fn(|request: Request<Incoming>| {
         state.request_started();
-        let (routes, state, response_ready) = (routes.clone(), state.clone(), response_ready.clone());
+        let routes = routes.clone();
+        let state = state.clone();
+        let response_ready = response_ready.clone();
         let connect_info = connect_info.clone();
         let hop = Hop::incoming(&request, port.kind.name, port.kind.starts_traces);
-        let (is_call, uri) = (is_grpc_call(request.headers()), request.uri().clone());
+        let is_call = is_grpc_call(request.headers());
+        let uri = request.uri().clone();
         let is_probe = !is_call && pages::is_probe(uri.path());
         let in_flight = is_call.then(|| InFlight::new(&port.in_flight));
         let account = RequestAccount::new(port.shared.budget.clone(), limits.connection_timeout);
         hop.instrument_response(async move {
-            let error = match lacks_tls {
-                true => Some(missing_tls(kind)),
-                false => rejection(is_overflow.then_some(connections_max), &state).filter(|_| !is_probe),
+            let error = if lacks_tls {
+                Some(missing_tls(kind))
+            } else {
+                rejection(is_overflow.then_some(connections_max), &state).filter(|_| !is_probe)
             };
             let (head, body) = request.into_parts();
             let remainder = RequestRemainder::of(body, &head.headers);

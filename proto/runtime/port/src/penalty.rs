@@ -45,7 +45,8 @@ impl AddressPenalties {
 
 /// Returns whether the client violated the protocol. Network errors and timeouts do not count.
 pub(crate) fn is_protocol_violation(error: &(dyn Error + 'static)) -> bool {
-    let (mut next, mut is_http) = (Some(error), false);
+    let mut next = Some(error);
+    let mut is_http = false;
     while let Some(error) = next {
         if error.is::<io::Error>() {
             return false;
@@ -64,8 +65,10 @@ mod tests {
 
     #[test]
     fn penalty_applies_to_one_address() {
-        let (penalties, now) = (AddressPenalties::default(), Instant::now());
-        let (bad, good) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let penalties = AddressPenalties::default();
+        let now = Instant::now();
+        let bad = IpAddr::from([10, 0, 0, 1]);
+        let good = IpAddr::from([10, 0, 0, 2]);
         penalties.record(bad, now);
         assert_eq!(penalties.delayed_until(bad, now), Some(now + PENALTY));
         assert_eq!(penalties.delayed_until(good, now), None);
@@ -75,7 +78,8 @@ mod tests {
 
     #[test]
     fn number_of_addresses_is_limited() {
-        let (penalties, now) = (AddressPenalties::default(), Instant::now());
+        let penalties = AddressPenalties::default();
+        let now = Instant::now();
         let address = |n: u32| IpAddr::from(n.to_be_bytes());
         for n in 0..ADDRESSES_MAX as u32 + 10 {
             penalties.record(address(n), now);

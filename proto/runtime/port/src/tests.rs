@@ -35,7 +35,8 @@ async fn start_server(limits: PortLimits) -> TestServer {
                 let mut next: Option<&(dyn std::error::Error + 'static)> = Some(&error);
                 let mut status: Option<&tonic::Status> = None;
                 while let (Some(error), None) = (next, status) {
-                    (next, status) = (error.source(), error.downcast_ref());
+                    next = error.source();
+                    status = error.downcast_ref();
                 }
                 let status = status.expect("the error contains a status");
                 (StatusCode::REQUEST_TIMEOUT, status.to_string())

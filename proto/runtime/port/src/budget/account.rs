@@ -155,8 +155,9 @@ impl RequestAccount {
     /// Returns the memory of [`RequestAccount::reserve_for_request`], so that a stream can release it with each message.
     pub fn take_request_memory() -> Reservation {
         let account = RequestAccount::current();
-        let take = |account: &RequestAccount| std::mem::take(&mut account.0.balance.lock().for_request);
-        Reservation { bytes: account.as_ref().map_or(0, take), account }
+        let bytes =
+            account.as_ref().map_or(0, |account| std::mem::take(&mut account.0.balance.lock().for_request));
+        Reservation { bytes, account }
     }
 
     /// Reserves memory to build a response. When the port receives the next part of the response, it reserves the exact size instead.
