@@ -173,7 +173,6 @@ impl AuditRecorder {
             _ => {}
         }
         let Some(audit) = &self.audit else { return };
-        let truncate = |text: &str| text.chars().take(NAME_MAX).collect::<String>();
         let line = AuditLine {
             time: OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default(),
             caller: record.caller.map(|caller| caller.name.as_str()),
@@ -190,4 +189,8 @@ impl AuditRecorder {
             Err(_) => self.metrics.audit_lost(),
         }
     }
+}
+
+fn truncate(text: &str) -> String {
+    text.chars().take(NAME_MAX).collect()
 }

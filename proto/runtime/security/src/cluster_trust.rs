@@ -127,7 +127,6 @@ struct MemberAuthenticator {
 
 impl Authenticator for MemberAuthenticator {
     fn caller(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Arc<Caller>, ApiError> {
-        let unauthenticated = |reason: &str| Err(ApiError::Unauthenticated(reason.to_owned()));
         if let Some(keys) = &self.key {
             let credential = credentials(headers).unwrap_or_default().as_bytes();
             // Compare all keys, so that the response time does not depend on the matching one.
@@ -159,4 +158,8 @@ impl Authenticator for MemberAuthenticator {
     fn record(&self, record: &AuditRecord<'_>) {
         self.recorder.record(record);
     }
+}
+
+fn unauthenticated(reason: &str) -> Result<Arc<Caller>, ApiError> {
+    Err(ApiError::Unauthenticated(reason.to_owned()))
 }

@@ -9,6 +9,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -199,10 +200,9 @@ impl KeyFile {
     /// The content is not a key file of this version.
     pub fn parse(bytes: &[u8]) -> Result<KeyFile, String> {
         // The messages of the library can contain content of the file.
-        let describe = |error: serde_json::Error| {
+        let file: KeyFile = serde_json::from_slice(bytes).map_err(|error| {
             format!("is not a valid key file: line {}, column {}", error.line(), error.column())
-        };
-        let file: KeyFile = serde_json::from_slice(bytes).map_err(describe)?;
+        })?;
         if file.version != VERSION {
             return Err(format!("version: must be {VERSION}, got {}", file.version));
         }
@@ -214,22 +214,9 @@ impl KeyFile {
     /// # Errors
     /// Writing fails.
     pub fn save(&self, path: &Path) -> Result<(), FileError> {
-        use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-        let file_error = |error: &dyn std::fmt::Display| FileError::new(path, error);
-        let text = serde_json::to_string_pretty(self).map_err(|error| file_error(&error))?;
-        let temporary_path = path.with_extension("tmp");
+        let text = serde_json::to_string_pretty(self).map_err(|error| FileError::new(path, error))?;
         let mode = std::fs::metadata(path).map_or(0o600, |old| old.permissions().mode() & 0o777);
-        let write_file = || -> std::io::Result<()> {
-            let mut options = std::fs::OpenOptions::new();
-            let mut file =
-                options.write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
-            file.write_all(text.as_bytes())?;
-            file.write_all(b"\n")?;
-            file.set_permissions(std::fs::Permissions::from_mode(mode))?;
-            file.sync_all()?;
-            std::fs::rename(&temporary_path, path)
-        };
-        write_file().map_err(|error| file_error(&error))
+        replace_file(path, &text, mode).map_err(|error| FileError::new(path, error))
     }
 
     /// Adds a key and returns it. This is the only time that the secret part is available.
@@ -279,11 +266,24 @@ impl KeyFile {
 
     /// Revokes the key with this id, or all keys with this name. Returns how many.
     pub fn revoke(&mut self, id_or_name: &str) -> usize {
-        let is_selected =
-            |row: &&mut KeyRow| !row.revoked && (row.id == id_or_name || row.name == id_or_name);
-        let revoked = self.keys.iter_mut().filter(is_selected).map(|row| row.revoked = true);
-        revoked.count()
+        let selected = self
+            .keys
+            .iter_mut()
+            .filter(|row| !row.revoked && (row.id == id_or_name || row.name == id_or_name));
+        selected.map(|row| row.revoked = true).count()
     }
+}
+
+/// Writes and syncs a temporary file and renames it, so that readers never see a partial file.
+fn replace_file(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
+    let temporary_path = path.with_extension("tmp");
+    let mut options = std::fs::OpenOptions::new();
+    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
+    file.write_all(text.as_bytes())?;
+    file.write_all(b"\n")?;
+    file.set_permissions(std::fs::Permissions::from_mode(mode))?;
+    file.sync_all()?;
+    std::fs::rename(&temporary_path, path)
 }
 
 impl KeyRow {

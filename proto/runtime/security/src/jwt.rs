@@ -159,7 +159,9 @@ impl TokenValidator {
     fn validation(&self, algorithm: Algorithm) -> Validation {
         let mut validation = Validation::new(algorithm);
         validation.leeway = LEEWAY;
-        (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (true, true, true);
+        validation.validate_exp = true;
+        validation.validate_nbf = true;
+        validation.validate_aud = true;
         validation.set_audience(&[&self.audience]);
         let mut required = vec!["exp", "aud"];
         if !self.issuer.is_empty() {

@@ -19,9 +19,6 @@ impl SecurityMetrics {
     /// # Errors
     /// None in practice: the names of the metrics are fixed.
     pub fn new() -> Result<SecurityMetrics, prometheus::Error> {
-        let labelled =
-            |name: &str, help: &str, label: &str| IntCounterVec::new(Opts::new(name, help), &[label]);
-        let plain = |name: &str, help: &str| IntCounter::with_opts(Opts::new(name, help));
         let metrics = SecurityMetrics {
             reloads_failed: labelled(
                 "flotilla_security_reload_failures_total",
@@ -33,11 +30,14 @@ impl SecurityMetrics {
                 "Calls rejected for credentials or rights",
                 "reason",
             )?,
-            handshakes_failed: plain(
+            handshakes_failed: IntCounter::new(
                 "flotilla_tls_handshake_failures_total",
                 "Connections with a failed TLS handshake",
             )?,
-            audit_lost: plain("flotilla_audit_lost_total", "Audit log lines that could not be written")?,
+            audit_lost: IntCounter::new(
+                "flotilla_audit_lost_total",
+                "Audit log lines that could not be written",
+            )?,
         };
         for reason in ["unauthenticated", "denied"] {
             metrics.rejected.with_label_values(&[reason]);
@@ -68,6 +68,10 @@ impl SecurityMetrics {
     pub fn reload_failures(&self, file: &str) -> u64 {
         self.reloads_failed.with_label_values(&[file]).get()
     }
+}
+
+fn labelled(name: &str, help: &str, label: &str) -> prometheus::Result<IntCounterVec> {
+    IntCounterVec::new(Opts::new(name, help), &[label])
 }
 
 impl Collector for SecurityMetrics {

@@ -80,18 +80,18 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
 }
 
 fn parse_files<T>(files: &[PathBuf], parse: &Parser<T>) -> Result<T, FileError> {
-    let (mut all, mut errors) = (Vec::with_capacity(files.len()), Vec::new());
+    let mut all = Vec::with_capacity(files.len());
+    let mut errors = Vec::new();
     for file in files {
         match read_bounded(file) {
             Ok(bytes) => all.push(Zeroizing::new(bytes)),
             Err(error) => errors.push(error),
         }
     }
-    let join = |first: FileError, next: FileError| FileError {
-        reason: format!("{}; {next}", first.reason),
-        file: first.file,
-    };
-    if let Some(error) = errors.into_iter().reduce(join) {
+    if let Some(error) = errors
+        .into_iter()
+        .reduce(|first, next| FileError { reason: format!("{}; {next}", first.reason), file: first.file })
+    {
         return Err(error);
     }
     let names = files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>().join(", ");
@@ -100,11 +100,11 @@ fn parse_files<T>(files: &[PathBuf], parse: &Parser<T>) -> Result<T, FileError> 
 
 fn file_stamps(files: &[PathBuf]) -> Vec<Option<FileStamp>> {
     use std::os::unix::fs::MetadataExt as _;
-    let stamp = |file: &PathBuf| {
+    let stamps = files.iter().map(|file| {
         let metadata = std::fs::metadata(file).ok()?;
         Some(FileStamp { changed: metadata.modified().ok(), bytes: metadata.len(), inode: metadata.ino() })
-    };
-    files.iter().map(stamp).collect()
+    });
+    stamps.collect()
 }
 
 /// Reads a file of at most [`FILE_BYTES_MAX`] bytes.
@@ -112,10 +112,10 @@ fn file_stamps(files: &[PathBuf]) -> Vec<Option<FileStamp>> {
 /// # Errors
 /// The file cannot be read or is too long.
 pub fn read_bounded(path: &Path) -> Result<Vec<u8>, FileError> {
-    let read_error = |error: std::io::Error| FileError::new(path, error);
     let mut bytes = Vec::new();
-    let file = std::fs::File::open(path).map_err(read_error)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(read_error)?;
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| FileError::new(path, error))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(FileError::new(path, format!("is longer than {FILE_BYTES_MAX} bytes")));
     }
@@ -199,7 +199,8 @@ pub fn start_reloading(values: Vec<Arc<dyn Reload>>, metrics: SecurityMetrics) -
         let values = Arc::new(values);
         while !values.is_empty() {
             let is_requested = tokio::time::timeout(RELOAD_INTERVAL, requests.notified()).await.is_ok();
-            let (values, metrics) = (values.clone(), metrics.clone());
+            let values = values.clone();
+            let metrics = metrics.clone();
             let refreshed = tokio::task::spawn_blocking(move || {
                 if is_requested {
                     values.iter().for_each(|value| value.invalidate());

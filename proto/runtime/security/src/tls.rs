@@ -69,10 +69,11 @@ impl Identity {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
         let common_name = der::common_name(certificate.subject());
         let name = common_name.map_or_else(|| with_colons(certificate.serial()), str::to_owned);
-        let has_role = |role: &CertificateRole| certificate.valid_uri_names().any(|uri| uri == role.uri());
         Some(Identity {
             name,
-            role: [CertificateRole::Node, CertificateRole::Router].into_iter().find(has_role),
+            role: [CertificateRole::Node, CertificateRole::Router]
+                .into_iter()
+                .find(|role| certificate.valid_uri_names().any(|uri| uri == role.uri())),
         })
     }
 }

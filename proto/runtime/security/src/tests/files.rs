@@ -198,7 +198,8 @@ fn audit_log_rotates() {
         recorder.record(&record);
     }
     drop(recorder);
-    let (old, new) = (text(&folder.at("audit.jsonl.1")), text(&path));
+    let old = text(&folder.at("audit.jsonl.1"));
+    let new = text(&path);
     assert!(old.len() <= 4_000 && new.len() <= 4_000, "{} and {} bytes", old.len(), new.len());
     let lines: Vec<serde_json::Value> =
         old.lines().chain(new.lines()).map(|line| serde_json::from_str(line).unwrap()).collect();

@@ -77,9 +77,11 @@ fn certificate_must_contain_the_address_of_the_node() {
 
 #[test]
 fn all_problems_of_a_certificate_are_returned() {
-    let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
+    let ours = TestAuthority::new();
+    let theirs = TestAuthority::new();
     let mut expired = params(&["a"], None);
-    (expired.not_before, expired.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
+    expired.not_before = date_time_ymd(2020, 1, 1);
+    expired.not_after = date_time_ymd(2021, 1, 1);
     let CertificateReport { problems: found, warning } = check(&theirs, &ours, expired, NODE, Some("b"));
     assert!(warning.unwrap().contains("no authority in "));
     let expected = ["expired on 2021-01-01T00:00:00Z", "flotilla://node", "not valid for b"];
@@ -94,7 +96,8 @@ fn all_problems_of_a_certificate_are_returned() {
 
 #[test]
 fn members_can_trust_another_authority_than_the_own_one() {
-    let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
+    let ours = TestAuthority::new();
+    let theirs = TestAuthority::new();
     let CertificateReport { problems, warning } =
         check(&theirs, &ours, params(&[], Some(ROUTER)), ROUTER, None);
     assert!(problems.is_empty() && warning.is_some(), "{problems:?}");
@@ -108,7 +111,8 @@ fn node_needs_both_key_usages_and_router_only_one() {
         params.extended_key_usages = vec![usage.clone()];
         problems(&authority, params, role, None).len()
     };
-    let (client, server) = (ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth);
+    let client = ExtendedKeyUsagePurpose::ClientAuth;
+    let server = ExtendedKeyUsagePurpose::ServerAuth;
     assert_eq!((check(&client, NODE), check(&server, NODE)), (1, 1));
     assert_eq!((check(&client, ROUTER), check(&server, ROUTER)), (0, 1));
     // Others connect only to nodes, so a router needs no name.
@@ -120,7 +124,8 @@ fn node_needs_both_key_usages_and_router_only_one() {
 #[tokio::test]
 async fn rejected_certificate_is_a_permanent_reason() {
     let folder = TestFolder::new();
-    let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
+    let ours = TestAuthority::new();
+    let theirs = TestAuthority::new();
     let own = ours.sign(&folder, "own", Some(NODE.uri()));
     assert_eq!((role_in_file(&own.cert_file), role_in_file(&own.key_file)), (Some(NODE), None));
     let metrics = metrics();

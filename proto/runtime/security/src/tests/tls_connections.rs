@@ -63,7 +63,8 @@ fn dialer(folder: &TestFolder, authority: &TestAuthority, own: Option<Certificat
 #[tokio::test]
 async fn invalid_handshakes_are_rejected_without_blocking_others() {
     let folder = TestFolder::new();
-    let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
+    let ours = TestAuthority::new();
+    let theirs = TestAuthority::new();
     let own = ours.sign(&folder, "server", None);
     let server =
         TlsServer::new(&own, &ClientCertificates::Required(folder.put("ca.pem", &ours.pem)), metrics())
@@ -99,10 +100,13 @@ async fn invalid_handshakes_are_rejected_without_blocking_others() {
 #[tokio::test]
 async fn changed_certificates_are_used_for_new_connections() {
     let folder = TestFolder::new();
-    let (first, second) = (TestAuthority::new(), TestAuthority::new());
+    let first = TestAuthority::new();
+    let second = TestAuthority::new();
     let own = first.sign(&folder, "server", None);
     let server = TlsServer::new(&own, &ClientCertificates::NotRequested, metrics()).unwrap();
-    let (address, reloaded, metrics) = (echo(Some(server.clone())).await, server.watched(), metrics());
+    let address = echo(Some(server.clone())).await;
+    let reloaded = server.watched();
+    let metrics = metrics();
     let client = dialer(&folder, &first, None);
     let mut old = dial(&client, address).await.unwrap();
     assert_eq!(request_identity(&mut old).await.unwrap(), "-");
@@ -198,8 +202,8 @@ async fn members_need_all_configured_credentials() {
     for wrong in [None, Some(""), Some("cluster-key-one-012"), Some("cluster-key-one-01234"), Some("x")] {
         assert!(matches!(member(&by_key, wrong, None), Err(ApiError::Unauthenticated(_))), "{wrong:?}");
     }
-    let (node, router) =
-        (Some(("n2", Some(CertificateRole::Node))), Some(("r1", Some(CertificateRole::Router))));
+    let node = Some(("n2", Some(CertificateRole::Node)));
+    let router = Some(("r1", Some(CertificateRole::Router)));
     let by_both = ClusterTrust::new(Some(keys), Some(dialer.clone()), recorder());
     assert_eq!(member(&by_both, Some(one), node).unwrap(), "member n2");
     assert!(matches!(member(&by_both, Some(one), None), Err(ApiError::Unauthenticated(_))));

@@ -212,8 +212,9 @@ fn invalid_keys_and_a_missing_audience_are_rejected() {
         "PUBLIC KEY",
         &rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate().unwrap()),
     );
-    let (short, ec, none) =
-        (folder.put("short", "short"), folder.put("ec", ec), folder.put("none", "canary"));
+    let short = folder.put("short", "short");
+    let ec = folder.put("ec", ec);
+    let none = folder.put("none", "canary");
     let options = || JwtOptions { audience: "a".to_owned(), ..JwtOptions::default() };
     for (expected, options) in [
         ("at least 32 bytes", JwtOptions { hs_secret_file: Some(short), ..options() }),

@@ -50,12 +50,12 @@ impl MemberCertificate<'_> {
     /// # Errors
     /// A file cannot be read or is damaged.
     pub fn check(&self) -> Result<CertificateReport, FileError> {
-        let invalid = |reason: String| FileError::new(&self.own.cert_file, reason);
-        let chain = files::certificates(&read_bounded(&self.own.cert_file)?).map_err(invalid)?;
+        let chain = files::certificates(&read_bounded(&self.own.cert_file)?)
+            .map_err(|reason| self.invalid(reason))?;
         let authorities = files::authorities(&read_bounded(self.ca_file)?);
         let authorities = authorities.map_err(|reason| FileError::new(self.ca_file, reason))?;
         let Some((own, intermediates)) = chain.split_first() else { return Ok(CertificateReport::default()) };
-        let certificate = EndEntityCert::try_from(own).map_err(|error| invalid(error.to_string()))?;
+        let certificate = EndEntityCert::try_from(own).map_err(|error| self.invalid(error.to_string()))?;
         let algorithms = default_provider().signature_verification_algorithms.all;
         let verify = |usage: KeyUsage, time: UnixTime| {
             let anchors = &authorities.roots;
@@ -91,6 +91,10 @@ impl MemberCertificate<'_> {
             problems.extend(self.name_problem(&certificate));
         }
         Ok(CertificateReport { problems, warning })
+    }
+
+    fn invalid(&self, reason: String) -> FileError {
+        FileError::new(&self.own.cert_file, reason)
     }
 
     /// Returns why other members cannot connect to this node by its address.
