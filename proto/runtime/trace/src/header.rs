@@ -24,7 +24,10 @@ pub(crate) fn extract(headers: &HeaderMap) -> Option<SpanContext> {
 /// Parses `00-<32 hex digits: trace>-<16: span>-<2: flags>`.
 pub(crate) fn parse(text: &str) -> Option<SpanContext> {
     let mut parts = text.split('-');
-    let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    let version = parts.next()?;
+    let trace = parts.next()?;
+    let span = parts.next()?;
+    let flags = parts.next()?;
     let version = u8::try_from(hex(version, 2)?).ok()?;
     if version == u8::MAX || (version == 0 && parts.next().is_some()) {
         return None;
@@ -38,8 +41,7 @@ pub(crate) fn parse(text: &str) -> Option<SpanContext> {
 
 /// Parses a hexadecimal number with exactly `digits` lower-case digits.
 fn hex(text: &str, digits: usize) -> Option<u128> {
-    let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-    let is_valid = text.len() == digits && text.bytes().all(is_digit);
+    let is_valid = text.len() == digits && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     is_valid.then(|| u128::from_str_radix(text, 16).ok()).flatten()
 }
 

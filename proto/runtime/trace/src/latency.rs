@@ -101,8 +101,8 @@ impl LatencyHistograms {
 
 /// Returns the label values of a histogram, in the order of the names in `order`.
 pub(crate) fn values(metric: &Metric, order: &[String]) -> Vec<String> {
-    let value = |name: &String| metric.get_label().iter().find(|pair| pair.name() == name);
-    order.iter().filter_map(value).map(|pair| pair.value().to_owned()).collect()
+    let pairs = order.iter().filter_map(|name| metric.get_label().iter().find(|pair| pair.name() == name));
+    pairs.map(|pair| pair.value().to_owned()).collect()
 }
 
 impl Collector for LatencyHistograms {

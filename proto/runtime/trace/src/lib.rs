@@ -45,12 +45,11 @@ pub fn is_traced() -> bool {
 
 /// Returns the id of the current trace if it is exported.
 pub fn exported_trace_id() -> Option<String> {
-    let id = |context: &Context| {
+    Context::map_current(|context| {
         let span = context.span();
         let span_context = span.span_context();
         (span_context.is_valid() && span_context.is_sampled()).then(|| span_context.trace_id().to_string())
-    };
-    Context::map_current(id)
+    })
 }
 
 /// Creates a span for a step within a hop, for example `step!("propose", partition = 7)`. Outside of a trace, the span is

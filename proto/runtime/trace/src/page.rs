@@ -81,10 +81,12 @@ fn accepts_open_metrics(headers: &HeaderMap) -> bool {
     accepted.flat_map(|accept| accept.split(',')).any(|media_type| {
         let mut parts = media_type.split(';').map(str::trim);
         let is_open_metrics = parts.next().is_some_and(|name| name.eq_ignore_ascii_case(OPEN_METRICS));
-        let has_zero_weight =
-            |part: &str| part.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0_f64));
         is_open_metrics && !parts.any(has_zero_weight)
     })
+}
+
+fn has_zero_weight(part: &str) -> bool {
+    part.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0_f64))
 }
 
 /// Escapes a label value or a help text.
@@ -165,7 +167,8 @@ fn write_histogram(
         let labels = labels(pairs, Some(("le", &float(bound))));
         let _ = write!(text, "{name}_bucket{labels} {count}");
         if let Some(exemplar) = timings.and_then(|timings| timings.exemplar(&label_values, n)) {
-            let (trace, seconds) = (escaped(&exemplar.trace), float(exemplar.seconds));
+            let trace = escaped(&exemplar.trace);
+            let seconds = float(exemplar.seconds);
             let at = exemplar.at.as_secs_f64();
             let _ = write!(text, " # {{trace_id=\"{trace}\"}} {seconds} {at:.3}");
         }

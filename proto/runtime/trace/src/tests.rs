@@ -96,7 +96,8 @@ fn pass(arrives: &Request<()>, leaves: &mut Request<()>) {
 
 #[test]
 fn hops_without_a_trace_do_not_allocate() {
-    let (arrives, mut leaves) = (request(UPSERT), request(UPSERT));
+    let arrives = request(UPSERT);
+    let mut leaves = request(UPSERT);
     // The first request initializes the thread and the callsite.
     pass(&arrives, &mut leaves);
     assert_eq!(allocation_counter::measure(|| pass(&arrives, &mut leaves)).count_total, 0);
@@ -126,7 +127,8 @@ async fn hops_are_nested_spans() {
     })
     .await;
     let one = |kind: SpanKind| spans.iter().find(|span| span.span_kind == kind).unwrap();
-    let (served, called) = (one(SpanKind::Server), one(SpanKind::Client));
+    let served = one(SpanKind::Server);
+    let called = one(SpanKind::Client);
     let parent = header::parse(PARENT).unwrap();
     assert_eq!(served.name, "flotilla.v1.Records/Upsert");
     assert_eq!(
