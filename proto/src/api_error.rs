@@ -104,7 +104,8 @@ impl std::fmt::Display for ApiError {
                 write!(f, "{what}; try again in {} ms", retry_after.as_millis())
             }
             ApiError::TenantLimitReached { tenant, limit, max, retry_after } => {
-                let (limit, millis) = (limit.name(), retry_after.as_millis());
+                let limit = limit.name();
+                let millis = retry_after.as_millis();
                 write!(f, "tenant `{tenant}` has reached the limit {limit} = {max}; try again in {millis} ms")
             }
             ApiError::Unauthenticated(reason)
@@ -364,7 +365,8 @@ mod tests {
 
     #[test]
     fn tenant_limit_contains_value_and_retry_delay() {
-        let (limit, retry_after) = (TenantLimit::Collections, Duration::from_secs(60));
+        let limit = TenantLimit::Collections;
+        let retry_after = Duration::from_secs(60);
         let status = Status::from(ApiError::TenantLimitReached {
             tenant: "acme".into(),
             limit,

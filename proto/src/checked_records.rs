@@ -120,8 +120,10 @@ impl CheckedRecords {
         let mut records = self.0.records.lock().unwrap_or_else(PoisonError::into_inner);
         let mut rest = records.iter_mut();
         // Shared bytes never change, so equal addresses mean equal records.
-        let is_same = |a: &Bytes, b: &Bytes| a.as_ptr() == b.as_ptr() && a.len() == b.len();
-        encoded.iter().map(|bytes| rest.find(|(original, _)| is_same(original, bytes))?.1.take()).collect()
+        encoded
+            .iter()
+            .map(|bytes| rest.find(|(original, _)| std::ptr::eq(&original[..], &bytes[..]))?.1.take())
+            .collect()
     }
 }
 

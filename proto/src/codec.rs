@@ -79,7 +79,8 @@ mod tests {
             let sent = frame.into_data().unwrap();
             // The frame starts with a flag and the length.
             assert_eq!(v1::GetRequest::decode(&sent[5..]).unwrap(), message);
-            let (needed, taken) = (sent.len(), sent.try_into_mut().unwrap().capacity());
+            let needed = sent.len();
+            let taken = sent.try_into_mut().unwrap().capacity();
             assert!(taken <= needed.max(8 << 10), "allocated {taken} bytes for {needed}");
         }
     }

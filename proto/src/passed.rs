@@ -318,10 +318,12 @@ mod tests {
     #[test]
     fn requests_match_the_service_messages() {
         let record = v1::Record { version: 3, ..Default::default() };
-        let (collection, records) = ("c".to_owned(), vec![record]);
+        let collection = "c".to_owned();
+        let records = vec![record];
         let bytes: Vec<Bytes> = records.iter().map(|record| record.encode_to_vec().into()).collect();
         let request = Some(v1::RequestId { client: 1, serial: 2 });
-        let (mode, ttl_ms) = (v1::WriteMode::IfVersion.into(), 5);
+        let mode = v1::WriteMode::IfVersion.into();
+        let ttl_ms = 5;
         let condition = Some(v1::Filter::default());
         let expected = v1::UpsertRequest {
             condition: condition.clone(),
@@ -332,7 +334,8 @@ mod tests {
             ttl_ms,
         };
         let decoded = UpsertRequest::decode(&*expected.encode_to_vec()).unwrap();
-        let (decoded_records, decoded_collection) = (bytes.clone(), collection.clone());
+        let decoded_records = bytes.clone();
+        let decoded_collection = collection.clone();
         assert_eq!(
             decoded,
             UpsertRequest {

@@ -67,13 +67,12 @@ pub enum Collections {
 impl Collections {
     /// Returns whether the grant covers the collection `name`, by its full name or by a prefix.
     pub fn include(&self, name: &str) -> bool {
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
-            None => name == pattern,
-        };
         match self {
             Collections::All => true,
-            Collections::Named(patterns) => patterns.iter().any(matches),
+            Collections::Named(patterns) => patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
+                Some(start) => name.starts_with(start),
+                None => name == pattern,
+            }),
         }
     }
 }

@@ -122,7 +122,8 @@ fn requests_of_web_pages_are_rejected() {
 
 #[test]
 fn gate_enforces_the_rules() {
-    let (open, denied) = (("accepted".to_owned(), None), (String::new(), Some(Code::PermissionDenied)));
+    let open = ("accepted".to_owned(), None);
+    let denied = (String::new(), Some(Code::PermissionDenied));
     assert_eq!(call_as("/flotilla.v1.Search/Search", Rights::DATA), open);
     assert_eq!(call_as("/flotilla.peer.v1.Peer/Join", Rights::PEER), open);
     assert_eq!(call_as("/flotilla.peer.v1.Peer/Join", Rights::DATA), denied);

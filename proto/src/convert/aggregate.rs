@@ -53,7 +53,8 @@ fn convert_level(
     check_max("aggregations", "levels", AGGREGATION_DEPTH_MAX, depth)?;
     *total += wire.len();
     check_max("aggregations", "aggregations", AGGREGATIONS_MAX, *total)?;
-    let convert = |(name, wire): (String, v1::Aggregation)| {
+    let mut level = Vec::with_capacity(wire.len());
+    for (name, wire) in wire {
         let location = format!("{location}.{name}");
         if name.is_empty() {
             return Err(Violation::new(location, "the name is empty"));
@@ -71,9 +72,9 @@ fn convert_level(
         let nested = convert_level(&location, wire.aggregations, spec, depth + 1, total)?;
         let aggregation = Aggregation { nested, ..aggregation };
         let aggregation = with_group_selection(&location, aggregation, wire.order_by, wire.having)?;
-        Ok(NamedAggregation { name, aggregation })
-    };
-    wire.into_iter().map(convert).collect()
+        level.push(NamedAggregation { name, aggregation });
+    }
+    Ok(level)
 }
 
 fn field_from_wire(
@@ -109,22 +110,21 @@ fn kind_from_wire(
     declared: Option<FieldType>,
 ) -> Result<AggregationKind, Violation> {
     use v1::aggregation::Kind as WireKind;
-    let reject = |reason: String| Err(Violation::new(location, reason));
     let is_number = matches!(declared, None | Some(FieldType::Integer | FieldType::Float));
     let is_time = declared == Some(FieldType::Datetime);
     // For these types, a text bound represents a time or a UUID.
     let text_type = declared.filter(|kind| matches!(kind, FieldType::Datetime | FieldType::Uuid));
     let declared = declared.map_or("undeclared", FieldType::name);
     Ok(match wire {
-        None => return reject("the kind of aggregation is missing".to_owned()),
+        None => return reject(location, "the kind of aggregation is missing".to_owned()),
         Some(WireKind::Metric(metric)) => match metric_of(location, metric)? {
             metric @ (Metric::Count | Metric::Stats) => AggregationKind::Metric(metric),
-            Metric::Sum if is_time => return reject("datetimes have no sum".to_owned()),
+            Metric::Sum if is_time => return reject(location, "datetimes have no sum".to_owned()),
             metric if is_number || is_time => AggregationKind::Metric(metric),
-            _ => return reject(format!("it needs numbers, the field is declared as {declared}")),
+            _ => return reject(location, format!("it needs numbers, the field is declared as {declared}")),
         },
         Some(WireKind::Percentiles(_) | WireKind::Histogram(_)) if !is_number => {
-            return reject(format!("it needs numbers, the field is declared as {declared}"));
+            return reject(location, format!("it needs numbers, the field is declared as {declared}"));
         }
         Some(WireKind::Percentiles(options)) => percents(location, options.percents)?,
         Some(WireKind::Cardinality(options)) => AggregationKind::Cardinality(if options.exact {
@@ -136,20 +136,25 @@ fn kind_from_wire(
         Some(WireKind::Ranges(options)) => ranges(location, options, text_type)?,
         Some(WireKind::Histogram(Histogram { interval, offset, with_empty: _ })) => {
             if !(interval.is_finite() && interval > 0.0) {
-                return reject(format!("interval: must be above 0, got {interval}"));
+                return reject(location, format!("interval: must be above 0, got {interval}"));
             }
             if !offset.is_finite() {
-                return reject(format!("offset: must be finite, got {offset}"));
+                return reject(location, format!("offset: must be finite, got {offset}"));
             }
             AggregationKind::Histogram(NumberIntervals::new(interval, offset))
         }
         Some(WireKind::DateHistogram(_)) if !is_time => {
-            return reject(format!(
-                "it needs a field that is declared as datetime, but this one is {declared}"
-            ));
+            return reject(
+                location,
+                format!("it needs a field that is declared as datetime, but this one is {declared}"),
+            );
         }
         Some(WireKind::DateHistogram(options)) => date_intervals(location, options)?,
     })
+}
+
+fn reject<T>(location: &str, reason: String) -> Result<T, Violation> {
+    Err(Violation::new(location, reason))
 }
 
 fn with_empty(wire: &Option<v1::aggregation::Kind>) -> bool {
@@ -211,37 +216,40 @@ fn ranges(
     if options.ranges.is_empty() {
         return Err(Violation::new(format!("{location}.ranges"), "at least one is needed"));
     }
-    let convert = |(index, range): (usize, v1::aggregation::Range)| {
+    let mut ranges = Vec::with_capacity(options.ranges.len());
+    for (index, range) in options.ranges.into_iter().enumerate() {
         let location = format!("{location}.ranges[{index}]");
         check_max(&location, "bytes in the name", NAME_BYTES_MAX, range.name.len())?;
-        let bound = |side: &str, value: Option<v1::Value>| {
-            let Some(value) = value else { return Ok(None) };
-            let location = format!("{location}.{side}");
-            let value = value_from_wire(&location, value)?;
-            let scalar = Scalar::of(&value, text_type).filter(|scalar| !matches!(scalar, Scalar::Bool(_)));
-            let scalar = scalar.ok_or_else(|| {
-                Violation::new(
-                    location,
-                    format!("a value of type {} is not a valid bound", value.type_name()),
-                )
-            })?;
-            Ok(Some((scalar, value)))
+        let from = bound_from_wire(&location, "from", text_type, range.from)?;
+        let to = bound_from_wire(&location, "to", text_type, range.to)?;
+        let name = if range.name.is_empty() {
+            format!("{} to {}", bound_label(&from), bound_label(&to))
+        } else {
+            range.name
         };
-        let (from, to) = (bound("from", range.from)?, bound("to", range.to)?);
-        let name = match range.name {
-            name if name.is_empty() => {
-                let label = |bound: &Option<(Scalar, Value)>| {
-                    bound.as_ref().map_or("*".to_owned(), |b| bound_text(&b.1))
-                };
-                format!("{} to {}", label(&from), label(&to))
-            }
-            name => name,
-        };
-        Ok(ValueRange { name, from: from.map(|bound| bound.0), to: to.map(|bound| bound.0) })
-    };
-    Ok(AggregationKind::Ranges(
-        options.ranges.into_iter().enumerate().map(convert).collect::<Result<_, Violation>>()?,
-    ))
+        ranges.push(ValueRange { name, from: from.map(|bound| bound.0), to: to.map(|bound| bound.0) });
+    }
+    Ok(AggregationKind::Ranges(ranges))
+}
+
+fn bound_from_wire(
+    location: &str,
+    side: &str,
+    text_type: Option<FieldType>,
+    value: Option<v1::Value>,
+) -> Result<Option<(Scalar, Value)>, Violation> {
+    let Some(value) = value else { return Ok(None) };
+    let location = format!("{location}.{side}");
+    let value = value_from_wire(&location, value)?;
+    let scalar = Scalar::of(&value, text_type).filter(|scalar| !matches!(scalar, Scalar::Bool(_)));
+    let scalar = scalar.ok_or_else(|| {
+        Violation::new(location, format!("a value of type {} is not a valid bound", value.type_name()))
+    })?;
+    Ok(Some((scalar, value)))
+}
+
+fn bound_label(bound: &Option<(Scalar, Value)>) -> String {
+    bound.as_ref().map_or("*".to_owned(), |b| bound_text(&b.1))
 }
 
 fn bound_text(value: &Value) -> String {
@@ -320,11 +328,11 @@ fn results(
     partials: Vec<PartialAggregation>,
     budget: &mut EmptyGroupBudget,
 ) -> Result<Results, Violation> {
-    let convert = |(named, partial): (&NamedAggregation, PartialAggregation)| {
+    let results = aggregations.iter().zip(partials).map(|(named, partial)| {
         let kind = Some(result_to_wire(&named.aggregation, partial, budget)?);
         Ok((named.name.clone(), v1::AggregationResult { kind }))
-    };
-    aggregations.iter().zip(partials).map(convert).collect()
+    });
+    results.collect()
 }
 
 fn result_to_wire(
@@ -365,14 +373,9 @@ fn metric_result(moments: &Moments, metric: Metric, kind: Option<FieldType>) -> 
     if metric != Metric::Stats {
         return result::Kind::Value(value_to_wire(&moments.metric(metric, kind).unwrap_or(Value::Null)));
     }
-    let some = |metric: Metric| moments.metric(metric, kind).as_ref().map(value_to_wire);
-    result::Kind::Stats(result::Stats {
-        count: moments.value_count(),
-        sum: some(Metric::Sum),
-        avg: some(Metric::Avg),
-        min: some(Metric::Min),
-        max: some(Metric::Max),
-    })
+    let [sum, avg, min, max] = [Metric::Sum, Metric::Avg, Metric::Min, Metric::Max]
+        .map(|metric| moments.metric(metric, kind).as_ref().map(value_to_wire));
+    result::Kind::Stats(result::Stats { count: moments.value_count(), sum, avg, min, max })
 }
 
 fn buckets_to_wire(
@@ -381,34 +384,32 @@ fn buckets_to_wire(
     kind: Option<FieldType>,
     budget: &mut EmptyGroupBudget,
 ) -> Result<result::Buckets, Violation> {
-    let mut bucket = |value: Value, group: Group| {
-        let results = results(&aggregation.nested, group.nested, budget)?;
-        Ok(result::Bucket { value: Some(value_to_wire(&value)), count: group.count, results })
-    };
     let groups = aggregation.select_groups(groups);
     let Groups { other_count, count_error_max, missing_count, .. } = groups;
-    let buckets: Result<Vec<_>, Violation> = match &aggregation.kind {
+    let mut buckets = Vec::with_capacity(groups.list.len());
+    for group in groups.list {
+        let value = Some(value_to_wire(&bucket_value(aggregation, &group, kind)));
+        let results = results(&aggregation.nested, group.nested, budget)?;
+        buckets.push(result::Bucket { value, count: group.count, results });
+    }
+    Ok(result::Buckets { buckets, other_count, count_error_max, missing_count })
+}
+
+/// Returns the value that identifies a group in a response: the name of its range, the start of its interval, or its term.
+fn bucket_value(aggregation: &Aggregation, group: &Group, kind: Option<FieldType>) -> Value {
+    match &aggregation.kind {
         AggregationKind::Ranges(value_ranges) => {
-            let range_name = |group: &Group| {
-                let GroupName::Index(index) = group.name else { return Value::Null };
-                let range = usize::try_from(index).ok().and_then(|index| value_ranges.get(index));
-                range.map_or(Value::Null, |range| Value::Text(range.name.clone()))
-            };
-            groups.list.into_iter().map(|group| bucket(range_name(&group), group)).collect()
+            let GroupName::Index(index) = group.name else { return Value::Null };
+            let range = usize::try_from(index).ok().and_then(|index| value_ranges.get(index));
+            range.map_or(Value::Null, |range| Value::Text(range.name.clone()))
         }
         AggregationKind::Histogram(intervals) => {
-            let start = |group: &Group| {
-                let GroupName::Whole(index) = group.name else { return Value::Null };
-                intervals.start(index, kind)
-            };
-            groups.list.into_iter().map(|group| bucket(start(&group), group)).collect()
+            let GroupName::Whole(index) = group.name else { return Value::Null };
+            intervals.start(index, kind)
         }
-        AggregationKind::DateHistogram(intervals) => {
-            groups.list.into_iter().map(|group| bucket(start_value(&group, &intervals.zone), group)).collect()
-        }
-        _ => groups.list.into_iter().map(|group| bucket(group.name.value(kind), group)).collect(),
-    };
-    Ok(result::Buckets { buckets: buckets?, other_count, count_error_max, missing_count })
+        AggregationKind::DateHistogram(intervals) => start_value(group, &intervals.zone),
+        _ => group.name.value(kind),
+    }
 }
 
 /// Returns the start of a group of a date histogram.

@@ -9,12 +9,12 @@ use crate::v1;
 
 /// Converts the vectors that a collection has or had.
 pub fn columns_to_wire(slots: &[VectorSlot]) -> Vec<v1::VectorColumn> {
-    let to_wire = |slot: &VectorSlot| v1::VectorColumn {
+    let columns = slots.iter().map(|slot| v1::VectorColumn {
         column: slot.column.clone(),
         params: Some(vector_to_wire(&slot.spec)),
         is_dropped: slot.is_dropped,
-    };
-    slots.iter().map(to_wire).collect()
+    });
+    columns.collect()
 }
 
 /// Converts a description and the owners of its slots. The result has no tenant and no aliases.
@@ -37,23 +37,23 @@ pub fn schema_from_wire(schema: &v1::CollectionSchema) -> Result<(CollectionSpec
     }
     spec.check()?;
     let stored = spec.stored_vectors();
-    let has_column = |(name, vector): (&String, &flotilla_model::schema::VectorSpec)| {
+    let has_columns = spec.vectors.iter().all(|(name, vector)| {
         let slot = spec.vector_ordinal(name).and_then(|ordinal| stored.get(ordinal));
         slot.is_some_and(|slot| (slot.spec.dims, slot.spec.form) == (vector.dims, vector.form))
-    };
+    });
     let present = stored.iter().filter(|slot| !slot.is_dropped).count();
-    if present != spec.vectors.len() || !spec.vectors.iter().all(has_column) {
+    if present != spec.vectors.len() || !has_columns {
         return Err(Violation::new("schema.columns", "do not match the vectors of the collection"));
     }
     if schema.slots.len() != spec.strategy.slots() {
         let reason = format!("expected {} slots, got {}", spec.strategy.slots(), schema.slots.len());
         return Err(Violation::new("schema.slots", reason));
     }
-    let owner = |ordinal: &u32| {
+    let owners = schema.slots.iter().map(|ordinal| {
         let owner = u16::try_from(*ordinal).ok().filter(|_| *ordinal < spec.partitions);
         owner.ok_or_else(|| Violation::range("schema.slots", 0, spec.partitions - 1, *ordinal))
-    };
-    let slots = schema.slots.iter().map(owner).collect::<Result<_, _>>()?;
+    });
+    let slots = owners.collect::<Result<_, _>>()?;
     Ok((spec, slots))
 }
 

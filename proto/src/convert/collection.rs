@@ -34,7 +34,8 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
     let splits = splits.map(|(n, key)| key_from_wire(&format!("spec.split_points[{n}]"), Some(key)));
     let splits: Vec<Key> = splits.collect::<Result<_, _>>()?;
     let strategy = strategy_from_wire(spec.strategy, splits, &spec.shard_delimiter)?;
-    let (strict, replication_factor) = (spec.strict, spec.replication_factor);
+    let strict = spec.strict;
+    let replication_factor = spec.replication_factor;
     Ok(CollectionSpec {
         name: spec.name,
         vectors,
@@ -133,12 +134,12 @@ pub fn fields_from_wire(
 pub fn fields_to_wire(
     fields: &BTreeMap<String, FieldType>,
 ) -> (BTreeMap<String, i32>, BTreeMap<String, i32>) {
-    let kind = |(path, kind): (&String, &FieldType)| (path.clone(), field_type_to_wire(*kind).into());
-    let language = |(path, kind): (&String, &FieldType)| {
+    let kinds = fields.iter().map(|(path, kind)| (path.clone(), field_type_to_wire(*kind).into()));
+    let languages = fields.iter().filter_map(|(path, kind)| {
         let language: i32 = language_to_wire(kind.analyzer().language?).into();
         Some((path.clone(), language))
-    };
-    (fields.iter().map(kind).collect(), fields.iter().filter_map(language).collect())
+    });
+    (kinds.collect(), languages.collect())
 }
 
 /// Converts a field type without its language. `location` is the name of the fields in the request.
@@ -243,11 +244,11 @@ pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<V
         }
         Ok(v1::IndexKind::Flat) => IndexKind::Flat,
         Ok(v1::IndexKind::Lsh) => {
-            let (given, default) = (params.lsh.unwrap_or_default(), Lsh::default());
-            let or = |given: u32, default: u32| if given == 0 { default } else { given };
+            let given = params.lsh.unwrap_or_default();
+            let default = Lsh::default();
             IndexKind::Lsh(Lsh {
-                coarse: or(given.coarse, default.coarse),
-                fine: or(given.fine, default.fine),
+                coarse: nonzero_or(given.coarse, default.coarse),
+                fine: nonzero_or(given.fine, default.fine),
             })
         }
         Err(_) => {
@@ -308,12 +309,16 @@ fn hnsw_from_wire(name: &str, params: v1::HnswParams) -> Result<Hnsw, Violation>
             }
         },
     };
-    let or = |given: u32, preset: u32| if given == 0 { preset } else { given };
     Ok(Hnsw {
-        m: or(params.m, base.m),
-        ef_construction: or(params.ef_construction, base.ef_construction),
-        ef_search: or(params.ef_search, base.ef_search),
+        m: nonzero_or(params.m, base.m),
+        ef_construction: nonzero_or(params.ef_construction, base.ef_construction),
+        ef_search: nonzero_or(params.ef_search, base.ef_search),
     })
+}
+
+/// Zero means that a number is not set on the wire.
+fn nonzero_or(given: u32, preset: u32) -> u32 {
+    if given == 0 { preset } else { given }
 }
 
 pub(super) fn vector_to_wire(v: &VectorSpec) -> v1::VectorParams {
@@ -457,7 +462,8 @@ mod tests {
             assert_eq!(spec_from_wire(spec_to_wire(&spec)), Ok(spec));
         }
         let of = |strategy: v1::Strategy, delimiter: &str| {
-            let (strategy, shard_delimiter) = (strategy.into(), delimiter.to_owned());
+            let strategy = strategy.into();
+            let shard_delimiter = delimiter.to_owned();
             spec_from_wire(v1::CollectionSpec { strategy, shard_delimiter, ..Default::default() })
         };
         // The message omits a strategy that the server chooses.
@@ -520,7 +526,8 @@ mod tests {
             let vectors = [("v".into(), params)].into();
             spec_from_wire(v1::CollectionSpec { name: "c".into(), vectors, ..Default::default() })
         };
-        let (sparse, multi) = (v1::VectorKind::Sparse.into(), v1::VectorKind::Multi.into());
+        let sparse = v1::VectorKind::Sparse.into();
+        let multi = v1::VectorKind::Multi.into();
         let bit = v1::Datatype::Bit.into();
         let default = v1::VectorParams::default;
         let default_of = |dims| v1::VectorParams { dims, ..default() };

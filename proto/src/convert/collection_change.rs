@@ -86,21 +86,23 @@ pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::U
 /// Converts changes of aliases, and checks the new names.
 pub fn alias_changes_from_wire(changes: Vec<v1::AliasChange>) -> Result<Vec<AliasChange>, Violation> {
     check_max("changes", "changes", BATCH_MAX, changes.len())?;
-    let convert = |(n, v1::AliasChange { alias, action }): (usize, v1::AliasChange)| match action {
-        Some(Action::Collection(collection)) => {
-            check_collection(&format!("changes[{n}].alias"), &alias)?;
-            Ok(AliasChange::Set { alias, collection })
-        }
-        Some(Action::RenameTo(to)) => {
-            check_collection(&format!("changes[{n}].rename_to"), &to)?;
-            Ok(AliasChange::Rename { alias, to })
-        }
-        Some(Action::Remove(true)) => Ok(AliasChange::Remove { alias }),
-        Some(Action::Remove(false)) | None => {
-            Err(Violation::new(format!("changes[{n}]"), "has no action: set collection, remove or rename_to"))
-        }
-    };
-    changes.into_iter().enumerate().map(convert).collect()
+    let changes =
+        changes.into_iter().enumerate().map(|(n, v1::AliasChange { alias, action })| match action {
+            Some(Action::Collection(collection)) => {
+                check_collection(&format!("changes[{n}].alias"), &alias)?;
+                Ok(AliasChange::Set { alias, collection })
+            }
+            Some(Action::RenameTo(to)) => {
+                check_collection(&format!("changes[{n}].rename_to"), &to)?;
+                Ok(AliasChange::Rename { alias, to })
+            }
+            Some(Action::Remove(true)) => Ok(AliasChange::Remove { alias }),
+            Some(Action::Remove(false)) | None => Err(Violation::new(
+                format!("changes[{n}]"),
+                "has no action: set collection, remove or rename_to",
+            )),
+        });
+    changes.collect()
 }
 
 /// Converts the change of an alias to a message.

@@ -133,24 +133,24 @@ pub fn decode_key(field: &str, record: &[u8]) -> Result<Key, Violation> {
     if let Some(key) = fast_decoder::key(record) {
         return Ok(key);
     }
-    let invalid = |_| Violation::new(field, "is not a valid record");
-    let Some((kind, mut rest)) = find_field(number::KEY, record).map_err(invalid)? else {
+    let Some((kind, mut rest)) = find_field(number::KEY, record).map_err(|_| invalid_record(field))? else {
         return super::key_from_wire(field, None);
     };
     let mut key = v1::Key::default();
-    encoding::message::merge(kind, &mut key, &mut rest, DecodeContext::default()).map_err(invalid)?;
+    encoding::message::merge(kind, &mut key, &mut rest, DecodeContext::default())
+        .map_err(|_| invalid_record(field))?;
     super::key_from_wire(field, Some(key))
 }
 
 /// Returns the record with another key. `field` is its path in error messages.
 pub fn with_key(field: &str, mut record: &[u8], key: &Key) -> Result<Vec<u8>, Violation> {
-    let invalid = |_| Violation::new(field, "is not a valid record");
     let mut out = Vec::with_capacity(record.len() + key.encoded_len());
     encode_key(key, &mut out);
     while !record.is_empty() {
         let start = record;
-        let (found, kind) = encoding::decode_key(&mut record).map_err(invalid)?;
-        encoding::skip_field(kind, found, &mut record, DecodeContext::default()).map_err(invalid)?;
+        let (found, kind) = encoding::decode_key(&mut record).map_err(|_| invalid_record(field))?;
+        encoding::skip_field(kind, found, &mut record, DecodeContext::default())
+            .map_err(|_| invalid_record(field))?;
         if found != number::KEY {
             out.extend_from_slice(&start[..start.len() - record.len()]);
         }
@@ -160,12 +160,16 @@ pub fn with_key(field: &str, mut record: &[u8], key: &Key) -> Result<Vec<u8>, Vi
 
 /// Decodes only the version of a record. `field` is its path in error messages.
 pub fn decode_version(field: &str, record: &[u8]) -> Result<u64, Violation> {
-    let invalid = |_| Violation::new(field, "is not a valid record");
     let mut version = 0;
-    if let Some((kind, mut rest)) = find_field(number::VERSION, record).map_err(invalid)? {
-        encoding::uint64::merge(kind, &mut version, &mut rest, DecodeContext::default()).map_err(invalid)?;
+    if let Some((kind, mut rest)) = find_field(number::VERSION, record).map_err(|_| invalid_record(field))? {
+        encoding::uint64::merge(kind, &mut version, &mut rest, DecodeContext::default())
+            .map_err(|_| invalid_record(field))?;
     }
     Ok(version)
+}
+
+fn invalid_record(field: &str) -> Violation {
+    Violation::new(field, "is not a valid record")
 }
 
 /// Returns the wire type of the first field with this number, and the bytes that start with its value.
@@ -189,7 +193,9 @@ mod tests {
 
     /// Encodes the record after some other bytes, and uses the shortcut for short texts.
     fn encoded(record: &Record) -> Vec<u8> {
-        let (key, vectors, version) = (&record.key, record.vectors.clone(), record.version);
+        let key = &record.key;
+        let vectors = record.vectors.clone();
+        let version = record.version;
         let parts = RecordWithoutPayload {
             key,
             vectors: Some(vectors),

@@ -43,8 +43,11 @@ pub(super) mod tag {
 
 /// Decodes a record. Returns `None` if the encoding is unusual or invalid.
 pub(super) fn read_record(mut input: &[u8]) -> Option<Record> {
-    let (mut key, mut version, mut expires_at_ms) = (None, 0, None);
-    let (mut vectors, mut payload) = (BTreeMap::new(), Vec::new());
+    let mut key = None;
+    let mut version = 0;
+    let mut expires_at_ms = None;
+    let mut vectors = BTreeMap::new();
+    let mut payload = Vec::new();
     while let Some(tag) = next(&mut input) {
         match tag {
             tag::KEY if key.is_none() => key = Some(read_key(read_bytes(&mut input)?)?),

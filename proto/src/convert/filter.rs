@@ -35,16 +35,6 @@ pub fn check_expression_bytes(bytes: usize) -> Result<(), Violation> {
 
 fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
     check_max("filter", "levels", FILTER_DEPTH_MAX, depth)?;
-    let each = |list: v1::filter::List| {
-        list.filters.into_iter().map(|f| nested(f, depth + 1)).collect::<Result<Vec<Filter>, Violation>>()
-    };
-    let value = |field: &str, value: Option<v1::Value>| {
-        value_from_wire(&format!("filter.{field}"), value.unwrap_or_default())
-    };
-    let bounds = |r: v1::filter::Range| -> Result<Bounds, Violation> {
-        let bound = |v: Option<v1::Value>| v.map(|v| value(&r.field, Some(v))).transpose();
-        Ok(Bounds { gt: bound(r.gt)?, gte: bound(r.gte)?, lt: bound(r.lt)?, lte: bound(r.lte)? })
-    };
     Ok(match filter.kind {
         None => return Err(Violation::new("filter", "a condition is needed")),
         Some(Kind::Expression(expression)) => {
@@ -53,41 +43,38 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
             // The parser does not count the levels above the expression.
             nested(filter_to_wire(&parsed), depth)?
         }
-        Some(Kind::All(list)) => Filter::All(each(list)?),
-        Some(Kind::Any(list)) => Filter::Any(each(list)?),
+        Some(Kind::All(list)) => Filter::All(parts_from_wire(list.filters, depth)?),
+        Some(Kind::Any(list)) => Filter::Any(parts_from_wire(list.filters, depth)?),
         Some(Kind::Not(part)) => Filter::Not(Box::new(nested(*part, depth + 1)?)),
         Some(Kind::Equal(e)) => {
-            let wanted = value(&e.field, e.value)?;
+            let wanted = operand(&e.field, e.value)?;
             Filter::Equal(e.field, wanted)
         }
         Some(Kind::In(i)) => {
-            let wanted = i.values.into_iter().map(|v| value(&i.field, Some(v))).collect::<Result<_, _>>()?;
+            let wanted =
+                i.values.into_iter().map(|v| operand(&i.field, Some(v))).collect::<Result<_, _>>()?;
             Filter::In(i.field, wanted)
         }
         Some(Kind::Except(e)) => {
             let excluded =
-                e.values.into_iter().map(|v| value(&e.field, Some(v))).collect::<Result<_, _>>()?;
+                e.values.into_iter().map(|v| operand(&e.field, Some(v))).collect::<Result<_, _>>()?;
             Filter::Except(e.field, excluded)
         }
-        Some(Kind::Range(r)) => Filter::Range(r.field.clone(), bounds(r)?),
-        Some(Kind::DatetimeRange(r)) => Filter::DatetimeRange(r.field.clone(), bounds(r)?),
+        Some(Kind::Range(r)) => Filter::Range(r.field.clone(), bounds_from_wire(r)?),
+        Some(Kind::DatetimeRange(r)) => Filter::DatetimeRange(r.field.clone(), bounds_from_wire(r)?),
         Some(Kind::HasNull(n)) => Filter::HasNull(n.field),
         Some(Kind::HasVector(v)) => Filter::HasVector(v.name),
         Some(Kind::ValueCount(c)) => Filter::ValueCount { field: c.field, min: c.min, max: c.max },
-        Some(Kind::AtLeast(a)) => Filter::AtLeast(a.count, each(v1::filter::List { filters: a.filters })?),
+        Some(Kind::AtLeast(a)) => Filter::AtLeast(a.count, parts_from_wire(a.filters, depth)?),
         Some(Kind::Element(e)) => {
             let filter = Box::new(nested(*e.filter.unwrap_or_default(), depth + 1)?);
             Filter::Element { field: e.field, index: e.index, filter }
         }
         Some(Kind::WithinPolygon(p)) => {
-            let ring = |ring: v1::filter::Ring| match ring.degrees.as_chunks::<2>() {
-                (corners, []) => Ok(corners.to_vec()),
-                _ => Err(Violation::new(
-                    format!("filter.{}.within_polygon", p.field),
-                    format!("a ring needs two numbers for each corner, got {}", ring.degrees.len()),
-                )),
-            };
-            let rings = [p.exterior.unwrap_or_default()].into_iter().chain(p.holes).map(ring);
+            let rings = [p.exterior.unwrap_or_default()]
+                .into_iter()
+                .chain(p.holes)
+                .map(|ring| ring_from_wire(&p.field, ring));
             let rings = rings.collect::<Result<_, _>>()?;
             Filter::WithinPolygon(p.field, rings)
         }
@@ -110,20 +97,35 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
     })
 }
 
+fn parts_from_wire(parts: Vec<v1::Filter>, depth: usize) -> Result<Vec<Filter>, Violation> {
+    parts.into_iter().map(|part| nested(part, depth + 1)).collect()
+}
+
+fn operand(field: &str, value: Option<v1::Value>) -> Result<flotilla_model::record::Value, Violation> {
+    value_from_wire(&format!("filter.{field}"), value.unwrap_or_default())
+}
+
+fn bounds_from_wire(range: v1::filter::Range) -> Result<Bounds, Violation> {
+    let [gt, gte, lt, lte] = [range.gt, range.gte, range.lt, range.lte]
+        .map(|bound| bound.map(|bound| operand(&range.field, Some(bound))).transpose());
+    Ok(Bounds { gt: gt?, gte: gte?, lt: lt?, lte: lte? })
+}
+
+fn ring_from_wire(field: &str, ring: v1::filter::Ring) -> Result<Vec<[f64; 2]>, Violation> {
+    match ring.degrees.as_chunks::<2>() {
+        (corners, []) => Ok(corners.to_vec()),
+        _ => Err(Violation::new(
+            format!("filter.{field}.within_polygon"),
+            format!("a ring needs two numbers for each corner, got {}", ring.degrees.len()),
+        )),
+    }
+}
+
 /// Converts a filter to a message.
 pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
-    let list = |parts: &[Filter]| v1::filter::List { filters: parts.iter().map(filter_to_wire).collect() };
-    let bound = |value: &Option<flotilla_model::record::Value>| value.as_ref().map(value_to_wire);
-    let range = |field: &str, b: &Bounds| v1::filter::Range {
-        field: field.to_owned(),
-        gt: bound(&b.gt),
-        gte: bound(&b.gte),
-        lt: bound(&b.lt),
-        lte: bound(&b.lte),
-    };
     let kind = match filter {
-        Filter::All(parts) => Kind::All(list(parts)),
-        Filter::Any(parts) => Kind::Any(list(parts)),
+        Filter::All(parts) => Kind::All(list_to_wire(parts)),
+        Filter::Any(parts) => Kind::Any(list_to_wire(parts)),
         Filter::Not(part) => Kind::Not(Box::new(filter_to_wire(part))),
         Filter::Equal(field, value) => {
             Kind::Equal(v1::filter::Equal { field: field.clone(), value: Some(value_to_wire(value)) })
@@ -136,15 +138,15 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
             field: field.clone(),
             values: values.iter().map(value_to_wire).collect(),
         }),
-        Filter::Range(field, bounds) => Kind::Range(range(field, bounds)),
-        Filter::DatetimeRange(field, bounds) => Kind::DatetimeRange(range(field, bounds)),
+        Filter::Range(field, bounds) => Kind::Range(range_to_wire(field, bounds)),
+        Filter::DatetimeRange(field, bounds) => Kind::DatetimeRange(range_to_wire(field, bounds)),
         Filter::HasNull(field) => Kind::HasNull(v1::filter::HasNull { field: field.clone() }),
         Filter::HasVector(name) => Kind::HasVector(v1::filter::HasVector { name: name.clone() }),
         Filter::ValueCount { field, min, max } => {
             Kind::ValueCount(v1::filter::ValueCount { field: field.clone(), min: *min, max: *max })
         }
         Filter::AtLeast(count, parts) => {
-            Kind::AtLeast(v1::filter::AtLeast { count: *count, filters: list(parts).filters })
+            Kind::AtLeast(v1::filter::AtLeast { count: *count, filters: list_to_wire(parts).filters })
         }
         Filter::Element { field, index, filter } => {
             let filter = Some(Box::new(filter_to_wire(filter)));
@@ -192,6 +194,20 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
         Filter::Keys(keys) => Kind::Keys(v1::filter::Keys { keys: keys.iter().map(key_to_wire).collect() }),
     };
     v1::Filter { kind: Some(kind) }
+}
+
+fn list_to_wire(parts: &[Filter]) -> v1::filter::List {
+    v1::filter::List { filters: parts.iter().map(filter_to_wire).collect() }
+}
+
+fn range_to_wire(field: &str, bounds: &Bounds) -> v1::filter::Range {
+    v1::filter::Range {
+        field: field.to_owned(),
+        gt: bounds.gt.as_ref().map(value_to_wire),
+        gte: bounds.gte.as_ref().map(value_to_wire),
+        lt: bounds.lt.as_ref().map(value_to_wire),
+        lte: bounds.lte.as_ref().map(value_to_wire),
+    }
 }
 
 #[cfg(test)]

@@ -23,32 +23,40 @@ pub fn clauses_from_wire(location: &str, clauses: Vec<shard::TextClause>) -> Res
     check_max(location, "clauses", TEXT_WORDS_MAX, clauses.len())?;
     let terms = clauses.iter().map(|clause| clause.terms.len() + clause.forms.len()).sum();
     check_max(location, "terms", TEXT_EXPANSIONS_MAX + TEXT_WORDS_MAX, terms)?;
-    let term = |term: shard::TextTerm| {
+    clauses.into_iter().map(|clause| clause_from_wire(location, clause)).collect()
+}
+
+fn terms_from_wire(location: &str, terms: Vec<shard::TextTerm>) -> Result<Vec<(String, u32)>, Violation> {
+    let terms = terms.into_iter().map(|term| {
         check_max(location, "bytes of a term", TEXT_QUERY_BYTES_MAX, term.word.len())?;
         Ok((term.word, checked_edits(location, term.edits)?))
-    };
-    let clause = |clause: shard::TextClause| {
-        if !clause.weight.is_finite() || clause.weight < 0.0 {
-            return Err(Violation::new(
-                location,
-                format!("a weight is {}, expected a finite number of at least 0", clause.weight),
-            ));
-        }
-        let terms = clause.terms.into_iter().map(term).collect::<Result<_, Violation>>()?;
-        let forms = clause.forms.into_iter().map(term).collect::<Result<_, Violation>>()?;
-        Ok(Clause { terms, forms, weight: clause.weight })
-    };
-    clauses.into_iter().map(clause).collect()
+    });
+    terms.collect()
+}
+
+fn clause_from_wire(location: &str, clause: shard::TextClause) -> Result<Clause, Violation> {
+    if !clause.weight.is_finite() || clause.weight < 0.0 {
+        return Err(Violation::new(
+            location,
+            format!("a weight is {}, expected a finite number of at least 0", clause.weight),
+        ));
+    }
+    let terms = terms_from_wire(location, clause.terms)?;
+    let forms = terms_from_wire(location, clause.forms)?;
+    Ok(Clause { terms, forms, weight: clause.weight })
 }
 
 /// Converts a clause to a message.
 pub fn clause_to_wire(clause: &Clause) -> shard::TextClause {
-    let term = |(word, edits): &(String, u32)| shard::TextTerm { word: word.clone(), edits: *edits };
     shard::TextClause {
-        terms: clause.terms.iter().map(term).collect(),
+        terms: clause.terms.iter().map(term_to_wire).collect(),
         weight: clause.weight,
-        forms: clause.forms.iter().map(term).collect(),
+        forms: clause.forms.iter().map(term_to_wire).collect(),
     }
+}
+
+fn term_to_wire((word, edits): &(String, u32)) -> shard::TextTerm {
+    shard::TextTerm { word: word.clone(), edits: *edits }
 }
 
 /// Converts the words that a router wants to expand.
@@ -58,15 +66,16 @@ pub fn expansions_from_wire(
 ) -> Result<Vec<TermExpansion>, Violation> {
     // A word can match both terms and forms.
     check_max(location, "expansions", 2 * TEXT_WORDS_MAX, expansions.len())?;
-    let convert = |expansion: shard::TextExpansion| {
+    let expansions = expansions.into_iter().map(|expansion| {
         check_max(location, "bytes of a word", TEXT_QUERY_BYTES_MAX, expansion.word.len())?;
         let edits = u8::try_from(checked_edits(location, expansion.edits)?).unwrap_or(0);
-        Ok(match expansion.forms {
-            true => TermExpansion::of_forms(&expansion.word, expansion.prefix, edits),
-            false => TermExpansion::new(&expansion.word, expansion.prefix, edits),
+        Ok(if expansion.forms {
+            TermExpansion::of_forms(&expansion.word, expansion.prefix, edits)
+        } else {
+            TermExpansion::new(&expansion.word, expansion.prefix, edits)
         })
-    };
-    expansions.into_iter().map(convert).collect()
+    });
+    expansions.collect()
 }
 
 /// Converts a word to expand to a message.

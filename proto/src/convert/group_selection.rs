@@ -28,10 +28,10 @@ pub(super) fn with_group_selection(
     if let Some(order_by) = order_by {
         aggregation.order_by = group_order(&format!("{location}.order_by"), &aggregation, &order_by)?;
     }
-    let condition = |(index, having): (usize, Having)| {
-        group_condition(&format!("{location}.having[{index}]"), &aggregation, having)
-    };
-    let conditions = having.into_iter().enumerate().map(condition).collect::<Result<_, _>>()?;
+    let mut conditions = Vec::with_capacity(having.len());
+    for (index, having) in having.into_iter().enumerate() {
+        conditions.push(group_condition(&format!("{location}.having[{index}]"), &aggregation, having)?);
+    }
     Ok(Aggregation { having: conditions, ..aggregation })
 }
 
@@ -61,15 +61,15 @@ fn group_metric(location: &str, aggregation: &Aggregation, name: &str) -> Result
     if name.is_empty() {
         return Ok(GroupMetric::Count);
     }
-    let location = || format!("{location}.metric");
     let Some(index) = aggregation.nested.iter().position(|nested| nested.name == name) else {
-        return Err(Violation::new(location(), format!("the buckets contain no aggregation `{name}`")));
+        let reason = format!("the buckets contain no aggregation `{name}`");
+        return Err(Violation::new(format!("{location}.metric"), reason));
     };
     if !aggregation.nested[index].aggregation.has_single_result() {
         let reason = format!(
             "`{name}` has several results; use a count, sum, avg, min, max, cardinality or a single percentile"
         );
-        return Err(Violation::new(location(), reason));
+        return Err(Violation::new(format!("{location}.metric"), reason));
     }
     Ok(GroupMetric::Nested(index))
 }
@@ -84,32 +84,41 @@ fn group_condition(
         GroupMetric::Count => false,
         GroupMetric::Nested(index) => aggregation.nested[index].aggregation.results_in_datetime(),
     };
-    let scalar = |name: &str, value: v1::Value| {
-        let location = format!("{location}.{name}");
-        let value = value_from_wire(&location, value)?;
-        let covered = Scalar::covered_by(&value, is_time.then_some(FieldType::Datetime));
-        let is_valid = |scalar: &Scalar| match scalar {
-            Scalar::Int(_) | Scalar::Time(_) => true,
-            Scalar::Float(float) => float.is_finite(),
-            Scalar::Bool(_) | Scalar::Text(_) => false,
-        };
-        let expected = if is_time { "a datetime" } else { "a finite number" };
-        let invalid = || Violation::new(location, format!("must be {expected}, got {}", value.type_name()));
-        let covered = covered.filter(|covered| is_valid(covered.start()));
-        covered.map(|covered| range_bound(covered, name)).ok_or_else(invalid)
-    };
-    let bound = |names: [&str; 2], open: Option<v1::Value>, closed: Option<v1::Value>| match (open, closed) {
-        (None, None) => Ok(Bound::Unbounded),
-        (Some(value), None) => scalar(names[0], value).map(Bound::Excluded),
-        (None, Some(value)) => scalar(names[1], value).map(Bound::Included),
-        (Some(_), Some(_)) => {
-            Err(Violation::new(location, format!("takes one of {} and {}", names[0], names[1])))
-        }
-    };
-    let from = bound(["gt", "gte"], having.gt, having.gte)?;
-    let to = bound(["lt", "lte"], having.lt, having.lte)?;
+    let from = bound_from_wire(location, is_time, ["gt", "gte"], [having.gt, having.gte])?;
+    let to = bound_from_wire(location, is_time, ["lt", "lte"], [having.lt, having.lte])?;
     if matches!((&from, &to), (Bound::Unbounded, Bound::Unbounded)) {
         return Err(Violation::new(location, "needs at least one of gt, gte, lt, lte"));
     }
     Ok(GroupCondition { metric, from, to })
+}
+
+fn bound_scalar(location: &str, is_time: bool, name: &str, value: v1::Value) -> Result<Scalar, Violation> {
+    let location = format!("{location}.{name}");
+    let value = value_from_wire(&location, value)?;
+    let covered = Scalar::covered_by(&value, is_time.then_some(FieldType::Datetime));
+    let covered = covered.filter(|covered| match covered.start() {
+        Scalar::Int(_) | Scalar::Time(_) => true,
+        Scalar::Float(float) => float.is_finite(),
+        Scalar::Bool(_) | Scalar::Text(_) => false,
+    });
+    let expected = if is_time { "a datetime" } else { "a finite number" };
+    covered
+        .map(|covered| range_bound(covered, name))
+        .ok_or_else(|| Violation::new(location, format!("must be {expected}, got {}", value.type_name())))
+}
+
+fn bound_from_wire(
+    location: &str,
+    is_time: bool,
+    names: [&str; 2],
+    values: [Option<v1::Value>; 2],
+) -> Result<Bound<Scalar>, Violation> {
+    match values {
+        [None, None] => Ok(Bound::Unbounded),
+        [Some(value), None] => bound_scalar(location, is_time, names[0], value).map(Bound::Excluded),
+        [None, Some(value)] => bound_scalar(location, is_time, names[1], value).map(Bound::Included),
+        [Some(_), Some(_)] => {
+            Err(Violation::new(location, format!("takes one of {} and {}", names[0], names[1])))
+        }
+    }
 }

@@ -29,14 +29,14 @@ pub fn edit_from_wire(
 /// Converts a patch. `field` is its path in the request, for example `patches[3]`.
 pub fn patch_from_wire(field: &str, patch: v1::Patch) -> Result<Patch, Violation> {
     let v1::Patch { key, set, unset, vectors, unset_vectors, if_version } = patch;
-    let vector = |(name, vector): (String, v1::Vector)| {
+    let vectors = vectors.into_iter().map(|(name, vector)| {
         let vector = vector_from_wire(&format!("{field}.vectors[{name}]"), Some(vector))?;
         Ok((name, vector))
-    };
+    });
     Ok(Patch {
         key: key_from_wire(&format!("{field}.key"), key)?,
         edit: edit_from_wire(field, set, unset)?,
-        vectors: vectors.into_iter().map(vector).collect::<Result<_, Violation>>()?,
+        vectors: vectors.collect::<Result<_, Violation>>()?,
         unset_vectors,
         if_version,
     })

@@ -14,30 +14,30 @@ use crate::v1;
 
 /// Converts the placement of a collection to a message.
 pub fn placement_to_wire(placement: &CollectionPlacement) -> v1::CollectionPlacement {
-    let id_or_zero = |node: Option<NodeId>| node.map_or(0, |node| node.0);
-    let change = |c: ReplicaChange| v1::PartitionChange {
-        r#move: c.id,
-        add: id_or_zero(c.add),
-        remove: id_or_zero(c.remove),
-    };
-    let partition = |p: &Partition| v1::Partition {
-        id: p.id.0,
-        replicas: p.replicas.iter().map(|node| node.0).collect(),
-        learners: p.learners.iter().map(|node| node.0).collect(),
-        change: p.change.map(change),
-    };
-    let slot_move = |m: &SlotMove| v1::SlotMove {
-        r#move: m.id,
-        from: m.from.0,
-        to: m.to.0,
-        slots: m.slots.iter().map(|slot| u32::from(*slot)).collect(),
-    };
     v1::CollectionPlacement {
         collection: Some(collection_to_wire(placement)),
-        partitions: placement.partitions.iter().map(partition).collect(),
+        partitions: placement.partitions.iter().map(partition_to_wire).collect(),
         slots: placement.slots.iter().map(|owner| u32::from(*owner)).collect(),
-        slot_move: placement.slot_move.as_ref().map(slot_move),
+        slot_move: placement.slot_move.as_ref().map(|m| v1::SlotMove {
+            r#move: m.id,
+            from: m.from.0,
+            to: m.to.0,
+            slots: m.slots.iter().map(|slot| u32::from(*slot)).collect(),
+        }),
         tenancy: placement.tenancy.as_ref().map(tenancy_to_wire),
+    }
+}
+
+fn partition_to_wire(partition: &Partition) -> v1::Partition {
+    v1::Partition {
+        id: partition.id.0,
+        replicas: partition.replicas.iter().map(|node| node.0).collect(),
+        learners: partition.learners.iter().map(|node| node.0).collect(),
+        change: partition.change.map(|c| v1::PartitionChange {
+            r#move: c.id,
+            add: c.add.map_or(0, |node| node.0),
+            remove: c.remove.map_or(0, |node| node.0),
+        }),
     }
 }
 
@@ -65,28 +65,29 @@ pub fn placement_from_wire(placement: v1::CollectionPlacement) -> Result<Collect
         let description = format!("expected {slot_count} slots, got {}", placement.slots.len());
         return Err(Violation::new("placement.slots", description));
     }
-    let owner = |ordinal: u32| {
+    let owners = placement.slots.into_iter().map(|ordinal| {
         u16::try_from(ordinal).ok().filter(|o| usize::from(*o) < partitions.len()).ok_or_else(|| {
             Violation::range("placement.slots", 0, partitions.len().saturating_sub(1), ordinal)
         })
-    };
-    let slots = placement.slots.into_iter().map(owner).collect::<Result<_, _>>()?;
-    let slot = |slot: u32| {
-        let slot = u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < slot_count);
-        slot.ok_or_else(|| Violation::new("placement.slot_move", "contains a slot that does not exist"))
-    };
+    });
+    let slots = owners.collect::<Result<_, _>>()?;
     let slot_move = placement.slot_move.map(|m| {
         Ok::<_, Violation>(SlotMove {
             id: m.r#move,
             from: PartitionId(m.from),
             to: PartitionId(m.to),
-            slots: m.slots.into_iter().map(slot).collect::<Result<_, _>>()?,
+            slots: m.slots.into_iter().map(|slot| moved_slot(slot, slot_count)).collect::<Result<_, _>>()?,
         })
     });
     let slot_move = slot_move.transpose()?;
     let tenancy = placement.tenancy.map(tenancy_from_wire).transpose()?;
     let replacements = Replacements::default();
     Ok(CollectionPlacement { id, spec, epoch, partitions, slots, slot_move, replacements, tenancy })
+}
+
+fn moved_slot(slot: u32, slot_count: usize) -> Result<u16, Violation> {
+    let slot = u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < slot_count);
+    slot.ok_or_else(|| Violation::new("placement.slot_move", "contains a slot that does not exist"))
 }
 
 fn node_id(id: u64) -> Option<NodeId> {

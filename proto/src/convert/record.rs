@@ -133,7 +133,8 @@ pub fn record_from_wire(field: &str, record: v1::Record) -> Result<Record, Viola
         .map(|(name, value)| Ok((name, value_from_wire("payload", value)?)))
         .collect::<Result<Payload, Violation>>()
         .map_err(|violation| violation.with_prefix(field))?;
-    let (version, expires_at_ms) = (record.version, record.expires_at_ms);
+    let version = record.version;
+    let expires_at_ms = record.expires_at_ms;
     Ok(Record { key, vectors, payload, version, expires_at_ms })
 }
 

@@ -41,7 +41,8 @@ fn hash_number(number: u64, seed: u64) -> u64 {
 
 /// Hashes a map entry. Encoders can omit an empty name or an empty value.
 fn hash_entry(mut entry: &[u8], depth: usize) -> Option<u64> {
-    let (mut name, mut value): (&[u8], &[u8]) = (&[], &[]);
+    let mut name: &[u8] = &[];
+    let mut value: &[u8] = &[];
     while let Some(field) = next(&mut entry) {
         match field {
             tag::NAME => name = read_bytes(&mut entry)?,
@@ -66,9 +67,10 @@ fn hash_value(value: &[u8], depth: usize) -> Option<u64> {
     let mut hash = u64::from(is_map);
     while let Some(field) = next(&mut items) {
         let item = (field == tag::ITEM).then(|| read_bytes(&mut items))??;
-        hash = match is_map {
-            true => hash.wrapping_add(hash_entry(item, depth + 1)?),
-            false => hash_number(hash_value(item, depth + 1)?, hash),
+        hash = if is_map {
+            hash.wrapping_add(hash_entry(item, depth + 1)?)
+        } else {
+            hash_number(hash_value(item, depth + 1)?, hash)
         };
     }
     Some(hash_number(hash, 0))
@@ -139,7 +141,8 @@ mod tests {
     fn hash_ignores_the_order_of_map_entries() {
         let field = |name: &str, n: i64| record_to_encoded(&Record::new(7).field(name, n));
         let key = record_to_encoded(&Record::new(7));
-        let (a, b) = (field("a", 1), field("b", 2));
+        let a = field("a", 1);
+        let b = field("b", 2);
         let entries = |first: &[u8], second: &[u8]| {
             let record = [&key[..], &first[key.len()..], &second[key.len()..]].concat();
             record_hash("record", &record).unwrap()
@@ -149,7 +152,8 @@ mod tests {
         assert_ne!(entries(&a, &b), entries(&a, &a));
 
         // The integers 1 and 2, in a map within the payload.
-        let (one, two) = ([tag::INT, 1], [tag::INT, 2]);
+        let one = [tag::INT, 1];
+        let two = [tag::INT, 2];
         let nested = |entries: &[(&str, &[u8])]| {
             let map = encoded_map(entries);
             hash_value(&[&[tag::MAP, map.len() as u8][..], &map[..]].concat(), 0)
