@@ -41,12 +41,12 @@ struct Load {
 
 /// Returns a vector that depends only on the key.
 fn vector(key: u64) -> Vec<f32> {
-    let component = |index: u64| {
+    let components = (0..DIMS).map(|index| {
         let hash = (key * DIMS + index + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let hash = (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         f32::from((hash >> 48) as u16) / 65_536.0 - 0.5
-    };
-    (0..DIMS).map(component).collect()
+    });
+    components.collect()
 }
 
 fn records(write: u64) -> impl Iterator<Item = Record> {
@@ -104,10 +104,10 @@ impl Load {
         let expected: Vec<Record> = writes.iter().copied().flat_map(records).collect();
         let get = Get::new(expected.iter().map(|record| record.key.clone())).with(RecordParts::PAYLOAD);
         let found = self.measure("get", self.client.get(&self.collection, get)).await?.records;
-        let is_missing = |record: &&Record| {
+        let missing = expected.iter().filter(|record| {
             !found.iter().any(|other| other.key == record.key && other.payload == record.payload)
-        };
-        Some(expected.iter().filter(is_missing).count() as u64)
+        });
+        Some(missing.count() as u64)
     }
 
     /// Sends exact searches, which cost the shard nodes much more than the router. No cache contains their results.

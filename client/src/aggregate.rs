@@ -130,13 +130,12 @@ impl Aggregation {
         field: &str,
         ranges: impl IntoIterator<Item = (Option<Value>, Option<Value>)>,
     ) -> Aggregation {
-        let range = |(from, to): (Option<Value>, Option<Value>)| Range {
+        let ranges = ranges.into_iter().map(|(from, to)| Range {
             name: String::new(),
             from: from.as_ref().map(value_to_wire),
             to: to.as_ref().map(value_to_wire),
-        };
-        let ranges = ranges.into_iter().map(range).collect();
-        Aggregation::new(field, Kind::Ranges(Ranges { ranges }))
+        });
+        Aggregation::new(field, Kind::Ranges(Ranges { ranges: ranges.collect() }))
     }
 
     /// Buckets of numbers, each `interval` wide.
@@ -218,7 +217,10 @@ impl Aggregation {
     /// let large_shops = shops.having("revenue", Value::from(1_000)..);
     /// ```
     pub fn having(mut self, metric: &str, range: impl RangeBounds<Value>) -> Aggregation {
-        let (mut gt, mut gte, mut lt, mut lte) = (None, None, None, None);
+        let mut gt = None;
+        let mut gte = None;
+        let mut lt = None;
+        let mut lte = None;
         match range.start_bound() {
             Bound::Included(value) => gte = Some(value_to_wire(value)),
             Bound::Excluded(value) => gt = Some(value_to_wire(value)),
@@ -346,17 +348,15 @@ pub(crate) fn results_from_response(
 }
 
 fn result_from_response(result: v1::AggregationResult) -> Result<AggregationResult> {
-    let to_value = |value: v1::Value| value_from_wire("result", value).map_err(Error::invalid_response);
-    let to_optional_value = |value: Option<v1::Value>| value.map(to_value).transpose();
     Ok(match result.kind {
         None => AggregationResult::Value(Value::Null),
         Some(ResultKind::Value(value)) => AggregationResult::Value(to_value(value)?),
         Some(ResultKind::Stats(stats)) => AggregationResult::Stats {
             count: stats.count,
-            sum: to_optional_value(stats.sum)?,
-            avg: to_optional_value(stats.avg)?,
-            min: to_optional_value(stats.min)?,
-            max: to_optional_value(stats.max)?,
+            sum: stats.sum.map(to_value).transpose()?,
+            avg: stats.avg.map(to_value).transpose()?,
+            min: stats.min.map(to_value).transpose()?,
+            max: stats.max.map(to_value).transpose()?,
         },
         Some(ResultKind::Percentiles(percentiles)) => AggregationResult::Percentiles {
             values: percentiles.percents.into_iter().zip(percentiles.values).collect(),
@@ -373,6 +373,10 @@ fn result_from_response(result: v1::AggregationResult) -> Result<AggregationResu
             missing_count: buckets.missing_count,
         },
     })
+}
+
+fn to_value(value: v1::Value) -> Result<Value> {
+    value_from_wire("result", value).map_err(Error::invalid_response)
 }
 
 fn bucket_from_response(bucket: aggregation_result::Bucket) -> Result<Bucket> {

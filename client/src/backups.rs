@@ -12,10 +12,10 @@ macro_rules! calls {
         impl Client {
             $($(#[$doc])*
             pub async fn $name(&self, message: v1::$request) -> Result<v1::$response> {
-                let send = |channel, request| async move {
+                self.call_with_retries(message, ReadPreference::Master, |channel, request| async move {
                     BackupsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).$method(request).await
-                };
-                self.call_with_retries(message, ReadPreference::Master, send).await
+                })
+                .await
             })*
         }
     };

@@ -35,6 +35,14 @@ use crate::{Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens};
 
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
+/// Creates the `send` argument of a call: a closure that calls `$method` on the gRPC client `$service(channel)`.
+macro_rules! rpc {
+    ($service:path, $method:ident) => {
+        |channel, request| async move { $service(channel).$method(request).await }
+    };
+}
+pub(crate) use rpc;
+
 /// Options of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -197,13 +205,12 @@ impl Client {
     /// Returns [`ErrorKind::FixRequest`] if `traceparent` is invalid.
     pub fn with_traceparent(mut self, traceparent: &str) -> Result<Client> {
         let trace = Hop::from_traceparent(traceparent);
-        let invalid = || {
+        self.trace = Some(trace.ok_or_else(|| {
             let message = format!(
                 "invalid W3C traceparent `{traceparent}`: use `00-<trace id>-<span id>-<flags>` in hex"
             );
             Error::new(ErrorKind::FixRequest, message)
-        };
-        self.trace = Some(trace.ok_or_else(invalid)?);
+        })?);
         Ok(self)
     }
 
@@ -288,10 +295,10 @@ impl Client {
         let mut request = Request::new(message);
         request.set_timeout(self.options.timeout);
         let (metadata, extensions, message) = request.into_parts();
-        let send = |channel| {
+        let call = self.call_first_reachable(|channel| {
             send(channel, Request::from_parts(metadata.clone(), extensions.clone(), message.clone()))
-        };
-        Ok(self.call_first_reachable(send).await?.into_inner())
+        });
+        Ok(call.await?.into_inner())
     }
 
     /// Starts a call, usually a stream, at the first reachable host.
@@ -430,8 +437,9 @@ impl Client {
 
     /// Returns the placement map and the server version.
     pub async fn describe(&self) -> Result<(PlacementMap, String)> {
-        let send = |channel, request| async move { Client::cluster(channel).describe(request).await };
-        let response = self.call_with_retries(v1::DescribeRequest {}, ReadPreference::Master, send).await?;
+        let message = v1::DescribeRequest {};
+        let response =
+            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, describe)).await?;
         let map =
             response.placement.ok_or_else(|| Error::invalid_response("the placement map is missing"))?;
         Ok((map_from_wire(map).map_err(Error::invalid_response)?, response.version))
@@ -442,9 +450,10 @@ impl Client {
         &self,
         after_epoch: u64,
     ) -> Result<impl Stream<Item = Result<PlacementMap>> + Send + 'static + use<>> {
-        let watch =
-            |channel| async move { Client::cluster(channel).watch(v1::WatchRequest { after_epoch }).await };
-        let maps = self.call_first_reachable(watch).await?.into_inner();
+        let call = self.call_first_reachable(|channel| async move {
+            Client::cluster(channel).watch(v1::WatchRequest { after_epoch }).await
+        });
+        let maps = call.await?.into_inner();
         Ok(maps
             .map_err(Error::from)
             .and_then(|map| std::future::ready(map_from_wire(map).map_err(Error::invalid_response))))
@@ -452,8 +461,7 @@ impl Client {
 
     /// Returns whether the server is ready to serve.
     pub async fn health(&self) -> Result<bool> {
-        let send = |channel, request| async move { HealthClient::new(channel).check(request).await };
-        let response = self.call_once(HealthCheckRequest::default(), send).await?;
+        let response = self.call_once(HealthCheckRequest::default(), rpc!(HealthClient::new, check)).await?;
         Ok(response.status() == ServingStatus::Serving)
     }
 }

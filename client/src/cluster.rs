@@ -3,63 +3,60 @@
 use flotilla_proto::v1;
 use futures::{Stream, TryStreamExt as _};
 
+use crate::client::rpc;
 use crate::{Client, Error, ReadPreference, Result};
 
 impl Client {
     /// Returns the moves that a goal requires, without applying them.
     pub async fn plan(&self, goal: v1::PlanRequest) -> Result<v1::PlanResponse> {
-        let send = |channel, request| async move { Client::cluster(channel).plan(request).await };
-        self.call_with_retries(goal, ReadPreference::Master, send).await
+        self.call_with_retries(goal, ReadPreference::Master, rpc!(Client::cluster, plan)).await
     }
 
     /// Queues the moves of the plan that was made at `epoch` (0: of a new plan) and returns their ids.
     pub async fn apply(&self, goal: v1::PlanRequest, epoch: u64) -> Result<Vec<u64>> {
         let message = v1::ApplyRequest { plan: Some(goal), epoch };
-        let send = |channel, request| async move { Client::cluster(channel).apply(request).await };
-        Ok(self.call_once(message, send).await?.moves)
+        Ok(self.call_once(message, rpc!(Client::cluster, apply)).await?.moves)
     }
 
     /// Returns the queued, running and recently finished moves.
     pub async fn moves(&self) -> Result<v1::MovesResponse> {
-        let send = |channel, request| async move { Client::cluster(channel).moves(request).await };
-        self.call_with_retries(v1::MovesRequest {}, ReadPreference::Master, send).await
+        self.call_with_retries(v1::MovesRequest {}, ReadPreference::Master, rpc!(Client::cluster, moves))
+            .await
     }
 
     /// Pauses or resumes moves, aborts one (0: all), or limits the copy rate.
     pub async fn control(&self, message: v1::ControlRequest) -> Result<()> {
-        let send = |channel, request| async move { Client::cluster(channel).control(request).await };
-        self.call_once(message, send).await.map(drop)
+        self.call_once(message, rpc!(Client::cluster, control)).await.map(drop)
     }
 
     /// Returns the current, desired and minimum number of shard nodes.
     pub async fn status(&self) -> Result<v1::StatusResponse> {
-        let send = |channel, request| async move { Client::cluster(channel).status(request).await };
-        self.call_with_retries(v1::StatusRequest {}, ReadPreference::Master, send).await
+        self.call_with_retries(v1::StatusRequest {}, ReadPreference::Master, rpc!(Client::cluster, status))
+            .await
     }
 
     /// Like [`Client::status`], for an operator. Its limits and metrics determine the desired number for the next minute.
     pub async fn operate(&self, message: v1::OperateRequest) -> Result<v1::StatusResponse> {
-        let send = |channel, request| async move { Client::cluster(channel).operate(request).await };
-        self.call_with_retries(message, ReadPreference::Master, send).await
+        self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, operate)).await
     }
 
     /// Returns which nodes respond, their leaderships, their replicas that are behind, and whether they may restart.
     pub async fn nodes(&self) -> Result<v1::NodesResponse> {
-        let send = |channel, request| async move { Client::cluster(channel).nodes(request).await };
-        self.call_with_retries(v1::NodesRequest {}, ReadPreference::Master, send).await
+        self.call_with_retries(v1::NodesRequest {}, ReadPreference::Master, rpc!(Client::cluster, nodes))
+            .await
     }
 
     /// Requests a number of shard nodes; nodes with higher ordinals are drained. `None` cancels an earlier request.
     pub async fn scale(&self, to: Option<u32>) -> Result<v1::StatusResponse> {
-        let send = |channel, request| async move { Client::cluster(channel).scale(request).await };
-        Ok(self.call_once(v1::ScaleRequest { to }, send).await?.status.unwrap_or_default())
+        let response = self.call_once(v1::ScaleRequest { to }, rpc!(Client::cluster, scale)).await?;
+        Ok(response.status.unwrap_or_default())
     }
 
     /// Returns the usage and limits of tenants: by default the caller's tenant, or all tenants for an operator.
     pub async fn usage(&self, tenant: Option<&str>) -> Result<Vec<v1::TenantUsage>> {
         let message = v1::UsageRequest { tenant: tenant.unwrap_or_default().to_owned() };
-        let send = |channel, request| async move { Client::cluster(channel).usage(request).await };
-        Ok(self.call_with_retries(message, ReadPreference::Master, send).await?.tenants)
+        let call = self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, usage));
+        Ok(call.await?.tenants)
     }
 
     /// Compares the replicas of each partition at the same log index, for one collection or, with `None`, for all. `deep`
@@ -70,7 +67,6 @@ impl Client {
         deep: bool,
     ) -> Result<impl Stream<Item = Result<v1::VerifyResponse>> + Send + 'static + use<>> {
         let message = v1::VerifyRequest { collection: collection.unwrap_or_default().to_owned(), deep };
-        let send = |channel, request| async move { Client::cluster(channel).verify(request).await };
-        Ok(self.call_once(message, send).await?.map_err(Error::from))
+        Ok(self.call_once(message, rpc!(Client::cluster, verify)).await?.map_err(Error::from))
     }
 }

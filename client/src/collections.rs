@@ -10,6 +10,7 @@ use flotilla_proto::convert::{
 };
 use flotilla_proto::v1;
 
+use crate::client::rpc;
 use crate::{Client, Error, ReadPreference, Result};
 
 /// An existing collection.
@@ -41,47 +42,44 @@ impl Client {
     /// [`Strategy::SERVER_DEFAULT`](crate::Strategy::SERVER_DEFAULT), the configuration of the server selects the partitioning.
     pub async fn create_collection(&self, spec: &CollectionSpec) -> Result<Collection> {
         let message = v1::CreateCollectionRequest { spec: Some(spec_to_wire(spec)) };
-        let send = |channel, request| async move { Client::collections(channel).create(request).await };
-        let response = self.call_once(message, send).await?;
+        let response = self.call_once(message, rpc!(Client::collections, create)).await?;
         Ok(Collection { warnings: response.warnings, ..Collection::from_wire(response.collection)? })
     }
 
     /// Returns a collection and its status, summed over the partitions that responded (see its coverage).
     pub async fn get_collection(&self, name: &str) -> Result<(Collection, v1::CollectionStatus)> {
         let message = v1::GetCollectionRequest { name: name.to_owned() };
-        let send = |channel, request| async move { Client::collections(channel).get(request).await };
-        let response = self.call_with_retries(message, ReadPreference::Master, send).await?;
+        let response =
+            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, get)).await?;
         Ok((Collection::from_wire(response.collection)?, response.status.unwrap_or_default()))
     }
 
     /// Returns all collections, ordered by name.
     pub async fn list_collections(&self) -> Result<Vec<Collection>> {
         let message = v1::ListCollectionsRequest {};
-        let send = |channel, request| async move { Client::collections(channel).list(request).await };
-        let response = self.call_with_retries(message, ReadPreference::Master, send).await?;
+        let response =
+            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, list)).await?;
         response.collections.into_iter().map(|c| Collection::from_wire(Some(c))).collect()
     }
 
     /// Returns the name of the collection of each alias.
     pub async fn list_aliases(&self) -> Result<BTreeMap<String, String>> {
-        let send = |channel, request| async move { Client::collections(channel).list(request).await };
-        Ok(self.call_with_retries(v1::ListCollectionsRequest {}, ReadPreference::Master, send).await?.aliases)
+        let message = v1::ListCollectionsRequest {};
+        let call = self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, list));
+        Ok(call.await?.aliases)
     }
 
     /// Changes aliases in order, all or none. Each later call uses either the old or the new collection of an alias.
     pub async fn update_aliases(&self, changes: impl IntoIterator<Item = AliasChange>) -> Result<()> {
         let message =
             v1::UpdateAliasesRequest { changes: changes.into_iter().map(alias_change_to_wire).collect() };
-        let send =
-            |channel, request| async move { Client::collections(channel).update_aliases(request).await };
-        self.call_once(message, send).await.map(drop)
+        self.call_once(message, rpc!(Client::collections, update_aliases)).await.map(drop)
     }
 
     /// Adds and drops fields and vectors, and changes search defaults and the replication factor. Keeps everything else.
     pub async fn update_collection(&self, name: &str, change: &CollectionChange) -> Result<Collection> {
         let message = collection_change_to_wire(name, change);
-        let send = |channel, request| async move { Client::collections(channel).update(request).await };
-        let response = self.call_once(message, send).await?;
+        let response = self.call_once(message, rpc!(Client::collections, update)).await?;
         Collection::from_wire(response.collection)
     }
 
@@ -95,15 +93,13 @@ impl Client {
     ) -> Result<v1::CompactCollectionResponse> {
         let log_indexes = progress.unwrap_or_default().log_indexes;
         let message = v1::CompactCollectionRequest { name: name.unwrap_or_default().to_owned(), log_indexes };
-        let send = |channel, request| async move { Client::collections(channel).compact(request).await };
-        self.call_once(message, send).await
+        self.call_once(message, rpc!(Client::collections, compact)).await
     }
 
     /// Deletes a collection and all its records.
     pub async fn delete_collection(&self, name: &str) -> Result<()> {
         let message = v1::DeleteCollectionRequest { name: name.to_owned() };
-        let send = |channel, request| async move { Client::collections(channel).delete(request).await };
-        self.call_once(message, send).await?;
+        self.call_once(message, rpc!(Client::collections, delete)).await?;
         Ok(())
     }
 }

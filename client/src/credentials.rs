@@ -36,14 +36,12 @@ impl Credentials {
         if client_certificate.is_some() && self.ca_file.is_none() {
             return Err(invalid("a client certificate also requires a CA file to verify the server"));
         }
-        let new_dialer = |ca_file: &PathBuf| {
-            TlsClient::new(&TlsClientOptions {
-                ca_file: ca_file.clone(),
-                own: client_certificate.clone(),
-                expected_role: None,
-            })
-        };
-        let dialer = self.ca_file.as_ref().map(new_dialer).transpose().map_err(invalid)?;
+        let options = self.ca_file.clone().map(|ca_file| TlsClientOptions {
+            ca_file,
+            own: client_certificate,
+            expected_role: None,
+        });
+        let dialer = options.as_ref().map(TlsClient::new).transpose().map_err(invalid)?;
         Ok(LoadedCredentials { key: self.api_key.clone(), dialer })
     }
 }

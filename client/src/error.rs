@@ -76,14 +76,16 @@ const WAIT_DEFAULT: Duration = Duration::from_millis(500);
 
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
-        let wait = || status.get_details_retry_info().and_then(|info| info.retry_delay);
         let kind = match status.code() {
             _ if is_broken_connection(&status) => ErrorKind::Retry,
             Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => ErrorKind::FixRequest,
             Code::NotFound => ErrorKind::NotFound,
             Code::Unauthenticated | Code::PermissionDenied => ErrorKind::Denied,
             Code::AlreadyExists => ErrorKind::AlreadyExists,
-            Code::ResourceExhausted => ErrorKind::Wait(wait().unwrap_or(WAIT_DEFAULT)),
+            Code::ResourceExhausted => {
+                let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
+                ErrorKind::Wait(delay.unwrap_or(WAIT_DEFAULT))
+            }
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => ErrorKind::Retry,
             Code::FailedPrecondition => ErrorKind::Retry,
             _ => ErrorKind::Internal,

@@ -97,12 +97,12 @@ impl HostChannels {
             }
         }
         result?;
-        let connected_channel =
-            |index: usize| connected.iter().find(|(n, _)| *n == index).map(|(_, channel)| channel.clone());
         let mut opened = Vec::with_capacity(endpoints.len());
         for (index, (url, endpoint, dialer, is_master)) in endpoints.iter().enumerate() {
-            let channel =
-                connected_channel(index).unwrap_or_else(|| connect_lazily(endpoint, dialer.clone()));
+            let channel = match connected.iter().find(|(n, _)| *n == index) {
+                Some((_, channel)) => channel.clone(),
+                None => connect_lazily(endpoint, dialer.clone()),
+            };
             let probe = Some(ConnectionProbe::new(url, dialer.clone()));
             opened.push(Host { probe, ..Host::new(credentials.authenticated(channel)?, *is_master) });
         }
@@ -120,7 +120,8 @@ impl HostChannels {
     /// Returns the hosts in the order in which to try them.
     pub(crate) fn order(&self, preference: ReadPreference) -> Vec<usize> {
         let now = Instant::now();
-        let rank = |index: &usize| {
+        let mut order: Vec<usize> = (0..self.0.len()).collect();
+        order.sort_by_key(|index| {
             let host = &self.0[*index];
             let health = *host.health();
             let is_penalized = health
@@ -132,9 +133,7 @@ impl HostChannels {
                 ReadPreference::Replica => (is_penalized, host.is_master, 0),
                 ReadPreference::Nearest => (is_penalized, false, micros),
             }
-        };
-        let mut order: Vec<usize> = (0..self.0.len()).collect();
-        order.sort_by_key(rank);
+        });
         order
     }
 

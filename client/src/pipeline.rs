@@ -100,8 +100,12 @@ impl ReadPipelines {
             Err(ApiError::Unavailable("the read stream ended twice before a response arrived".to_owned())
                 .into())
         };
-        let timed_out = |_| ApiError::DeadlineExceeded(format!("the read timed out after {timeout_ms} ms"));
-        match tokio::time::timeout(time, response).await.map_err(timed_out)?? {
+        let Ok(response) = tokio::time::timeout(time, response).await else {
+            return Err(
+                ApiError::DeadlineExceeded(format!("the read timed out after {timeout_ms} ms")).into()
+            );
+        };
+        match response? {
             StreamResponse::Failure(failure) => {
                 let details = failure.details.into();
                 Err(Status::with_details(failure.code.into(), failure.message, details))
@@ -126,8 +130,6 @@ impl ReadPipelines {
 /// Runs one stream until the server or the last client closes it. If the stream fails, all pending reads receive the error.
 async fn run(channel: AuthenticatedChannel, reads: mpsc::Receiver<PendingRead>) {
     let waiting: Arc<Mutex<VecDeque<_>>> = Arc::default();
-    let next =
-        |waiting: &Mutex<VecDeque<_>>| waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let pending = waiting.clone();
     let requests = stream::unfold((reads, pending), |(mut reads, pending)| async move {
         let (request, response_tx) = reads.recv().await?;
@@ -141,7 +143,7 @@ async fn run(channel: AuthenticatedChannel, reads: mpsc::Receiver<PendingRead>) 
     let responses = async {
         let mut responses = Client::records(channel).pipeline(requests).await?.into_inner();
         while let Some(v1::PipelineResponse { response }) = responses.message().await? {
-            let Some(response_tx) = next(&waiting) else {
+            let Some(response_tx) = pop_front(&waiting) else {
                 return Err(Status::internal("unexpected response"));
             };
             // The caller may have timed out already.
@@ -151,9 +153,13 @@ async fn run(channel: AuthenticatedChannel, reads: mpsc::Receiver<PendingRead>) 
     };
     let outcome: Result<(), Status> = responses.await;
     drop(end);
-    while let Some(response_tx) = next(&waiting) {
+    while let Some(response_tx) = pop_front(&waiting) {
         if let Err(status) = &outcome {
             let _ = response_tx.send(Err(status.clone()));
         }
     }
+}
+
+fn pop_front<T>(waiting: &Mutex<VecDeque<T>>) -> Option<T> {
+    waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
 }

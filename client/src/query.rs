@@ -6,6 +6,7 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
 
+use crate::client::rpc;
 use crate::{
     Aggregation, Client, Filter, Highlight, Key, ReadOptions, RecommendQuery, RecordParts, Result,
     SearchResult, TextQuery, Value,
@@ -272,9 +273,9 @@ impl Client {
         let read = self.resolve_read(collection, query.read);
         let message =
             v1::QueryRequest { collection: collection.to_owned(), read: Some(read.to_wire()), ..query.wire };
-        let send = |channel, request| async move { Client::searching(channel).query(request).await };
         SearchResult::from_response(
-            self.call_with_retries(message, read.preference_or_default(), send).await?,
+            self.call_with_retries(message, read.preference_or_default(), rpc!(Client::searching, query))
+                .await?,
         )
     }
 }

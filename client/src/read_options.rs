@@ -140,11 +140,6 @@ impl ReadOptions {
             }
             Some(Consistency::Any) => (v1::Consistency::Any, 0),
         };
-        let token = |(partition, log_index): (PartitionId, LogIndex)| v1::PartitionIndex {
-            partition: partition.0,
-            log_index,
-            node: 0,
-        };
         let partial = if self.allow_partial == Some(true) {
             v1::PartialResults::Allow
         } else {
@@ -157,11 +152,15 @@ impl ReadOptions {
             // Linearizable reads contain all acknowledged writes, so they need no tokens.
             tokens: match consistency {
                 v1::Consistency::Linearizable => Vec::new(),
-                _ => self.tokens.iter().map(token).collect(),
+                _ => self.tokens.iter().map(token_to_wire).collect(),
             },
             partial: partial.into(),
         }
     }
+}
+
+fn token_to_wire((partition, log_index): (PartitionId, LogIndex)) -> v1::PartitionIndex {
+    v1::PartitionIndex { partition: partition.0, log_index, node: 0 }
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use flotilla_proto::v1::delete_request::Target;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
+use crate::client::rpc;
 use crate::write::{Conflict, take_warnings, upsert_request};
 use crate::{Client, Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens, WriteMode, request_id};
 
@@ -168,10 +169,7 @@ impl ScanPage {
     /// # Errors
     /// If the page does not show the state of the first page.
     fn into_unchanged_records(self) -> Result<Vec<Record>> {
-        match self.state_changed {
-            true => Err(Error::new(ErrorKind::Retry, STATE_CHANGED)),
-            false => Ok(self.records),
-        }
+        if self.state_changed { Err(Error::new(ErrorKind::Retry, STATE_CHANGED)) } else { Ok(self.records) }
     }
 }
 
@@ -298,22 +296,23 @@ impl Client {
         collection: &str,
         batches: impl Stream<Item = Vec<Record>> + Send + 'static,
     ) -> Result<UpsertResult> {
-        let (mut id, collection_name) = (request_id::new_client_id(), collection.to_owned());
+        let mut id = request_id::new_client_id();
+        let collection_name = collection.to_owned();
         let messages = batches.map(move |records| {
             id.serial += 1;
             upsert_request(&collection_name, &records, id)
         });
         // The batches can be consumed only once, so only one host can receive them.
         let messages = std::sync::Mutex::new(Some(messages));
-        let send = |channel| {
+        let call = self.call_first_reachable(|channel| {
             let messages = messages.lock().unwrap_or_else(PoisonError::into_inner).take();
             async move {
                 let messages = messages
                     .ok_or_else(|| Status::unavailable("no server responded; send the batches again"))?;
                 Client::encoded_records(channel).upsert_stream(messages).await
             }
-        };
-        let mut response = self.call_first_reachable(send).await?.into_inner();
+        });
+        let mut response = call.await?.into_inner();
         let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(UpsertResult {
@@ -368,10 +367,13 @@ impl Client {
 
     async fn delete(&self, collection: &str, target: Target) -> Result<DeleteResult> {
         let reserved = self.reserve_request_id();
-        let (target, request) = (Some(target), Some(reserved.id));
-        let message = v1::DeleteRequest { collection: collection.to_owned(), target, request };
-        let send = |channel, request| async move { Client::records(channel).delete(request).await };
-        let mut response = self.call_with_retries(message, ReadPreference::Master, send).await?;
+        let message = v1::DeleteRequest {
+            collection: collection.to_owned(),
+            target: Some(target),
+            request: Some(reserved.id),
+        };
+        let mut response =
+            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::records, delete)).await?;
         let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(DeleteResult { deleted: response.deleted, warnings, tokens })
@@ -423,11 +425,11 @@ impl Client {
         scan: Scan,
     ) -> Result<impl Stream<Item = Result<ScanPage>> + Send + 'static + use<>> {
         let (message, _) = scan.into_request(self, collection);
-        let send = |channel| {
+        let call = self.call_first_reachable(|channel| {
             let message = message.clone();
             async move { Client::records(channel).scan_stream(message).await }
-        };
-        let pages = self.call_first_reachable(send).await?.into_inner();
+        });
+        let pages = call.await?.into_inner();
         Ok(pages.map_err(Error::from).and_then(|page| std::future::ready(ScanPage::from_response(page))))
     }
 

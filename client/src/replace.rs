@@ -55,22 +55,21 @@ impl Client {
             request: Some(v1::RequestId { serial: 1, ..request_id::new_client_id() }),
             records: Vec::new(),
         };
-        let batch = |records: Vec<Record>| {
+        let messages = stream::iter([first]).chain(batches.map(|records| {
             let records = records.iter().map(|record| record_to_encoded(record).into()).collect();
             passed::ReplaceRequest { records, ..Default::default() }
-        };
-        let messages = stream::iter([first]).chain(batches.map(batch));
+        }));
         // The batches can be consumed only once, so only one host can receive them.
         let messages = std::sync::Mutex::new(Some(messages));
-        let send = |channel| {
+        let call = self.call_first_reachable(|channel| {
             let messages = messages.lock().unwrap_or_else(PoisonError::into_inner).take();
             async move {
                 let messages =
                     messages.ok_or_else(|| Status::unavailable("no server responded; send the set again"))?;
                 Client::encoded_records(channel).replace(messages).await
             }
-        };
-        let mut response = self.call_first_reachable(send).await?.into_inner();
+        });
+        let mut response = call.await?.into_inner();
         let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(ReplaceResult {

@@ -50,7 +50,8 @@ mod tests {
     #[test]
     fn concurrent_writes_use_distinct_client_ids() {
         let pool = RequestIdPool::default();
-        let (first, second) = (pool.reserve(), pool.reserve());
+        let first = pool.reserve();
+        let second = pool.reserve();
         assert_ne!(first.id.client, second.id.client);
         assert_eq!((first.id.serial, second.id.serial), (1, 1));
         let client = second.id.client;

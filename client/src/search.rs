@@ -64,8 +64,9 @@ pub struct TextQuery {
 impl TextQuery {
     /// Searches `field` for the words of `query`.
     pub fn new(field: &str, query: &str) -> TextQuery {
-        let (field, query) = (field.to_owned(), query.to_owned());
-        TextQuery { wire: v1::TextQuery { field, query, ..Default::default() } }
+        TextQuery {
+            wire: v1::TextQuery { field: field.to_owned(), query: query.to_owned(), ..Default::default() },
+        }
     }
 
     /// Requires all words.
@@ -107,7 +108,8 @@ impl Fusion {
 
     /// Weighted sum of both scores, each normalized to 0 to 1. Weights: 0 to 1,000,000, at least one above 0.
     pub fn weighted(vector_weight: f32, text_weight: f32) -> Fusion {
-        let (vector_weight, text_weight) = (Some(vector_weight), Some(text_weight));
+        let vector_weight = Some(vector_weight);
+        let text_weight = Some(text_weight);
         let kind = v1::FusionKind::Weighted.into();
         Fusion { wire: v1::Fusion { kind, vector_weight, text_weight, candidates: 0 } }
     }
@@ -152,7 +154,8 @@ impl Highlight {
 
     /// Text to insert before and after each word found: at most 64 bytes each.
     pub fn marks(mut self, before: &str, after: &str) -> Highlight {
-        (self.wire.before, self.wire.after) = (Some(before.to_owned()), Some(after.to_owned()));
+        self.wire.before = Some(before.to_owned());
+        self.wire.after = Some(after.to_owned());
         self
     }
 }
@@ -382,8 +385,8 @@ impl Client {
     /// Runs up to 1,000 searches in one call and returns their results in the same order. It costs less than one call for each
     /// search. The searches can return at most 10,000 hits together. If one of them fails, the call fails.
     pub async fn search_batch(&self, collection: &str, searches: Vec<Search>) -> Result<Vec<SearchResult>> {
-        let to_wire = |search| self.search_to_wire(collection, search);
-        let (searches, preferences): (Vec<_>, Vec<_>) = searches.into_iter().map(to_wire).unzip();
+        let (searches, preferences): (Vec<_>, Vec<_>) =
+            searches.into_iter().map(|search| self.search_to_wire(collection, search)).unzip();
         let preference = preferences.first().copied().unwrap_or_default();
         let response = self.call_read(v1::SearchBatchRequest { searches }, preference).await?;
         response.responses.into_iter().map(SearchResult::from_response).collect()
@@ -403,20 +406,9 @@ impl Client {
 
 impl SearchResult {
     pub(crate) fn from_response(response: v1::SearchResponse) -> Result<SearchResult> {
-        let hit = |hit: v1::Hit| {
-            let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
-            Ok(Hit { record: record_from_response(record)?, score: hit.score, highlights: hit.highlights })
-        };
-        let group = |group: v1::Group| {
-            let value = value_from_wire("groups.value", group.value.unwrap_or_default());
-            Ok(Group {
-                value: value.map_err(Error::invalid_response)?,
-                hits: group.hits.into_iter().map(hit).collect::<Result<_>>()?,
-            })
-        };
         Ok(SearchResult {
-            hits: response.hits.into_iter().map(hit).collect::<Result<_>>()?,
-            groups: response.groups.into_iter().map(group).collect::<Result<_>>()?,
+            hits: response.hits.into_iter().map(hit_from_response).collect::<Result<_>>()?,
+            groups: response.groups.into_iter().map(group_from_response).collect::<Result<_>>()?,
             groups_truncated: response.groups_truncated,
             coverage: response.coverage.unwrap_or_default(),
             plans: response.plans,
@@ -427,4 +419,17 @@ impl SearchResult {
             stages: response.stages,
         })
     }
+}
+
+fn hit_from_response(hit: v1::Hit) -> Result<Hit> {
+    let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
+    Ok(Hit { record: record_from_response(record)?, score: hit.score, highlights: hit.highlights })
+}
+
+fn group_from_response(group: v1::Group) -> Result<Group> {
+    let value = value_from_wire("groups.value", group.value.unwrap_or_default());
+    Ok(Group {
+        value: value.map_err(Error::invalid_response)?,
+        hits: group.hits.into_iter().map(hit_from_response).collect::<Result<_>>()?,
+    })
 }

@@ -180,7 +180,8 @@ impl Records for FakeServer {
                     _ => Err(invalid(Violation::new("limit", "too many"))),
                 };
                 let failure = |status: Status| {
-                    let (code, message) = (status.code().into(), status.message().to_owned());
+                    let code = status.code().into();
+                    let message = status.message().to_owned();
                     StreamResponse::Failure(v1::Failure { code, message, details: status.details().to_vec() })
                 };
                 Ok(v1::PipelineResponse { response: Some(response.unwrap_or_else(failure)) })
@@ -211,7 +212,8 @@ const UNREACHABLE_URL: &str = "http://127.0.0.1:1";
 
 #[tokio::test]
 async fn client_fails_over_by_role() {
-    let ((writer, master), (reader, replica)) = (serve().await, serve().await);
+    let (writer, master) = serve().await;
+    let (reader, replica) = serve().await;
     let hosts = Hosts { master: vec![UNREACHABLE_URL.into(), master], replicas: vec![replica] };
     let client = Client::connect_hosts(&hosts, ReadPreference::Replica).await.unwrap();
     for _ in 0..3 {

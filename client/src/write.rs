@@ -11,6 +11,7 @@ pub use flotilla_proto::v1::WriteMode;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{passed, v1};
 
+use crate::client::rpc;
 use crate::{Client, Error, Patch, PayloadEdit, ReadPreference, Result, Tokens, UpsertResult};
 
 /// A record that a write left unchanged.
@@ -94,7 +95,7 @@ impl Client {
         let request = upsert_request(collection, records.as_ref(), reserved.id);
         drop(records);
         let message = passed::UpsertRequest { mode: mode.into(), ttl_ms, ..request };
-        let send = |channel, request| async move { Client::encoded_records(channel).upsert(request).await };
+        let send = rpc!(Client::encoded_records, upsert);
         let mut response = self.call_despite_overload(message, ReadPreference::Master, waits, send).await?;
         let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
@@ -156,10 +157,14 @@ impl Client {
         waits: impl Fn(&Error) -> bool,
     ) -> Result<PatchResult> {
         let reserved = self.reserve_request_id();
-        let (target, request) = (Some(target), Some(reserved.id));
-        let message = v1::PatchRequest { collection: collection.to_owned(), target, request };
-        let send = |channel, request| async move { Client::records(channel).patch(request).await };
-        let mut response = self.call_despite_overload(message, ReadPreference::Master, waits, send).await?;
+        let message = v1::PatchRequest {
+            collection: collection.to_owned(),
+            target: Some(target),
+            request: Some(reserved.id),
+        };
+        let mut response = self
+            .call_despite_overload(message, ReadPreference::Master, waits, rpc!(Client::records, patch))
+            .await?;
         Ok(PatchResult {
             patched: response.patched,
             conflicts: conflicts_from_response(response.conflicts)?,
@@ -183,12 +188,11 @@ pub(crate) fn upsert_request(
 
 /// Converts the conflicts of a response.
 pub(crate) fn conflicts_from_response(conflicts: Vec<v1::Conflict>) -> Result<Vec<Conflict>> {
-    let to_conflict = |conflict: v1::Conflict| {
-        let v1::Conflict { key, version, reason, index } = conflict;
+    let conflicts = conflicts.into_iter().map(|v1::Conflict { key, version, reason, index }| {
         let key = key_from_wire("conflict.key", key).map_err(Error::invalid_response)?;
         Ok(Conflict { key, version, reason, index: index as usize })
-    };
-    conflicts.into_iter().map(to_conflict).collect()
+    });
+    conflicts.collect()
 }
 
 pub(crate) fn take_warnings(coverage: &mut Option<v1::Coverage>) -> Vec<String> {
