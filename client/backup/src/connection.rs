@@ -35,10 +35,10 @@ pub struct Connection {
 impl Connection {
     /// `timeout` is the time after which a server or a node that does not respond counts as lost.
     pub fn new(client: Client, timeout: Duration) -> Connection {
-        let with = |timeout| {
+        let [short, long] = [timeout, LONG_TIMEOUT].map(|timeout| {
             client.clone().with_options(Options { timeout, try_timeout: timeout, ..Options::default() })
-        };
-        Connection { short: with(timeout), long: with(LONG_TIMEOUT), timeout }
+        });
+        Connection { short, long, timeout }
     }
 
     /// Returns a connection with at most this timeout.
@@ -50,9 +50,10 @@ impl Connection {
     pub(crate) async fn watch_nodes(&self, nodes: &BTreeSet<u64>, cut: u64) -> flotilla_client::Error {
         loop {
             clock::sleep(KEEP_INTERVAL).await;
-            let keep =
-                |node: &u64| self.short.keep_cut(v1::KeepCutRequest { node: *node, cut, release: cut == 0 });
-            if let Err(error) = try_join_all(nodes.iter().map(keep)).await {
+            let calls = nodes
+                .iter()
+                .map(|&node| self.short.keep_cut(v1::KeepCutRequest { node, cut, release: cut == 0 }));
+            if let Err(error) = try_join_all(calls).await {
                 return error;
             }
         }
@@ -92,15 +93,20 @@ impl HeldCut {
 
     /// Renews a cut on each node that still has it.
     pub fn hold(server: &Connection, cut: v1::ConsistentCut) -> HeldCut {
-        let ((report, failure), is_handed_over) = (watch::channel(None), Arc::<AtomicBool>::default());
+        let (report, failure) = watch::channel(None);
+        let is_handed_over = Arc::<AtomicBool>::default();
         let held = HeldCut { server: server.clone(), cut, taken_at: clock::now(), failure, is_handed_over };
-        let (server, nodes, id, is_handed_over) =
-            (server.clone(), held.nodes(), held.cut.id, held.is_handed_over.clone());
+        let server = server.clone();
+        let nodes = held.nodes();
+        let id = held.cut.id;
+        let is_handed_over = held.is_handed_over.clone();
         drop(task::spawn(async move {
-            let renew =
-                async |node: u64| drop(report.send(Some(server.watch_nodes(&[node].into(), id).await)));
+            let renewals = nodes
+                .iter()
+                .copied()
+                .map(async |node: u64| drop(report.send(Some(server.watch_nodes(&[node].into(), id).await))));
             tokio::select! {
-                _ = join_all(nodes.iter().copied().map(renew)) => {}
+                _ = join_all(renewals) => {}
                 () = report.closed() => {}
             }
             if !is_handed_over.load(Ordering::SeqCst) {
@@ -171,6 +177,7 @@ impl HeldCut {
 
 /// A node that does not respond drops the cut later.
 async fn release(server: &Connection, nodes: &BTreeSet<u64>, cut: u64) {
-    let release = |node: &u64| server.short.keep_cut(v1::KeepCutRequest { node: *node, cut, release: true });
-    let _ = tokio::time::timeout(RELEASE_TIMEOUT, join_all(nodes.iter().map(release))).await;
+    let calls =
+        nodes.iter().map(|&node| server.short.keep_cut(v1::KeepCutRequest { node, cut, release: true }));
+    let _ = tokio::time::timeout(RELEASE_TIMEOUT, join_all(calls)).await;
 }

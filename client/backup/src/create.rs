@@ -108,18 +108,15 @@ pub(crate) async fn upload(
 ) -> anyhow::Result<u64> {
     let bytes = uploads.iter().map(|(_, chunk)| chunk.bytes).sum();
     progress.inspect(|progress| progress.expect_more(bytes));
-    let copy = |(content, chunk): (v1::DescribeCutRequest, Chunk)| async move {
+    let copies = futures::stream::iter(uploads).map(|(content, chunk)| async move {
         if progress.is_some() {
             repository.throttle.wait(chunk.bytes).await;
         }
         repository.write(&chunk.name, read_chunk(cut, content, &chunk).await?.into()).await?;
         progress.inspect(|progress| progress.advance(chunk.bytes));
         Ok(())
-    };
-    cut.while_held(
-        futures::stream::iter(uploads).map(copy).buffer_unordered(repository.parallelism).try_collect::<()>(),
-    )
-    .await?;
+    });
+    cut.while_held(copies.buffer_unordered(repository.parallelism).try_collect::<()>()).await?;
     Ok(bytes)
 }
 
@@ -130,7 +127,8 @@ async fn read_chunk(
     chunk: &Chunk,
 ) -> anyhow::Result<Vec<u8>> {
     let step = if chunk.is_page { chunk.bytes } else { READ_BYTES };
-    let (mut data, end) = (Vec::with_capacity(chunk.bytes as usize), chunk.offset + chunk.bytes);
+    let mut data = Vec::with_capacity(chunk.bytes as usize);
+    let end = chunk.offset + chunk.bytes;
     for offset in (chunk.offset..end).step_by(step as usize) {
         let request = v1::ReadCutRequest {
             content: Some(content.clone()),

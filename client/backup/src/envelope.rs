@@ -35,10 +35,7 @@ impl EncryptionKey {
         let text =
             Zeroizing::new(std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?);
         let digits = text.trim_ascii();
-        let byte = |pair: &[u8]| {
-            Some((char::from(pair[0]).to_digit(16)? * 16 + char::from(pair[1]).to_digit(16)?) as u8)
-        };
-        let key: Option<Vec<u8>> = digits.chunks_exact(2).map(byte).collect();
+        let key: Option<Vec<u8>> = digits.chunks_exact(2).map(parse_hex_byte).collect();
         let key = key.filter(|_| digits.len() == KEY_BYTES * 2).map(Zeroizing::new);
         key.map(EncryptionKey).with_context(|| {
             format!(
@@ -64,21 +61,23 @@ impl EncryptionKey {
     }
 }
 
+fn parse_hex_byte(pair: &[u8]) -> Option<u8> {
+    Some((char::from(pair[0]).to_digit(16)? * 16 + char::from(pair[1]).to_digit(16)?) as u8)
+}
+
 /// Converts between the content of objects and their stored form.
 #[derive(Clone, Debug)]
 pub(crate) struct Envelope(Option<(EncryptionKey, hmac::Key)>);
 
 impl Envelope {
     pub fn new(key: Option<EncryptionKey>) -> anyhow::Result<Envelope> {
-        let with_name_key = |key: EncryptionKey| {
-            key.derive(&[], b"flotilla backup names", hmac::HMAC_SHA256).map(|names| (key, names))
-        };
-        key.map(with_name_key).transpose().map(Envelope)
+        let Some(key) = key else { return Ok(Envelope(None)) };
+        let names = key.derive(&[], b"flotilla backup names", hmac::HMAC_SHA256)?;
+        Ok(Envelope(Some((key, names))))
     }
 
     /// Returns a hash of 64 hexadecimal digits. With a key, it reveals nothing about `text`.
     pub fn hash(&self, text: &[u8]) -> String {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         match &self.0 {
             Some((_, names)) => hex(hmac::sign(names, text).as_ref()),
             None => hex(digest::digest(&digest::SHA256, text).as_ref()),
@@ -125,6 +124,10 @@ impl Envelope {
         stored.truncate(len);
         Ok(stored)
     }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn checksum(name: &str, content: &[u8]) -> [u8; CHECK_BYTES] {

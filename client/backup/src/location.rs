@@ -143,13 +143,19 @@ fn check_variable(name: &str, value: &str) -> anyhow::Result<()> {
     let is_endpoint = ["_ENDPOINT", "_ENDPOINT_URL", "_ENDPOINT_URL_S3", "_ENDPOINT_URL_STS", "_BASE_URL"]
         .iter()
         .any(|end| name.ends_with(end));
-    let is_valid = |url: reqwest::Url| url.username().is_empty() && url.password().is_none();
     let has_scheme = value.starts_with("http://") || value.starts_with("https://");
     let is_flag = value.parse::<bool>().is_ok() && name.contains("_USE_");
-    if is_endpoint && !is_flag && !(has_scheme && !value.contains(' ') && value.parse().is_ok_and(is_valid)) {
+    if is_endpoint
+        && !is_flag
+        && !(has_scheme && !value.contains(' ') && value.parse().is_ok_and(has_no_credentials))
+    {
         bail!("{name}: must be http://HOST or https://HOST, with an optional port and without credentials");
     }
     Ok(())
+}
+
+fn has_no_credentials(url: reqwest::Url) -> bool {
+    url.username().is_empty() && url.password().is_none()
 }
 
 #[cfg(test)]

@@ -140,7 +140,7 @@ impl Manifest {
 
     /// Returns the main facts.
     pub fn summary(&self) -> BackupSummary {
-        let contents = || self.cut.collections.iter().flat_map(|c| &c.partitions).flat_map(|p| &p.content);
+        let contents = self.cut.collections.iter().flat_map(|c| &c.partitions).flat_map(|p| &p.content);
         BackupSummary {
             id: format!("{}-{:04x}", id_prefix(self.cut.time_ms), self.cut.id as u16),
             cut: self.cut.id,
@@ -155,8 +155,8 @@ impl Manifest {
             is_partial: self.is_partial,
             omitted: Omissions::of(&self.cut),
             has_api_keys: self.cut.server_files.contains_key(API_KEYS_FILE),
-            records: contents().map(|content| content.records).sum(),
-            bytes: contents().flat_map(|content| &content.blobs).map(|blob| blob.bytes).sum(),
+            records: contents.clone().map(|content| content.records).sum(),
+            bytes: contents.flat_map(|content| &content.blobs).map(|blob| blob.bytes).sum(),
             sent_bytes: self.sent_bytes,
             duration_ms: self.duration_ms,
         }
@@ -168,7 +168,8 @@ pub(crate) fn id_prefix(time_ms: u64) -> String {
     let since_1970 = time::Duration::milliseconds(i64::try_from(time_ms).unwrap_or(i64::MAX));
     let time = time::OffsetDateTime::UNIX_EPOCH.saturating_add(since_1970);
     let (year, month, day) = time.to_calendar_date();
-    let (month, (hour, minute, second, milli)) = (u8::from(month), time.to_hms_milli());
+    let month = u8::from(month);
+    let (hour, minute, second, milli) = time.to_hms_milli();
     format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}.{milli:03}Z")
 }
 
@@ -206,7 +207,9 @@ pub(crate) fn totals<'a>(
     contents: impl IntoIterator<Item = &'a v1::PartitionContent>,
 ) -> anyhow::Result<(u64, Option<String>)> {
     let (spec, _) = schema_from_wire(schema.context("a collection has no schema")?)?;
-    let (mut records, mut digest, mut is_known) = (0, ContentDigest::default(), true);
+    let mut records = 0;
+    let mut digest = ContentDigest::default();
+    let mut is_known = true;
     for content in contents {
         records += content.records;
         is_known &= !content.lacks_digests;
@@ -221,7 +224,8 @@ impl Repository {
     }
 
     pub(crate) async fn read_manifest(&self, name: &str) -> anyhow::Result<Manifest> {
-        let (compressed, mut encoded) = (self.read(name).await?, Vec::new());
+        let compressed = self.read(name).await?;
+        let mut encoded = Vec::new();
         zstd::Decoder::new(&compressed[..])?.take(OBJECT_BYTES_MAX).read_to_end(&mut encoded)?;
         Ok(Manifest::decode(&encoded[..])
             .map_err(|error| self.bad_object(name, &format!("damaged: {error}")))?)
@@ -256,7 +260,9 @@ impl Repository {
         &self,
         chunks: Vec<Chunk>,
     ) -> impl Stream<Item = anyhow::Result<(Chunk, Bytes)>> + Send + Unpin {
-        let read = move |chunk: Chunk| async move { self.read_chunk(&chunk).await.map(|data| (chunk, data)) };
-        futures::stream::iter(chunks).map(read).buffered(self.parallelism).boxed()
+        futures::stream::iter(chunks)
+            .map(move |chunk| async move { self.read_chunk(&chunk).await.map(|data| (chunk, data)) })
+            .buffered(self.parallelism)
+            .boxed()
     }
 }

@@ -77,7 +77,8 @@ impl MarkerChain {
     /// # Errors
     /// [`Omissions`] if the cut has any. Its backup would have another state of these collections than the markers continue.
     pub fn backup(&self) -> impl Future<Output = anyhow::Result<BackupSummary>> + Send + use<> {
-        let (cut, repository) = (self.last.clone(), self.repository.clone());
+        let cut = self.last.clone();
+        let repository = self.repository.clone();
         async move {
             Omissions::of(&cut.cut).check()?;
             write_backup(&cut, &repository, &CreateOptions::default(), &TransferProgress::default()).await
@@ -95,7 +96,8 @@ impl MarkerChain {
             let mut next = HeldCut::take(&self.last.server, whole_server(&self.omissions())).await?;
             // A restore selects the marker by its time, so a clock that steps back must not change the order.
             next.cut.time_ms = next.cut.time_ms.max(self.described.time_ms + 1);
-            let (impatient, nodes) = (next.server.with_timeout_max(NODE_TIMEOUT), next.nodes());
+            let impatient = next.server.with_timeout_max(NODE_TIMEOUT);
+            let nodes = next.nodes();
             let result = tokio::select! {
                 biased;
                 result = self.write_marker(&next) => result,
@@ -104,7 +106,8 @@ impl MarkerChain {
             attempts += 1;
             match result {
                 Ok(marker) => {
-                    (self.last, self.described) = (Arc::new(next), marker.cut);
+                    self.last = Arc::new(next);
+                    self.described = marker.cut;
                     return Ok(Some(self.described.time_ms));
                 }
                 Err(error) if is_other_history(&error) => {
@@ -144,7 +147,6 @@ fn is_other_history(error: &anyhow::Error) -> bool {
 
 /// Returns the states at `last` of the partitions in `next`.
 fn bases(last: &v1::ConsistentCut, next: &v1::ConsistentCut) -> anyhow::Result<Bases> {
-    let other_history = |reason: String| flotilla_client::Error::new(ErrorKind::FixRequest, reason).into();
     if last.cluster != next.cluster {
         return Err(other_history("the last marker belongs to another cluster".to_owned()));
     }
@@ -172,6 +174,10 @@ fn bases(last: &v1::ConsistentCut, next: &v1::ConsistentCut) -> anyhow::Result<B
         }
     }
     Ok(Bases { cut: last.id, states, unchanged })
+}
+
+fn other_history(reason: String) -> anyhow::Error {
+    flotilla_client::Error::new(ErrorKind::FixRequest, reason).into()
 }
 
 /// Returns the content of a marker for a partition, if the same node still has the same state.

@@ -80,14 +80,13 @@ impl Retention {
                 backups.extend(last_of_periods.into_iter().take(count));
             }
         }
-        let usable = || {
-            timeline.markers.values().filter_map(|marker| Some((marker, *timeline.bases.get(&marker.cut)?)))
-        };
-        let times = usable().map(|(marker, _)| marker.time_ms);
+        let usable =
+            timeline.markers.values().filter_map(|marker| Some((marker, *timeline.bases.get(&marker.cut)?)));
+        let times = usable.clone().map(|(marker, _)| marker.time_ms);
         let newest = times.chain(timeline.backups.iter().map(|backup| backup.time_ms)).max().unwrap_or(0);
         let since = newest.saturating_sub(u64::try_from(self.markers.as_millis()).unwrap_or(u64::MAX));
         let mut markers = BTreeSet::new();
-        for (marker, base) in usable().filter(|(marker, _)| marker.time_ms >= since) {
+        for (marker, base) in usable.filter(|(marker, _)| marker.time_ms >= since) {
             backups.insert(base);
             let mut cut = marker.cut;
             while cut != timeline.backups[base].cut && markers.insert(cut) {
@@ -107,25 +106,27 @@ pub async fn prune(
     retention: Retention,
     mode: DeletionMode,
 ) -> anyhow::Result<Deleted> {
-    let plan = async || {
-        let timeline = read_intact(repository).await?;
-        let (kept, markers) = retention.select(&timeline);
-        let others = timeline.backups.iter().enumerate().filter(|(n, _)| !kept.contains(n));
-        let backups = others.map(|(_, backup)| backup.id.clone()).collect();
-        anyhow::Ok((Deleted { backups, kept: kept.len(), bytes: 0 }, markers))
-    };
     if mode == DeletionMode::DryRun {
-        return Ok(plan().await?.0);
+        return Ok(plan(repository, retention).await?.0);
     }
     let lock = mode.lock(repository).await?;
     lock.hold(async {
-        let (deleted, markers) = plan().await?;
+        let (deleted, markers) = plan(repository, retention).await?;
         lock.check()?;
         repository.objects.remove(deleted.backups.iter().map(|id| format!("backups/{id}")).collect()).await?;
         let bytes = remove_unused(repository, &lock, &read_intact(repository).await?, &markers).await?;
         Ok(Deleted { bytes, ..deleted })
     })
     .await
+}
+
+/// Returns the backups to delete, and the cuts of the markers to keep.
+async fn plan(repository: &Repository, retention: Retention) -> anyhow::Result<(Deleted, BTreeSet<u64>)> {
+    let timeline = read_intact(repository).await?;
+    let (kept, markers) = retention.select(&timeline);
+    let others = timeline.backups.iter().enumerate().filter(|(n, _)| !kept.contains(n));
+    let backups = others.map(|(_, backup)| backup.id.clone()).collect();
+    Ok((Deleted { backups, kept: kept.len(), bytes: 0 }, markers))
 }
 
 /// Deletes the backups with these ids, also damaged ones. Markers stay if an earlier backup of their chain exists.
@@ -179,35 +180,42 @@ async fn remove_unused(
         needed.extend(manifest.chunks(repository).into_iter().map(|chunk| chunk.name));
     }
     let listed = repository.objects.list("markers").await?;
-    let is_old = |object: &ListedObject| lock.taken_ms - object.modified_ms >= MARKER_AGE_MS_MIN;
-    let cut_in =
-        |object: &ListedObject, separator| u64::from_str_radix(object.name.split(separator).nth(1)?, 16).ok();
-    let (mut unused, kept): (Vec<_>, Vec<_>) = listed
-        .into_iter()
-        .partition(|object| is_old(object) && cut_in(object, '-').is_some_and(|cut| !markers.contains(&cut)));
+    let (mut unused, kept): (Vec<_>, Vec<_>) = listed.into_iter().partition(|object| {
+        is_old(object, lock) && cut_in(object, '-').is_some_and(|cut| !markers.contains(&cut))
+    });
     let kept: BTreeSet<u64> = kept.iter().filter_map(|object| cut_in(object, '-')).collect();
     let pages = repository.objects.list("pages").await?.into_iter();
-    unused.extend(
-        pages.filter(|object| is_old(object) && cut_in(object, '/').is_some_and(|cut| !kept.contains(&cut))),
-    );
+    unused.extend(pages.filter(|object| {
+        is_old(object, lock) && cut_in(object, '/').is_some_and(|cut| !kept.contains(&cut))
+    }));
     // The folder can also contain files of the user.
-    let is_own = |name: &str| {
-        name.strip_prefix("data/")
-            .is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
-    };
     unused.extend(
         repository
             .objects
             .list("data")
             .await?
             .into_iter()
-            .filter(|object| is_own(&object.name) && !needed.contains(&object.name)),
+            .filter(|object| is_chunk_name(&object.name) && !needed.contains(&object.name)),
     );
     for objects in unused.chunks(DELETIONS_AT_ONCE) {
         lock.check()?;
         repository.objects.remove(objects.iter().map(|object| object.name.clone()).collect()).await?;
     }
     Ok(unused.iter().map(|object| object.bytes).sum())
+}
+
+fn is_chunk_name(name: &str) -> bool {
+    name.strip_prefix("data/")
+        .is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
+/// Returns the cut in the name of a marker or a page, which follows the first `separator`.
+fn cut_in(object: &ListedObject, separator: char) -> Option<u64> {
+    u64::from_str_radix(object.name.split(separator).nth(1)?, 16).ok()
+}
+
+fn is_old(object: &ListedObject, lock: &Lock<'_>) -> bool {
+    lock.taken_ms - object.modified_ms >= MARKER_AGE_MS_MIN
 }
 
 #[cfg(test)]

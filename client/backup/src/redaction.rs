@@ -3,21 +3,27 @@
 /// Returns `text` on one line. Of an XML error response, only the code and the message remain. URLs lose their credentials and their
 /// query.
 pub(crate) fn without_secrets(text: &str) -> String {
-    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let text = match (text.split_once('<'), element("Code")) {
+    let text = match (text.split_once('<'), xml_element(text, "Code")) {
         (Some((before, _)), Some(code)) => {
-            format!("{before}{code}: {}", element("Message").unwrap_or_default())
+            format!("{before}{code}: {}", xml_element(text, "Message").unwrap_or_default())
         }
         _ => text.to_owned(),
     };
-    let shorten = |word: &str| match word.split_once("://") {
+    text.split_whitespace().map(without_url_secrets).collect::<Vec<_>>().join(" ")
+}
+
+fn without_url_secrets(word: &str) -> String {
+    match word.split_once("://") {
         Some((scheme, rest)) => {
             let rest = rest.split('?').next().unwrap_or_default();
             format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
         }
         None => word.to_owned(),
-    };
-    text.split_whitespace().map(shorten).collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn xml_element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
 #[cfg(test)]

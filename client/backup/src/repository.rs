@@ -104,7 +104,8 @@ impl Repository {
 
     async fn check_format(&self, may_create: bool) -> anyhow::Result<()> {
         let key = if self.envelope.is_encrypted() { self.envelope.hash(b"key") } else { "none".to_owned() };
-        let (url, expected) = (self.url(), format!("{FORMAT_PREFIX}{FORMAT_VERSION}\nkey {key}\n"));
+        let url = self.url();
+        let expected = format!("{FORMAT_PREFIX}{FORMAT_VERSION}\nkey {key}\n");
         let mut found = Bytes::new();
         for _ in 0..READS_MAX {
             match self.objects.get(FORMAT).await? {
@@ -147,7 +148,8 @@ impl Repository {
     }
 
     pub(crate) async fn write(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
-        let (envelope, sealed_name) = (self.envelope.clone(), name.to_owned());
+        let envelope = self.envelope.clone();
+        let sealed_name = name.to_owned();
         self.objects
             .put(name, task::spawn_cpu(move || envelope.seal(&sealed_name, &content)).await??.into())
             .await
@@ -161,7 +163,8 @@ impl Repository {
         let mut reads = 0;
         loop {
             let stored = self.objects.get(name).await?.ok_or_else(|| self.bad_object(name, "missing"))?;
-            let (envelope, sealed_name) = (self.envelope.clone(), name.to_owned());
+            let envelope = self.envelope.clone();
+            let sealed_name = name.to_owned();
             reads += 1;
             match task::spawn_cpu(move || envelope.open(&sealed_name, stored.into())).await? {
                 Ok(content) => return Ok(content.into()),
@@ -179,12 +182,11 @@ impl Repository {
 
     /// Returns the ids of all backups, oldest first. Ignores other files.
     pub(crate) async fn backup_ids(&self) -> anyhow::Result<Vec<String>> {
-        let is_id = |id: &&str| id.len() == 25 && id.get(8..9) == Some("T") && id.get(19..21) == Some("Z-");
         let listed = self.objects.list("backups").await?;
         Ok(listed
             .iter()
             .filter_map(|object| object.name.strip_prefix("backups/"))
-            .filter(is_id)
+            .filter(|id| id.len() == 25 && id.get(8..9) == Some("T") && id.get(19..21) == Some("Z-"))
             .map(str::to_owned)
             .collect())
     }

@@ -82,15 +82,15 @@ pub async fn restore(
     options: &RestoreOptions,
     progress: &TransferProgress,
 ) -> anyhow::Result<Vec<Restored>> {
-    let (base, last) = (
-        repository.read_manifest(&format!("backups/{}", point.backup)).await?,
-        point.manifest(repository).await?,
-    );
+    let base = repository.read_manifest(&format!("backups/{}", point.backup)).await?;
+    let last = point.manifest(repository).await?;
     let sources = select(&last, options)?;
     let run = RestoreRun { server, repository, point, base: &base, options, progress };
-    let (mut results, mut attempts) = (BTreeMap::new(), 0);
+    let mut results = BTreeMap::new();
+    let mut attempts = 0;
     loop {
-        let ((map, _), nodes) = (server.short.describe().await?, server.short.nodes().await?.nodes);
+        let (map, _) = server.short.describe().await?;
+        let nodes = server.short.nodes().await?.nodes;
         let responding: BTreeSet<u64> =
             nodes.iter().filter(|node| node.responds).map(|node| node.node).collect();
         let mut targets = Vec::new();
@@ -127,23 +127,26 @@ fn select<'a>(
         );
     }
     ensure!(!all.is_empty(), "the backup has no collections at this time; see `flotilla backup list`");
-    let has_name = |collection: &v1::CutCollection, name: &String| {
-        name_of(collection) == name || collection.schema.iter().any(|schema| schema.aliases.contains(name))
-    };
     if let Some(name) = options.collections.iter().find(|name| !all.iter().any(|c| has_name(c, name))) {
         let names: Vec<&str> = all.iter().map(name_of).take(20).collect();
         bail!("the backup has no collection `{name}` at this time; it has: {}", names.join(", "));
     }
-    let is_selected = |c: &&v1::CutCollection| {
-        options.collections.is_empty() || options.collections.iter().any(|name| has_name(c, name))
-    };
-    let selected: Vec<_> = all.iter().filter(is_selected).collect();
+    let selected: Vec<_> = all
+        .iter()
+        .filter(|c| {
+            options.collections.is_empty() || options.collections.iter().any(|name| has_name(c, name))
+        })
+        .collect();
     ensure!(
         options.name.is_none() || selected.len() == 1,
         "--as requires one collection, got {}: select it with --collection",
         selected.len()
     );
     Ok(selected)
+}
+
+fn has_name(collection: &v1::CutCollection, name: &String) -> bool {
+    name_of(collection) == name || collection.schema.iter().any(|schema| schema.aliases.contains(name))
 }
 
 /// Decides the name, the partitions and the nodes of a collection.
@@ -163,7 +166,8 @@ fn plan(
     }
     let shard_nodes: Vec<u64> =
         map.nodes.iter().filter(|node| node.accepts_replicas()).map(|node| node.id.0).collect();
-    let (count, mut warnings) = (shard_nodes.len(), Vec::new());
+    let count = shard_nodes.len();
+    let mut warnings = Vec::new();
     if let Some(factor) = options.replication_factor {
         ensure!(
             factor as usize <= count,
@@ -203,7 +207,9 @@ fn plan(
                 .to_owned(),
         );
     }
-    let (name, partitions, has_existed) = (spec.name.clone(), spec.partitions, existing.is_some());
+    let name = spec.name.clone();
+    let partitions = spec.partitions;
+    let has_existed = existing.is_some();
     let omitted = cut.omitted.iter().find(|omitted| omitted.id == source.id);
     let earlier_state_ms = omitted.map(|omitted| omitted.state_ms);
     let restored = Restored {
@@ -246,12 +252,12 @@ impl RestoreRun<'_> {
         let mut rest = targets;
         while !rest.is_empty() {
             let mut partitions = 0;
-            let fits = |target: &&RestoreTarget| {
+            let fitting = rest.iter().take_while(|target| {
                 partitions += target.nodes.len();
                 partitions <= group_partitions
-            };
+            });
             let group;
-            (group, rest) = rest.split_at(rest.iter().take_while(fits).count().max(1));
+            (group, rest) = rest.split_at(fitting.count().max(1));
             let nodes = group.iter().flat_map(|target| target.nodes.iter().copied()).collect();
             tokio::select! {
                 biased;
@@ -267,22 +273,24 @@ impl RestoreRun<'_> {
         group: &[RestoreTarget],
         results: &mut BTreeMap<String, Restored>,
     ) -> anyhow::Result<()> {
-        let failed = |target: &RestoreTarget| format!("cannot restore `{}`", target.spec.name);
         let mut staged = Vec::new();
         for target in group {
-            staged.push(self.stage_backup(target).await.with_context(|| failed(target))?);
+            staged.push(self.stage_backup(target).await.with_context(|| failure_context(target))?);
         }
         let names: Vec<String> = self.point.markers.iter().map(|marker| marker.object()).collect();
-        let read = |name: String| async move { self.repository.read_manifest(&name).await };
-        let mut markers = futures::stream::iter(names).map(read).buffered(self.repository.parallelism);
+        let mut markers = futures::stream::iter(names)
+            .map(|name| async move { self.repository.read_manifest(&name).await })
+            .buffered(self.repository.parallelism);
         while let Some(marker) = markers.try_next().await? {
             for collection in &mut staged {
-                self.stage_pages(&marker, collection).await.with_context(|| failed(collection.target))?;
+                self.stage_pages(&marker, collection)
+                    .await
+                    .with_context(|| failure_context(collection.target))?;
             }
         }
         for collection in staged {
             let target = collection.target;
-            let skipped = collection.commit().await.with_context(|| failed(target))?;
+            let skipped = collection.commit().await.with_context(|| failure_context(target))?;
             let warnings = skipped
                 .iter()
                 .map(|alias| format!("the alias `{alias}` was not restored, because its name is in use"));
@@ -295,10 +303,6 @@ impl RestoreRun<'_> {
         let mut staged = StagedCollection::begin(self.server, target).await?;
         // A collection that was created after the backup consists only of changes.
         let Some(source) = source_in(self.base, target) else { return Ok(staged) };
-        let layout = |schema: &v1::CollectionSchema| {
-            let spec = schema.spec.clone().unwrap_or_default();
-            (schema.slots.clone(), spec.partitions, spec.split_points)
-        };
         let has_same_partitions = source.schema.as_ref().map(layout) == Some(layout(&target.schema));
         for (ordinal, stored) in self.base.partitions_of(source).into_iter().enumerate() {
             if has_same_partitions {
@@ -342,6 +346,16 @@ impl RestoreRun<'_> {
     }
 }
 
+/// Returns the parts of a schema that determine the partition of a key.
+fn layout(schema: &v1::CollectionSchema) -> (Vec<u32>, u32, Vec<v1::Key>) {
+    let spec = schema.spec.clone().unwrap_or_default();
+    (schema.slots.clone(), spec.partitions, spec.split_points)
+}
+
+fn failure_context(target: &RestoreTarget) -> String {
+    format!("cannot restore `{}`", target.spec.name)
+}
+
 fn source_in<'a>(manifest: &'a Manifest, target: &RestoreTarget) -> Option<&'a v1::CutCollection> {
     manifest.cut.collections.iter().find(|collection| is_same_collection(collection, &target.source))
 }
@@ -354,11 +368,13 @@ pub async fn wait_for_replicas(
     restored: &[Restored],
     report: impl Fn(u64, u64),
 ) -> anyhow::Result<()> {
-    let (mut last, mut changed_at) = (0, clock::now());
+    let mut last = 0;
+    let mut changed_at = clock::now();
     loop {
         let (map, _) = server.short.describe().await?;
         let nodes = map.nodes.iter().filter(|node| node.accepts_replicas()).count() as u64;
-        let (mut present, mut wanted) = (0, 0);
+        let mut present = 0;
+        let mut wanted = 0;
         for collection in restored.iter().filter_map(|restored| map.collection(&restored.name)) {
             let factor = u64::from(
                 Some(collection.spec.replication_factor)
@@ -366,14 +382,16 @@ pub async fn wait_for_replicas(
                     .unwrap_or(REPLICATION_FACTOR_DEFAULT),
             );
             for partition in collection.partitions.iter().filter(|_| factor <= nodes) {
-                (present, wanted) = (present + factor.min(partition.replicas.len() as u64), wanted + factor);
+                present += factor.min(partition.replicas.len() as u64);
+                wanted += factor;
             }
         }
         if present == wanted {
             return Ok(());
         }
         if present != last {
-            (last, changed_at) = (present, clock::now());
+            last = present;
+            changed_at = clock::now();
         }
         ensure!(
             changed_at.elapsed() < REPLICA_STALL_MAX,

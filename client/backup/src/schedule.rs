@@ -105,13 +105,8 @@ impl Schedule {
 
     /// Runs until the future is dropped. Logs and counts failures, and retries after 10 s.
     pub async fn run(&self, host: &dyn ScheduleHost, metrics: &ScheduleMetrics) {
-        let wait_until = async |expected: bool| {
-            while host.is_leader() != expected {
-                clock::sleep(LEADER_POLL_INTERVAL).await;
-            }
-        };
         loop {
-            wait_until(true).await;
+            wait_for_leadership(host, true).await;
             metrics.set_leading(true);
             let lead = async {
                 loop {
@@ -124,7 +119,7 @@ impl Schedule {
                 }
             };
             tokio::select! {
-                () = wait_until(false) => metrics.set_leading(false),
+                () = wait_for_leadership(host, false) => metrics.set_leading(false),
                 () = lead => {}
             }
         }
@@ -146,6 +141,12 @@ impl Schedule {
             leader.wait_until_due(last.as_ref()).await?;
             last = Some(leader.create_backup().await?);
         }
+    }
+}
+
+async fn wait_for_leadership(host: &dyn ScheduleHost, expected: bool) {
+    while host.is_leader() != expected {
+        clock::sleep(LEADER_POLL_INTERVAL).await;
     }
 }
 

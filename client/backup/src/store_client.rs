@@ -72,7 +72,8 @@ impl StoreClient {
             }
         };
         // The text already contains most of the causes.
-        let (text, cause) = (error.to_string(), anyhow::Chain::new(&error).last().map(ToString::to_string));
+        let text = error.to_string();
+        let cause = anyhow::Chain::new(&error).last().map(ToString::to_string);
         let cause =
             cause.filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}")).unwrap_or_default();
         let reason = without_secrets(&(text + &cause));
@@ -86,14 +87,17 @@ impl StoreClient {
 
     pub async fn put(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
         let path = self.path(name);
-        let put = || self.timed(data.len() as u64, self.store.put(&path, data.clone().into()));
-        self.retried("write", name, put).await.map(drop)
+        self.retried("write", name, || {
+            self.timed(data.len() as u64, self.store.put(&path, data.clone().into()))
+        })
+        .await
+        .map(drop)
     }
 
     /// Returns `None` if the object does not exist.
     pub async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         let path = self.path(name);
-        let get = || async {
+        self.retried("read", name, || async {
             match self.timed(0, self.store.get(&path)).await {
                 Err(Error::NotFound { .. }) => Ok(None),
                 Err(error) => Err(error),
@@ -103,8 +107,8 @@ impl StoreClient {
                 ))),
                 Ok(object) => self.timed(object.meta.size, object.bytes()).await.map(Some),
             }
-        };
-        self.retried("read", name, get).await
+        })
+        .await
     }
 
     /// Returns the objects below a folder, sorted by name.
@@ -114,8 +118,9 @@ impl StoreClient {
 
     /// Returns the objects below a folder whose name is greater than `after`, sorted by name.
     pub async fn list_after(&self, folder: &str, after: Option<&str>) -> anyhow::Result<Vec<ListedObject>> {
-        let (path, skipped) = (self.path(folder), self.prefix.parts().count());
-        let list = || async {
+        let path = self.path(folder);
+        let skipped = self.prefix.parts().count();
+        self.retried("list", folder, || async {
             let mut listing = match after {
                 Some(after) => self.store.list_with_offset(Some(&path), &self.path(after)),
                 None => self.store.list(Some(&path)),
@@ -131,13 +136,13 @@ impl StoreClient {
             objects.retain(|object| after.is_none_or(|after| object.name.as_str() > after));
             objects.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(objects)
-        };
-        self.retried("list", folder, list).await
+        })
+        .await
     }
 
     /// Deletes objects. Missing ones are not an error.
     pub async fn remove(&self, names: Vec<String>) -> anyhow::Result<()> {
-        let remove = || async {
+        self.retried("delete", names.first().map_or("", String::as_str), || async {
             let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
             let mut results = self.store.delete_stream(futures::stream::iter(paths).boxed());
             loop {
@@ -147,7 +152,7 @@ impl StoreClient {
                     Err(error) => return Err(error),
                 }
             }
-        };
-        self.retried("delete", names.first().map_or("", String::as_str), remove).await
+        })
+        .await
     }
 }

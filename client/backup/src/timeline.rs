@@ -24,8 +24,11 @@ impl MarkerName {
 
     fn parse(object: &str) -> Option<MarkerName> {
         let mut parts = object.strip_prefix("markers/")?.split('-');
-        let mut number = |radix| u64::from_str_radix(parts.next()?, radix).ok();
-        Some(MarkerName { time_ms: number(10)?, cut: number(16)?, parent: number(16)? })
+        Some(MarkerName {
+            time_ms: parts.next()?.parse().ok()?,
+            cut: u64::from_str_radix(parts.next()?, 16).ok()?,
+            parent: u64::from_str_radix(parts.next()?, 16).ok()?,
+        })
     }
 }
 
@@ -81,12 +84,13 @@ pub struct Timeline {
 impl Timeline {
     /// Reads the manifests of all backups, and lists the markers.
     pub async fn read(repository: &Repository) -> anyhow::Result<Timeline> {
-        let read = |id: String| async move {
-            (repository.read_manifest(&format!("backups/{id}")).await.map(|manifest| manifest.summary()), id)
-        };
-        let mut results =
-            futures::stream::iter(repository.backup_ids().await?).map(read).buffered(repository.parallelism);
-        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
+        let reads = futures::stream::iter(repository.backup_ids().await?).map(|id| async move {
+            let manifest = repository.read_manifest(&format!("backups/{id}")).await;
+            (manifest.map(|manifest| manifest.summary()), id)
+        });
+        let mut results = reads.buffered(repository.parallelism);
+        let mut backups = Vec::new();
+        let mut unreadable = Vec::new();
         while let Some((result, id)) = results.next().await {
             match result {
                 Ok(backup) => backups.push(backup),
@@ -158,12 +162,12 @@ impl Timeline {
     /// If there is none, or if the manifest of a later backup before `time_ms` is damaged.
     pub fn at(&self, time_ms: u64, collections: &[String]) -> anyhow::Result<RestorePoint> {
         let has_complete = self.backups.iter().any(|backup| !backup.is_partial);
-        let is_suitable = |backup: &&BackupSummary| match collections {
+        let suitable = self.backups.iter().filter(|backup| match collections {
             _ if !backup.is_partial => true,
             [] => !has_complete,
             names => names.iter().all(|name| backup.collections.contains(name)),
-        };
-        let backups = self.backups.iter().filter(is_suitable).map(|backup| (backup.time_ms, backup.cut));
+        });
+        let backups = suitable.map(|backup| (backup.time_ms, backup.cut));
         let markers = self.markers.values().map(|marker| (marker.time_ms, marker.cut));
         let states = backups.chain(markers).filter(|(time, _)| *time <= time_ms);
         let found = states.filter_map(|(time, cut)| Some((time, cut, *self.bases.get(&cut)?))).max();
@@ -239,7 +243,8 @@ pub(crate) mod tests {
     #[test]
     fn backup_of_selected_collections_does_not_replace_a_complete_one() {
         let mut timeline = timeline(&[10, 20], &[]);
-        (timeline.backups[1].is_partial, timeline.backups[1].collections) = (true, vec!["a".into()]);
+        timeline.backups[1].is_partial = true;
+        timeline.backups[1].collections = vec!["a".into()];
         let at = |names: &[&str]| {
             timeline.at(99, &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap().time_ms
         };

@@ -9,7 +9,7 @@ use flotilla_proto::v1::{self};
 use flotilla_storage::backup::{ChangePage, ContentDigest};
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use crate::manifest::{Chunk, StoredPartition, name_of, totals, totals_text};
+use crate::manifest::{StoredPartition, name_of, totals, totals_text};
 use crate::restore::download::{LocalPartition, read_pages};
 use crate::{Manifest, Repository, Timeline, TransferProgress};
 
@@ -71,11 +71,10 @@ async fn check_objects(
     progress: &TransferProgress,
     verified: &mut Verified,
 ) {
-    let read = |chunk: Chunk| async move {
+    let reads = futures::stream::iter(manifest.chunks(repository)).map(|chunk| async move {
         repository.read_chunk(&chunk).await.map(|_| progress.advance(chunk.bytes))
-    };
-    let mut results =
-        futures::stream::iter(manifest.chunks(repository)).map(read).buffer_unordered(repository.parallelism);
+    });
+    let mut results = reads.buffer_unordered(repository.parallelism);
     while verified.problems.len() < PROBLEMS_MAX
         && let Some(result) = results.next().await
     {
@@ -92,18 +91,18 @@ async fn check_digest(
 ) -> anyhow::Result<()> {
     let local = LocalPartition::download(repository, stored, scratch, progress).await?;
     let view = local.view.clone();
-    let (mut records, mut digest) = (view.live(), task::spawn_cpu(move || ContentDigest::of(&view)).await??);
+    let mut records = view.live();
+    let mut digest = task::spawn_cpu(move || ContentDigest::of(&view)).await??;
     let mut pages = read_pages(repository, stored, Kind::WrittenRows, progress);
     while let Some(page) = pages.try_next().await? {
         let page = ChangePage::decode(&page)?;
         records += page.written.len() as u64;
         page.written.iter().for_each(|row| digest.add(row));
     }
-    let (schema, content) = (
-        stored.collection.schema.as_ref(),
-        v1::PartitionContent { records, digests: digest.to_wire(), ..Default::default() },
-    );
-    let (found, expected) = (totals(schema, [&content])?, totals(schema, &stored.partition.content)?);
+    let schema = stored.collection.schema.as_ref();
+    let content = v1::PartitionContent { records, digests: digest.to_wire(), ..Default::default() };
+    let found = totals(schema, [&content])?;
+    let expected = totals(schema, &stored.partition.content)?;
     ensure!(found == expected, "contains {}, expected {}", totals_text(&found), totals_text(&expected));
     Ok(())
 }

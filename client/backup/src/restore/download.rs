@@ -29,10 +29,12 @@ pub(crate) struct FileSpan<'a> {
 
 /// Returns the parts of files in a chunk. An empty file belongs to the chunks that touch it.
 pub(crate) fn file_spans<'a>(stored: StoredPartition<'a>, chunk: &Chunk) -> Vec<FileSpan<'a>> {
-    let (mut spans, mut file_start) = (Vec::new(), 0_u64);
+    let mut spans = Vec::new();
+    let mut file_start = 0_u64;
     for file in stored.blobs().get(chunk.blob).into_iter().flat_map(|blob| &blob.files) {
         let file_end = file_start.saturating_add(file.bytes);
-        let (start, end) = (file_start.max(chunk.offset), file_end.min(chunk.offset + chunk.bytes));
+        let start = file_start.max(chunk.offset);
+        let end = file_end.min(chunk.offset + chunk.bytes);
         if start < end || start == end && file.bytes == 0 {
             spans.push(FileSpan {
                 path: &file.path,
@@ -47,12 +49,12 @@ pub(crate) fn file_spans<'a>(stored: StoredPartition<'a>, chunk: &Chunk) -> Vec<
 }
 
 pub(crate) fn file_pieces(stored: StoredPartition<'_>, chunk: &Chunk, data: &Bytes) -> Vec<v1::FilePiece> {
-    let piece = |span: FileSpan<'_>| v1::FilePiece {
+    let pieces = file_spans(stored, chunk).into_iter().map(|span| v1::FilePiece {
         path: span.path.to_owned(),
         offset: span.start,
         data: data.slice(span.position as usize..(span.position + span.end - span.start) as usize),
-    };
-    file_spans(stored, chunk).into_iter().map(piece).collect()
+    });
+    pieces.collect()
 }
 
 /// Returns the encoded pages of this kind, in their order.
@@ -63,16 +65,15 @@ pub(crate) fn read_pages<'a>(
     progress: &'a TransferProgress,
 ) -> BoxStream<'a, anyhow::Result<Vec<u8>>> {
     let mut encoded = Vec::new();
-    let collect = move |(chunk, data): (Chunk, Bytes)| {
-        progress.advance(chunk.bytes);
-        encoded.extend_from_slice(&data);
-        let is_complete =
-            stored.blobs().get(chunk.blob).is_some_and(|blob| blob.bytes == chunk.offset + chunk.bytes);
-        std::future::ready(Ok(is_complete.then(|| std::mem::take(&mut encoded))))
-    };
     repository
         .read_chunks(stored.chunks(repository, |blob| blob.kind() == kind))
-        .try_filter_map(collect)
+        .try_filter_map(move |(chunk, data)| {
+            progress.advance(chunk.bytes);
+            encoded.extend_from_slice(&data);
+            let is_complete =
+                stored.blobs().get(chunk.blob).is_some_and(|blob| blob.bytes == chunk.offset + chunk.bytes);
+            std::future::ready(Ok(is_complete.then(|| std::mem::take(&mut encoded))))
+        })
         .boxed()
 }
 
@@ -110,13 +111,12 @@ impl LocalPartition {
         let mut chunks = repository.read_chunks(stored.chunks(repository, |blob| blob.kind() == Kind::Files));
         while let Some((chunk, data)) = chunks.try_next().await? {
             let pieces = file_pieces(stored, &chunk, &data);
-            let write = move || {
-                pieces
-                    .iter()
-                    .try_for_each(|piece| folder.write(&piece.path, piece.offset, &piece.data))
-                    .map(|()| folder)
-            };
-            folder = task::spawn_cpu(write).await??;
+            folder = task::spawn_cpu(move || {
+                let written =
+                    pieces.iter().try_for_each(|piece| folder.write(&piece.path, piece.offset, &piece.data));
+                written.map(|()| folder)
+            })
+            .await??;
             progress.advance(chunk.bytes);
         }
         Ok(LocalPartition {
@@ -128,9 +128,11 @@ impl LocalPartition {
 
     /// Returns the next records, or `None` after the last one.
     pub async fn next_page(&mut self) -> anyhow::Result<Option<ChangePage>> {
-        let (view, (mut ordinal, mut row)) = (self.view.clone(), self.next);
-        let read = move || {
-            let (mut page, mut bytes) = (ChangePage::default(), 0);
+        let view = self.view.clone();
+        let (mut ordinal, mut row) = self.next;
+        let read = task::spawn_cpu(move || {
+            let mut page = ChangePage::default();
+            let mut bytes = 0;
             while let Some(segment) = view.segment(ordinal).filter(|_| bytes < PAGE_BYTES) {
                 if segment.is_live(row) {
                     let stored = view.stored(segment, row)?;
@@ -140,9 +142,9 @@ impl LocalPartition {
                 (ordinal, row) = if row + 1 < segment.rows() { (ordinal, row + 1) } else { (ordinal + 1, 0) };
             }
             Ok::<_, Fault>((page, (ordinal, row)))
-        };
+        });
         let page;
-        (page, self.next) = task::spawn_cpu(read).await??;
+        (page, self.next) = read.await??;
         Ok(Some(page).filter(|page| !page.written.is_empty()))
     }
 }

@@ -74,7 +74,8 @@ impl<'a> StagedCollection<'a> {
     }
 
     async fn step(&self, ordinal: usize, step: Step) -> anyhow::Result<v1::StageResponse> {
-        let (node, collection_id) = (self.target.nodes[ordinal], self.target.id.to_string());
+        let node = self.target.nodes[ordinal];
+        let collection_id = self.target.id.to_string();
         let request = v1::StageRequest { node, collection_id, ordinal: ordinal as u32, step: Some(step) };
         Ok(self.server.long.stage_restore(request).await?)
     }

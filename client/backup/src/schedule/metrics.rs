@@ -35,7 +35,6 @@ pub struct ScheduleMetrics {
 impl ScheduleMetrics {
     /// Creates the collector for this schedule.
     pub fn new(schedule: &Schedule) -> prometheus::Result<ScheduleMetrics> {
-        let gauge = |name: &str, help: &str| Gauge::new(format!("flotilla_{name}"), help);
         let gauges = [
             gauge("backup_interval_seconds", "Configured time between two backups")?,
             gauge(
@@ -97,6 +96,10 @@ impl ScheduleMetrics {
         tracing::error!("the automatic backup failed: {error:#}");
         self.failures.inc();
     }
+}
+
+fn gauge(name: &str, help: &str) -> prometheus::Result<Gauge> {
+    Gauge::new(format!("flotilla_{name}"), help)
 }
 
 impl Collector for ScheduleMetrics {
