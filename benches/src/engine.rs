@@ -43,7 +43,8 @@ pub fn run(args: EngineArgs) -> Result<()> {
 
 /// Returns the nearest rows by an exact scan.
 fn exact_neighbors(input: &Input, query: &[f32], limit: usize) -> Result<Vec<Neighbor>> {
-    let (rows, distance) = (input.rows()?, vectors::distance(&input.spec));
+    let rows = input.rows()?;
+    let distance = vectors::distance(&input.spec);
     Ok(VectorQuery::new(rows, distance, query).exact(limit))
 }
 
@@ -87,7 +88,8 @@ fn measure_searches<I: VectorIndex>(
     index: &I,
     ef: usize,
 ) -> Result<EngineResult> {
-    let (rows, distance) = (input.rows()?, vectors::distance(&input.spec));
+    let rows = input.rows()?;
+    let distance = vectors::distance(&input.spec);
     let mut stats = Stats::default();
     let rerank_count = args.oversampling.map(|times| (args.limit as f64 * f64::from(times)).ceil() as usize);
     let effort = Effort { width: ef.max(rerank_count.unwrap_or(0)), rerank_count };
@@ -152,7 +154,8 @@ mod tests {
         for distance in [DistanceName::Cosine, DistanceName::Dot, DistanceName::Euclidean] {
             let args = EngineArgs { distance, ..files(folder.path()) };
             let input = Input::read(&args).unwrap();
-            let (rows, distance) = (input.rows().unwrap(), vectors::distance(&input.spec));
+            let rows = input.rows().unwrap();
+            let distance = vectors::distance(&input.spec);
             let graph = QuantizedGraph::build(rows, distance, &params(&args), 1, &Progress::new()).unwrap();
             assert_eq!(measure_searches(&args, &input, &graph, 20).unwrap().recall, 1.0);
             let flat = FlatIndex::build(rows, distance, &(), 1, &Progress::new()).unwrap();
@@ -212,7 +215,8 @@ mod tests {
         let mut input = Input::read(&args).unwrap();
         input.find_truth(|input, query| exact_neighbors(input, query, args.limit)).unwrap();
         assert!(input.queries.iter().all(|query| query.truth_len() == args.limit));
-        let (rows, distance) = (input.rows().unwrap(), vectors::distance(&input.spec));
+        let rows = input.rows().unwrap();
+        let distance = vectors::distance(&input.spec);
         let flat = FlatIndex::build(rows, distance, &(), 1, &Progress::new()).unwrap();
         assert_eq!(measure_searches(&args, &input, &flat, 0).unwrap().recall, 1.0);
     }

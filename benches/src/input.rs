@@ -77,7 +77,8 @@ impl Input {
         }
         let members = if args.form == FormName::Multi { args.members } else { 1 };
         ensure!(members > 0, "members must be above 0");
-        let (rows, query_rows) = (vectors.data.len() / dims, queries.data.len() / dims);
+        let rows = vectors.data.len() / dims;
+        let query_rows = queries.data.len() / dims;
         ensure!(
             rows.is_multiple_of(members) && query_rows.is_multiple_of(members),
             "members: {rows} vectors and {query_rows} queries are not multiples of {members}"
@@ -99,7 +100,8 @@ impl Input {
     }
 
     fn read_truth(&mut self, args: &EngineArgs, file: &Path) -> Result<()> {
-        let (mut reader, queries) = (vector_file::open(file)?, self.queries.len());
+        let mut reader = vector_file::open(file)?;
+        let queries = self.queries.len();
         ensure!(
             reader.columns() >= args.limit,
             "the truth has {} neighbors per query, --limit is {}",
@@ -107,7 +109,8 @@ impl Input {
             args.limit
         );
         ensure!(reader.rows() == queries as u64, "the truth has {} queries, not {queries}", reader.rows());
-        let (mut truths, mut row) = (Vec::with_capacity(queries), Vec::new());
+        let mut truths = Vec::with_capacity(queries);
+        let mut row = Vec::new();
         while reader.next_i64(&mut row).context("reading the truth")? {
             truths.push(row[..args.limit].to_vec());
         }

@@ -21,10 +21,11 @@ impl RateLimiter {
     /// Starts the rate limiter with `rate` queries per second. After the last query it releases each client once more, so
     /// that the clients can stop.
     pub(super) fn start(rate: u32, queries: u64, clients: usize) -> Result<RateLimiter> {
-        let (started, due) = (clock::now(), Arc::new(Semaphore::new(0)));
+        let started = clock::now();
+        let due = Arc::new(Semaphore::new(0));
         let limiter = RateLimiter { started, rate, due };
-        let (semaphore, time_of) =
-            (Arc::downgrade(&limiter.due), move |query| due_time(started, rate, query));
+        let semaphore = Arc::downgrade(&limiter.due);
+        let time_of = move |query| due_time(started, rate, query);
         let release = move || {
             for query in 0..queries {
                 thread::sleep(time_of(query) - clock::now());

@@ -40,18 +40,21 @@ pub(super) fn run_passes(
     input: &Input,
     mut search: impl FnMut(&[f32]) -> Result<Vec<Neighbor>>,
 ) -> Result<EngineResult> {
-    let (mut hits, mut expected) = (0, 0);
+    let mut hits = 0;
+    let mut expected = 0;
     for query in &input.queries {
         hits += query.hits(&search(&query.vector)?);
         expected += query.truth_len();
     }
-    let (mut times, cpu_before) = (Vec::new(), cpu_time());
+    let mut times = Vec::new();
+    let cpu_before = cpu_time();
     for query in (0..args.passes).flat_map(|_| &input.queries) {
         let started = Instant::now();
         std::hint::black_box(search(&query.vector)?);
         times.push(started.elapsed());
     }
-    let (cpu, wall) = (cpu_time().saturating_sub(cpu_before), times.iter().sum::<Duration>());
+    let cpu = cpu_time().saturating_sub(cpu_before);
+    let wall = times.iter().sum::<Duration>();
     times.sort_unstable();
     let searches = times.len() as f64;
     let quantile_us =

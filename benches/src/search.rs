@@ -221,7 +221,8 @@ fn read_truth(path: &Path, queries: usize, limit: usize) -> anyhow::Result<Vec<H
         "the truth has {} neighbors per query, --limit is {limit}",
         file.columns()
     );
-    let (mut truth, mut row) = (Vec::with_capacity(queries), Vec::new());
+    let mut truth = Vec::with_capacity(queries);
+    let mut row = Vec::new();
     while file.next_i64(&mut row)? {
         truth.push(row.iter().take(limit).filter_map(|id| u64::try_from(*id).ok()).collect());
     }

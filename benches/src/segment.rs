@@ -62,10 +62,13 @@ pub(super) fn measure_segment(args: &EngineArgs, input: &mut Input) -> Result<Ve
     let bytes = folder_bytes(folder.path())? as f64;
     let mut lines = Vec::new();
     for ef in &args.ef {
-        let (mut plan, mut distances, mut searches) = (String::new(), 0, 0u64);
+        let mut plan = String::new();
+        let mut distances = 0;
+        let mut searches = 0u64;
         let search_once = |query: &[f32]| {
             let (neighbors, report) = search(query, *ef, args.exact)?;
-            (plan, searches) = (report.step_names(), searches + 1);
+            plan = report.step_names();
+            searches += 1;
             distances += report.distances;
             Ok(neighbors)
         };
@@ -87,7 +90,9 @@ fn build(args: &EngineArgs, input: &Input, folder: &Path) -> Result<(Arc<Collect
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let options = Options { index_threads: args.threads.unwrap_or(cores), ..Options::default() };
     let (store, _) = Store::open(folder, Arc::clone(&spec), options)?;
-    let (mut records, mut index, mut row) = (path.map(open_records).transpose()?, 0, 0u64);
+    let mut records = path.map(open_records).transpose()?;
+    let mut index = 0;
+    let mut row = 0u64;
     let record_len = input.dims * input.members;
     for vectors in input.vectors.chunks(BATCH * record_len) {
         let mut batch = Vec::with_capacity(BATCH);

@@ -171,11 +171,14 @@ impl SegmentsArgs {
         client.create_collection(&self.segments_spec()).await?;
         client.create_collection(&self.uploads_spec(&context.uploads)).await?;
         let progress = Arc::new(Progress::new("load", self.rows));
-        let (next, started) = (Arc::new(AtomicU64::new(0)), clock::now());
+        let next = Arc::new(AtomicU64::new(0));
+        let started = clock::now();
         let mut tasks = JoinSet::new();
         for _ in 0..self.workers {
-            let (context, progress, next, batch) =
-                (Arc::clone(context), Arc::clone(&progress), Arc::clone(&next), self.batch);
+            let context = Arc::clone(context);
+            let progress = Arc::clone(&progress);
+            let next = Arc::clone(&next);
+            let batch = self.batch;
             tasks.spawn(async move {
                 loop {
                     let start = next.fetch_add(batch, Ordering::Relaxed);
@@ -202,7 +205,9 @@ impl SegmentsArgs {
         let seconds = started.elapsed().as_secs_f64();
         progress.finish();
         let rows_per_s = self.rows as f64 / seconds.max(1e-9);
-        let (rows, batch, workers) = (self.rows, self.batch, self.workers);
+        let rows = self.rows;
+        let batch = self.batch;
+        let workers = self.workers;
         Ok(LoadSummary { shape: "load", rows, batch, workers, seconds, rows_per_s })
     }
 
@@ -268,11 +273,14 @@ async fn run_pass(
 ) -> Result<Vec<Duration>> {
     // Each pass has its own range of query numbers, because uploads are named after them.
     let first = context.passes.fetch_add(1, Ordering::Relaxed) << 32;
-    let (next, end) = (Arc::new(AtomicU64::new(first)), first + queries);
+    let next = Arc::new(AtomicU64::new(first));
+    let end = first + queries;
     let limiter = rate.map(|rate| RateLimiter::start(rate, queries, clients.len())).transpose()?;
     let mut tasks = JoinSet::new();
     for client in clients {
-        let (context, client, next) = (Arc::clone(context), client.clone(), Arc::clone(&next));
+        let context = Arc::clone(context);
+        let client = client.clone();
+        let next = Arc::clone(&next);
         let limiter = limiter.clone();
         tasks.spawn(async move {
             let mut times = Vec::new();

@@ -70,7 +70,8 @@ fn differences(script: &Script, results: &[Vec<String>], layout: Layout) -> Vec<
     let pairs = script.statements().zip(results).filter(|(statement, actual)| statement.expected != **actual);
     let describe = |(statement, actual): (&Statement, &Vec<String>)| {
         let lines = |lines: &[String]| lines.iter().map(|line| format!("\n    {line}")).collect::<String>();
-        let (line, expected) = (statement.line, lines(&statement.expected));
+        let line = statement.line;
+        let expected = lines(&statement.expected);
         format!("{name}:{line}: {layout:?}\n  got{}\n  expected{expected}", lines(actual))
     };
     pairs.map(describe).collect()

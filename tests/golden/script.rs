@@ -171,7 +171,8 @@ fn verb(location: &str, first: &str, body: &[(usize, &str)]) -> Verb {
 
 /// Splits arguments at spaces. Single quotes keep an argument together.
 fn words(text: &str) -> Vec<String> {
-    let (mut words, mut is_quoted) = (vec![String::new()], false);
+    let mut words = vec![String::new()];
+    let mut is_quoted = false;
     for char in text.chars() {
         match char {
             '\'' => is_quoted = !is_quoted,

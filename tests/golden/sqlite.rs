@@ -423,7 +423,8 @@ fn crossings(name: &str, ring: &[[f64; 2]]) -> String {
 
 /// Converts a glob pattern to the syntax of SQLite, which escapes characters with brackets.
 fn glob(pattern: &str) -> String {
-    let (mut text, mut chars) = (String::new(), pattern.chars());
+    let mut text = String::new();
+    let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => text.extend(["[", &chars.next().unwrap().to_string(), "]"]),

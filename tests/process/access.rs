@@ -44,7 +44,8 @@ impl Port {
 /// Returns all data that an empty message must not change.
 async fn data_snapshot(client: &Api) -> Vec<String> {
     let mut request = api::search(COLLECTION, unit_vector(77, DIMS), 10);
-    (request.exact, request.with_payload) = (true, true);
+    request.exact = true;
+    request.with_payload = true;
     vec![
         format!("{:?}", client.list(v1::ListCollectionsRequest {}).await.unwrap()),
         format!("{:?}", client.scan_all(COLLECTION, None).await.unwrap()),

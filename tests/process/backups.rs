@@ -128,7 +128,8 @@ async fn fill(client: &Client, count: u64) {
     let is_sealed =
         async || (client.get_collection("docs").await.unwrap().1.growing_records == 0).then_some(());
     eventually("the records are sealed", TIMEOUT, is_sealed).await.unwrap();
-    let (add_vectors, drop_vectors) = ([("added".into(), vector_spec())].into(), vec!["dropped".into()]);
+    let add_vectors = [("added".into(), vector_spec())].into();
+    let drop_vectors = vec!["dropped".into()];
     let target_recalls = [("added".into(), "0.9".parse().ok())].into();
     let change = CollectionChange { add_vectors, drop_vectors, target_recalls, ..Default::default() };
     client.update_collection("docs", &change).await.unwrap();
@@ -167,8 +168,8 @@ async fn start(parent: &Path, name: &str, settings: &str) -> (Server, Client) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_has_the_same_records_in_any_shape() {
     let dir = crate::folder();
-    let ((server, client), repository) =
-        (start(dir.path(), "source", "").await, TestRepository::in_folder(dir.path()));
+    let (server, client) = start(dir.path(), "source", "").await;
+    let repository = TestRepository::in_folder(dir.path());
     let url = server.url();
     fill(&client, 3_000).await;
     create(&client, "empty", 3).await;
@@ -265,14 +266,15 @@ async fn to_is_the_server_and_addresses_need_no_scheme() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_share_their_data() {
     let dir = crate::folder();
-    let ((server, client), repository) =
-        (start(dir.path(), "source", "").await, TestRepository::in_folder(dir.path()));
+    let (server, client) = start(dir.path(), "source", "").await;
+    let repository = TestRepository::in_folder(dir.path());
     let url = server.url();
     fill(&client, 600).await;
     let first = repository.run(&url, "backup create");
     assert_eq!(first["sent_bytes"], first["bytes"]);
     assert_eq!(repository.run(&url, "backup create")["sent_bytes"], 0);
-    let (expected, objects) = (records(&client, "docs").await, repository.objects("data"));
+    let expected = records(&client, "docs").await;
+    let objects = repository.objects("data");
     client.upsert("docs", vec![record(9_000)]).await.unwrap();
     let third = repository.run(&url, "backup create");
     assert!(
@@ -317,7 +319,8 @@ async fn markers_restore_points_in_time() {
     eventually("the first backup", TIMEOUT, async || repository.objects("backups").pop()).await.unwrap();
     client.upsert("docs", (500..1_500).map(record).collect()).await.unwrap();
     client.delete_keys("docs", 20..40_u64).await.unwrap();
-    let (first, first_time) = (records(&client, "docs").await, repository.wait_for_marker().await);
+    let first = records(&client, "docs").await;
+    let first_time = repository.wait_for_marker().await;
 
     // Keys move between partitions, and a new collection has no files in the backup.
     let grown =

@@ -89,7 +89,8 @@ async fn fill(client: &Api) {
     });
     created.await.unwrap();
     let mut spec = api::collection("c", 4, vec![]);
-    (spec.partitions, spec.replication_factor) = (2, SHARDS as u32);
+    spec.partitions = 2;
+    spec.replication_factor = SHARDS as u32;
     client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
     let records = (0..RECORDS).map(|n| api::record(api::number_key(n), vec![1.0; 4], vec![]));
     client.upsert_records("c", records.collect()).await.unwrap();

@@ -42,7 +42,8 @@ fn write_sales(dir: &Path) -> String {
 #[test]
 fn export_saves_all_partitions_except_a_damaged_one() {
     let dir = crate::folder();
-    let (sales, data) = (write_sales(dir.path()), dir.path().join("data"));
+    let sales = write_sales(dir.path());
+    let data = dir.path().join("data");
     let start = || Server::start(crate::binary(), &data, &[]).unwrap();
     let server = start();
     run_with(&server.url(), &["collections", "create", "--collection", "sales", "--partitions", "4"]);
@@ -97,7 +98,8 @@ fn groups_are_ordered_by_revenue_and_missing_records_are_reported() {
 #[test]
 fn new_collections_use_the_strategy_of_the_server() {
     let dir = crate::folder();
-    let (config, records) = (dir.path().join("flotilla.yaml"), dir.path().join("records.jsonl"));
+    let config = dir.path().join("flotilla.yaml");
+    let records = dir.path().join("records.jsonl");
     std::fs::write(&config, "cluster: {partitions: 3, sharding: {strategy: range}}\n").unwrap();
     std::fs::write(&records, "{\"id\": \"a\"}\n").unwrap();
     let flags = ["--config", config.to_str().unwrap()];

@@ -88,7 +88,8 @@ impl ClusterTest {
         let cluster = cluster.unwrap_or_else(|error| panic!("{error:?}"));
         let seed = Seed::for_test(name);
         let rng = seed.generator(u64::MAX);
-        let (recorder, work) = (Arc::default(), WorkloadOptions::on_collection(COLLECTION));
+        let recorder = Arc::default();
+        let work = WorkloadOptions::on_collection(COLLECTION);
         let test = ClusterTest { cluster, recorder, work, seed, rng, name, _lock: lock };
         if is_new {
             test.create(load::collection(COLLECTION, PARTITIONS)).await;

@@ -29,7 +29,8 @@ impl SharedConfig {
     fn new() -> SharedConfig {
         let dir = crate::folder();
         let hosts: Vec<IpAddr> = (0..SHARDS).map(host).collect();
-        let (port, peer_port) = (ports::free_port(&hosts).unwrap(), ports::free_port(&hosts).unwrap());
+        let port = ports::free_port(&hosts).unwrap();
+        let peer_port = ports::free_port(&hosts).unwrap();
         let shard =
             |shard| format!("    - {{id: {shard}, address: \"{}:{port}\", weight: 1.5}}\n", host(shard));
         let shards: String = (0..SHARDS).map(shard).collect();

@@ -143,7 +143,8 @@ async fn imported_records_can_be_searched_scanned_and_counted() {
 
     let client = server.client().await.unwrap();
     let mut request = api::search("docs", vector(123), 1);
-    (request.exact, request.with_payload) = (true, true);
+    request.exact = true;
+    request.with_payload = true;
     let hits = client.search(request).await.unwrap().hits;
     let record = hits[0].record.as_ref().unwrap();
     assert_eq!(text_of(record, "name"), Some("row 123"), "{record:?}");

@@ -66,9 +66,11 @@ struct SteadyClient {
 
 impl SteadyClient {
     fn start(client: &Api) -> SteadyClient {
-        let (client, is_stopped, answered) =
-            (client.clone(), Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-        let (stop_flag, count) = (is_stopped.clone(), answered.clone());
+        let client = client.clone();
+        let is_stopped = Arc::<AtomicBool>::default();
+        let answered = Arc::<AtomicUsize>::default();
+        let stop_flag = is_stopped.clone();
+        let count = answered.clone();
         let calls = tokio::spawn(async move {
             let mut times = Vec::new();
             while !stop_flag.load(Ordering::Relaxed) {
@@ -231,7 +233,8 @@ fn reset_calls(calls: u32) -> Vec<u8> {
 
 /// Starts one round of an attack. It ends when the server has closed all of its connections.
 fn start_attack(attack: &str, server: &Server) -> JoinSet<()> {
-    let (address, mut connections) = (server.address(), JoinSet::new());
+    let address = server.address();
+    let mut connections = JoinSet::new();
     match attack {
         "too many connections" => {
             for _ in 0..10 * CONNECTIONS_MAX {
@@ -285,7 +288,8 @@ async fn server_stays_available_under_attack() {
 
     for attack in ["too many connections", "a byte at a time", "unread answers", "resets", "no pong"] {
         let canary = SteadyClient::start(&client);
-        let (mut peak, start) = (0, Instant::now());
+        let mut peak = 0;
+        let start = Instant::now();
         while peak == 0 || !canary.has_enough_answers() {
             assert!(start.elapsed() < TIMEOUT, "{attack}: the steady client is too slow");
             let mut connections = start_attack(attack, &server);

@@ -103,7 +103,8 @@ async fn data_snapshot(client: &Api) -> Vec<String> {
         all.push(format!("{:?}", client.scan_all(collection, None).await.unwrap()));
         all.push(client.count_matching(collection, Some(api::exists("n"))).await.unwrap().to_string());
         let mut request = api::search(collection, unit_vector(77, DIMS), 10);
-        (request.exact, request.with_payload) = (true, true);
+        request.exact = true;
+        request.with_payload = true;
         all.push(format!("{:?}", client.search(request).await.unwrap().hits));
     }
     all

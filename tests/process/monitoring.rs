@@ -37,7 +37,9 @@ async fn call_everything(client: &Api) {
 /// Parses metrics in the Prometheus text format. Returns the samples by name and a list of format errors.
 fn parse_metrics(text: &str) -> (BTreeMap<String, Vec<f64>>, Vec<String>) {
     let mut samples: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-    let (mut errors, mut with_help, mut with_type) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+    let mut errors = Vec::new();
+    let mut with_help = BTreeSet::new();
+    let mut with_type = BTreeMap::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         let mut words = line.splitn(4, ' ');
         match (words.next(), words.next(), words.next(), words.next()) {
@@ -102,12 +104,14 @@ fn check_reference(page: &str) {
         let lines = page.lines().filter_map(|line| line.strip_prefix(kind)?.split_once(' '));
         lines.map(|(name, text)| (name.to_owned(), text.to_owned())).collect()
     };
-    let (types, meanings) = (descriptions_of("# TYPE "), descriptions_of("# HELP "));
+    let types = descriptions_of("# TYPE ");
+    let meanings = descriptions_of("# HELP ");
     let text = std::fs::read_to_string(REFERENCE).unwrap();
     let current = |line: &str| {
         let name = line.strip_prefix("| `")?.split('`').next()?;
         let family = name.split('{').next()?;
-        let (kind, meaning) = (types.get(family)?, meanings.get(family)?);
+        let kind = types.get(family)?;
+        let meaning = meanings.get(family)?;
         Some(format!("| `{name}` | {kind} | {}. |", meaning.trim_end_matches('.').replace('|', "\\|")))
     };
     let updated: Vec<String> =

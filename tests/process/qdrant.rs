@@ -115,7 +115,8 @@ fn mem0_works_unchanged() {
         let index = json!({"field_name": field, "field_schema": "keyword"});
         rest.write("PUT /collections/mem0/index", index);
     }
-    let (first, second) = ("21422b0f-c91b-4c06-83f9-aaeb34bd4749", "3911e58a-ab82-488d-a885-9d079e75d248");
+    let first = "21422b0f-c91b-4c06-83f9-aaeb34bd4749";
+    let second = "3911e58a-ab82-488d-a885-9d079e75d248";
     rest.write(
         "PUT /collections/mem0/points",
         json!({"points": [
@@ -400,7 +401,9 @@ fn a_second_port_has_the_same_apis() {
 fn documented_requests_work() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
-    let (rest, mut last, mut count) = (Rest(server.address()), Value::Null, 0);
+    let rest = Rest(server.address());
+    let mut last = Value::Null;
+    let mut count = 0;
     for block in PAGE.split("```").skip(1).step_by(2) {
         for command in block.split("\ncurl ").skip(1) {
             let path = command.split("http://127.0.0.1:6333").nth(1).unwrap().split(' ').next().unwrap();
@@ -408,7 +411,8 @@ fn documented_requests_work() {
             let (code, response) =
                 rest.send(&format!("{method} {path}"), command.split('\'').nth(1).unwrap());
             assert_eq!(code, 200, "{command}: {response}");
-            (last, count) = (response, count + 1);
+            last = response;
+            count += 1;
         }
         if let Some(documented) = block.strip_prefix("json\n") {
             let documented: Value = serde_json::from_str(documented).unwrap();

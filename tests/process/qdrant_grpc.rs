@@ -92,7 +92,8 @@ async fn clients_of_the_grpc_api_work_unchanged() {
     let args = ["--config", config.to_str().unwrap()];
     let server = Server::start(crate::binary(), &dir.path().join("data"), &args).unwrap();
     let second = Api::connect(&format!("http://127.0.0.1:{port}")).await.unwrap();
-    let (grpc, second) = (Grpc(server.client().await.unwrap().channel()), Grpc(second.channel()));
+    let grpc = Grpc(server.client().await.unwrap().channel());
+    let second = Grpc(second.channel());
     let collection_name = COLLECTION.to_owned();
 
     let health: HealthCheckReply = second.call("Qdrant/HealthCheck", HealthCheckRequest {}).await.unwrap();

@@ -23,7 +23,8 @@ pub(crate) fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 
 /// Runs the shell blocks of a page in an empty folder, and returns their standard output.
 pub(crate) fn run_shell_blocks(page: &str) -> String {
-    let (dir, commands) = (crate::folder(), blocks(page, "sh").concat());
+    let dir = crate::folder();
+    let commands = blocks(page, "sh").concat();
     let wrapper = dir.path().join("flotilla");
     std::fs::write(&wrapper, WRAPPER).unwrap();
     std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();

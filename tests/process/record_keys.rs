@@ -57,7 +57,8 @@ fn counts(report: &Json) -> (u64, u64) {
 #[test]
 fn second_file_without_keys_adds_records() {
     let test = KeyTest::start();
-    let (january, february) = ("city,n\nBerlin,1\nParis,2\nRome,3\n", "city,n\nBerlin,1\nOslo,5\n");
+    let january = "city,n\nBerlin,1\nParis,2\nRome,3\n";
+    let february = "city,n\nBerlin,1\nOslo,5\n";
     assert_eq!(test.import("january.csv", january, &["--create"]), (3, 0));
     assert_eq!(test.import("february.csv", february, &[]), (2, 0));
     assert_eq!(test.count("true"), 5);

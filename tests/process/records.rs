@@ -83,8 +83,9 @@ fn query_results(url: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_without_vectors_can_be_queried_and_patched() {
     let dir = crate::folder();
-    let (rows, data, settings) =
-        (write_rows(dir.path()), dir.path().join("data"), crate::small_settings(dir.path()));
+    let rows = write_rows(dir.path());
+    let data = dir.path().join("data");
+    let settings = crate::small_settings(dir.path());
     let server = Server::start(crate::binary(), &data, &["--config", &settings]).unwrap();
     let url = server.url();
     let create = ["collections", "create", "vms", "--to", &url, "--partitions", "3"];

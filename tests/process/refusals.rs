@@ -71,14 +71,16 @@ async fn failures_of_nodes_are_explained() {
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
     let client = cluster.client().await.unwrap();
     let mut spec = api::collection("c", 4, vec![]);
-    (spec.partitions, spec.replication_factor) = (4, 3);
+    spec.partitions = 4;
+    spec.replication_factor = 3;
     client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
     cluster.wait_for_leaders("c", &[]).await.unwrap();
     let rows = |n: std::ops::Range<u64>| {
         n.map(|n| api::record(api::number_key(n), unit_vector(n, 4), vec![])).collect::<Vec<_>>()
     };
     client.upsert_records("c", rows(0..100)).await.unwrap();
-    let (router, router_address) = (cluster.router(0).url(), cluster.router(0).address());
+    let router = cluster.router(0).url();
+    let router_address = cluster.router(0).address();
     let nodes = || -> Value {
         let listed = finish(&["ctl", "nodes", "--output", "json", "--to", &router]);
         assert_eq!(listed.code, Some(0), "{listed:?}");
@@ -94,7 +96,8 @@ async fn failures_of_nodes_are_explained() {
     };
 
     // A shard node is no router, and unknown pages do not exist.
-    let (node, peers) = (cluster.node(0).url(), format!("http://{}", cluster.node(0).peer_address()));
+    let node = cluster.node(0).url();
+    let peers = format!("http://{}", cluster.node(0).peer_address());
     assert_refused(&["count", "--to", &node, "--collection", "c"], &["does not serve", "port of a router"]);
     assert_refused(&["count", "--to", &peers, "--collection", "c"], &["for other nodes", "port of a router"]);
     for address in [router_address, cluster.node(0).address()] {
@@ -124,7 +127,8 @@ async fn failures_of_nodes_are_explained() {
     assert_eq!(states(), ["active"; 3]);
 
     // One node is down: everything works.
-    let (second_id, third_id) = (cluster.node(1).id(), cluster.node(2).id());
+    let second_id = cluster.node(1).id();
+    let third_id = cluster.node(2).id();
     cluster.kill9(1);
     eventually("all partitions accept writes", NOTICE_TIMEOUT, async || {
         client.upsert_records("c", rows(100..200)).await.ok()
@@ -199,7 +203,8 @@ async fn failures_of_nodes_are_explained() {
 async fn removed_node_stops_with_one_sentence() {
     let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(2, 0, 1)).await.unwrap();
-    let (removed, router) = (cluster.node(1).id().to_string(), cluster.router(0).url());
+    let removed = cluster.node(1).id().to_string();
+    let router = cluster.router(0).url();
     cluster.terminate(1).await.unwrap();
     let finished = finish(&["ctl", "remove", &removed, "--to", &router]);
     assert_eq!(finished.code, Some(0), "{finished:?}");
@@ -218,7 +223,8 @@ async fn removed_node_stops_with_one_sentence() {
 async fn running_read_replica_stops_after_its_removal() {
     let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 1, 1)).await.unwrap();
-    let (removed, router) = (cluster.node(1).id().to_string(), cluster.router(0).url());
+    let removed = cluster.node(1).id().to_string();
+    let router = cluster.router(0).url();
     let finished = finish(&["ctl", "remove", &removed, "--to", &router]);
     assert_eq!(finished.code, Some(0), "{finished:?}");
     eventually("the read replica exits", NOTICE_TIMEOUT, async || cluster.has_exited(1).then_some(()))

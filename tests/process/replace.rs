@@ -104,7 +104,8 @@ async fn create_collection(api: &Api) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_see_exactly_one_generation() {
     let dir = crate::folder();
-    let (data, settings) = (dir.path().join("data"), crate::small_settings(dir.path()));
+    let data = dir.path().join("data");
+    let settings = crate::small_settings(dir.path());
     let server = Server::start(crate::binary(), &data, &["--config", &settings]).unwrap();
     let api = Api::connect(&server.url()).await.unwrap();
     create_collection(&api).await;
@@ -119,10 +120,13 @@ async fn readers_see_exactly_one_generation() {
     let first = replace(&api, messages(id(1), &records_of(1))).await.unwrap();
     assert_eq!((first.written, first.removed), (1_100, 0));
 
-    let (is_stopped, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    let reads = Arc::new(AtomicU64::new(0));
     let readers: Vec<_> = (0..2)
         .map(|_| {
-            let (api, is_stopped, reads) = (api.clone(), is_stopped.clone(), reads.clone());
+            let api = api.clone();
+            let is_stopped = is_stopped.clone();
+            let reads = reads.clone();
             tokio::spawn(async move {
                 let mut last = 1;
                 while !is_stopped.load(Ordering::SeqCst) {
@@ -219,7 +223,8 @@ async fn request_id_identifies_one_set() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_replacement_has_no_effect() {
     let dir = crate::folder();
-    let (data, settings) = (dir.path().join("data"), crate::small_settings(dir.path()));
+    let data = dir.path().join("data");
+    let settings = crate::small_settings(dir.path());
     let start = || Server::start(crate::binary(), &data, &["--config", &settings]).unwrap();
     let server = start();
     let api = Api::connect(&server.url()).await.unwrap();
@@ -270,7 +275,8 @@ async fn replacements_and_growth_do_not_block_each_other() {
     let is_grown = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..3)
         .map(|writer: u64| {
-            let (api, is_grown) = (api.clone(), is_grown.clone());
+            let api = api.clone();
+            let is_grown = is_grown.clone();
             tokio::spawn(async move {
                 let mut serial = 1_000 * writer;
                 while !is_grown.load(Ordering::SeqCst) {
@@ -301,7 +307,8 @@ async fn replacements_and_growth_do_not_block_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scan_pages_show_one_state_despite_writes() {
     let dir = crate::folder();
-    let (data, settings) = (dir.path().join("data"), crate::small_settings(dir.path()));
+    let data = dir.path().join("data");
+    let settings = crate::small_settings(dir.path());
     let server = Server::start(crate::binary(), &data, &["--config", &settings]).unwrap();
     let api = Api::connect(&server.url()).await.unwrap();
     create_collection(&api).await;
@@ -320,7 +327,8 @@ async fn scan_pages_show_one_state_despite_writes() {
             ..Default::default()
         };
         let before: u64 = generation_counts(&api).await.iter().map(|(_, count)| count).sum();
-        let (mut scanned, mut pages) = (Vec::new(), 0);
+        let mut scanned = Vec::new();
+        let mut pages = 0;
         loop {
             let page = api.scan(request.clone()).await.unwrap();
             assert!(!page.state_changed, "page {pages}");
@@ -351,14 +359,16 @@ async fn scan_pages_show_one_state_despite_writes() {
 
 /// Returns the request for the first page of the replaced set.
 fn first_page() -> v1::ScanRequest {
-    let (collection, filter) = (COLLECTION.to_owned(), Some(set_filter()));
+    let collection = COLLECTION.to_owned();
+    let filter = Some(set_filter());
     v1::ScanRequest { collection, filter, limit: 190, with_payload: true, ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scan_pages_show_the_set_before_a_replacement() {
     let dir = crate::folder();
-    let (data, settings) = (dir.path().join("data"), crate::small_settings(dir.path()));
+    let data = dir.path().join("data");
+    let settings = crate::small_settings(dir.path());
     let start = || Server::start(crate::binary(), &data, &["--config", &settings]).unwrap();
     let server = start();
     let api = Api::connect(&server.url()).await.unwrap();

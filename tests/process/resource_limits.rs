@@ -58,7 +58,8 @@ fn batch(from: u64) -> Vec<v1::Record> {
 async fn write_until_refused(client: &Api, writers: u64) -> (u64, Status) {
     let next = Arc::new(AtomicU64::new(0));
     let writer = |_| {
-        let (client, next) = (client.clone(), next.clone());
+        let client = client.clone();
+        let next = next.clone();
         tokio::spawn(async move {
             loop {
                 let from = next.fetch_add(BATCH, Ordering::SeqCst);
@@ -183,7 +184,8 @@ async fn memory_accounting_matches_process_growth() {
     // `FLOTILLA_TEST_GROWTH`, or enough data to make the memory that the process releases after its start negligible.
     let growth = std::env::var("FLOTILLA_TEST_GROWTH").unwrap_or_else(|_| "20000x1024".to_owned());
     let (rows, width) = growth.split_once('x').unwrap();
-    let (rows, width): (u64, usize) = (rows.parse().unwrap(), width.parse().unwrap());
+    let rows: u64 = rows.parse().unwrap();
+    let width: usize = width.parse().unwrap();
     let dir = crate::folder();
     let settings = "storage:\n  seal_rows: 1000000\n  seal_bytes: 4294967296\n";
     let server = start(dir.path(), &dir.path().join("data"), settings);

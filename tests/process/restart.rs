@@ -69,8 +69,10 @@ async fn query_results(client: &Api) -> Vec<(String, String)> {
         );
         for (query, offset) in [(5, 0), (1_000_000, 0), (1_000_001, 15)] {
             let mut request = api::search(COLLECTION, unit_vector(query, DIMS), 10);
-            (request.exact, request.offset) = (true, offset);
-            (request.with_payload, request.with_vectors) = (true, true);
+            request.exact = true;
+            request.offset = offset;
+            request.with_payload = true;
+            request.with_vectors = true;
             request.filter = filter.clone();
             let hits = client.search(request).await.unwrap().hits;
             let hits = hits.iter().enumerate();
@@ -168,7 +170,8 @@ async fn graph_search_agrees_with_exact_search() {
     wait_for_index(&client).await;
     let filters = [None, Some(api::equal("power", api::boolean(true))), Some(api::equal("cpu", api::int(3)))];
     for filter in filters {
-        let (mut found, mut expected) = (0, 0);
+        let mut found = 0;
+        let mut expected = 0;
         for query in 0..40 {
             let mut request = api::search(COLLECTION, unit_vector(2_000_000 + query, DIMS), 10);
             request.filter = filter.clone();

@@ -92,7 +92,8 @@ impl Process {
 
 /// Replaces a file atomically.
 fn write_file(folder: &Path, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
-    let (temporary, path) = (folder.join("temporary"), folder.join(name));
+    let temporary = folder.join("temporary");
+    let path = folder.join(name);
     std::fs::write(&temporary, text).unwrap();
     std::fs::rename(temporary, &path).unwrap();
     path

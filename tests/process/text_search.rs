@@ -107,8 +107,10 @@ async fn hybrid_pages_contain_each_record_once() {
         let mut seen = BTreeSet::new();
         for offset in (0..ROWS as u32).step_by(40) {
             let mut page = api::search("notes", unit_vector(9_999, 8), 40);
-            (page.offset, page.fusion, page.text, page.exact) =
-                (offset, Some(fusion), Some(query.clone()), true);
+            page.offset = offset;
+            page.fusion = Some(fusion);
+            page.text = Some(query.clone());
+            page.exact = true;
             for hit in client.search(page).await.unwrap().hits {
                 let key = api::sort_key(&hit.record.unwrap().key.unwrap());
                 assert!(seen.insert(key.clone()), "{kind:?}: {key:?} is on two pages");

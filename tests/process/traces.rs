@@ -207,7 +207,8 @@ async fn missing_collector_is_logged_once_and_harmless() {
     std::fs::write(&config, settings).unwrap();
     let config = ["--config", config.to_str().unwrap()];
     let server = Server::start(crate::binary(), &dir.path().join("data"), &config).unwrap();
-    let (client, address) = (Client::connect(&server.url()).await.unwrap(), server.address());
+    let client = Client::connect(&server.url()).await.unwrap();
+    let address = server.address();
     client.create_collection(&spec()).await.unwrap();
     client.upsert(COLLECTION, vec![record()]).await.unwrap();
     let dropped = "flotilla_trace_spans_dropped_total{reason=\"export\"}";

@@ -152,7 +152,8 @@ fn old_points_are_found_by_any_notation() {
     assert_eq!(rest.result("POST /collections/c/points/count", all), json!({"count": 3}));
     for (change, entries) in [(json!({}), json!({"o": {}})), (json!({"key": "o"}), json!({"x": 1}))] {
         let mut change = change;
-        (change["points"], change["payload"]) = (ids.clone(), entries);
+        change["points"] = ids.clone();
+        change["payload"] = entries;
         rest.write("POST /collections/c/points/payload", change);
     }
     let vectors: Vec<Value> =

@@ -83,8 +83,11 @@ async fn check(client: &Api) {
                     .collect();
                 expected.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
                 let mut request = api::search("kinds", vec![], 12);
-                (request.vector, request.vector_name) = (Some(query.clone()), name.to_owned());
-                (request.filter, request.exact, request.with_vectors) = (filter, true, true);
+                request.vector = Some(query.clone());
+                request.vector_name = name.to_owned();
+                request.filter = filter;
+                request.exact = true;
+                request.with_vectors = true;
                 let hits = client.search(request).await.unwrap().hits;
                 let actual: Vec<(f32, Option<v1::Key>)> =
                     hits.iter().map(|hit| (hit.score, hit.record.as_ref().unwrap().key.clone())).collect();
@@ -106,7 +109,8 @@ async fn check(client: &Api) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vectors_of_every_kind_are_stored_and_searched() {
     let dir = crate::folder();
-    let (data, config) = (dir.path().join("data"), crate::small_settings(dir.path()));
+    let data = dir.path().join("data");
+    let config = crate::small_settings(dir.path());
     let server = Server::start(crate::binary(), &data, &["--config", &config]).unwrap();
     let url = server.url();
     run_ok(&[
@@ -171,8 +175,9 @@ async fn vectors_of_every_kind_are_stored_and_searched() {
     ];
     let file = dir.path().join("more.jsonl");
     std::fs::write(&file, lines.join("\n")).unwrap();
-    let (url, file, rejects) =
-        (server.url(), file.to_str().unwrap().to_owned(), dir.path().join("rejects.jsonl"));
+    let url = server.url();
+    let file = file.to_str().unwrap().to_owned();
+    let rejects = dir.path().join("rejects.jsonl");
     let report = run_ok(&[
         "import",
         "--to",

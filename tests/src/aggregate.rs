@@ -18,7 +18,8 @@ pub fn aggregate_naively(records: &[&Payload], aggregations: &[NamedAggregation]
 fn tally(records: &[&Payload], aggregation: &Aggregation) -> PartialAggregation {
     let mut tally = PartialAggregation::new(aggregation);
     let mut groups: BTreeMap<_, Vec<&Payload>> = BTreeMap::new();
-    let (mut other_count, mut missing_count) = (0, 0);
+    let mut other_count = 0;
+    let mut missing_count = 0;
     for record in records {
         let mut names = BTreeSet::new();
         let mut long_texts = BTreeSet::new();

@@ -113,7 +113,8 @@ impl Cluster {
         let dir = tempfile::tempdir().context("cannot create a temporary folder")?;
         let config = dir.path().join("flotilla.yaml");
         std::fs::write(&config, options.settings).context("cannot write the settings")?;
-        let (later_binary, binary) = (binary, options.first_binary.as_deref().unwrap_or(binary).to_owned());
+        let later_binary = binary;
+        let binary = options.first_binary.as_deref().unwrap_or(binary).to_owned();
         let mut environment = options.environment.clone();
         if !options.is_balanced && options.first_binary.is_none() {
             environment.push(("FLOTILLA_CLUSTER_AUTO_BALANCE", "false".to_owned()));

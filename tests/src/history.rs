@@ -311,7 +311,8 @@ impl fmt::Display for SetAnswer {
             SetResult::Groups(keys) => ("aggregation", keys.len() as u64),
             SetResult::Count(count) => ("count", *count),
         };
-        let (from, to) = (Time(*invoked), Time(*returned));
+        let from = Time(*invoked);
+        let to = Time(*returned);
         write!(f, "{verb} of client {client} at {from} to {to} ({freshness:?}): {count} keys")
     }
 }

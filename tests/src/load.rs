@@ -504,10 +504,12 @@ impl Client {
     /// Returns the value and the base of a record. Reports the record if no write can have created it.
     fn check_record(&self, key: Key, found: &v1::Record) -> (u64, u64) {
         let number = |field| int_of(found, field).unwrap_or(0) as u64;
-        let (value, base) = (number("value"), number("base"));
+        let value = number("value");
+        let base = number("base");
         let written = patched_record(key, base, value);
         let is_close = |(a, b): (&f32, &f32)| (a - b).abs() < 1e-4;
-        let (actual, expected) = (vector_of(found), vector_of(&written));
+        let actual = vector_of(found);
+        let expected = vector_of(&written);
         let is_same_vector = actual.len() == expected.len() && actual.iter().zip(expected).all(is_close);
         let expires = self.time_to_live(key, base).is_some();
         if found.payload != written.payload || !is_same_vector || found.expires_at_ms.is_some() != expires {

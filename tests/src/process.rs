@@ -65,7 +65,8 @@ pub fn run(mut command: Command) -> anyhow::Result<Finished> {
     if exit.is_err() {
         child.kill();
     }
-    let (stdout, stderr) = (stdout.finish(), stderr.finish());
+    let stdout = stdout.finish();
+    let stderr = stderr.finish();
     let status = exit.with_context(|| format!("stdout: {stdout}\nstderr: {stderr}"))?;
     Ok(Finished { code: status.code(), stdout, stderr })
 }

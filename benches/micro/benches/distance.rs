@@ -17,7 +17,8 @@ fn values(seed: u64, len: usize) -> Vec<f32> {
 fn between(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("between");
     for dims in [96, 384, 768, 1536] {
-        let (a, b) = (values(1, dims), values(2, dims));
+        let a = values(1, dims);
+        let b = values(2, dims);
         group.throughput(Throughput::Elements(dims as u64));
         for distance in DISTANCES {
             group.bench_function(BenchmarkId::new(format!("{distance:?}"), dims), |bencher| {
@@ -28,8 +29,10 @@ fn between(criterion: &mut Criterion) {
 }
 
 fn exact_scan(criterion: &mut Criterion) {
-    let (dims, len) = (384, 20_000);
-    let (data, query) = (values(3, dims * len), values(4, dims));
+    let dims = 384;
+    let len = 20_000;
+    let data = values(3, dims * len);
+    let query = values(4, dims);
     let Ok(rows) = Rows::new(&data, dims) else { return };
     let mut group = criterion.benchmark_group("scan of 20,000 x 384");
     group.throughput(Throughput::Bytes(size_of_val(&data[..]) as u64));

@@ -28,7 +28,8 @@ impl<T: Copy> BenchData<T> {
     fn new(count: usize, width: usize, value: impl Fn(&mut SmallRng) -> T) -> BenchData<T> {
         let mut rng = SmallRng::seed_from_u64(count as u64);
         let mut values = |len: usize| (0..len).map(|_| value(&mut rng)).collect::<Vec<T>>();
-        let (rows, query) = (values(count * width), values(width));
+        let rows = values(count * width);
+        let query = values(width);
         let mut rng = SmallRng::seed_from_u64(7);
         let order = (0..PAIRS).map(|_| rng.random_range(0..count) * width).collect();
         BenchData { rows, query, order }

@@ -31,7 +31,8 @@ async fn append(log: &GroupLog, next: u64, batch: u64, body: &Bytes) {
 async fn append_to_all(logs: &[GroupLog], next: u64, batch: u64, body: &Bytes) {
     let mut tasks = tokio::task::JoinSet::new();
     for log in logs {
-        let (log, body) = (log.clone(), body.clone());
+        let log = log.clone();
+        let body = body.clone();
         tasks.spawn(async move {
             append(&log, next, batch, &body).await;
             if next.is_multiple_of(batch * 64) && next > 0 {

@@ -41,7 +41,8 @@ impl Files {
             starts: vec![0],
             by_word: vec![Vec::new(); usize::try_from(VOCABULARY).unwrap_or(0)],
         };
-        let (mut file, mut end) = (0, 0);
+        let mut file = 0;
+        let mut end = 0;
         while end < rows {
             end = rows.min(end + random_size(&mut files.rng(file, 0)));
             files.starts.push(end);
@@ -87,7 +88,8 @@ impl Files {
     pub(super) fn row(&self, key: &Key) -> Option<u64> {
         let Key::Text(text) = key else { return None };
         let (file, index) = text.strip_prefix('f')?.split_once('/')?;
-        let (file, index) = (file.parse::<u64>().ok()?, index.parse::<u64>().ok()?);
+        let file = file.parse::<u64>().ok()?;
+        let index = index.parse::<u64>().ok()?;
         let rows = (file < self.len()).then(|| self.rows_of(file))?;
         let row = rows.start.checked_add(index).filter(|row| rows.contains(row))?;
         (self.key(row) == *key).then_some(row)
@@ -210,7 +212,8 @@ mod tests {
 
     #[test]
     fn larger_set_starts_with_smaller_one() {
-        let (small, large) = (Files::new(7, 700), Files::new(7, 5_000));
+        let small = Files::new(7, 700);
+        let large = Files::new(7, 5_000);
         for row in 0..700 {
             assert_eq!(small.record(row), large.record(row));
         }

@@ -220,7 +220,8 @@ impl QueryContext {
         times: &mut Vec<Duration>,
     ) -> Result<()> {
         let words = self.files.words(file);
-        let (one, other) = (rng.choose(&words), rng.choose(&words));
+        let one = rng.choose(&words);
+        let other = rng.choose(&words);
         let query = format!("{} {}", self.files.word(one), self.files.word(other));
         let text = TextQuery::new("subject", &query).all();
         let search =

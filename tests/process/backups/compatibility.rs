@@ -28,8 +28,8 @@ async fn folders_and_backups_of_all_releases_are_read() {
     for version in versions {
         let folder = dir.path().join(&version);
         copy(&fixtures().join(version), &folder);
-        let ((server, client), repository) =
-            (start(&folder, "data", "").await, TestRepository::in_folder(&folder));
+        let (server, client) = start(&folder, "data", "").await;
+        let repository = TestRepository::in_folder(&folder);
         assert_eq!(records(&client, "current").await, expected);
         repository.fail("", "backup list", "is encrypted");
         let key = format!("--key-file {}", folder.join("example-key").display());
@@ -47,9 +47,11 @@ async fn folders_and_backups_of_all_releases_are_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes the fixtures of a release"]
 async fn write_fixtures() {
-    let (dir, target) = (crate::folder(), fixtures().join(env!("CARGO_PKG_VERSION")));
+    let dir = crate::folder();
+    let target = fixtures().join(env!("CARGO_PKG_VERSION"));
     assert!(!target.exists(), "{} is written once and kept", target.display());
-    let (repository, key) = (TestRepository::in_folder(dir.path()), dir.path().join("example-key"));
+    let repository = TestRepository::in_folder(dir.path());
+    let key = dir.path().join("example-key");
     std::fs::write(&key, "0123456789abcdef".repeat(4) + "\n").unwrap();
     let (server, client) = start(dir.path(), "data", "").await;
     fill(&client, 600).await;

@@ -33,8 +33,8 @@ async fn assert_fails_clearly(mut command: Service) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_backups_and_restores_continue() {
     let dir = crate::folder();
-    let ((server, client), repository) =
-        (start(dir.path(), "data", "").await, TestRepository::in_folder(dir.path()));
+    let (server, client) = start(dir.path(), "data", "").await;
+    let repository = TestRepository::in_folder(dir.path());
     create(&client, "docs", 16).await;
     upsert_all(&client, (0..4_000).map(record).collect()).await;
     let is_sealed = async || {

@@ -14,17 +14,22 @@ use crate::backups::{TestRepository, records};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_keeps_the_order_of_writes_across_partitions() {
     let mut test = ClusterTest::start("cluster::backups::cut", ClusterOptions::with_members(3, 1, 1)).await;
-    let (dir, url) = (crate::folder(), test.cluster.urls().remove(0));
-    let (repository, client) = (TestRepository::in_folder(dir.path()), Client::connect(&url).await.unwrap());
+    let dir = crate::folder();
+    let url = test.cluster.urls().remove(0);
+    let repository = TestRepository::in_folder(dir.path());
+    let client = Client::connect(&url).await.unwrap();
     client
         .create_collection(&CollectionSpec { name: "order".into(), partitions: 4, ..Default::default() })
         .await
         .unwrap();
     let load = test.load().await;
     // Each key is written after the previous one was acknowledged, so each state of the collection contains the first n keys.
-    let (acknowledged, is_stopped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let acknowledged = Arc::new(AtomicU64::new(0));
+    let is_stopped = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn({
-        let (client, acknowledged, is_stopped) = (client.clone(), acknowledged.clone(), is_stopped.clone());
+        let client = client.clone();
+        let acknowledged = acknowledged.clone();
+        let is_stopped = is_stopped.clone();
         async move {
             while !is_stopped.load(Ordering::SeqCst) {
                 client.upsert("order", vec![Record::new(acknowledged.load(Ordering::SeqCst))]).await.unwrap();
@@ -129,7 +134,8 @@ async fn markers_continue_when_each_node_is_killed_in_turn() {
     eventually("the meta group has three voters", PROGRESS_TIMEOUT, has_three_voters).await.unwrap();
     eventually("a backup", PROGRESS_TIMEOUT, async || repository.objects("backups").pop()).await.unwrap();
     repository.wait_for_marker().await;
-    let (backups, mut states) = (repository.objects("backups"), Vec::new());
+    let backups = repository.objects("backups");
+    let mut states = Vec::new();
     for node in 0..3 {
         let first = node as u64 * 100;
         client.delete_keys("log", first..first + 50).await.unwrap();

@@ -42,7 +42,8 @@ async fn replacement_stays_atomic_during_node_crash() {
     test.create(spec()).await;
     let api = test.cluster.client().await.unwrap();
     replace_with_retries(&api, 1).await;
-    let (is_stopped, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    let reads = Arc::new(AtomicU64::new(0));
     let stale_read = v1::ReadOptions {
         preference: v1::ReadPreference::Replica.into(),
         consistency: v1::Consistency::Any.into(),
@@ -51,8 +52,9 @@ async fn replacement_stays_atomic_during_node_crash() {
     let mut readers = Vec::new();
     for url in test.cluster.urls() {
         for read in [None, Some(stale_read.clone())] {
-            let (api, is_stopped, reads) =
-                (Api::connect(&url).await.unwrap(), is_stopped.clone(), reads.clone());
+            let api = Api::connect(&url).await.unwrap();
+            let is_stopped = is_stopped.clone();
+            let reads = reads.clone();
             readers.push(tokio::spawn(async move {
                 let mut last = 1;
                 while !is_stopped.load(Ordering::SeqCst) {

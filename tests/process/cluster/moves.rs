@@ -130,7 +130,8 @@ async fn cluster_accepts_changes_after_the_removal_of_a_dead_node() {
     let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
     // The last id, so that the other voters come first.
-    let (dead, index) = (3, cluster.index_of(3).unwrap());
+    let dead = 3;
+    let index = cluster.index_of(3).unwrap();
     cluster.kill9(index);
     cluster.apply_and_wait(Goal::Replace(v1::Replace { node: dead, new_node: 0 })).await.unwrap();
     cluster.apply_and_wait(Goal::Remove(dead)).await.unwrap();

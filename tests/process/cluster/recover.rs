@@ -129,7 +129,8 @@ async fn newest_log_of_two_survivors_wins() {
     write(&test, SINGLE, 0).await;
     test.cluster.wait_until_caught_up(EVERYWHERE).await.unwrap();
     test.cluster.wait_until_caught_up(SINGLE).await.unwrap();
-    let (behind, ahead) = (4, 3);
+    let behind = 4;
+    let ahead = 3;
     test.cluster.kill9(behind);
     write(&test, EVERYWHERE, 1).await;
     let has_all_records = eventually("one survivor has the second batch", PROGRESS_TIMEOUT, async || {

@@ -148,7 +148,8 @@ async fn weights_samples_and_combined_searches_cover_all_partitions() {
     let client = Client::connect(&server.url()).await.unwrap();
     let sparse =
         VectorSpec { form: VectorForm::Sparse, ..VectorSpec::new(0, Distance::Dot, IndexKind::Flat) };
-    let (vectors, idf_vectors) = ([("words".to_owned(), sparse)].into(), ["words".to_owned()].into());
+    let vectors = [("words".to_owned(), sparse)].into();
+    let idf_vectors = ["words".to_owned()].into();
     client
         .create_collection(&CollectionSpec {
             name: "c".into(),
@@ -174,7 +175,8 @@ async fn weights_samples_and_combined_searches_cover_all_partitions() {
     }
 
     let sample = async |seed| keys(&client, Search::sample(seed).filter(filter::lt("n", 50)).limit(20)).await;
-    let (first, other) = (sample(1).await, sample(2).await);
+    let first = sample(1).await;
+    let other = sample(2).await;
     assert!(first.len() == 20 && first == sample(1).await && first != other, "{first:?}");
     assert!(first.iter().all(|key| *key < Key::Number(50)), "{first:?}");
 

@@ -40,7 +40,8 @@ fn ordered_by(metric: &str, kind: Kind) -> v1::Aggregation {
 }
 
 fn scan_ordered_by(collection: &str, order_by: &str, descending: bool) -> Request {
-    let (collection, order_by) = (collection.to_owned(), order_by.to_owned());
+    let collection = collection.to_owned();
+    let order_by = order_by.to_owned();
     Request::Scan(v1::ScanRequest { collection, order_by, descending, ..Default::default() })
 }
 

@@ -106,15 +106,19 @@ fn schemas() -> Vec<InvalidCase> {
         vector(|v| v.hnsw = Some(params))
     };
     let preset = v1::HnswParams { preset: "quick".to_owned(), ..Default::default() };
-    let (bit, hamming): (i32, i32) = (v1::Datatype::Bit.into(), v1::Distance::Hamming.into());
-    let (sparse, multi): (i32, i32) = (v1::VectorKind::Sparse.into(), v1::VectorKind::Multi.into());
+    let bit: i32 = v1::Datatype::Bit.into();
+    let hamming: i32 = v1::Distance::Hamming.into();
+    let sparse: i32 = v1::VectorKind::Sparse.into();
+    let multi: i32 = v1::VectorKind::Multi.into();
     let partitions = |n| create(v1::CollectionSpec { partitions: n, ..spec() });
     let delimited = |delimiter: &str, strategy: v1::Strategy| {
-        let (shard_delimiter, strategy) = (delimiter.to_owned(), strategy.into());
+        let shard_delimiter = delimiter.to_owned();
+        let strategy = strategy.into();
         create(v1::CollectionSpec { shard_delimiter, strategy, ..spec() })
     };
-    let (hash, range, shard_key) =
-        (v1::Strategy::ConsistentHash, v1::Strategy::Range, v1::Strategy::ShardKey);
+    let hash = v1::Strategy::ConsistentHash;
+    let range = v1::Strategy::Range;
+    let shard_key = v1::Strategy::ShardKey;
     vec![
         invalid(
             "delimiter of 2 bytes",

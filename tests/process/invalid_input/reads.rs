@@ -54,7 +54,8 @@ fn read_options() -> Vec<InvalidCase> {
     ];
     let mut cases = Vec::new();
     for (read, words) in invalid_options {
-        let (collection, read) = (OPEN.to_owned(), Some(read));
+        let collection = OPEN.to_owned();
+        let read = Some(read);
         let keys = vec![api::number_key(1)];
         let get =
             v1::GetRequest { collection: collection.clone(), keys, read: read.clone(), ..Default::default() };
@@ -310,7 +311,8 @@ fn pages() -> Vec<InvalidCase> {
         })
     };
     let prefixed = |name: &str, prefix: &str, order_by: &str, words: &[&str]| {
-        let (collection, order_by) = (OPEN.to_owned(), order_by.to_owned());
+        let collection = OPEN.to_owned();
+        let order_by = order_by.to_owned();
         let key_prefix = Some(prefix.to_owned());
         let request = v1::ScanRequest { collection, key_prefix, order_by, ..Default::default() };
         invalid(name, Request::Scan(request), words)

@@ -81,7 +81,8 @@ fn check_record(key: u64, found: &v1::Record) -> Result<u64, String> {
         return Err(format!("key {key}: payload {:?} does not match value {value}", found.payload));
     }
     let is_close = |(a, b): (&f32, &f32)| (a - b).abs() < SCORE_ERROR_MAX;
-    let (actual, expected) = (vector_of(found), vector_of(&written));
+    let actual = vector_of(found);
+    let expected = vector_of(&written);
     if actual.len() != expected.len() || !actual.iter().zip(expected).all(is_close) {
         return Err(format!("key {key}: the vector {actual:?} does not match value {value}"));
     }

@@ -145,7 +145,8 @@ fn points_are_compared_with_several_examples() {
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let rest = Rest(server.address());
     create_directions(&rest);
-    let (east, north) = (direction(0.0), direction(90.0));
+    let east = direction(0.0);
+    let north = direction(90.0);
     let pair = |positive: f32, negative: f32| json!({"positive": direction(positive), "negative": direction(negative)});
     let best = [(1, 0.75), (2, 0.748), (3, 0.742), (4, 0.732), (6, -0.5), (5, -0.75)];
     for (query, using, expected) in [

@@ -9,7 +9,8 @@ use crate::backups::{TestRepository, records};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_role_restores_tenants_but_changes_no_records() {
     let dir = crate::folder();
-    let (file, audit) = (dir.path().join("keys.json"), dir.path().join("audit.jsonl"));
+    let file = dir.path().join("keys.json");
+    let audit = dir.path().join("audit.jsonl");
     let backup = create_key(&file, "backup", &["backup"], &[]);
     let tenant = create_key(&file, "shop", &["admin"], &["--tenant", "acme"]);
     let limited = create_key(&file, "limited", &["backup:docs"], &[]);
@@ -21,7 +22,8 @@ async fn backup_role_restores_tenants_but_changes_no_records() {
     shop.create_collection(&CollectionSpec { name: "docs".into(), ..Default::default() }).await.unwrap();
     shop.upsert("docs", vec![Record::new(1_u64)]).await.unwrap();
 
-    let (repository, url) = (TestRepository::in_folder(dir.path()), server.url());
+    let repository = TestRepository::in_folder(dir.path());
+    let url = server.url();
     let with_key = |line: &str, key: &str| {
         format!("{line} --api-key-file {}", path_str(&write_file(dir.path(), "key", key)))
     };

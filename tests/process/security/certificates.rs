@@ -33,7 +33,8 @@ impl Authority {
     /// Creates a certificate that expired in 2021.
     pub(super) fn sign_expired(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
         let mut params = loopback_params();
-        (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
+        params.not_before = date_time_ymd(2020, 1, 1);
+        params.not_after = date_time_ymd(2021, 1, 1);
         self.sign_params(folder, name, params)
     }
 

@@ -74,7 +74,8 @@ async fn cluster_accepts_only_members_with_certificate_and_key() {
     let _lock = crate::cluster::lock_cluster().await;
     let dir = crate::folder();
     let folder = dir.path();
-    let (cluster, public) = (Authority::new(folder, "cluster"), Authority::new(folder, "public"));
+    let cluster = Authority::new(folder, "cluster");
+    let public = Authority::new(folder, "public");
     let foreign = Authority::new(folder, "foreign");
     let as_node = cluster.sign(folder, "node", Some("flotilla://node"));
     let as_router = cluster.sign(folder, "router", Some("flotilla://router"));
@@ -92,8 +93,8 @@ async fn cluster_accepts_only_members_with_certificate_and_key() {
     );
     let repository = crate::backups::TestRepository::in_folder(folder);
     let schedule = format!("backup:\n  to: {}\n  interval_seconds: 1\n", repository.url());
-    let (node_config, router_config) =
-        (member(folder, "node", &schedule), member(folder, "router", &public_settings));
+    let node_config = member(folder, "node", &schedule);
+    let router_config = member(folder, "router", &public_settings);
 
     let mut nodes = vec![start_node(folder, 0, &node_config, &[])];
     let seeds = [nodes[0].peer_address().to_string()];
@@ -128,8 +129,10 @@ async fn cluster_accepts_only_members_with_certificate_and_key() {
     };
     eventually("a node calls the others for a backup", RELOAD_TIMEOUT, has_records).await.unwrap();
 
-    let (peer_address, data_address) = (nodes[0].peer_address(), nodes[0].address());
-    let (peer, shard) = ("flotilla.peer.v1.Peer/Status", "flotilla.shard.v1.Meta/Describe");
+    let peer_address = nodes[0].peer_address();
+    let data_address = nodes[0].address();
+    let peer = "flotilla.peer.v1.Peer/Status";
+    let shard = "flotilla.shard.v1.Meta/Describe";
     let cluster_key = Some(CLUSTER_KEY);
     for (caller, address, certificate, method, key, expected) in [
         ("a node at the peer port", peer_address, Some(&as_node), peer, cluster_key, Some(Code::Ok)),
@@ -220,7 +223,8 @@ fn node_requires_a_certificate_with_its_own_address() {
     let folder = dir.path();
     Authority::new(folder, "cluster").sign(folder, "node", Some("flotilla://node"));
     write_file(folder, "cluster-key", CLUSTER_KEY);
-    let (config, data) = (member(folder, "node", ""), folder.join("n0"));
+    let config = member(folder, "node", "");
+    let data = folder.join("n0");
     let ports = ["--port=0", "--peer-port=0", "--advertise=db-7.db"];
     let files = ["node", "--data", path_str(&data), "--config", path_str(&config)];
     let error = run_failing(&[&files[..], &ports].concat());
@@ -240,7 +244,8 @@ fn wrong_authority_is_logged_once_as_a_permanent_error() {
     let node = start_node(folder, 0, &member(folder, "node", ""), &[]);
     let settings = std::fs::read_to_string(member(folder, "other", "")).unwrap();
     let config = write_file(folder, "other.yaml", settings.replace("cluster.pem", "foreign.pem"));
-    let (data, seed) = (folder.join("n1"), format!("--seed={}", node.peer_address()));
+    let data = folder.join("n1");
+    let seed = format!("--seed={}", node.peer_address());
     let files = ["node", "--data", path_str(&data), "--config", path_str(&config)];
     let args = [&files[..], &["--port=0", "--peer-port=0", &seed]].concat();
     let other = Service::spawn(command(crate::binary(), &args)).unwrap();
@@ -300,7 +305,8 @@ fn callers_without_tls_get_the_right_advice() {
     write_file(folder, "cluster-key", CLUSTER_KEY);
     let node = start_node(folder, 0, &member(folder, "node", ""), &[]);
 
-    let (data, seed) = (folder.join("n1"), node.peer_address().to_string());
+    let data = folder.join("n1");
+    let seed = node.peer_address().to_string();
     let error =
         run_failing(&["node", "--data", path_str(&data), "--port=0", "--peer-port=0", "--seed", &seed]);
     assert!(error.contains("set security.peer_tls"), "{error}");

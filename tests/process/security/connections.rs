@@ -10,7 +10,8 @@ use super::*;
 async fn certificate_reloads_without_restart() {
     let dir = crate::folder();
     let folder = dir.path();
-    let (first, second) = (Authority::new(folder, "first"), Authority::new(folder, "second"));
+    let first = Authority::new(folder, "first");
+    let second = Authority::new(folder, "second");
     first.sign(folder, "server", None);
     let keys = folder.join("keys.json");
     let ops = create_key(&keys, "ops", &["admin"], &[]);
@@ -62,8 +63,8 @@ async fn certificate_reloads_without_restart() {
 async fn client_certificates_are_required_except_for_probes() {
     let dir = crate::folder();
     let folder = dir.path();
-    let (server_authority, client_authority) =
-        (Authority::new(folder, "ours"), Authority::new(folder, "theirs"));
+    let server_authority = Authority::new(folder, "ours");
+    let client_authority = Authority::new(folder, "theirs");
     server_authority.sign(folder, "server", None);
     let (cert, key) = client_authority.sign(folder, "ann", None);
     let settings = format!(
@@ -73,7 +74,8 @@ async fn client_certificates_are_required_except_for_probes() {
         path_str(&client_authority.file)
     );
     let server = Process::up(folder, &settings);
-    let (url, ca) = (server.url(), path_str(&server_authority.file));
+    let url = server.url();
+    let ca = path_str(&server_authority.file);
     let with_certificate = [
         "collections",
         "list",
@@ -155,7 +157,8 @@ fn invalid_security_files_prevent_the_start() {
         run_failing(&["up", "--data", path_str(&data), "--port", "0", "--config", path_str(&config)])
     };
     let tls = |cert: &str, key: &str| {
-        let (cert, key) = (folder.join(cert), folder.join(key));
+        let cert = folder.join(cert);
+        let key = folder.join(key);
         format!("security:\n  tls:\n    cert_file: {}\n    key_file: {}\n", path_str(&cert), path_str(&key))
     };
     for (settings, expected) in [

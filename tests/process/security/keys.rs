@@ -133,9 +133,12 @@ async fn public_methods_follow_the_access_table() {
     let dir = crate::folder();
     let file = dir.path().join("keys.json");
     let create = |name: &str, grants: &[&str], options: &[&str]| create_key(&file, name, grants, options);
-    let (read, write) = (create("r", &["read:docs*"], &[]), create("w", &["write:docs*"], &[]));
-    let (admin, cluster_admin) = (create("a", &["admin:docs*"], &[]), create("ops", &["admin"], &[]));
-    let (other, revoked) = (create("o", &["admin:other"], &[]), create("gone", &["admin"], &[]));
+    let read = create("r", &["read:docs*"], &[]);
+    let write = create("w", &["write:docs*"], &[]);
+    let admin = create("a", &["admin:docs*"], &[]);
+    let cluster_admin = create("ops", &["admin"], &[]);
+    let other = create("o", &["admin:other"], &[]);
+    let revoked = create("gone", &["admin"], &[]);
     let expired = create("old", &["admin"], &["--days", "0"]);
     run_ok(&["keys", "revoke", "--file", path_str(&file), "gone"]);
     let wrong_key = format!(
@@ -150,7 +153,8 @@ async fn public_methods_follow_the_access_table() {
         let api = Api::connect(&server.url()).await.unwrap();
         let spec = v1::CreateCollectionRequest { spec: Some(api::collection(name, 4, vec![])) };
         let channel = api.channel();
-        let (method, cluster_admin) = ("flotilla.v1.Collections/Create", Some(cluster_admin.as_str()));
+        let method = "flotilla.v1.Collections/Create";
+        let cluster_admin = Some(cluster_admin.as_str());
         rpc::call_with_key(&channel, method, spec.encode_to_vec(), cluster_admin, CALL_TIMEOUT)
             .await
             .unwrap();
@@ -168,8 +172,8 @@ async fn public_methods_follow_the_access_table() {
             continue;
         };
         let granted = |is_granted: bool| if is_granted { Code::Ok } else { Code::PermissionDenied };
-        let (is_filtered, is_cluster_method) =
-            (FILTERED_METHODS.contains(&method.as_str()), CLUSTER_METHODS.contains(&method.as_str()));
+        let is_filtered = FILTERED_METHODS.contains(&method.as_str());
+        let is_cluster_method = CLUSTER_METHODS.contains(&method.as_str());
         for (caller, key, expected) in [
             ("no key", None, Code::Unauthenticated),
             ("a wrong key", Some(&wrong_key), Code::Unauthenticated),
@@ -225,8 +229,10 @@ async fn public_methods_follow_the_access_table() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_reload_without_restart_and_secrets_stay_hidden() {
     let dir = crate::folder();
-    let (file, audit) = (dir.path().join("keys.json"), dir.path().join("audit.jsonl"));
-    let (ops, app) = (create_key(&file, "ops", &["admin"], &[]), create_key(&file, "app", &["read"], &[]));
+    let file = dir.path().join("keys.json");
+    let audit = dir.path().join("audit.jsonl");
+    let ops = create_key(&file, "ops", &["admin"], &[]);
+    let app = create_key(&file, "app", &["read"], &[]);
     let token_secret = "canary-0123456789abcdef-0123456789";
     let tokens = write_file(dir.path(), "hs", token_secret);
     let settings = format!(
@@ -260,7 +266,8 @@ async fn keys_reload_without_restart_and_secrets_stay_hidden() {
     let valid = std::fs::read(&file).unwrap();
     write_file(dir.path(), "keys.json", "{\"version\":1,\"keys\":[{\"canary-broken\":1}]}");
     let failures = "flotilla_security_reload_failures_total{file=\"keys\"} 1";
-    let (address, admin) = (server.address(), ops.clone());
+    let address = server.address();
+    let admin = ops.clone();
     let page = async || {
         let admin = admin.clone();
         let actual = tokio::task::spawn_blocking(move || http::get_with_key(address, "/metrics", &admin));

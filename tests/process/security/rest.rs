@@ -13,7 +13,9 @@ fn rest_api_requires_the_same_rights() {
     let dir = crate::folder();
     let file = dir.path().join("keys.json");
     let create = |name: &str, grant: &str| create_key(&file, name, &[grant], &[]);
-    let (read, write, admin) = (create("r", "read:docs"), create("w", "write:docs"), create("a", "admin"));
+    let read = create("r", "read:docs");
+    let write = create("w", "write:docs");
+    let admin = create("a", "admin");
     let other = create("o", "admin:other");
     let server = Process::up(dir.path(), &format!("security:\n  api_keys_file: {}\n", path_str(&file)));
     let send = |request: &str, headers: &str, body: &str| {
@@ -69,7 +71,8 @@ fn rest_api_requires_the_same_rights() {
 async fn qdrant_grpc_api_requires_the_same_rights() {
     let dir = crate::folder();
     let file = dir.path().join("keys.json");
-    let (read, admin) = (create_key(&file, "r", &["read"], &[]), create_key(&file, "a", &["admin"], &[]));
+    let read = create_key(&file, "r", &["read"], &[]);
+    let admin = create_key(&file, "a", &["admin"], &[]);
     let server = Process::up(dir.path(), &format!("security:\n  api_keys_file: {}\n", path_str(&file)));
     let channel = Api::connect(&server.url()).await.unwrap().channel();
     // The messages are empty, so the last caller gets another error.

@@ -108,11 +108,9 @@ async fn tenants_have_separate_names_limits_and_folders() {
     let keys = dir.path().join("keys.json");
     let create_tenant_key =
         |name: &str, tenant: &str| create_key(&keys, name, &["admin"], &["--tenant", tenant]);
-    let (acme, beta, ops) = (
-        create_tenant_key("a", "acme"),
-        create_tenant_key("b", "beta"),
-        create_key(&keys, "ops", &["admin"], &[]),
-    );
+    let acme = create_tenant_key("a", "acme");
+    let beta = create_tenant_key("b", "beta");
+    let ops = create_key(&keys, "ops", &["admin"], &[]);
     let large = create_key(&keys, "c", &["admin"], &["--tenant", "large", "--class", "enterprise"]);
     let without_tenant = create_key(&keys, "stray", &["read"], &[]);
     let server = Process::up(dir.path(), &settings(&keys, "storage", 100_000));
@@ -277,11 +275,14 @@ async fn overloading_tenant_does_not_block_others() {
     };
     measure_latency("alone").await;
 
-    let (is_stopped, answered, refused) =
-        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    let answered = Arc::new(AtomicU64::new(0));
+    let refused = Arc::new(AtomicU64::new(0));
     let flood = |_| {
-        let (caller, is_stopped) = (flooder.clone(), is_stopped.clone());
-        let (answered, refused) = (answered.clone(), refused.clone());
+        let caller = flooder.clone();
+        let is_stopped = is_stopped.clone();
+        let answered = answered.clone();
+        let refused = refused.clone();
         tokio::spawn(async move {
             while !is_stopped.load(Ordering::Relaxed) {
                 match caller.count("docs").await {
@@ -417,7 +418,8 @@ async fn two_routers_enforce_one_request_limit() {
     for flood in floods {
         admitted += flood.await.unwrap() as f64;
     }
-    let (limit, burst) = (start.elapsed().as_secs_f64() * PER_MINUTE as f64 / 60.0, PER_MINUTE as f64 / 30.0);
+    let limit = start.elapsed().as_secs_f64() * PER_MINUTE as f64 / 60.0;
+    let burst = PER_MINUTE as f64 / 30.0;
     println!("{admitted} requests admitted, the limit is {limit:.0} and a burst of {burst}");
     assert!(
         admitted >= 0.95 * limit && admitted <= 1.05 * (limit + burst),
@@ -459,7 +461,8 @@ async fn storage_limit_holds_for_concurrent_writes() {
     let writers = (0..8_u64).map(|writer| {
         let caller = caller.clone();
         async move {
-            let (mut next, mut refused) = (writer << 32, 0);
+            let mut next = writer << 32;
+            let mut refused = 0;
             while refused < 3 {
                 match upsert(&caller, next).await {
                     Ok(()) => next += 10,

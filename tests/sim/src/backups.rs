@@ -101,7 +101,8 @@ impl<'a> BackupOperator<'a> {
         let repository =
             Repository::in_store(Arc::new(InMemory::new()), "sim".into(), "memory:///sim", options).await?;
         let server = Connection::new(flotilla_client::Client::from_channel(router.channel()), SERVER_TIMEOUT);
-        let (pending, rng) = (Mutex::default(), Mutex::new(SmallRng::seed_from_u64(plan.seed ^ 0x00ba_c0b5)));
+        let pending = Mutex::default();
+        let rng = Mutex::new(SmallRng::seed_from_u64(plan.seed ^ 0x00ba_c0b5));
         Ok(BackupOperator { plan, state, recorder, router, reader, server, repository, pending, rng })
     }
 
@@ -222,7 +223,8 @@ impl<'a> BackupOperator<'a> {
     async fn create(&self) -> anyhow::Result<Arc<PendingRestore>> {
         let options =
             CreateOptions { collections: self.sources().map(str::to_owned).collect(), sends_all: false };
-        let (invoked, progress) = (self.recorder.now(), TransferProgress::default());
+        let invoked = self.recorder.now();
+        let progress = TransferProgress::default();
         let backup = flotilla_backup::create(&self.server, &self.repository, &options, &progress).await?;
         let call = self.span_since(invoked);
         self.count("backups");

@@ -70,8 +70,9 @@ impl SimulatedCluster {
                 Disk::mount(format!("/simulated/{name}"), plan.seed.wrapping_mul(31).wrapping_add(n))
             })
             .collect();
-        let (registry, state, recorder) =
-            (Arc::new(NodeRegistry::default()), Arc::new(RunState::default()), Arc::new(Recorder::default()));
+        let registry = Arc::new(NodeRegistry::default());
+        let state = Arc::new(RunState::default());
+        let recorder = Arc::new(Recorder::default());
         for (index, name) in names.iter().enumerate() {
             let member = Member {
                 name: name.clone(),
@@ -127,7 +128,8 @@ impl SimulatedCluster {
 
     /// Returns a hash of the history, the disk operations, and the number of random draws and connections.
     pub fn trace(&self) -> u64 {
-        let (mut hash, history) = (Xxh3::new(), self.recorder.history());
+        let mut hash = Xxh3::new();
+        let history = self.recorder.history();
         for call in &history.calls {
             hash.update(format!("{call:?}").as_bytes());
         }

@@ -157,13 +157,16 @@ pub fn run(setting: &ScenarioRun, point: Option<&CrashPoint>) -> CrashPointRepor
     let ScenarioRun { scenario, seed, bug } = *setting;
     bugs::activate(bug);
     let plan = Plan::without_faults(seed, if scenario == Scenario::Move { 4 } else { 3 });
-    let (mut cluster, mut details) = (SimulatedCluster::new(&plan), RunDetails::default());
+    let mut cluster = SimulatedCluster::new(&plan);
+    let mut details = RunDetails::default();
     let outcome = cluster.start().and_then(|()| {
         let SimulatedCluster { sim, names, disks, nodes: registry, state, recorder } = &mut cluster;
         let fault_injector = FaultInjector::new(&plan, names, disks, registry, state);
         let victim = point.map(|point| Victim::of(point, names)).transpose()?;
-        let (invariant_checker, healthy_since) = (InvariantChecker::default(), (sim.elapsed(), 0));
-        let (is_powered_off, details) = (false, &mut details);
+        let invariant_checker = InvariantChecker::default();
+        let healthy_since = (sim.elapsed(), 0);
+        let is_powered_off = false;
+        let details = &mut details;
         let crash_point_run = CrashPointRun {
             scenario,
             names,
@@ -250,7 +253,9 @@ impl CrashPointRun<'_> {
             self.sync_counts().iter().zip(before).map(|(now, before)| now - before).collect();
         match (self.victim, &self.details.cut) {
             (Some(Victim { member, point }), None) => {
-                let (node, steps, step) = (&point.node, steps[member], point.at);
+                let node = &point.node;
+                let steps = steps[member];
+                let step = point.at;
                 return Err(format!(
                     "no power cut: the move completed after {steps} steps of {node}, before step {step}"
                 ));
@@ -298,7 +303,8 @@ impl CrashPointRun<'_> {
                 self.is_powered_off = true;
             }
             if self.is_powered_off && !self.fault_injector.is_down(member) {
-                (self.is_powered_off, self.healthy_since) = (false, (now, self.acknowledged()));
+                self.healthy_since = (now, self.acknowledged());
+                self.is_powered_off = false;
             }
         }
         self.invariant_checker.check(self.registry, |name| self.fault_injector.has_disk_errors(name))?;

@@ -157,12 +157,12 @@ impl Member {
         let node = Arc::new(node);
         registry.register(&self.name, &node);
         let ports = Ports::new(PortLimits::default()).map_err(|error| to_text(&error))?;
-        let (peer_port, peer_server) =
-            (ports.port(PortKind::PEERS), node.guarded_peer_routes().into_axum_router());
+        let peer_port = ports.port(PortKind::PEERS);
+        let peer_server = node.guarded_peer_routes().into_axum_router();
         let peer_server =
             tokio::spawn(async move { peer_port.serve(peers, peer_server, std::future::pending()).await });
-        let (data_port, data_server) =
-            (ports.port(PortKind::ROUTERS), node.guarded_routes().into_axum_router());
+        let data_port = ports.port(PortKind::ROUTERS);
+        let data_server = node.guarded_routes().into_axum_router();
         let data_server =
             tokio::spawn(async move { data_port.serve(data, data_server, std::future::pending()).await });
         let membership = async {

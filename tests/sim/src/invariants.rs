@@ -66,7 +66,8 @@ impl InvariantChecker {
                     ));
                 }
             }
-            let (synced, quarantined) = (node.synced(), node.quarantined());
+            let synced = node.synced();
+            let quarantined = node.quarantined();
             if let Some((group, reason)) = quarantined.first().filter(|_| !has_disk_errors(&name)) {
                 return Err(format!(
                     "invariant damage-has-cause: the replica of group {group} on {name} is damaged without a disk error: {reason}"
@@ -98,14 +99,16 @@ fn check_synced_state(
     let observed = observed.entry(group).or_insert(initial);
     if observed.process != process {
         if progress.boot_index < observed.log_before {
-            let (current, previous) = (progress.boot_index, observed.log_before);
+            let current = progress.boot_index;
+            let previous = observed.log_before;
             return Err(format!(
                 "invariant synced-stays: {name} had synced group {group} up to the committed entry {previous}, and restarts \
                      with {current}"
             ));
         }
         if progress.term < observed.voted {
-            let (current, previous) = (progress.term, observed.voted);
+            let current = progress.term;
+            let previous = observed.voted;
             return Err(format!(
                 "invariant synced-stays: {name} had voted in term {previous} of group {group}, and restarts with {current}"
             ));
@@ -113,7 +116,8 @@ fn check_synced_state(
         *observed = SyncedState { process, log: observed.log.min(progress.boot_index), ..*observed };
     }
     if progress.log_index > observed.log {
-        (observed.log_before, observed.log) = (observed.log, progress.log_index);
+        observed.log_before = observed.log;
+        observed.log = progress.log_index;
     }
     observed.voted = observed.voted.max(progress.voted_term);
     Ok(())

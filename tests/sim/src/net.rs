@@ -140,7 +140,8 @@ fn host_name(address: std::net::IpAddr) -> String {
 }
 
 async fn dial(uri: Uri) -> io::Result<TokioIo<ResettableStream>> {
-    let (host, port) = (uri.host().unwrap_or_default().to_owned(), uri.port_u16().unwrap_or(0));
+    let host = uri.host().unwrap_or_default().to_owned();
+    let port = uri.port_u16().unwrap_or(0);
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     let from = host_name(stream.local_addr()?.ip());
     Ok(TokioIo::new(ResettableStream::over(stream, from.clone(), from, host)))

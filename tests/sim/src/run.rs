@@ -49,7 +49,8 @@ pub struct Report {
 /// Runs a seed. May be called only once per process, because it sets global state.
 pub fn run(seed: u64) -> Report {
     let plan = Plan::from_seed(seed);
-    let (mut cluster, mut healed) = (SimulatedCluster::new(&plan), Duration::ZERO);
+    let mut cluster = SimulatedCluster::new(&plan);
+    let mut healed = Duration::ZERO;
     let started = cluster.start();
     let SimulatedCluster { sim, names, disks, nodes: registry, state, recorder } = &mut cluster;
     let fault_injector = FaultInjector::new(&plan, names, disks, registry, state);
@@ -84,7 +85,8 @@ pub fn run(seed: u64) -> Report {
     let alias_switches = cluster.state.alias_switches.load(Ordering::SeqCst);
     let hibernating_max = cluster.state.hibernating_max.load(Ordering::SeqCst);
     let closed_replicas = cluster.state.closed_replicas.load(Ordering::SeqCst);
-    let (trace, simulated) = (cluster.trace(), cluster.sim.elapsed());
+    let trace = cluster.trace();
+    let simulated = cluster.sim.elapsed();
     Report {
         verdict,
         trace,

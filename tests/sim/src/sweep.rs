@@ -94,7 +94,8 @@ pub fn run(arguments: &[String]) -> RunOutput {
 /// Runs the program with each list of arguments, and passes each output with its index to the callback, in the order of
 /// completion. Stops when the callback returns `false`.
 pub fn run_each(runs: &[Vec<String>], jobs: usize, each: impl FnMut(usize, RunOutput) -> bool + Send) {
-    let (next, each) = (AtomicUsize::new(0), Mutex::new((each, true)));
+    let next = AtomicUsize::new(0);
+    let each = Mutex::new((each, true));
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
@@ -163,7 +164,9 @@ fn required_kinds(from: u64) -> Vec<String> {
 /// succeeded and, unless they are few, each fault and verb occurred at least once per 100 seeds.
 pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> bool {
     let start = Instant::now();
-    let (mut failed, mut simulated, mut operations) = (Vec::new(), 0.0, 0);
+    let mut failed = Vec::new();
+    let mut simulated = 0.0;
+    let mut operations = 0;
     let mut fault_counts = TotalCounts::of(required_kinds(from));
     let mut verb_counts = TotalCounts::of(VERBS.map(str::to_owned).into());
     run_each(&seed_arguments(from, count, bug), jobs, |index, output| {
@@ -197,7 +200,8 @@ pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> boo
 /// Returns a seed that finds the bug, and the first line of its error. Prefers errors other than a failed recovery, which may
 /// have another cause.
 pub fn first_failing(from: u64, count: u64, jobs: usize, bug: PlantedBug) -> Option<(u64, String)> {
-    let (mut found, mut not_healed) = (None, None);
+    let mut found = None;
+    let mut not_healed = None;
     run_each(&seed_arguments(from, count, Some(bug)), jobs, |index, output| {
         if !output.is_good {
             let line = output.error.lines().next().unwrap_or_default().trim_start_matches("FAILED: ");

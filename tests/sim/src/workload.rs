@@ -114,10 +114,12 @@ pub async fn run(plan: Plan, state: Arc<RunState>, recorder: Arc<Recorder>) -> t
     };
     let owners = owners(&state, &routers[0], &work).await;
     let seed = Seed::fixed(plan.seed);
-    let (mut clients, start) = (Vec::new(), tokio::time::Instant::now());
+    let mut clients = Vec::new();
+    let start = tokio::time::Instant::now();
     for _ in 0..plan.clients {
         let mut client = Client::from_connections(&recorder, routers.clone(), &seed, &work);
-        let (state, plan) = (state.clone(), plan.clone());
+        let state = state.clone();
+        let plan = plan.clone();
         clients.push(tokio::spawn(async move {
             while !state.must_stop_clients.load(Ordering::SeqCst) {
                 client.step().await;

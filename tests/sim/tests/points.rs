@@ -44,7 +44,8 @@ fn unreached_crash_point_is_an_error() {
 #[test]
 fn crash_point_run_is_deterministic() {
     let point = ["--crash-points", "move", "--node", "node1", "--at", "40", "--keeps", "some"];
-    let (first, second) = (sim(&point), sim(&point));
+    let first = sim(&point);
+    let second = sim(&point);
     assert!(first.0 && first.1.contains(" trace "), "{first:?}");
     assert_eq!(first, second);
 }

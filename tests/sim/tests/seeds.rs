@@ -98,7 +98,8 @@ fn daily_seeds_pass() {
 fn seed_run_is_deterministic() {
     for seed in ["3", "10", "80001", "100001"] {
         let trace = || sim(&["--seed", seed]).1.split_whitespace().nth(3).map(str::to_owned);
-        let (first, second) = (trace(), trace());
+        let first = trace();
+        let second = trace();
         assert!(first.is_some() && first == second, "seed {seed}: {first:?}, then {second:?}");
     }
 }

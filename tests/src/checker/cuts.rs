@@ -49,7 +49,8 @@ pub struct RestoredCut {
 /// # Errors
 /// Returns the first violation and the cut or the operations that show it.
 pub fn check(history: &History, sequence: &[TimeSpan], cuts: &[RestoredCut]) -> Result<(), String> {
-    let (mut extended, mut legend) = (history.clone(), String::new());
+    let mut extended = history.clone();
+    let mut legend = String::new();
     let client_max = history.operations.iter().map(|operation| operation.client).max().unwrap_or(0);
     for (client, cut) in (client_max + 1..).zip(cuts) {
         let TimeSpan { invoked, returned } = possible_instants(history, sequence, cut)

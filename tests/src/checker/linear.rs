@@ -140,7 +140,8 @@ impl LinearizationSearch {
             .collect();
         entries.sort_by_key(|entry| (entry.begin, entry.end));
         let mut reads: HashMap<u64, Vec<usize>> = HashMap::new();
-        let (mut bases, mut referenced_values) = (HashMap::new(), HashSet::new());
+        let mut bases = HashMap::new();
+        let mut referenced_values = HashSet::new();
         for (n, entry) in entries.iter().enumerate() {
             let Operation { kind, base, .. } = entry.operation;
             match kind {

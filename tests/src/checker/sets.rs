@@ -70,7 +70,8 @@ fn check_keys(
 
 fn check_count(answer: &SetAnswer, count: u64, lifetimes: &BTreeMap<Key, KeyLifetime>) -> Result<(), String> {
     let (begin, end) = answer_interval(answer);
-    let (mut at_least, mut at_most) = (0, 0);
+    let mut at_least = 0;
+    let mut at_most = 0;
     for lifetime in lifetimes.values() {
         match lifetime.presence_between(begin, end) {
             Presence::Certain(_) => (at_least, at_most) = (at_least + 1, at_most + 1),
@@ -112,7 +113,10 @@ struct KeyLifetime<'a> {
 impl<'a> KeyLifetime<'a> {
     fn from_operations(operations: &'a [Operation]) -> KeyLifetime<'a> {
         let first_seen = first_seen(operations);
-        let (mut present, mut absent, mut upserts, mut deletes) = (vec![], vec![], vec![], vec![]);
+        let mut present = vec![];
+        let mut absent = vec![];
+        let mut upserts = vec![];
+        let mut deletes = vec![];
         for operation in operations.iter().filter(|o| o.outcome != Outcome::Failed) {
             let (begin, end) = interval(operation);
             let is_done = operation.outcome == Outcome::Done;

@@ -86,7 +86,8 @@ impl Member {
     pub(super) fn new(role: Role, index: usize, data: PathBuf, address_args: Vec<String>) -> Member {
         let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let past_log = String::new();
-        let (links, service) = (None, None);
+        let links = None;
+        let service = None;
         Member {
             role,
             index,
@@ -191,7 +192,8 @@ impl Member {
             u8::try_from(self.index + 1).context("a cluster with links has at most 255 nodes")?,
         ));
         let start = |port| {
-            let (listen, target) = (SocketAddr::new(host, port), SocketAddr::new(self.host, port));
+            let listen = SocketAddr::new(host, port);
+            let target = SocketAddr::new(self.host, port);
             Proxy::start(listen, target).with_context(|| format!("cannot start a proxy on {listen}"))
         };
         Ok(Links { host, data: start(self.port)?, peers: start(self.peer_port)? })
@@ -235,7 +237,9 @@ impl Member {
         for _ in 1..PORT_ATTEMPTS {
             match self.wait_for_ready_line().await {
                 Err(error) if self.id == 0 && format!("{error:?}").contains("in use on") => {
-                    (self.port, self.peer_port, self.links) = (0, 0, None);
+                    self.port = 0;
+                    self.peer_port = 0;
+                    self.links = None;
                     self.spawn(launch)?;
                 }
                 other => return other,

@@ -119,7 +119,8 @@ impl Network {
             holder.args(["--net", "sh", "-c", "ip link set lo up; echo inside; exec sleep 100000"]);
             let mut holder = Service::spawn(holder)?;
             holder.ready_line().context("cannot create a network namespace for a node")?;
-            let (id, address) = (holder.id(), node_address(index));
+            let id = holder.id();
+            let address = node_address(index);
             let script = format!(
                 "set -e; ip link add cable{index} type veth peer name eth0 netns {id}; \
                  ip link set cable{index} master bridge0 up; \

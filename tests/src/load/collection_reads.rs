@@ -46,7 +46,9 @@ impl Client {
     /// view.
     async fn scan_pages(&mut self) -> Result<(Vec<v1::Record>, Vec<v1::PartitionIndex>), Status> {
         let read = self.random_partial_option();
-        let (mut records, mut indexes, mut next) = (Vec::new(), Vec::new(), String::new());
+        let mut records = Vec::new();
+        let mut indexes = Vec::new();
+        let mut next = String::new();
         loop {
             let page = v1::ScanRequest {
                 collection: self.work.collection.clone(),
@@ -228,7 +230,8 @@ impl Client {
 
     /// Counts all records.
     pub async fn count(&mut self) {
-        let (collection, read) = (self.work.collection.clone(), self.random_partial_option());
+        let collection = self.work.collection.clone();
+        let read = self.random_partial_option();
         let request = v1::CountRequest { collection, read, ..Default::default() };
         let invoked = self.recorder.now();
         let response = self.api().count(request).await;
@@ -277,7 +280,8 @@ impl Client {
 
     /// Returns the value that an aggregation shows for each key, and adds its keys to the history.
     fn check_groups(&self, invoked: u64, response: &v1::AggregateResponse) -> Vec<KeyEffect> {
-        let (mut keys, mut values) = (Vec::new(), BTreeMap::new());
+        let mut keys = Vec::new();
+        let mut values = BTreeMap::new();
         let buckets = match response.results.get("keys").map(|result| &result.kind) {
             Some(Some(ResultKind::Buckets(buckets))) => buckets.buckets.as_slice(),
             _ => &[],
@@ -319,7 +323,8 @@ impl Client {
     }
 
     fn record_set_answer(&self, invoked: u64, result: SetResult) {
-        let (client, returned) = (self.id, self.recorder.now());
+        let client = self.id;
+        let returned = self.recorder.now();
         let answer =
             SetAnswer { client, invoked, returned, freshness: Freshness::Linearizable, seen: result };
         self.recorder.update(|history| history.sets.push(answer));

@@ -64,7 +64,9 @@ impl Client {
             };
             let ttl = self.time_to_live(write.key, value)?.saturating_sub(margin);
             let invoked = write.invoked.saturating_add(u64::try_from(ttl.as_micros()).unwrap_or(NEVER));
-            let (kind, outcome, returned) = (OperationKind::Expire(value), Outcome::Unknown, NEVER);
+            let kind = OperationKind::Expire(value);
+            let outcome = Outcome::Unknown;
+            let returned = NEVER;
             Some(Operation { kind, outcome, invoked, returned, position: None, ..*write })
         };
         operations.iter().filter(|write| write.outcome != Outcome::Failed).filter_map(expiry).collect()

@@ -168,7 +168,8 @@ impl Client {
 
     /// Reads a group with an aggregation, a scan or a get.
     async fn read_group(&mut self, group: u64) {
-        let (method, invoked) = (self.rng.random_range(0..3), self.recorder.now());
+        let method = self.rng.random_range(0..3);
+        let invoked = self.recorder.now();
         let counts = match method {
             0 => self.generations_by_aggregation(group).await,
             1 => self.generations_by_scan(group).await,

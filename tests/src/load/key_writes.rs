@@ -123,7 +123,8 @@ impl Client {
 
     /// Patches the values of records, selected by key or by a filter.
     pub(super) async fn patch(&mut self) {
-        let (keys, variant) = (self.keys(), self.rng.random_range(0..8));
+        let keys = self.keys();
+        let variant = self.rng.random_range(0..8);
         let request = self.request_id();
         let value = self.next_value();
         let set: BTreeMap<String, v1::Value> = [("value".to_owned(), api::int(value as i64))].into();

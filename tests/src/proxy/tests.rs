@@ -79,7 +79,8 @@ async fn reset_closes_both_sides_and_allows_new_connections() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let proxy = Proxy::start(LOOPBACK, server.local_addr().unwrap()).unwrap();
     let (near, far) = tokio::join!(TcpStream::connect(proxy.address()), server.accept());
-    let (mut near, (mut far, _)) = (near.unwrap(), far.unwrap());
+    let mut near = near.unwrap();
+    let (mut far, _) = far.unwrap();
     near.write_all(b"x").await.unwrap();
     assert_arrives(&mut far, b"x").await;
     proxy.reset();

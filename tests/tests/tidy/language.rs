@@ -58,7 +58,8 @@ pub fn stilted(text: &str) -> usize {
     let text = text.to_lowercase();
     let words = words(&text);
     let is_stilted = |index: &usize| {
-        let (before, after) = (&words[..*index], &words[index + 1..]);
+        let before = &words[..*index];
+        let after = &words[index + 1..];
         match words[*index] {
             "what" => after.first().is_some_and(|next| AFTER_WHAT.contains(next)),
             // "There is no ..." and "is no longer" are plain English.

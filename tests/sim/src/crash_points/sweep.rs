@@ -96,8 +96,12 @@ pub fn sweep(settings: &[ScenarioRun], node: Option<&str>, count: Option<usize>,
     steps.retain(|name, _| node.is_none_or(|node| node == name));
     let points = points(&steps, count);
     let runs: Vec<Vec<String>> = points.iter().map(|point| setting.arguments(Some(point))).collect();
-    let (mut failed, mut completed) = (0, 0);
-    let (mut simulated, mut operations, mut healed, mut repeated) = (0.0, 0, 0.0f64, 0);
+    let mut failed = 0;
+    let mut completed = 0;
+    let mut simulated = 0.0;
+    let mut operations = 0;
+    let mut healed = 0.0f64;
+    let mut repeated = 0;
     let mut cuts: BTreeMap<String, u64> = BTreeMap::new();
     sweep::run_each(&runs, jobs, |index, output: RunOutput| {
         completed += 1;

@@ -80,7 +80,8 @@ fn random_history(rng: &mut SmallRng) -> Vec<Operation> {
 
 #[test]
 fn search_agrees_with_every_order() {
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for seed in 0..HISTORIES {
         let operations = random_history(&mut generator(seed));
         let relevant: Vec<Operation> =

@@ -439,7 +439,8 @@ pub(super) fn simulated(seed: u64) -> Vec<Operation> {
     for n in 0..400 {
         let client = rng.random_range(0..clients.len());
         let begin = clients[client] + rng.random_range(1..20);
-        let (moment, end) = (begin + rng.random_range(0..30), begin + 30 + rng.random_range(0..10));
+        let moment = begin + rng.random_range(0..30);
+        let end = begin + 30 + rng.random_range(0..10);
         clients[client] = end;
         let kind = match rng.random_range(0..21) {
             0..6 => upsert(n),
@@ -491,7 +492,8 @@ pub(super) fn with_lost_write(mut operations: Vec<Operation>, rng: &mut SmallRng
     let from = rng.random_range(0..operations.len());
     let (n, older) =
         (from..operations.len()).find_map(|n| Some((n, older_value(&operations, &operations[n])?)))?;
-    (operations[n].kind, operations[n].base) = (read(Some(older)), None);
+    operations[n].kind = read(Some(older));
+    operations[n].base = None;
     Some(operations)
 }
 

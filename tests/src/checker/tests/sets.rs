@@ -166,7 +166,8 @@ const CALLS: u64 = 600;
 fn simulated(seed: u64) -> (Vec<Operation>, Vec<SetAnswer>) {
     let mut rng = generator(seed);
     let mut clients = [0; CLIENTS];
-    let (mut operations, mut answers) = (Vec::new(), Vec::new());
+    let mut operations = Vec::new();
+    let mut answers = Vec::new();
     // (moment, key, index of the operation or of the set answer)
     let mut moments: Vec<(u64, Key, Result<usize, usize>)> = Vec::new();
     for n in 1..=CALLS {
@@ -249,7 +250,8 @@ fn damaged_answer(answer: &SetAnswer, rng: &mut impl rand::Rng) -> SetAnswer {
 
 #[test]
 fn valid_answers_pass_and_most_damaged_ones_fail() {
-    let (mut tried, mut detected) = (0, 0);
+    let mut tried = 0;
+    let mut detected = 0;
     for seed in 0..30 {
         let (operations, answers) = simulated(seed);
         let keys = History { operations, ..History::default() }.by_key();
