@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Invariants:
-//! - A request uses one fixed view of the placement map, so it covers each slot once. If a node reports that the view is stale,
-//!   the request restarts with a newer view.
+//! - A request uses one pinned placement, so it covers each slot once. If a node reports that the placement is stale,
+//!   the request restarts with a newer placement.
 //! - The router checks a whole batch before it sends any part of it.
 //! - Every response contains its coverage: the partitions that answered and those that did not.
 //! - A cancelled call stops its work, because a request runs inside its caller's future, or on a task that the future aborts. The

@@ -14,7 +14,7 @@ use flotilla_proto::v1;
 use tonic::{Request, Status};
 
 use crate::Router;
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 
 /// Implements the public services.
 ///
@@ -33,15 +33,15 @@ impl PublicApi {
     pub async fn collection(
         &self,
         request: Request<v1::GetCollectionRequest>,
-    ) -> Result<CollectionView, Status> {
+    ) -> Result<PinnedPlacement, Status> {
         let scope = self.0.scope(&request)?;
         let deadline = self.0.deadline(request.metadata());
         let mut message = request.into_inner();
         scope.authorize(&mut message)?;
-        let view = async {
+        let placement = async {
             self.0.bind(&scope, &mut message, deadline).await?;
-            self.0.placement.view(&message.name, deadline).await
+            self.0.placement.pinned(&message.name, deadline).await
         };
-        view.await.map_err(|status| scope.localize_status(status))
+        placement.await.map_err(|status| scope.localize_status(status))
     }
 }

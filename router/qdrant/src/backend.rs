@@ -13,7 +13,7 @@ use flotilla_proto::passed::search_server::Search;
 use flotilla_proto::v1::cluster_server::Cluster;
 use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
-use flotilla_router::nodes::placement::CollectionView;
+use flotilla_router::nodes::placement::PinnedPlacement;
 use flotilla_router::{PublicApi, RequestSteps};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::time::Instant;
@@ -82,7 +82,8 @@ impl LastCoverage {
     /// Returns the value of the header for the coverage, or `None` if no call needed a partition.
     fn header(&self) -> Option<String> {
         let numbers = self.0.load(Ordering::Relaxed);
-        let (answered, total) = (numbers >> 32, numbers & u64::from(u32::MAX));
+        let answered = numbers >> 32;
+        let total = numbers & u64::from(u32::MAX);
         (total > 0).then(|| format!("{answered}/{total}"))
     }
 }
@@ -173,7 +174,7 @@ impl Backend {
     }
 
     /// Returns the schema of a collection with this stored name. Calls no node.
-    pub(crate) async fn collection(&self, stored_name: &str) -> Result<CollectionView, Failure> {
+    pub(crate) async fn collection(&self, stored_name: &str) -> Result<PinnedPlacement, Failure> {
         let message = v1::GetCollectionRequest { name: stored_name.to_owned() };
         Ok(self.api.collection(self.request("flotilla.v1.Collections/Get", message)?).await?)
     }

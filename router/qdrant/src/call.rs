@@ -99,8 +99,10 @@ impl RestCall {
                 body.parse(seed, memory_max).await
             }
             CallBody::Message(value, size) => {
-                let parse = || limit_memory(size.remaining / copies, || seed.deserialize(Metered(value)));
-                RequestAccount::compute(size.encoded, parse).await
+                RequestAccount::compute(size.encoded, || {
+                    limit_memory(size.remaining / copies, || seed.deserialize(Metered(value)))
+                })
+                .await
             }
         }
     }
@@ -171,26 +173,29 @@ impl Parameters {
     pub(crate) fn parse(query: &str) -> Result<Parameters, Failure> {
         let mut parameters = Parameters::default();
         for (name, value) in query.split('&').filter_map(|parameter| parameter.split_once('=')) {
-            let invalid = |expected: &str| {
-                let text = format!(
-                    "Deserialize error in query parameters: {name}: expected {expected}, got {value:?}"
-                );
-                Failure::new(StatusCode::BAD_REQUEST, text)
-            };
             match name {
-                "wait" => parameters.waits = value.parse().map_err(|_| invalid("true or false"))?,
-                "timeout" => match value.parse::<u64>().map_err(|_| invalid("a number of seconds"))? {
-                    0 => {
+                "wait" => {
+                    parameters.waits =
+                        value.parse().map_err(|_| invalid_parameter(name, value, "true or false"))?
+                }
+                "timeout" => match value.parse::<u64>() {
+                    Err(_) => return Err(invalid_parameter(name, value, "a number of seconds")),
+                    Ok(0) => {
                         let text = "Validation error in query parameters: [timeout: value 0 invalid, must be 1 or larger]";
                         return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, text));
                     }
-                    seconds => parameters.timeout = Some(seconds),
+                    Ok(seconds) => parameters.timeout = Some(seconds),
                 },
                 _ => {}
             }
         }
         Ok(parameters)
     }
+}
+
+fn invalid_parameter(name: &str, value: &str, expected: &str) -> Failure {
+    let text = format!("Deserialize error in query parameters: {name}: expected {expected}, got {value:?}");
+    Failure::new(StatusCode::BAD_REQUEST, text)
 }
 
 #[cfg(test)]

@@ -43,17 +43,16 @@ pub(crate) async fn collection(call: RestCall) -> Result<Answer, Failure> {
     let partitions = &collection.placement().partitions;
     let peer =
         partitions.iter().flat_map(|partition| &partition.replicas).map(|node| node.0).min().unwrap_or(0);
-    let points = |partition: u64| {
-        let indexing = status.indexing.iter().find(|indexing| indexing.partition == partition);
-        indexing.map_or(0, |indexing| indexing.records)
-    };
-    let (mut local, mut remote) = (Vec::new(), Vec::new());
+    let mut local = Vec::new();
+    let mut remote = Vec::new();
     for partition in partitions {
         let id = partition.id.0;
+        let indexing = status.indexing.iter().find(|indexing| indexing.partition == id);
+        let points = indexing.map_or(0, |indexing| indexing.records);
         for node in &partition.replicas {
             match node.0 {
                 node if node == peer => {
-                    local.push(json!({"shard_id": id, "points_count": points(id), "state": "Active"}));
+                    local.push(json!({"shard_id": id, "points_count": points, "state": "Active"}));
                 }
                 node => remote.push(json!({"shard_id": id, "peer_id": node, "state": "Active"})),
             }

@@ -108,13 +108,13 @@ pub(crate) async fn exists(call: RestCall) -> Result<Answer, Failure> {
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let name = collection_name(call.path_part(0))?;
     let mut spec = call.json::<NewCollection>().await?.into_spec(name)?;
-    let request = |spec: &v1::CollectionSpec| v1::CreateCollectionRequest { spec: Some(spec.clone()) };
-    let created = call.backend.create_collection(request(&spec)).await;
+    let created =
+        call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await;
     match created {
         // Qdrant accepts more replicas than the cluster has nodes.
         Err(failure) if spec.replication_factor > 1 && failure.text.contains("replication_factor") => {
             spec.replication_factor = 0;
-            call.backend.create_collection(request(&spec)).await?;
+            call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await?;
         }
         created => drop(created?),
     }
@@ -166,11 +166,8 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
     let stored = stored_vector(&name).into_owned();
     let existing = spec_to_wire(&collection).vectors.remove(&stored);
     // An unspecified datatype means 32-bit floats.
-    let settings = |params: &v1::VectorParams| {
-        (params.dims, params.distance, params.kind, params.datatype.max(v1::Datatype::F32.into()), params.idf)
-    };
     match existing {
-        Some(existing) if settings(&existing) == settings(&params) => {}
+        Some(existing) if vector_settings(&existing) == vector_settings(&params) => {}
         Some(_) => {
             return Err(Failure::bad_input(format!("Vector `{name}` already exists with other settings")));
         }
@@ -186,6 +183,11 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
         }
     }
     Answer::json(&call.written())
+}
+
+/// Returns the settings that must be equal if a vector is added twice.
+fn vector_settings(params: &v1::VectorParams) -> impl PartialEq {
+    (params.dims, params.distance, params.kind, params.datatype.max(v1::Datatype::F32.into()), params.idf)
 }
 
 /// Removes a vector from the collection and from all points, if it exists.
@@ -230,7 +232,8 @@ impl NewCollection {
         if self.sharding_method.is_some_and(|method| method != "auto") {
             return Err(Failure::unsupported("Shard keys (`sharding_method`) are"));
         }
-        let (default_hnsw, default_quantization) = (self.hnsw_config, self.quantization_config);
+        let default_hnsw = self.hnsw_config;
+        let default_quantization = self.quantization_config;
         let dense = match self.vectors {
             None => BTreeMap::new(),
             Some(VectorConfigs::Unnamed(config)) => BTreeMap::from([(String::new(), config)]),
@@ -261,7 +264,8 @@ impl NewCollection {
 
 impl SparseVectorConfig {
     fn params(self) -> v1::VectorParams {
-        let (kind, distance) = (v1::VectorKind::Sparse.into(), v1::Distance::Dot.into());
+        let kind = v1::VectorKind::Sparse.into();
+        let distance = v1::Distance::Dot.into();
         v1::VectorParams { kind, distance, idf: self.modifier == Some(Modifier::Idf), ..Default::default() }
     }
 }
@@ -319,8 +323,10 @@ impl HnswConfig {
         own: Option<HnswConfig>,
         default: Option<HnswConfig>,
     ) -> Result<Option<v1::HnswParams>, Failure> {
-        let (own, default) = (own.unwrap_or_default(), default.unwrap_or_default());
-        let (m, ef_construct) = (own.m.or(default.m).unwrap_or(0), own.ef_construct.or(default.ef_construct));
+        let own = own.unwrap_or_default();
+        let default = default.unwrap_or_default();
+        let m = own.m.or(default.m).unwrap_or(0);
+        let ef_construct = own.ef_construct.or(default.ef_construct);
         if ef_construct.is_some_and(|ef| ef < 4) {
             let reason = format!("value {} invalid, must be 4 or larger", ef_construct.unwrap_or(0));
             return Err(Failure::invalid("hnsw_config.ef_construct", reason));
@@ -335,12 +341,11 @@ impl HnswConfig {
 }
 
 fn quantization(config: Option<&Value>) -> Result<v1::Quantization, Failure> {
-    let has = |kind: &str| config.is_some_and(|config| config.get(kind).is_some());
     match config {
         None | Some(Value::Null) => Ok(v1::Quantization::Unspecified),
-        Some(_) if has("scalar") => Ok(v1::Quantization::Scalar),
-        Some(_) if has("product") => Ok(v1::Quantization::Product),
-        Some(_) if has("binary") => Ok(v1::Quantization::Binary),
+        Some(config) if config.get("scalar").is_some() => Ok(v1::Quantization::Scalar),
+        Some(config) if config.get("product").is_some() => Ok(v1::Quantization::Product),
+        Some(config) if config.get("binary").is_some() => Ok(v1::Quantization::Binary),
         Some(config) => Err(Failure::unsupported(format!("The quantization {config} is"))),
     }
 }
@@ -403,39 +408,40 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
 
 /// Returns the single configuration of a vector without a name, or the configurations by name. Clients distinguish both forms.
 fn dense_configs(dense: &[(&String, &VectorSpec)]) -> Value {
-    let config = |spec: &VectorSpec| {
-        let distance = match spec.distance {
-            Distance::Cosine => DistanceName::Cosine,
-            Distance::Euclidean => DistanceName::Euclid,
-            Distance::Dot => DistanceName::Dot,
-            // Qdrant has no vectors of bits. Both distances are sums of differences.
-            Distance::Manhattan | Distance::Hamming => DistanceName::Manhattan,
-        };
-        let mut config = json!({"size": spec.dims, "distance": distance});
-        if spec.form.datatype() != Datatype::F32 {
-            config["datatype"] = json!(DatatypeName::Float16);
-        }
-        if matches!(spec.form, VectorForm::Multi(_)) {
-            config["multivector_config"] = json!({"comparator": "max_sim"});
-        }
-        config
-    };
     match dense {
-        [(stored, spec)] if shown_vector(stored).is_empty() => config(spec),
-        dense => {
-            dense.iter().map(|(stored, spec)| (shown_vector(stored).into_owned(), config(spec))).collect()
-        }
+        [(stored, spec)] if shown_vector(stored).is_empty() => dense_config(spec),
+        dense => dense
+            .iter()
+            .map(|(stored, spec)| (shown_vector(stored).into_owned(), dense_config(spec)))
+            .collect(),
     }
 }
 
-fn sparse_configs(sparse: &[(&String, &VectorSpec)], idf_vectors: &BTreeSet<String>) -> Value {
-    let config = |(stored, _): &(&String, &VectorSpec)| {
-        (
-            shown_vector(stored).into_owned(),
-            if idf_vectors.contains(*stored) { json!({"modifier": "idf"}) } else { json!({}) },
-        )
+fn dense_config(spec: &VectorSpec) -> Value {
+    let distance = match spec.distance {
+        Distance::Cosine => DistanceName::Cosine,
+        Distance::Euclidean => DistanceName::Euclid,
+        Distance::Dot => DistanceName::Dot,
+        // Qdrant has no vectors of bits. Both distances are sums of differences.
+        Distance::Manhattan | Distance::Hamming => DistanceName::Manhattan,
     };
-    sparse.iter().map(config).collect()
+    let mut config = json!({"size": spec.dims, "distance": distance});
+    if spec.form.datatype() != Datatype::F32 {
+        config["datatype"] = json!(DatatypeName::Float16);
+    }
+    if matches!(spec.form, VectorForm::Multi(_)) {
+        config["multivector_config"] = json!({"comparator": "max_sim"});
+    }
+    config
+}
+
+fn sparse_configs(sparse: &[(&String, &VectorSpec)], idf_vectors: &BTreeSet<String>) -> Value {
+    let mut configs = serde_json::Map::new();
+    for (stored, _) in sparse {
+        let config = if idf_vectors.contains(*stored) { json!({"modifier": "idf"}) } else { json!({}) };
+        configs.insert(shown_vector(stored).into_owned(), config);
+    }
+    configs.into()
 }
 
 /// Returns the type of a payload index in Qdrant.
@@ -502,7 +508,8 @@ mod tests {
     #[test]
     fn vectors_are_described_as_clients_expect() {
         let plain = VectorSpec::new(4, Distance::Cosine, Default::default());
-        let (unnamed, named) = ("default".to_owned(), "image".to_owned());
+        let unnamed = "default".to_owned();
+        let named = "image".to_owned();
         let config = json!({"size": 4, "distance": "Cosine"});
         assert_eq!(dense_configs(&[(&unnamed, &plain)]), config);
         assert_eq!(dense_configs(&[(&named, &plain)]), json!({"image": config}));

@@ -13,7 +13,6 @@ use axum::response::Response;
 use axum::routing::any;
 use flotilla_port::budget::{Owner, RequestAccount};
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Right};
-use flotilla_proto::api_error::ApiError;
 use flotilla_router::PublicApi;
 use flotilla_router::nodes::deadline::{deadline_exceeded, with_unknown_outcome};
 use futures::future::BoxFuture;
@@ -180,16 +179,17 @@ pub(crate) struct RestServer {
 
 /// Returns the routes of the API.
 pub(crate) fn routes(server: Arc<RestServer>) -> axum::Router {
-    let handler = move |request: Request| {
+    let handler = any(move |request: Request| {
         let server = server.clone();
         async move { server.answer(request).await }
-    };
-    ROUTES.iter().fold(axum::Router::new(), |router, path| router.route(path, any(handler.clone())))
+    });
+    ROUTES.iter().fold(axum::Router::new(), |router, path| router.route(path, handler.clone()))
 }
 
 impl RestServer {
     async fn answer(&self, request: Request) -> Response {
-        let (started, coverage) = (Instant::now(), Arc::new(LastCoverage::default()));
+        let started = Instant::now();
+        let coverage = Arc::new(LastCoverage::default());
         let mut response = match self.run(request, coverage.clone()).await {
             Ok(answer) => answer.into_response(started),
             Err(failure) => failure.into_response(started),
@@ -228,13 +228,12 @@ impl RestServer {
         let Some(authenticator) = self.authenticator.as_ref().filter(|_| right != Open) else {
             return Ok(None);
         };
-        let reject = |error: ApiError| {
+        let caller = authenticator.caller(request.headers(), request.extensions()).map_err(|error| {
             let status = Status::from(error);
             let outcome = status.code();
             authenticator.record(&AuditRecord { caller: None, method, collection: None, outcome });
             status
-        };
-        let caller = authenticator.caller(request.headers(), request.extensions()).map_err(reject)?;
+        })?;
         let call = AuthorizedCall::new(authenticator, caller, method, right)?;
         Ok(Some(Identity { authenticator: authenticator.clone(), caller: call.caller }))
     }
@@ -264,26 +263,25 @@ pub(crate) fn endpoint_named(name: &str) -> Option<&'static Endpoint> {
 /// Returns the endpoint for a request, and the variable parts of the path.
 fn find(method: &Method, path: &str) -> Result<(&'static Endpoint, Vec<String>), Failure> {
     let path = path.strip_suffix('/').unwrap_or(path);
-    let is_requested = |name: &str| match name.split_once(' ') {
-        Some((expected, pattern)) => {
-            (expected == method.as_str() || expected == "*") && matches_pattern(pattern, path)
-        }
-        None => false,
-    };
-    if let Some(endpoint) = ENDPOINTS.iter().find(|endpoint| is_requested(endpoint.name)) {
+    if let Some(endpoint) = ENDPOINTS.iter().find(|endpoint| is_requested(endpoint.name, method, path)) {
         return Ok((endpoint, variable_parts(endpoint.name, path)));
     }
-    if let Some((_, feature)) = UNSUPPORTED.iter().find(|(name, _)| is_requested(name)) {
+    if let Some((_, feature)) = UNSUPPORTED.iter().find(|(name, _)| is_requested(name, method, path)) {
         return Err(Failure::unsupported(feature));
     }
-    let has_path = |endpoint: &Endpoint| {
-        endpoint.name.split_once(' ').is_some_and(|(_, pattern)| matches_pattern(pattern, path))
-    };
-    if ENDPOINTS.iter().any(has_path) {
+    let mut routes = ENDPOINTS.iter().filter_map(|endpoint| endpoint.name.split_once(' '));
+    if routes.any(|(_, pattern)| matches_pattern(pattern, path)) {
         let text = format!("{path} does not support the method {method}");
         return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, text));
     }
     Err(Failure::not_found(format!("the API has no path {path}")))
+}
+
+/// Whether the endpoint `name`, a method and a path pattern, matches the request.
+fn is_requested(name: &str, method: &Method, path: &str) -> bool {
+    name.split_once(' ').is_some_and(|(expected, pattern)| {
+        (expected == method.as_str() || expected == "*") && matches_pattern(pattern, path)
+    })
 }
 
 fn matches_pattern(pattern: &str, path: &str) -> bool {

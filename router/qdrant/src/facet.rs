@@ -74,10 +74,10 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
             _ => Vec::new(),
         };
         let is_complete = buckets.len() < requested as usize;
-        let hit = |bucket: aggregation_result::Bucket| {
+        let shown = buckets.into_iter().filter_map(|bucket| {
             Some(json!({"value": shown_value(bucket.value?.kind)?, "count": bucket.count}))
-        };
-        hits = buckets.into_iter().filter_map(hit).take(size as usize).collect();
+        });
+        hits = shown.take(size as usize).collect();
         if is_complete || hits.len() == size as usize {
             break;
         }

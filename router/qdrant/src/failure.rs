@@ -86,17 +86,16 @@ impl From<serde_json::Error> for Failure {
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
         let text = status_text(&status);
-        let info = status.get_details_error_info();
-        let object = |kind: &str| info.as_ref().and_then(|info| info.metadata.get(kind)).cloned();
+        let objects = status.get_details_error_info().map(|info| info.metadata).unwrap_or_default();
         match status.code() {
             Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => Failure::bad_input(text),
-            Code::NotFound => match (object("collection"), object("record")) {
-                (Some(name), _) => Failure::no_collection(&shown_collection(&name)),
+            Code::NotFound => match (objects.get("collection"), objects.get("record")) {
+                (Some(name), _) => Failure::no_collection(&shown_collection(name)),
                 (None, Some(key)) => Failure::no_point(key),
                 (None, None) => Failure::not_found(text),
             },
             Code::AlreadyExists => {
-                let name = object("collection").unwrap_or_default();
+                let name = objects.get("collection").cloned().unwrap_or_default();
                 let text = format!("Wrong input: Collection `{}` already exists!", shown_collection(&name));
                 Failure::new(StatusCode::CONFLICT, text)
             }

@@ -89,10 +89,10 @@ impl ConditionScope<'_> {
     /// Returns the whole dotted path of a key, and the elements of lists that the key selects.
     fn resolve(self, key: &JsonPath) -> Result<(String, Vec<ListElement>), Failure> {
         let (path, elements) = key.with_elements(self.list);
-        match take_memory(path.len().saturating_mul(elements.len() + 1)) {
-            true => Ok((path, elements)),
-            false => Err(Failure::bad_input("the paths of the filter are too long")),
+        if !take_memory(path.len().saturating_mul(elements.len() + 1)) {
+            return Err(Failure::bad_input("the paths of the filter are too long"));
         }
+        Ok((path, elements))
     }
 }
 
@@ -105,26 +105,27 @@ impl FilterJson {
     }
 
     fn parts(self, scope: ConditionScope<'_>) -> Result<Vec<v1::Filter>, Failure> {
-        let convert_all = |conditions: Option<OneOrMany<Condition>>| {
-            let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
-            conditions
-                .into_iter()
-                .map(|condition| condition.convert(scope))
-                .collect::<Result<Vec<_>, Failure>>()
-        };
-        let mut parts = convert_all(self.must)?;
-        let should = convert_all(self.should)?;
+        let mut parts = convert_all(scope, self.must)?;
+        let should = convert_all(scope, self.should)?;
         if !should.is_empty() {
             parts.push(any(should));
         }
-        parts.extend(convert_all(self.must_not)?.into_iter().map(not));
+        parts.extend(convert_all(scope, self.must_not)?.into_iter().map(not));
         if let Some(MinShould { conditions, min_count }) = self.min_should {
-            let (count, filters) =
-                (u32::try_from(min_count).unwrap_or(u32::MAX), convert_all(Some(conditions))?);
+            let count = u32::try_from(min_count).unwrap_or(u32::MAX);
+            let filters = convert_all(scope, Some(conditions))?;
             parts.push(filter(Kind::AtLeast(v1::filter::AtLeast { count, filters })));
         }
         Ok(parts)
     }
+}
+
+fn convert_all(
+    scope: ConditionScope<'_>,
+    conditions: Option<OneOrMany<Condition>>,
+) -> Result<Vec<v1::Filter>, Failure> {
+    let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
+    conditions.into_iter().map(|condition| condition.convert(scope)).collect()
 }
 
 impl<'de> Deserialize<'de> for Condition {
@@ -310,14 +311,17 @@ pub(crate) fn any(mut filters: Vec<v1::Filter>) -> v1::Filter {
 
 /// Returns the number of conditions that the filter combines, at all levels.
 pub(crate) fn condition_count(filter: &v1::Filter) -> usize {
-    let count = |part: &v1::Filter| 1 + condition_count(part);
     match &filter.kind {
-        Some(Kind::All(list) | Kind::Any(list)) => list.filters.iter().map(count).sum(),
-        Some(Kind::AtLeast(at_least)) => at_least.filters.iter().map(count).sum(),
-        Some(Kind::Element(element)) => element.filter.as_deref().map_or(0, count),
-        Some(Kind::Not(part)) => count(part),
+        Some(Kind::All(list) | Kind::Any(list)) => list.filters.iter().map(count_with_parts).sum(),
+        Some(Kind::AtLeast(at_least)) => at_least.filters.iter().map(count_with_parts).sum(),
+        Some(Kind::Element(element)) => element.filter.as_deref().map_or(0, count_with_parts),
+        Some(Kind::Not(part)) => count_with_parts(part),
         _ => 0,
     }
+}
+
+fn count_with_parts(part: &v1::Filter) -> usize {
+    1 + condition_count(part)
 }
 
 /// The condition does not hold.

@@ -7,7 +7,7 @@ use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, VectorForm, VectorSpec,
 };
-use flotilla_router::nodes::placement::CollectionView;
+use flotilla_router::nodes::placement::PinnedPlacement;
 
 use crate::failure::Failure;
 use crate::target::TargetCollection;
@@ -56,8 +56,8 @@ fn collection() -> Result<TargetCollection, Failure> {
         tenancy: None,
     };
     let map = PlacementMap { collections: vec![placement.into()], ..Default::default() };
-    let view = CollectionView::new(Arc::new(map), "c").ok_or_else(|| Failure::no_collection("c"))?;
-    Ok(TargetCollection::new("c".to_owned(), view))
+    let placement = PinnedPlacement::new(Arc::new(map), "c").ok_or_else(|| Failure::no_collection("c"))?;
+    Ok(TargetCollection::new("c".to_owned(), placement))
 }
 
 #[cfg(test)]

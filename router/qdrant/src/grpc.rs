@@ -76,8 +76,9 @@ fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
 fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failure> {
     // The parsed result becomes the message, which is then encoded and copied once.
     RequestAccount::reserve_for_response(result.len()).map_err(Status::from)?;
-    let parse = || A::Result::deserialize(Metered(&mut serde_json::Deserializer::from_slice(result)));
-    let result = limit_memory(usize::MAX, parse)?;
+    let result = limit_memory(usize::MAX, || {
+        A::Result::deserialize(Metered(&mut serde_json::Deserializer::from_slice(result)))
+    })?;
     Ok(A::from_result(result, time).encode_to_vec())
 }
 
@@ -153,9 +154,9 @@ methods! {
 
 /// Returns the routes of the API.
 pub(crate) fn routes(server: Arc<RestServer>) -> axum::Router {
-    let handler = move |request: Request| answer(server.clone(), request);
+    let handler = post(move |request: Request| answer(server.clone(), request));
     SERVICES.iter().fold(axum::Router::new(), |router, service| {
-        router.route(&format!("/{service}/{{method}}"), post(handler.clone()))
+        router.route(&format!("/{service}/{{method}}"), handler.clone())
     })
 }
 
@@ -231,8 +232,9 @@ impl MethodCall {
             answer => answer.into_result().await?,
         };
         let convert = method.write.ok_or_else(|| Failure::internal("the result is not encoded"))?;
-        let write = || convert(&result, started.elapsed().as_secs_f64());
-        Ok(tonic::Response::new(RequestAccount::compute(result.len(), write).await?))
+        let message =
+            RequestAccount::compute(result.len(), || convert(&result, started.elapsed().as_secs_f64()));
+        Ok(tonic::Response::new(message.await?))
     }
 }
 

@@ -56,7 +56,8 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let NewIndex { field_name, field_schema } = call.json().await?;
     let schema = field_schema
         .ok_or_else(|| Failure::bad_input("Can't auto-detect field type, please specify `field_schema`"))?;
-    let ((path, _), kind) = (field_name.with_elements(None), schema.field_type()?);
+    let (path, _) = field_name.with_elements(None);
+    let kind = schema.field_type()?;
     let declared = collection.fields.get(&path).copied();
     if declared != Some(kind) {
         let drop_fields = declared.map(|_| path.clone()).into_iter().collect();

@@ -72,9 +72,10 @@ pub(crate) async fn delete_vectors(call: RestCall) -> Result<Answer, Failure> {
 pub(crate) fn check_body(is_upsert: bool, json: &[u8], collection: TargetCollection) -> Result<(), Failure> {
     use serde::de::DeserializeSeed as _;
     let reader = &mut serde_json::Deserializer::from_slice(json);
-    match is_upsert {
-        true => UpsertSeed(collection).deserialize(reader)?.map(drop),
-        false => OperationsSeed(collection).deserialize(reader)?.map(drop),
+    if is_upsert {
+        UpsertSeed(collection).deserialize(reader)?.map(drop)
+    } else {
+        OperationsSeed(collection).deserialize(reader)?.map(drop)
     }
 }
 

@@ -165,28 +165,28 @@ fn from_start(order: &OrderField, start: &Value) -> v1::Filter {
 
 /// Converts `start_from` to a value of the field.
 fn start_value(order: &OrderField, start: &Json) -> Result<Value, Failure> {
-    let invalid = || {
-        Failure::invalid(
-            "order_by.start_from",
-            format!("value {start} invalid, must be a number or a datetime"),
-        )
-    };
     match start {
         Json::String(text) => {
-            let micros = datetime_text_micros(text).ok_or_else(invalid)?;
+            let micros = datetime_text_micros(text).ok_or_else(|| invalid_start(start))?;
             if order.has_datetimes { Ok(time_value(micros)) } else { Err(order.missing_index()) }
         }
         Json::Number(number) if order.has_datetimes => {
             // Some clients convert all numbers to floats. The cast saturates.
             let micros = number.as_i64().or_else(|| number.as_f64().map(|micros| micros as i64));
-            micros.map(time_value).ok_or_else(invalid)
+            micros.map(time_value).ok_or_else(|| invalid_start(start))
         }
         Json::Number(number) => {
             let integer = number.as_i64().map(Value::Int).or_else(|| number.as_u64().map(Value::unsigned));
-            integer.or_else(|| Some(float_start(number.as_f64()?, order.is_descending))).ok_or_else(invalid)
+            integer
+                .or_else(|| Some(float_start(number.as_f64()?, order.is_descending)))
+                .ok_or_else(|| invalid_start(start))
         }
-        _ => Err(invalid()),
+        _ => Err(invalid_start(start)),
     }
+}
+
+fn invalid_start(start: &Json) -> Failure {
+    Failure::invalid("order_by.start_from", format!("value {start} invalid, must be a number or a datetime"))
 }
 
 /// The gRPC API returns integers from 2^63 on as floats. For such a float, returns the first integer that is rounded to it, so that the

@@ -272,14 +272,14 @@ pub(crate) struct ShownPoint<'a> {
 impl ShownPoint<'_> {
     /// Returns the record with only the requested parts. Its vectors have their names in Qdrant; `None`: they were not requested.
     pub(crate) fn into_parts(mut self) -> (Record, Option<NamedVectors>) {
-        let is_selected = |name: &String| match &self.selection.vectors {
-            WithVectors::All(all) => *all,
-            WithVectors::Named(names) => names.contains(name),
-        };
         let vectors = std::mem::take(&mut self.record.vectors)
             .into_iter()
             .map(|(stored, vector)| (shown_vector(&stored).into_owned(), vector));
-        let vectors = NamedVectors(vectors.filter(|(name, _)| is_selected(name)).collect());
+        let selected = vectors.filter(|(name, _)| match &self.selection.vectors {
+            WithVectors::All(all) => *all,
+            WithVectors::Named(names) => names.contains(name),
+        });
+        let vectors = NamedVectors(selected.collect());
         (self.record, self.selection.needs_vectors().then_some(vectors))
     }
 }

@@ -6,7 +6,7 @@ use flotilla_model::Violation;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{CollectionSpec, Distance, VectorForm, VectorSpec};
-use flotilla_router::nodes::placement::CollectionView;
+use flotilla_router::nodes::placement::PinnedPlacement;
 
 use crate::backend::Backend;
 use crate::failure::Failure;
@@ -17,32 +17,31 @@ use crate::names::{stored_collection, stored_vector};
 pub(crate) struct TargetCollection {
     /// The stored name of the collection or of its alias, without the tenant. For requests.
     pub(crate) name: String,
-    view: CollectionView,
+    placement: PinnedPlacement,
 }
 
 /// Returns the stored name of a collection.
 pub(crate) fn collection_name(shown: &str) -> Result<String, Failure> {
-    let invalid = |reason: String| {
+    stored_collection(shown).map(|name| name.into_owned()).map_err(|reason| {
         let text = format!("Validation error in path parameters: [name: {reason}]");
         Failure::new(axum::http::StatusCode::UNPROCESSABLE_ENTITY, text)
-    };
-    stored_collection(shown).map(|name| name.into_owned()).map_err(invalid)
+    })
 }
 
 impl TargetCollection {
     /// Opens the collection with this name in Qdrant.
     pub(crate) async fn open(backend: &Backend, shown: &str) -> Result<TargetCollection, Failure> {
         let name = collection_name(shown)?;
-        let view = backend.collection(&name).await?;
-        Ok(TargetCollection::new(name, view))
+        let placement = backend.collection(&name).await?;
+        Ok(TargetCollection::new(name, placement))
     }
 
-    pub(crate) fn new(name: String, view: CollectionView) -> TargetCollection {
-        TargetCollection { name, view }
+    pub(crate) fn new(name: String, placement: PinnedPlacement) -> TargetCollection {
+        TargetCollection { name, placement }
     }
 
     pub(crate) fn placement(&self) -> &CollectionPlacement {
-        &self.view
+        &self.placement
     }
 
     /// Returns the vector with this name in Qdrant. Without a name, returns the vector without one, or else the only vector.
@@ -52,7 +51,7 @@ impl TargetCollection {
 
     /// Returns the failure for a point that violates the schema, without the name of the tenant.
     pub(crate) fn violation(&self, violation: &Violation) -> Failure {
-        let text = violation.to_string().replace(&self.view.spec.name, &self.name);
+        let text = violation.to_string().replace(&self.placement.spec.name, &self.name);
         Failure::bad_input(text.replacen("records[", "points[", 1))
     }
 }
@@ -61,13 +60,13 @@ impl Deref for TargetCollection {
     type Target = CollectionSpec;
 
     fn deref(&self) -> &CollectionSpec {
-        &self.view.spec
+        &self.placement.spec
     }
 }
 
 fn vector_field<'a>(spec: &'a CollectionSpec, using: &str) -> Result<VectorField<'a>, Failure> {
-    let only = || spec.vectors.first_key_value().filter(|_| using.is_empty() && spec.vectors.len() == 1);
-    let found = spec.vectors.get_key_value(&*stored_vector(using)).or_else(only);
+    let only = spec.vectors.first_key_value().filter(|_| using.is_empty() && spec.vectors.len() == 1);
+    let found = spec.vectors.get_key_value(&*stored_vector(using)).or(only);
     let (stored, spec) =
         found.ok_or_else(|| Failure::bad_input(format!("Not existing vector name error: {using}")))?;
     Ok(VectorField { stored, spec })
@@ -112,10 +111,13 @@ impl VectorField<'_> {
     /// Checks the number of dimensions.
     pub(crate) fn check_dimensions(&self, vector: &Vector) -> Result<(), Failure> {
         let expected = self.spec.dims as usize;
-        let is_wrong = |len: &usize| *len != expected;
         let wrong = match (self.spec.form, vector) {
-            (VectorForm::Dense(_), Vector::Dense(values)) => Some(values.len()).filter(is_wrong),
-            (VectorForm::Multi(_), Vector::Multi(members)) => members.iter().map(Vec::len).find(is_wrong),
+            (VectorForm::Dense(_), Vector::Dense(values)) => {
+                Some(values.len()).filter(|len| *len != expected)
+            }
+            (VectorForm::Multi(_), Vector::Multi(members)) => {
+                members.iter().map(Vec::len).find(|len| *len != expected)
+            }
             _ => None,
         };
         match wrong {

@@ -50,10 +50,6 @@ const BLOCK_VALUES: usize = 256;
 
 /// Reads a dense vector or a multivector.
 pub(crate) fn read_list<'de, A: SeqAccess<'de>>(mut list: A) -> Result<Vector, A::Error> {
-    let check_count = |count: usize| match count {
-        0..=MULTI_VALUES_MAX => Ok(()),
-        _ => Err(A::Error::custom(format!("a vector has more than {MULTI_VALUES_MAX} numbers"))),
-    };
     match list.next_element::<FirstElement>()? {
         None => Ok(Vector::Dense(Vec::new())),
         Some(FirstElement::Number(first)) => {
@@ -64,26 +60,34 @@ pub(crate) fn read_list<'de, A: SeqAccess<'de>>(mut list: A) -> Result<Vector, A
             while let Some(value) = list.next_element()? {
                 if len >= BLOCK_VALUES {
                     values.extend_from_slice(&block);
-                    check_count(values.len() + 1)?;
+                    check_count::<A::Error>(values.len() + 1)?;
                     len = 0;
                 }
                 block[len] = value;
                 len += 1;
             }
             values.extend_from_slice(&block[..len]);
-            check_count(values.len())?;
+            check_count::<A::Error>(values.len())?;
             Ok(Vector::Dense(values))
         }
         Some(FirstElement::List(first)) => {
-            let (mut count, mut members) = (first.len(), vec![first]);
+            let mut count = first.len();
+            let mut members = vec![first];
             while let Some(member) = list.next_element::<Vec<f32>>()? {
                 // Empty members also take memory.
                 count += member.len().max(1);
-                check_count(count)?;
+                check_count::<A::Error>(count)?;
                 members.push(member);
             }
             Ok(Vector::Multi(members))
         }
+    }
+}
+
+fn check_count<E: Error>(count: usize) -> Result<(), E> {
+    match count {
+        0..=MULTI_VALUES_MAX => Ok(()),
+        _ => Err(E::custom(format!("a vector has more than {MULTI_VALUES_MAX} numbers"))),
     }
 }
 
@@ -143,9 +147,10 @@ pub(crate) fn read_object<'de, A: MapAccess<'de>>(map: A) -> Result<Vector, A::E
         SparseJson::deserialize(MapAccessDeserializer::new(map))?;
     let (Some(indices), Some(values)) = (indices, values) else {
         let needs_model = text.is_some() || image.is_some() || object.is_some();
-        return Err(A::Error::custom(match needs_model {
-            true => "the server does not compute embeddings: send vectors instead of texts and images",
-            false => "a sparse vector has the members `indices` and `values`",
+        return Err(A::Error::custom(if needs_model {
+            "the server does not compute embeddings: send vectors instead of texts and images"
+        } else {
+            "a sparse vector has the members `indices` and `values`"
         }));
     };
     sparse_vector(indices, values).map_err(A::Error::custom)

@@ -144,12 +144,12 @@ struct PointChange {
 
 impl PointChange {
     fn patches(&self, keys: impl Iterator<Item = v1::Key>, condition: Option<v1::Filter>) -> v1::PatchList {
-        let patch = |key| v1::Patch {
+        let patches = keys.map(|key| v1::Patch {
             key: Some(key),
             unset_vectors: self.unset_vectors.clone(),
             ..Default::default()
-        };
-        v1::PatchList { patches: keys.map(patch).collect(), condition, change: self.payload.clone() }
+        });
+        v1::PatchList { patches: patches.collect(), condition, change: self.payload.clone() }
     }
 }
 
@@ -165,8 +165,8 @@ impl PointWriter<'_> {
         let targets = match target {
             Target::Filter(filter) => vec![delete_request::Target::Filter(filter)],
             Target::Ids(ids) => {
-                let keys = |ids: &[PointId]| v1::KeyList { keys: ids.iter().map(PointId::to_wire).collect() };
-                ids.chunks(BATCH_MAX).map(|ids| delete_request::Target::Keys(keys(ids))).collect()
+                let lists = ids.chunks(BATCH_MAX).map(|ids| ids.iter().map(PointId::to_wire).collect());
+                lists.map(|keys| delete_request::Target::Keys(v1::KeyList { keys })).collect()
             }
         };
         for target in targets {
@@ -229,15 +229,10 @@ fn check_conflict(conflict: v1::Conflict) -> Result<(), Failure> {
 
 /// Splits patches with vectors into batches that fit into one message each.
 fn split_patches(patches: Vec<v1::Patch>) -> Vec<Vec<v1::Patch>> {
-    let size = |patch: &v1::Patch| {
-        let values = |vector: &v1::Vector| {
-            vector.values.len() + vector.members.iter().map(|member| member.values.len()).sum::<usize>()
-        };
-        patch.vectors.values().map(values).sum::<usize>()
-    };
-    let (mut batches, mut values): (Vec<Vec<v1::Patch>>, usize) = (Vec::new(), 0);
+    let mut batches: Vec<Vec<v1::Patch>> = Vec::new();
+    let mut values = 0;
     for patch in patches {
-        let size = size(&patch);
+        let size: usize = patch.vectors.values().map(value_count).sum();
         values += size;
         match batches.last_mut() {
             Some(batch) if batch.len() < BATCH_MAX && values <= MESSAGE_VALUES_MAX => batch.push(patch),
@@ -248,6 +243,10 @@ fn split_patches(patches: Vec<v1::Patch>) -> Vec<Vec<v1::Patch>> {
         }
     }
     batches
+}
+
+fn value_count(vector: &v1::Vector) -> usize {
+    vector.values.len() + vector.members.iter().map(|member| member.values.len()).sum::<usize>()
 }
 
 #[cfg(test)]

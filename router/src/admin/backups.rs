@@ -17,7 +17,6 @@ use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{map_from_wire, schema_to_wire, tenancy_to_wire};
 use flotilla_proto::shard::backups_client::BackupsClient;
-use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::BoxFuture;
 use tonic::{Request, Response, Status};
@@ -29,7 +28,8 @@ use crate::nodes::fanout::{
     CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all, run_all_or_fail,
 };
 use crate::nodes::node_channel::NodeChannel;
-use crate::nodes::placement::CollectionView;
+use crate::nodes::node_client::rpc;
+use crate::nodes::placement::PinnedPlacement;
 
 /// The longest pause of writes in each attempt, in milliseconds.
 const PAUSES_MS: [u64; 7] = [0, 250, 500, 1_000, 2_000, 4_000, 8_000];
@@ -46,7 +46,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) type NodeBackups = BackupsClient<NodeChannel>;
 
 /// A partition in a cut.
-type CutMember<'a> = (&'a CollectionView, PartitionId);
+type CutMember<'a> = (&'a PinnedPlacement, PartitionId);
 
 /// The result of one attempt to take a cut.
 enum CutOutcome {
@@ -89,21 +89,21 @@ pub(crate) async fn cut(
     deadline: Deadline,
 ) -> Result<v1::ConsistentCut, Status> {
     let server_files = if request.with_server_files { router.server_files.read()? } else { BTreeMap::new() };
-    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.node(request).await };
     let cluster = router
         .fanout
-        .meta(deadline, ResendPolicy::Always, shard::NodeRequest::default(), send)
+        .meta(deadline, ResendPolicy::Always, shard::NodeRequest::default(), rpc!(node))
         .await?
         .cluster;
     let mut omitted: Vec<v1::OmittedCollection> = Vec::new();
     let mut attempt = 0;
     while let Some(&pause_ms) = PAUSES_MS.get(attempt) {
-        let mut views = current_views(router, &request.collections, deadline).await?;
-        views.retain(|view| !omitted.iter().any(|collection| collection.id == view.id.to_string()));
+        let mut placements = current_placements(router, &request.collections, deadline).await?;
+        placements
+            .retain(|placement| !omitted.iter().any(|collection| collection.id == placement.id.to_string()));
         let id = router.random.next_u64().max(1);
-        let outcome = try_cut(router, &request, id, &views, pause_ms, deadline).await;
+        let outcome = try_cut(router, &request, id, &placements, pause_ms, deadline).await;
         if matches!(outcome, Err(_) | Ok(CutOutcome::Unavailable(_))) {
-            let partitions = views.iter().flat_map(|view| &view.partitions);
+            let partitions = placements.iter().flat_map(|placement| &placement.partitions);
             release(router, id, partitions.flat_map(|partition| partition.replica_nodes()).collect()).await;
         }
         match outcome {
@@ -111,13 +111,15 @@ pub(crate) async fn cut(
                 return Ok(v1::ConsistentCut { server_files, cluster, omitted, ..cut });
             }
             Ok(CutOutcome::Unavailable(unavailable)) => {
-                if let Some((_, status)) = unavailable.first().filter(|_| unavailable.len() == views.len()) {
+                if let Some((_, status)) =
+                    unavailable.first().filter(|_| unavailable.len() == placements.len())
+                {
                     return Err(status.clone());
                 }
                 // The number of collections limits these repetitions.
                 omitted.extend(unavailable.into_iter().map(|(collection, _)| collection));
             }
-            Ok(CutOutcome::Changed) | Err(CallError::StaleView) => attempt += 1,
+            Ok(CutOutcome::Changed) | Err(CallError::StalePlacement) => attempt += 1,
             Err(CallError::Failed(status)) => return Err(status),
         }
     }
@@ -126,34 +128,35 @@ pub(crate) async fn cut(
 }
 
 /// Returns the collections from a map that contains all acknowledged changes.
-async fn current_views(
+async fn current_placements(
     router: &Router,
     names: &[String],
     deadline: Deadline,
-) -> Result<Vec<CollectionView>, Status> {
-    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.describe(request).await };
-    let described = router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, send).await?;
+) -> Result<Vec<PinnedPlacement>, Status> {
+    let described =
+        router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, rpc!(describe)).await?;
     let map = Arc::new(map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?);
-    let all = || map.collections.iter().map(|collection| collection.spec.name.clone()).collect();
-    let mut views = BTreeMap::new();
-    for name in if names.is_empty() { all() } else { names.to_vec() } {
-        let view = CollectionView::new(map.clone(), &name).ok_or(ApiError::NotFound("collection", name))?;
-        views.insert(view.spec.name.clone(), view);
+    let mut placements = BTreeMap::new();
+    let all = map.collections.iter().map(|collection| collection.spec.name.clone());
+    for name in if names.is_empty() { all.collect() } else { names.to_vec() } {
+        let placement =
+            PinnedPlacement::new(map.clone(), &name).ok_or(ApiError::NotFound("collection", name))?;
+        placements.insert(placement.spec.name.clone(), placement);
     }
-    Ok(views.into_values().collect())
+    Ok(placements.into_values().collect())
 }
 
 async fn try_cut(
     router: &Router,
     request: &v1::CutRequest,
     cut: u64,
-    views: &[CollectionView],
+    placements: &[PinnedPlacement],
     pause_ms: u64,
     deadline: Deadline,
 ) -> Result<CutOutcome, CallError> {
-    let members: Vec<CutMember<'_>> = views
+    let members: Vec<CutMember<'_>> = placements
         .iter()
-        .flat_map(|view| view.partitions.iter().map(move |partition| (view, partition.id)))
+        .flat_map(|placement| placement.partitions.iter().map(move |partition| (placement, partition.id)))
         .collect();
     let idle_pins = if pause_ms <= IDLE_PAUSE_MS_MAX {
         idle::pin(router, cut, &members, deadline).await
@@ -172,16 +175,18 @@ async fn try_cut(
     }
     let pinned: Vec<_> = results.into_iter().flatten().collect();
     let deadline = deadline.capped(CONFIRM_TIMEOUT_MIN + 2 * started.elapsed());
-    let confirm = |((view, partition), pinned): (&CutMember<'_>, &PartitionResponse<shard::PinResponse>)| -> BoxFuture<'_, _> {
-        let message = shard::ConfirmRequest { target: Some(view.target(*partition)), cut, log_index: pinned.value.log_index };
-        let send = |mut node: NodeBackups, request| async move { node.confirm(request).await };
-        Box::pin(deadline.enforce(forward(router, pinned.node.0, message, deadline, send)))
-    };
+    let confirmations =
+        awake.iter().zip(&pinned).map(|((placement, partition), pinned)| -> BoxFuture<'_, _> {
+            let message = shard::ConfirmRequest {
+                target: Some(placement.target(*partition)),
+                cut,
+                log_index: pinned.value.log_index,
+            };
+            Box::pin(deadline.enforce(forward(router, pinned.node.0, message, deadline, rpc!(confirm))))
+        });
     // After an error, such as a change of the leader, the next attempt finds the new state or reports the reason.
-    let (confirmed, are_idle_unchanged) = tokio::join!(
-        run_all(awake.iter().zip(&pinned).map(confirm).collect()),
-        idle::confirm(router, &members, &idle_pins, deadline)
-    );
+    let (confirmed, are_idle_unchanged) =
+        tokio::join!(run_all(confirmations.collect()), idle::confirm(router, &members, &idle_pins, deadline));
     let mut pins = idle_pins;
     pins.extend(awake.iter().map(|(_, partition)| *partition).zip(pinned));
     if !are_idle_unchanged
@@ -192,24 +197,31 @@ async fn try_cut(
     }
     let time_ms = pins.values().map(|pinned| pinned.value.time_ms).max().unwrap_or_else(now_ms);
     let mut pinned = members.iter().filter_map(|(_, partition)| pins.remove(partition));
-    let describe = |view: &CollectionView| {
-        let mut schema = schema_to_wire(&view.spec, &view.slots);
-        (schema.tenancy, schema.aliases) = (view.tenancy.as_ref().map(tenancy_to_wire), view.aliases());
-        let mut partitions = Vec::new();
-        for (partition, PartitionResponse { value, node }) in view.partitions.iter().zip(&mut pinned) {
-            schema.columns = value.columns;
-            partitions.push(v1::CutPartition {
-                id: partition.id.0,
-                node: node.0,
-                log_index: value.log_index,
-                content: None,
-                history: value.history,
-            });
-        }
-        v1::CutCollection { id: view.id.to_string(), schema: Some(schema), partitions }
-    };
-    let (collections, version) = (views.iter().map(describe).collect(), env!("CARGO_PKG_VERSION").to_owned());
+    let collections = placements.iter().map(|placement| cut_collection(placement, &mut pinned)).collect();
+    let version = env!("CARGO_PKG_VERSION").to_owned();
     Ok(CutOutcome::Taken(v1::ConsistentCut { id: cut, time_ms, collections, version, ..Default::default() }))
+}
+
+/// Describes a collection of the cut. Consumes one item of `pinned` per partition.
+fn cut_collection(
+    placement: &PinnedPlacement,
+    pinned: impl Iterator<Item = PartitionResponse<shard::PinResponse>>,
+) -> v1::CutCollection {
+    let mut schema = schema_to_wire(&placement.spec, &placement.slots);
+    schema.tenancy = placement.tenancy.as_ref().map(tenancy_to_wire);
+    schema.aliases = placement.aliases();
+    let mut partitions = Vec::new();
+    for (partition, PartitionResponse { value, node }) in placement.partitions.iter().zip(pinned) {
+        schema.columns = value.columns;
+        partitions.push(v1::CutPartition {
+            id: partition.id.0,
+            node: node.0,
+            log_index: value.log_index,
+            content: None,
+            history: value.history,
+        });
+    }
+    v1::CutCollection { id: placement.id.to_string(), schema: Some(schema), partitions }
 }
 
 /// Returns each collection with a failed partition, and its first error.
@@ -218,13 +230,13 @@ fn unavailable_collections<T>(
     results: &[Result<T, Status>],
 ) -> Vec<(v1::OmittedCollection, Status)> {
     let mut unavailable = BTreeMap::new();
-    for ((view, partition), result) in members.iter().zip(results) {
+    for ((placement, partition), result) in members.iter().zip(results) {
         let Err(status) = result else { continue };
-        unavailable.entry(view.id).or_insert_with(|| {
+        unavailable.entry(placement.id).or_insert_with(|| {
             let collection = v1::OmittedCollection {
-                id: view.id.to_string(),
-                name: view.spec.name.clone(),
-                aliases: view.aliases(),
+                id: placement.id.to_string(),
+                name: placement.spec.name.clone(),
+                aliases: placement.aliases(),
                 reason: format!("partition {partition} is not available: {}", status.message()),
                 state_ms: 0,
             };
@@ -242,7 +254,7 @@ fn now_ms() -> u64 {
 fn pin<'a>(
     router: &'a Router,
     request: &'a v1::CutRequest,
-    (view, partition): CutMember<'a>,
+    (placement, partition): CutMember<'a>,
     message: shard::PinRequest,
     deadline: Deadline,
 ) -> BoxFuture<'a, Result<PartitionResponse<shard::PinResponse>, CallError>> {
@@ -250,20 +262,24 @@ fn pin<'a>(
         // The wait starts with the call, which may have waited behind those to other partitions.
         let deadline = if !request.allows_omissions {
             deadline
-        } else if request.omitted_before.contains(&view.id.to_string()) {
+        } else if request.omitted_before.contains(&placement.id.to_string()) {
             deadline.capped(OMITTED_LEADER_TIMEOUT + Duration::from_millis(message.pause_ms))
         } else {
             deadline.capped(LEADER_TIMEOUT + Duration::from_millis(message.pause_ms))
         };
-        let call =
-            PartitionCall { operation: "cut", view, partition, replicas: ReplicaSelector::Leader, deadline };
-        let pinned =
-            router.fanout.call(call, move |_, call| {
-                let request = call.request(shard::PinRequest { target: call.target(), ..message.clone() });
-                async move {
-                    router.fanout.backups(view.address(call.node).unwrap_or_default())?.pin(request).await
-                }
-            });
+        let call = PartitionCall {
+            operation: "cut",
+            placement,
+            partition,
+            replicas: ReplicaSelector::Leader,
+            deadline,
+        };
+        let pinned = router.fanout.call(call, move |_, call| {
+            let request = call.request(shard::PinRequest { target: call.target(), ..message.clone() });
+            async move {
+                router.fanout.backups(placement.address(call.node).unwrap_or_default())?.pin(request).await
+            }
+        });
         // A frozen node does not enforce the deadline itself.
         deadline.enforce(async { Ok(pinned.await) }).await?
     })
@@ -272,10 +288,9 @@ fn pin<'a>(
 /// Drops a failed attempt on the nodes, which also ends its pauses. A node that does not respond drops it later.
 async fn release(router: &Router, cut: u64, nodes: BTreeSet<NodeId>) {
     let deadline = Deadline::after(RELEASE_TIMEOUT);
-    let release = |node: NodeId| -> BoxFuture<'_, _> {
-        let send = |mut node: NodeBackups, request| async move { node.keep(request).await };
+    let calls = nodes.into_iter().map(|node| -> BoxFuture<'_, _> {
         let message = v1::KeepCutRequest { node: node.0, cut, release: true };
-        Box::pin(deadline.enforce(forward(router, node.0, message, deadline, send)))
-    };
-    run_all(nodes.into_iter().map(release).collect()).await;
+        Box::pin(deadline.enforce(forward(router, node.0, message, deadline, rpc!(keep))))
+    });
+    run_all(calls.collect()).await;
 }

@@ -5,16 +5,13 @@ use flotilla_model::ids::Epoch;
 use flotilla_model::limits::NODES_MAX;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::v1;
 use tonic::Status;
 
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
-use crate::nodes::node_channel::NodeChannel;
-
-type Meta = MetaClient<NodeChannel>;
+use crate::nodes::node_client::rpc;
 
 /// Returns the moves that a goal requires.
 pub(crate) async fn plan(
@@ -22,8 +19,7 @@ pub(crate) async fn plan(
     request: v1::PlanRequest,
     deadline: Deadline,
 ) -> Result<v1::PlanResponse, Status> {
-    let send = |mut meta: Meta, request| async move { meta.plan(request).await };
-    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(plan)).await
 }
 
 /// Queues the moves of a plan.
@@ -32,9 +28,8 @@ pub(crate) async fn apply(
     request: v1::ApplyRequest,
     deadline: Deadline,
 ) -> Result<v1::ApplyResponse, Status> {
-    let send = |mut meta: Meta, request| async move { meta.apply(request).await };
     let response: v1::ApplyResponse =
-        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
+        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(apply)).await?;
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
 }
@@ -45,9 +40,8 @@ pub(crate) async fn moves(
     request: v1::MovesRequest,
     deadline: Deadline,
 ) -> Result<v1::MovesResponse, Status> {
-    let send = |mut meta: Meta, request| async move { meta.moves(request).await };
     let response: v1::MovesResponse =
-        router.fanout.meta(deadline, ResendPolicy::Always, request, send).await?;
+        router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(moves)).await?;
     // When the caller sees a finished move, the router must already know the replica's new node.
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
@@ -59,8 +53,7 @@ pub(crate) async fn control(
     request: v1::ControlRequest,
     deadline: Deadline,
 ) -> Result<v1::ControlResponse, Status> {
-    let send = |mut meta: Meta, request| async move { meta.control(request).await };
-    router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await
+    router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(control)).await
 }
 
 /// Returns the current, the recommended and the minimum number of shard nodes.
@@ -69,8 +62,7 @@ pub(crate) async fn status(
     request: v1::StatusRequest,
     deadline: Deadline,
 ) -> Result<v1::StatusResponse, Status> {
-    let send = |mut meta: Meta, request| async move { meta.status(request).await };
-    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(status)).await
 }
 
 /// Like [`status`], with the limits and the metrics of an operator.
@@ -83,8 +75,7 @@ pub(crate) async fn operate(
     if let Some(v1::operate_request::Metrics::Loads(loads)) = &request.metrics {
         check_max("loads", "loads", NODES_MAX, loads.loads.len()).map_err(invalid)?;
     }
-    let send = |mut meta: Meta, request| async move { meta.operate(request).await };
-    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(operate)).await
 }
 
 /// Polls all nodes and returns their state. Needs no quorum.
@@ -100,6 +91,5 @@ pub(crate) async fn scale(
     request: v1::ScaleRequest,
     deadline: Deadline,
 ) -> Result<v1::ScaleResponse, Status> {
-    let send = |mut meta: Meta, request| async move { meta.scale(request).await };
-    router.fanout.meta(deadline, ResendPolicy::Always, request, send).await
+    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(scale)).await
 }

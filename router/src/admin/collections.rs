@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
+use crate::nodes::node_client::rpc;
 use crate::request::scope::Scope;
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
@@ -34,14 +35,11 @@ pub(crate) async fn create(
     }
     spec_from_wire(spec).map_err(invalid)?.check().map_err(invalid)?;
     let request = shard::CreateRequest { spec: request.spec, tenancy };
-    let send = |mut meta: Meta, request| async move { meta.create(request).await };
     let response: v1::CreateCollectionResponse =
-        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
+        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
 }
-
-type Meta = flotilla_proto::shard::meta_client::MetaClient<crate::nodes::node_channel::NodeChannel>;
 
 fn epoch(collection: Option<&v1::Collection>) -> Epoch {
     Epoch(collection.map_or(0, |c| c.epoch))
@@ -72,9 +70,8 @@ pub(crate) async fn update(
             return Err(invalid(Violation::range(format!("ef_search[{name}]"), 1, EF_MAX, ef)));
         }
     }
-    let send = |mut meta: Meta, request| async move { meta.update(request).await };
     let response: v1::UpdateCollectionResponse =
-        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
+        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
 }
@@ -100,9 +97,8 @@ pub(crate) async fn update_aliases(
             names.insert(named.name);
         }
     }
-    let send = |mut meta: Meta, request| async move { meta.update_aliases(request).await };
     let response: v1::UpdateAliasesResponse =
-        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
+        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update_aliases)).await?;
     names.iter().for_each(|name| scope.audit_outcome(Some(name), Code::Ok));
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
@@ -117,12 +113,11 @@ pub(crate) async fn delete(
     let name = request.name.clone();
     let old_map = router.placement.wait_for_map(deadline).await?;
     let deleted_id = old_map.collection(&name).map(|c| c.id);
-    let send = |mut meta: Meta, request| async move { meta.delete(request).await };
-    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, send).await?;
-    let is_deleted = |map: &flotilla_model::placement::PlacementMap| match deleted_id {
+    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(delete)).await?;
+    let deletion = router.placement.wait_and_refresh(deadline, |map| match deleted_id {
         Some(id) => map.collection_by_id(id).is_none(),
         None => map.epoch > old_map.epoch || map.collection(&name).is_none(),
-    };
-    router.placement.wait_and_refresh(deadline, is_deleted).await?;
+    });
+    deletion.await?;
     Ok(response)
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use flotilla_model::placement::{Node, PlacementMap};
 use flotilla_proto::api_error::{ApiError, invalid, status_text};
 use flotilla_proto::convert::map_from_wire;
-use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::join_all;
 use tonic::{Code, Status};
@@ -17,7 +16,7 @@ use tonic::{Code, Status};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
-use crate::nodes::node_channel::NodeChannel;
+use crate::nodes::node_client::rpc;
 
 /// Timeout of a node in the first round. It waits at most 7 s for its replicas.
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,8 +29,8 @@ pub(crate) async fn compact(
 ) -> Result<v1::CompactCollectionResponse, Status> {
     let v1::CompactCollectionRequest { name, mut log_indexes } = request;
     // The router's own map may lack an acknowledged deletion of a vector or a collection.
-    let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.describe(request).await };
-    let described = router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, send).await?;
+    let described =
+        router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, rpc!(describe)).await?;
     let map = map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?;
     // Limits the copies for the nodes.
     let partitions: BTreeSet<u64> = map.partitions().map(|(_, partition)| partition.id.0).collect();

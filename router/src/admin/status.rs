@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use flotilla_model::ids::PartitionId;
-use flotilla_model::placement::Partition;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::collection_to_wire;
@@ -29,32 +28,32 @@ pub async fn collection_status(
 ) -> Result<v1::GetCollectionResponse, Status> {
     let deadline = deadline.capped(STATUS_TIMEOUT);
     let options = ReadOptions::best_effort();
-    let mut views = router.placement.views(name, deadline);
+    let mut placements = router.placement.sequence(name, deadline);
     loop {
-        let view = views.next().await?;
-        let context = ReadContext { router, view: &view, options: &options, deadline };
-        let call_partition = |partition: &Partition| -> BoxFuture<'_, _> {
+        let placement = placements.next().await?;
+        let context = ReadContext { router, placement: &placement, options: &options, deadline };
+        let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
             context.call("status", partition.id, |mut shard, call| {
                 let message = call.request(shard::StatusRequest { target: call.target() });
                 async move { shard.status(message).await }
             })
-        };
-        let results = run_all(view.partitions.iter().map(call_partition).collect()).await;
-        if results.iter().any(|result| matches!(result, Err(CallError::StaleView))) {
+        });
+        let results = run_all(calls.collect()).await;
+        if results.iter().any(|result| matches!(result, Err(CallError::StalePlacement))) {
             continue;
         }
-        let mut status = sum_status(&view.spec, view.partitions.iter().map(|p| p.id).zip(results))?;
-        status.replicas_unavailable = router.monitor.unavailable_replicas(&view);
-        let lost_quorum = |partition| router.monitor.partition_error(name, partition, false);
-        if let (Some(coverage), Some(error)) =
-            (&mut status.coverage, view.partitions.iter().find_map(lost_quorum))
-        {
+        let mut status = sum_status(&placement.spec, placement.partitions.iter().map(|p| p.id).zip(results))?;
+        status.replicas_unavailable = router.monitor.unavailable_replicas(&placement);
+        let mut partitions = placement.partitions.iter();
+        let lost_quorum =
+            partitions.find_map(|partition| router.monitor.partition_error(name, partition, false));
+        if let (Some(coverage), Some(error)) = (&mut status.coverage, lost_quorum) {
             coverage
                 .warnings
                 .push(format!("the numbers can lack recent writes, because {}", error.message()));
         }
         return Ok(v1::GetCollectionResponse {
-            collection: Some(collection_to_wire(&view)),
+            collection: Some(collection_to_wire(&placement)),
             status: Some(status),
         });
     }
@@ -83,7 +82,9 @@ fn sum_status(
 ) -> Result<v1::CollectionStatus, Status> {
     let mut total = v1::CollectionStatus { index_eta_ms: Some(0), ..Default::default() };
     let mut coverage = CoverageBuilder::default();
-    let (mut answered, mut weights, mut progress) = (0, 0.0, 0.0);
+    let mut answered = 0;
+    let mut weights = 0.0;
+    let mut progress = 0.0;
     let mut failure = None;
     for (partition, result) in results {
         match result {
@@ -113,7 +114,7 @@ fn sum_status(
                 coverage.record_missing(partition, &status);
                 failure = Some(status);
             }
-            Err(CallError::StaleView) => {}
+            Err(CallError::StalePlacement) => {}
         }
     }
     match failure {

@@ -70,7 +70,7 @@ async fn tenant_usage(
     names: Vec<String>,
     deadline: Deadline,
 ) -> Result<v1::TenantUsage, Status> {
-    let lease = LeaseClient { fanout: &router.fanout, member: &member, by: deadline }.lease(0, 0).await?;
+    let lease = LeaseClient { fanout: &router.fanout, member: &member, deadline }.lease(0, 0).await?;
     let mut usage = v1::TenantUsage {
         class: member.class.name().to_owned(),
         tenant: member.tenant,
@@ -78,14 +78,14 @@ async fn tenant_usage(
         limits: lease.limits,
         ..Default::default()
     };
-    let get_status = |name: String| async move {
+    let calls = futures::stream::iter(names).map(|name: String| async move {
         match crate::admin::status::collection_status(router, &name, deadline).await {
             // The collection was deleted after the map was read.
             Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
             response => response.map(Some),
         }
-    };
-    let mut statuses = futures::stream::iter(names).map(get_status).buffer_unordered(CONCURRENT_COLLECTIONS);
+    });
+    let mut statuses = calls.buffer_unordered(CONCURRENT_COLLECTIONS);
     while let Some(response) = statuses.try_next().await? {
         let Some(v1::GetCollectionResponse { collection, status }) = response else { continue };
         let status = status.unwrap_or_default();

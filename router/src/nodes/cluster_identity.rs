@@ -58,7 +58,9 @@ impl ClusterIdentity {
             };
             (address, answer)
         });
-        let (mut clusters, mut errors, mut has_answer) = (Vec::new(), Vec::new(), false);
+        let mut clusters = Vec::new();
+        let mut errors = Vec::new();
+        let mut has_answer = false;
         for (address, answer) in futures::future::join_all(calls).await {
             match answer {
                 Ok(node) => {
@@ -90,10 +92,10 @@ impl ClusterIdentity {
         let followed = self.followed.lock().clone()?;
         let answers =
             futures::future::join_all(addresses.iter().map(|address| self.request_state(address))).await;
-        let cluster_of = |(address, answer): (&String, Result<shard::NodeResponse, Status>)| {
+        let clusters = addresses.iter().zip(answers).filter_map(|(address, answer)| {
             Some((address.clone(), answer.ok()?.cluster)).filter(|(_, cluster)| !cluster.is_empty())
-        };
-        let clusters: Vec<(String, String)> = addresses.iter().zip(answers).filter_map(cluster_of).collect();
+        });
+        let clusters: Vec<(String, String)> = clusters.collect();
         let foreign = clusters.iter().filter(|(_, cluster)| *cluster != followed).count();
         (foreign > members).then(|| ConnectionFailure {
             reason: format!(

@@ -98,10 +98,9 @@ impl CoverageBuilder {
                 reason: status.message().to_owned(),
             })
             .collect();
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         v1::Coverage {
-            partitions_total: count(indexes.len() + missing.len()),
-            partitions_answered: count(indexes.len()),
+            partitions_total: u32::try_from(indexes.len() + missing.len()).unwrap_or(u32::MAX),
+            partitions_answered: u32::try_from(indexes.len()).unwrap_or(u32::MAX),
             indexes,
             missing,
             warnings: Vec::new(),

@@ -61,8 +61,8 @@ pub fn with_unknown_outcome(status: Status) -> Status {
     if status.code() != Code::DeadlineExceeded && !api_error::is_quorum_lost(&status) {
         return status;
     }
-    let text = |text: &str| format!("{text}; the write may still be applied");
-    api_error::rewrite_status(&status, text, "", str::to_owned)
+    let hint = "the write may still be applied";
+    api_error::rewrite_status(&status, |text| format!("{text}; {hint}"), "", str::to_owned)
 }
 
 /// Returns `time` without the part that a hop keeps for its response.

@@ -2,7 +2,8 @@
 //!
 //! A call is a sequence of **attempts**, each to one replica, within the request's deadline. The result of an attempt decides
 //! the next step:
-//! - Stale view: the router takes over the newer placement from the refusal, and the whole request restarts ([`CallError::StaleView`]).
+//! - Stale placement: the router takes over the newer placement from the refusal, and the whole request
+//!   restarts ([`CallError::StalePlacement`]).
 //! - Not the leader: the router calls the leader named in the refusal, else the next replica. After the last one it pauses
 //!   briefly and starts over.
 //! - Unavailable, or the connection broke: the same, with the next replica.
@@ -56,7 +57,7 @@ use crate::nodes::node_channel::{INPROC, NodeChannel};
 use crate::nodes::node_client::NodeClient;
 use crate::nodes::node_monitor::NodeMonitor;
 use crate::nodes::node_wait::NodeCall;
-use crate::nodes::placement::{CollectionView, Placement};
+use crate::nodes::placement::{PinnedPlacement, Placement};
 use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::{Preference, ReadOptions};
@@ -76,8 +77,8 @@ const LEADERS_MAX: usize = 1 << 16;
 /// Why a call failed.
 #[derive(Debug)]
 pub enum CallError {
-    /// The view is stale: restart the request with a newer one.
-    StaleView,
+    /// The placement is stale: restart the request with a newer one.
+    StalePlacement,
     /// Return this status to the caller.
     Failed(Status),
 }
@@ -137,8 +138,8 @@ impl ReplicaSelector<'_> {
 pub struct PartitionCall<'a> {
     /// Name of the operation in metrics.
     pub operation: &'static str,
-    /// The view of the placement map that the request uses.
-    pub view: &'a CollectionView,
+    /// The placement that the request uses.
+    pub placement: &'a PinnedPlacement,
     /// The partition to call.
     pub partition: PartitionId,
     /// The replicas that may answer.
@@ -150,12 +151,15 @@ pub struct PartitionCall<'a> {
 impl PartitionCall<'_> {
     /// The partition, the caller's epoch, and the required freshness.
     fn target(&self) -> shard::Target {
-        shard::Target { fresh: self.replicas.freshness(self.partition), ..self.view.target(self.partition) }
+        shard::Target {
+            fresh: self.replicas.freshness(self.partition),
+            ..self.placement.target(self.partition)
+        }
     }
 
     /// Returns the replica of the partition if there is only one.
     fn only_replica(&self) -> Option<NodeId> {
-        let partition = self.view.partition(self.partition)?;
+        let partition = self.placement.partition(self.partition)?;
         match partition.replicas.as_slice() {
             [node] if partition.learners.is_empty() && partition.change.is_none() => Some(*node),
             _ => None,
@@ -259,7 +263,10 @@ impl Fanout {
         let mut attempts = FuturesUnordered::new();
         loop {
             if let Some(node) = state.next()? {
-                let (started, target, call, send) = (Instant::now(), target.clone(), &call, &send);
+                let started = Instant::now();
+                let target = target.clone();
+                let call = &call;
+                let send = &send;
                 attempts.push(async move {
                     let result = self.send(call, node, target, send).await;
                     (node, started, result)
@@ -310,7 +317,7 @@ impl Fanout {
     {
         let no_address =
             || ApiError::Unavailable(format!("the placement map has no address for node {node}"));
-        let address = call.view.address(node).ok_or_else(no_address)?;
+        let address = call.placement.address(node).ok_or_else(no_address)?;
         let is_direct = address != INPROC && self.pool.relay(address).is_none();
         let client = self.pool.shard(address)?;
         let _call = NodeCall::start();
@@ -337,19 +344,19 @@ impl Fanout {
     /// Returns the replicas that may answer, in the order for the case that all are healthy.
     fn ordered_replicas(
         &self,
-        &PartitionCall { view, partition, replicas: selector, .. }: &PartitionCall<'_>,
+        &PartitionCall { placement, partition, replicas: selector, .. }: &PartitionCall<'_>,
     ) -> Vec<NodeId> {
-        let Some(partition) = view.partition(partition) else { return Vec::new() };
+        let Some(partition) = placement.partition(partition) else { return Vec::new() };
         let mut order = candidates(partition, selector);
         let leader =
             self.cached_leader(partition.id).filter(|node| order.contains(node)).or(order.first().copied());
-        let is_other = |node: &NodeId| Some(*node) != leader;
+        // All sorts are stable, and `false` sorts before `true`.
         if selector.is_leader() {
-            order.sort_by_key(is_other);
+            order.sort_by_key(|node| Some(*node) != leader);
             return order;
         }
         let now = Instant::now();
-        let is_remote = |node: &NodeId| !self.zone.is_empty() && view.zone(*node) != Some(&self.zone);
+        let is_remote = |node: &NodeId| !self.zone.is_empty() && placement.zone(*node) != Some(&self.zone);
         let distance = |node: &NodeId| (is_remote(node), self.health.latency(*node, now));
         match selector {
             ReplicaSelector::Leader => {}
@@ -357,11 +364,13 @@ impl Fanout {
                 order.sort_by_cached_key(|node| (*node != viewer, distance(node)))
             }
             ReplicaSelector::AllowedBy(options) => match options.preference {
-                Preference::Leader => order.sort_by_cached_key(|node| (is_other(node), distance(node))),
+                Preference::Leader => {
+                    order.sort_by_cached_key(|node| (Some(*node) != leader, distance(node)))
+                }
                 Preference::Nearest => order.sort_by_cached_key(distance),
                 Preference::Replica => {
                     self.random.shuffle(&mut order);
-                    order.sort_by_key(|node| (!is_other(node), is_remote(node)));
+                    order.sort_by_key(|node| (Some(*node) == leader, is_remote(node)));
                 }
             },
         }
@@ -445,22 +454,25 @@ pub async fn run_all_or_fail<T>(
     calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
     allows_partial: bool,
 ) -> Result<Vec<Result<T, Status>>, CallError> {
-    let accept = |result: Result<T, CallError>| match result {
-        Err(CallError::Failed(status)) if allows_partial && is_partition_unavailable(&status) => {
-            Ok(Err(status))
-        }
-        result => result.map(Ok),
-    };
     let calls = match <[_; 1]>::try_from(calls) {
-        Ok([call]) => return Ok(vec![accept(call.await)?]),
+        Ok([call]) => return Ok(vec![accept(allows_partial, call.await)?]),
         Err(calls) => calls,
     };
     let mut results: Vec<Option<Result<T, Status>>> = calls.iter().map(|_| None).collect();
     let mut running = BoundedCalls::new(calls);
     while let Some((n, result)) = running.next().await {
-        results[n] = Some(accept(result)?);
+        results[n] = Some(accept(allows_partial, result)?);
     }
     Ok(results.into_iter().flatten().collect())
+}
+
+fn accept<T>(allows_partial: bool, result: Result<T, CallError>) -> Result<Result<T, Status>, CallError> {
+    match result {
+        Err(CallError::Failed(status)) if allows_partial && is_partition_unavailable(&status) => {
+            Ok(Err(status))
+        }
+        result => result.map(Ok),
+    }
 }
 
 /// Runs all calls to their end, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the order of the calls.

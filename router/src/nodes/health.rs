@@ -108,7 +108,10 @@ impl Circuit {
     }
 
     fn on_response(&mut self, time: Option<Duration>, now: Instant) {
-        (self.failures, self.opened, self.open_until, self.probe) = (0, 0, None, None);
+        self.failures = 0;
+        self.opened = 0;
+        self.open_until = None;
+        self.probe = None;
         if let Some(time) = time {
             let new = time.as_secs_f64();
             let smooth = self.latency.map_or(new, |(old, _)| old + (new - old) * SMOOTHING_FACTOR);
@@ -147,7 +150,8 @@ mod tests {
 
     #[test]
     fn circuit_opens_after_consecutive_failures() {
-        let (start, random) = (Instant::now(), RandomSource::new(Some(1)));
+        let start = Instant::now();
+        let random = RandomSource::new(Some(1));
         let mut circuit = Circuit::default();
         assert!(!circuit.on_failure(start, &random) && !circuit.on_failure(start, &random));
         circuit.on_response(None, start);
@@ -164,7 +168,8 @@ mod tests {
 
     #[test]
     fn failed_probe_extends_open_time() {
-        let (start, random) = (Instant::now(), RandomSource::new(Some(1)));
+        let start = Instant::now();
+        let random = RandomSource::new(Some(1));
         let mut circuit = Circuit::default();
         let mut now = start;
         let mut spans = Vec::new();

@@ -119,12 +119,12 @@ pub fn groups(lists: Vec<Vec<Group>>, limit: usize, size: usize) -> Vec<Group> {
     for group in lists.into_iter().flatten().filter(|group| !group.hits.is_empty()) {
         merged.entry(group.key.clone()).or_default().push(group);
     }
-    let merge_parts = |(key, mut parts): (GroupKey, Vec<Group>)| {
+    let groups = merged.into_iter().filter_map(|(key, mut parts)| {
         parts.sort_by(Group::order);
         let value = parts.first()?.value.clone();
         Some(Group { key, value, hits: hits(parts.into_iter().map(|part| part.hits).collect(), 0, size) })
-    };
-    let mut groups: Vec<Group> = merged.into_iter().filter_map(merge_parts).collect();
+    });
+    let mut groups: Vec<Group> = groups.collect();
     groups.sort_by(Group::order);
     groups.truncate(limit);
     groups
@@ -187,17 +187,10 @@ pub fn page<P: Ord, T>(
     capacity: &mut PageCapacity,
     bytes_of: impl Fn(&T) -> usize,
 ) -> PageStatus {
-    let take = |run: &mut FetchedRecords<P, T>, page: &mut Vec<(P, T)>, capacity: &mut PageCapacity| {
-        let Some((position, record)) = run.records.pop_front() else { return false };
-        capacity.records -= 1;
-        capacity.bytes = capacity.bytes.saturating_sub(bytes_of(&record));
-        page.push((position, record));
-        true
-    };
     // A single run is already sorted.
     if let [run] = runs {
         page.reserve(run.records.len().min(capacity.records));
-        while !capacity.is_full() && take(run, page, capacity) {}
+        while !capacity.is_full() && take_first(run, page, capacity, &bytes_of) {}
     }
     loop {
         if runs.iter().any(|run| run.records.is_empty() && run.more) {
@@ -208,8 +201,22 @@ pub fn page<P: Ord, T>(
         if capacity.is_full() {
             return PageStatus::Full;
         }
-        take(&mut runs[nearest], page, capacity);
+        take_first(&mut runs[nearest], page, capacity, &bytes_of);
     }
+}
+
+/// Moves the first record of `run` to `page`. Returns false if the run is empty.
+fn take_first<P, T>(
+    run: &mut FetchedRecords<P, T>,
+    page: &mut Vec<(P, T)>,
+    capacity: &mut PageCapacity,
+    bytes_of: impl Fn(&T) -> usize,
+) -> bool {
+    let Some((position, record)) = run.records.pop_front() else { return false };
+    capacity.records -= 1;
+    capacity.bytes = capacity.bytes.saturating_sub(bytes_of(&record));
+    page.push((position, record));
+    true
 }
 
 #[cfg(test)]

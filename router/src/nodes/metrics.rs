@@ -65,8 +65,6 @@ impl Metrics {
     /// # Errors
     /// If the page already contains one of the names.
     pub fn new(page: MetricsPage) -> Result<Metrics, prometheus::Error> {
-        let by_operation = |name: &str, help: &str| IntCounterVec::new(Opts::new(name, help), &["operation"]);
-        let by_class = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["class"]);
         let metrics = Metrics {
             duration: LatencyHistograms::new(
                 "flotilla_operation_duration_seconds",
@@ -94,15 +92,15 @@ impl Metrics {
             )?,
             labelled: Arc::default(),
             queues: QueueGauges {
-                waiting: by_class("flotilla_request_queue_depth", "Requests that wait for a permit")?,
-                running: by_class("flotilla_requests_running", "Requests that run at the router")?,
+                waiting: gauges_by_class("flotilla_request_queue_depth", "Requests that wait for a permit")?,
+                running: gauges_by_class("flotilla_requests_running", "Requests that run at the router")?,
             },
             retries: IntCounter::new("flotilla_router_retries_total", "Retried calls to shard nodes")?,
-            hedges: by_operation(
+            hedges: counters_by_operation(
                 "flotilla_router_hedges_total",
                 "Reads sent to a second replica because the first was slow",
             )?,
-            hedges_won: by_operation(
+            hedges_won: counters_by_operation(
                 "flotilla_router_hedges_won_total",
                 "Hedges that answered before the first replica",
             )?,
@@ -110,7 +108,7 @@ impl Metrics {
                 "flotilla_router_circuit_opens_total",
                 "How often a node was moved to the end of the order because it did not respond",
             )?,
-            partial_responses: by_operation(
+            partial_responses: counters_by_operation(
                 "flotilla_router_partial_responses_total",
                 "Responses without all partitions, as allowed by the caller",
             )?,
@@ -200,4 +198,12 @@ impl Metrics {
     pub fn page(&self) -> &MetricsPage {
         &self.page
     }
+}
+
+fn counters_by_operation(name: &str, help: &str) -> prometheus::Result<IntCounterVec> {
+    IntCounterVec::new(Opts::new(name, help), &["operation"])
+}
+
+fn gauges_by_class(name: &str, help: &str) -> prometheus::Result<IntGaugeVec> {
+    IntGaugeVec::new(Opts::new(name, help), &["class"])
 }

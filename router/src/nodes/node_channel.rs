@@ -201,20 +201,22 @@ impl hyper::body::Body for SplitFrames {
         if let Some(rest) = rest.take() {
             return Poll::Ready(Some(Ok(Frame::data(rest))));
         }
-        let split = |mut bytes: Bytes| {
-            if bytes.len() < SPLIT_MIN_BYTES {
-                return bytes;
-            }
-            let header = bytes.split_to(HEADER_BYTES);
-            *rest = Some(bytes);
-            header
-        };
-        Pin::new(body).poll_frame(context).map_ok(|frame| frame.map_data(split))
+        Pin::new(body).poll_frame(context).map_ok(|frame| frame.map_data(|bytes| split_header(bytes, rest)))
     }
 
     fn is_end_stream(&self) -> bool {
         self.rest.is_none() && self.body.is_end_stream()
     }
+}
+
+/// Returns the header of a large frame and stores the remainder in `rest`. Returns a small frame unchanged.
+fn split_header(mut bytes: Bytes, rest: &mut Option<Bytes>) -> Bytes {
+    if bytes.len() < SPLIT_MIN_BYTES {
+        return bytes;
+    }
+    let header = bytes.split_to(HEADER_BYTES);
+    *rest = Some(bytes);
+    header
 }
 
 #[cfg(test)]

@@ -20,6 +20,14 @@ use tonic::{Request, Response, Status};
 use crate::nodes::node_channel::NodeChannel;
 use crate::nodes::write_queue::WriteQueue;
 
+/// Expands to a closure that sends a request with this method of a gRPC client. The future owns the client.
+macro_rules! rpc {
+    ($method:ident) => {
+        |mut client, request| async move { client.$method(request).await }
+    };
+}
+pub(crate) use rpc;
+
 /// A client for the partition service of a node; see the module.
 pub enum NodeClient {
     /// A node in another process, with its queue of small writes. Or a traced call to the node in this process.

@@ -68,7 +68,8 @@ struct NodeContact {
 impl NodeContact {
     fn record(&mut self, answer: Option<shard::NodeResponse>, now: Instant) {
         if answer.is_some() {
-            (self.answered_at, self.silent_since) = (Some(now), None);
+            self.answered_at = Some(now);
+            self.silent_since = None;
         } else {
             self.silent_since = self.silent_since.or(Some(now));
         }
@@ -101,8 +102,7 @@ impl NodeMonitor {
         cluster: Arc<ClusterIdentity>,
         placement: Arc<Placement>,
     ) -> NodeMonitor {
-        let (nodes, outage) = (Mutex::default(), watch::Sender::default());
-        NodeMonitor { pool, cluster, placement, nodes, outage }
+        NodeMonitor { pool, cluster, placement, nodes: Mutex::default(), outage: watch::Sender::default() }
     }
 
     /// Polls the nodes forever. The router aborts this task when it is dropped.
@@ -270,10 +270,7 @@ impl NodeMonitor {
         if reads_any && has_reader {
             return None;
         }
-        let still_works = match has_reader {
-            true => ANY_READS,
-            false => "no other node has a replica",
-        };
+        let still_works = if has_reader { ANY_READS } else { "no other node has a replica" };
         let reason = format!(
             "partition {} of collection `{collection}` has lost its quorum: {} of its {} replicas do not answer ({}); {still_works}; \
              {RECOVERY_ADVICE}",
@@ -302,14 +299,15 @@ impl NodeMonitor {
     /// Returns the state of all nodes at the latest poll.
     pub(crate) fn report(&self) -> v1::NodesResponse {
         let Some(map) = self.placement.map() else { return v1::NodesResponse::default() };
-        let (contacts, now) = (self.nodes.lock(), Instant::now());
+        let contacts = self.nodes.lock();
+        let now = Instant::now();
         let answers = contacts.iter().filter_map(|(node, contact)| Some((*node, contact.answer.as_ref()?)));
         let health = ReplicationHealth::new(&map, &answers.collect());
-        let status = |id: NodeId| {
+        let nodes = map.nodes.iter().map(|node| node.id).map(|id| {
             let contact = contacts.get(&id);
             let answer = contact.and_then(|contact| contact.answer.as_ref());
             let answered_at = contact.and_then(|contact| contact.answered_at);
-            let is_partition = |group: &&u64| **group != META_GROUP.0;
+            let led_groups = answer.into_iter().flat_map(|answer| &answer.leads);
             v1::NodeStatus {
                 node: id.0,
                 responds: answer.is_some(),
@@ -318,11 +316,11 @@ impl NodeMonitor {
                 }),
                 stop_blocked_by: health.stop_blocked_by(id).unwrap_or_default(),
                 replicas_behind: health.replicas_behind.get(&id).copied().unwrap_or(0),
-                leaders: answer.map_or(0, |answer| answer.leads.iter().filter(is_partition).count() as u64),
+                leaders: led_groups.filter(|group| **group != META_GROUP.0).count() as u64,
             }
-        };
+        });
         v1::NodesResponse {
-            nodes: map.nodes.iter().map(|node| status(node.id)).collect(),
+            nodes: nodes.collect(),
             problems: health.problems(),
             partitions_without_leader: health.partitions_without_leader,
         }
@@ -345,12 +343,12 @@ fn find_outage(map: &PlacementMap, down: &BTreeSet<NodeId>) -> Outage {
         (total + 1, lost + usize::from(lost_voters(&partition.replicas, down).is_some()))
     });
     let is_meta_lost = lost_voters(&map.meta, down).is_some();
-    let nodes = || node_list(&down.iter().copied().collect::<Vec<_>>());
+    let nodes = node_list(&down.iter().copied().collect::<Vec<_>>());
     let reason = match (lost, is_meta_lost) {
         (0, false) => String::new(),
-        (0, true) => format!("the meta group has lost its quorum: no answer from {}", nodes()),
+        (0, true) => format!("the meta group has lost its quorum: no answer from {nodes}"),
         (lost, _) => {
-            format!("{lost} of {total} partitions have lost their quorum: no answer from {}", nodes())
+            format!("{lost} of {total} partitions have lost their quorum: no answer from {nodes}")
         }
     };
     Outage { is_total: if total == 0 { is_meta_lost } else { lost == total }, reason }
@@ -378,7 +376,8 @@ mod tests {
 
     #[test]
     fn node_is_down_after_several_polls_without_an_answer() {
-        let (mut contact, start) = (NodeContact::default(), Instant::now());
+        let mut contact = NodeContact::default();
+        let start = Instant::now();
         contact.record(Some(shard::NodeResponse::default()), start);
         let resumed = start + 100 * DOWN_AFTER;
         contact.record(None, resumed);

@@ -5,7 +5,7 @@
 //! node that refuses a stale request sends the placement of that collection ([`Placement::install_collection`]), and a caller that
 //! cannot wait for the watch requests the map ([`Placement::refresh`]; concurrent callers share one request).
 //!
-//! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`CollectionView`] is immutable: it shows one
+//! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`PinnedPlacement`] is immutable: it shows one
 //! collection at one epoch, whatever map arrives later.
 
 use std::collections::BTreeSet;
@@ -20,6 +20,7 @@ use flotilla_model::Violation;
 use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::record::Key;
 use flotilla_model::record::Record;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
@@ -37,7 +38,7 @@ use crate::nodes::pool::{Pool, is_simulated};
 use crate::nodes::random::RandomSource;
 
 const FOLLOW_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
-const VIEW_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const REFRESH_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// Timeout for the response of one node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A watch of at least this duration resets the backoff.
@@ -72,22 +73,22 @@ pub struct Placement {
 
 /// One collection at one epoch.
 #[derive(Clone, Debug)]
-pub struct CollectionView {
+pub struct PinnedPlacement {
     map: Arc<PlacementMap>,
     index: usize,
 }
 
-impl Deref for CollectionView {
+impl Deref for PinnedPlacement {
     type Target = CollectionPlacement;
     fn deref(&self) -> &CollectionPlacement {
         &self.map.collections[self.index]
     }
 }
 
-impl CollectionView {
-    /// Returns the view of the collection with this name or alias, if the map contains it.
-    pub fn new(map: Arc<PlacementMap>, name: &str) -> Option<CollectionView> {
-        map.resolve(name).map(|index| CollectionView { map, index })
+impl PinnedPlacement {
+    /// Returns the placement of the collection with this name or alias, if the map contains it.
+    pub fn new(map: Arc<PlacementMap>, name: &str) -> Option<PinnedPlacement> {
+        map.resolve(name).map(|index| PinnedPlacement { map, index })
     }
 
     /// Returns the aliases of the collection.
@@ -108,7 +109,14 @@ impl CollectionView {
         shard::Target { collection_id, partition: partition.0, epoch: self.epoch.0, fresh: None }
     }
 
-    /// Returns a hash of the assignment of keys to partitions. Views with the same assignment have the same hash, even if one of
+    /// Returns the partition that owns `key`.
+    pub(crate) fn owner(&self, key: &Key) -> Result<PartitionId, Status> {
+        let partition = self.partition_of(key).map(|partition| partition.id);
+        partition
+            .ok_or_else(|| Status::internal(format!("the placement map has no partition for key `{key}`")))
+    }
+
+    /// Returns a hash of the assignment of keys to partitions. Placements with the same assignment have the same hash, even if one of
     /// them has further partitions without keys.
     pub fn layout(&self) -> u64 {
         let ids =
@@ -144,11 +152,11 @@ impl CollectionView {
         self.map.node(node).map(|node| &node.zone)
     }
 
-    /// Whether this view assigns each key to the same partition as the older view `other`. It can have new partitions without
+    /// Whether this placement assigns each key to the same partition as the older `other`. It can have new partitions without
     /// slots.
-    pub fn has_layout_of(&self, other: &CollectionView) -> bool {
-        let ids = |view: &CollectionView| view.partitions.iter().map(|p| p.id).collect::<Vec<PartitionId>>();
-        self.id == other.id && self.slots == other.slots && ids(self).starts_with(&ids(other))
+    pub fn has_layout_of(&self, other: &PinnedPlacement) -> bool {
+        let ids = self.partitions.iter().take(other.partitions.len()).map(|p| p.id);
+        self.id == other.id && self.slots == other.slots && ids.eq(other.partitions.iter().map(|p| p.id))
     }
 }
 
@@ -233,7 +241,7 @@ impl Placement {
         deadline: Deadline,
         condition: impl Fn(&PlacementMap) -> bool,
     ) -> Result<(), Status> {
-        let mut backoff = Backoff::new(WATCH_LAG, VIEW_PAUSE.1);
+        let mut backoff = Backoff::new(WATCH_LAG, REFRESH_PAUSE.1);
         loop {
             let attempt_deadline = deadline.capped(backoff.next_pause(&self.random));
             match self.wait_until(attempt_deadline, &condition).await {
@@ -265,30 +273,38 @@ impl Placement {
         }
     }
 
-    /// Returns a view of the newest placement map. Waits until `deadline` if there is no map yet.
-    pub async fn view(&self, name: &str, deadline: Deadline) -> Result<CollectionView, Status> {
+    /// Returns the collection's placement in the newest map. Waits until `deadline` if there is no map yet.
+    pub async fn pinned(&self, name: &str, deadline: Deadline) -> Result<PinnedPlacement, Status> {
         let map = match self.map() {
             Some(map) => map,
             None => self.wait_for_map(deadline).await?,
         };
-        CollectionView::new(map, name).ok_or_else(|| ApiError::NotFound("collection", name.to_owned()).into())
+        PinnedPlacement::new(map, name)
+            .ok_or_else(|| ApiError::NotFound("collection", name.to_owned()).into())
     }
 
-    /// Returns the views for a request that restarts whenever a node reports a stale view.
-    pub fn views<'a>(&'a self, name: &'a str, deadline: Deadline) -> CollectionViews<'a> {
-        let backoff = Backoff::new(VIEW_PAUSE.0, VIEW_PAUSE.1);
-        CollectionViews { placement: self, name: name.into(), deadline, last: None, backoff }
+    /// Returns the placements for a request that restarts whenever a node reports a stale placement.
+    pub fn sequence<'a>(&'a self, name: &'a str, deadline: Deadline) -> PlacementSequence<'a> {
+        let backoff = Backoff::new(REFRESH_PAUSE.0, REFRESH_PAUSE.1);
+        PlacementSequence { placement: self, name: name.into(), deadline, last: None, backoff }
     }
 
-    /// Returns the views that follow `view`, for a request that has started with it.
-    pub fn views_after<'a>(&'a self, view: &'a CollectionView, deadline: Deadline) -> CollectionViews<'a> {
-        CollectionViews { last: Some(view_version(view)), ..self.views(&view.spec.name, deadline) }
+    /// Returns the placements that follow `placement`, for a request that has started with it.
+    pub fn sequence_after<'a>(
+        &'a self,
+        placement: &'a PinnedPlacement,
+        deadline: Deadline,
+    ) -> PlacementSequence<'a> {
+        PlacementSequence {
+            last: Some(placement_version(placement)),
+            ..self.sequence(&placement.spec.name, deadline)
+        }
     }
 
     /// Installs a whole map if it is newer. Keeps the placement of collections that is newer than the map.
     pub fn install(&self, map: impl Into<Arc<PlacementMap>>) {
         let map = map.into();
-        let merge_maps = |current: &Option<Arc<PlacementMap>>| match current {
+        self.update_map(|current| match current {
             None => Some(map.clone()),
             Some(current) if current.epoch >= map.epoch => None,
             Some(current) => {
@@ -299,8 +315,7 @@ impl Placement {
                 }
                 Some(merged)
             }
-        };
-        self.update_map(merge_maps);
+        });
     }
 
     /// Installs the newer placement of one collection, from a node's refusal.
@@ -439,7 +454,8 @@ impl Placement {
     async fn follow_any(&self, backoff: &mut Backoff) -> Result<(), ConnectionFailure> {
         let mut errors = Vec::new();
         for address in self.addresses() {
-            let (started, mut is_connected) = (Instant::now(), false);
+            let started = Instant::now();
+            let mut is_connected = false;
             let result = self.follow_one(&address, &mut is_connected).await;
             if let Err(status) = &result {
                 tracing::debug!(node = address, error = %status.message(), "the watch of the placement map ended");
@@ -515,52 +531,52 @@ fn replace_collection(map: &mut PlacementMap, placement: CopyOnWrite<CollectionP
     }
 }
 
-/// The views that one request uses, one after another.
+/// The placements that one request uses, one after another.
 #[derive(Debug)]
-pub struct CollectionViews<'a> {
+pub struct PlacementSequence<'a> {
     placement: &'a Placement,
-    /// The requested name. After the first view, the name of its collection, so that a request does not follow a changed alias.
+    /// The requested name. After the first placement, the name of its collection, so that a request does not follow a changed alias.
     name: std::borrow::Cow<'a, str>,
     deadline: Deadline,
     last: Option<(CollectionId, u64)>,
     backoff: Backoff,
 }
 
-impl CollectionViews<'_> {
-    /// Lets the next call return the current view without waiting for a newer one. It is a view of the same collection.
+impl PlacementSequence<'_> {
+    /// Lets the next call return the current placement without waiting for a newer one. It belongs to the same collection.
     pub fn restart(&mut self) {
         self.last = None;
     }
 
-    /// Returns the next view. If no newer one is available, requests the map; from the second time on, also pauses.
-    pub async fn next(&mut self) -> Result<CollectionView, Status> {
-        let mut view = self.placement.view(&self.name, self.deadline).await?;
-        if self.last == Some(view_version(&view)) {
+    /// Returns the next placement. If no newer one is available, requests the map; from the second time on, also pauses.
+    pub async fn next(&mut self) -> Result<PinnedPlacement, Status> {
+        let mut placement = self.placement.pinned(&self.name, self.deadline).await?;
+        if self.last == Some(placement_version(&placement)) {
             if let Err(status) = Box::pin(self.placement.refresh(self.deadline)).await {
                 tracing::debug!(error = %status.message(), "failed to request the placement map");
             }
-            view = self.placement.view(&self.name, self.deadline).await?;
+            placement = self.placement.pinned(&self.name, self.deadline).await?;
         }
-        if self.last == Some(view_version(&view)) {
+        if self.last == Some(placement_version(&placement)) {
             tokio::time::sleep(
                 self.backoff.next_pause(&self.placement.random).min(self.deadline.remaining()),
             )
             .await;
-            view = self.placement.view(&self.name, self.deadline).await?;
+            placement = self.placement.pinned(&self.name, self.deadline).await?;
         }
         if self.deadline.remaining().is_zero() {
             return Err(crate::nodes::deadline::deadline_exceeded(
                 "deadline exceeded while the placement was changing",
             ));
         }
-        self.last = Some(view_version(&view));
-        if self.name != view.spec.name {
-            self.name = view.spec.name.clone().into();
+        self.last = Some(placement_version(&placement));
+        if self.name != placement.spec.name {
+            self.name = placement.spec.name.clone().into();
         }
-        Ok(view)
+        Ok(placement)
     }
 }
 
-fn view_version(view: &CollectionView) -> (CollectionId, u64) {
-    (view.id, view.map.epoch.max(view.epoch).0)
+fn placement_version(placement: &PinnedPlacement) -> (CollectionId, u64) {
+    (placement.id, placement.map.epoch.max(placement.epoch).0)
 }

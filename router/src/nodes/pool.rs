@@ -193,11 +193,11 @@ impl Pool {
 
     fn connect(&self, address: &str) -> Result<NodeChannel, Status> {
         if address == INPROC {
-            let no_local_node = || Status::internal("address `inproc`: this process runs no shard node");
-            return self.inproc.clone().ok_or_else(no_local_node);
+            let reason = "address `inproc`: this process runs no shard node";
+            return self.inproc.clone().ok_or_else(|| Status::internal(reason));
         }
-        let invalid = |e| Status::internal(format!("`{address}` is not a valid node address: {e}"));
-        let endpoint = Endpoint::from_shared(self.trust.url(address)).map_err(invalid)?;
+        let endpoint = Endpoint::from_shared(self.trust.url(address))
+            .map_err(|e| Status::internal(format!("`{address}` is not a valid node address: {e}")))?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)

@@ -83,19 +83,22 @@ impl WriteQueue {
     /// # Errors
     /// The node's refusal, a failure to reach the node, or `DEADLINE_EXCEEDED` after `timeout`.
     pub(crate) async fn write(&self, write: shard::WriteRequest, timeout: Duration) -> WriteOutcome {
-        let closed = || Status::unavailable("the stream to the node is closed");
         let deadline = Instant::now() + timeout;
         let (sender, receiver) = oneshot::channel();
         let mut result = PendingResult { receiver, abandoned: &self.abandoned };
         let written = async {
             let queued = QueuedWrite { write, deadline, result: sender };
-            self.queue.send(queued).await.map_err(|_| closed())?;
-            (&mut result.receiver).await.map_err(|_| closed())?
+            self.queue.send(queued).await.map_err(|_| stream_closed())?;
+            (&mut result.receiver).await.map_err(|_| stream_closed())?
         };
         tokio::time::timeout_at(deadline, written).await.unwrap_or_else(|_| {
             Err(ApiError::DeadlineExceeded("a shard node did not respond in time".to_owned()).into())
         })
     }
+}
+
+fn stream_closed() -> Status {
+    Status::unavailable("the stream to the node is closed")
 }
 
 async fn run(channel: AuthenticatedChannel, mut queue: mpsc::Receiver<QueuedWrite>, abandoned: Arc<Notify>) {
@@ -175,12 +178,12 @@ impl WriteStream {
     /// Creates the next message from the waiting writes, up to the limits.
     fn next_message(&mut self) -> shard::WriteBatch {
         let mut bytes = 0;
-        let fits = |queued: &&QueuedWrite| {
+        let fitting = self.waiting.iter().take(BATCH_WRITES_MAX).take_while(|queued| {
             let fits = bytes < BATCH_BYTES_MAX;
             bytes += queued.write.encoded_len();
             fits
-        };
-        let fitting = self.waiting.iter().take(BATCH_WRITES_MAX).take_while(fits).count();
+        });
+        let fitting = fitting.count();
         let mut writes = Vec::with_capacity(fitting);
         for QueuedWrite { write, deadline, result } in self.waiting.drain(..fitting) {
             // The caller may have given up in the meantime.

@@ -31,13 +31,13 @@ pub async fn aggregate(
 ) -> Result<v1::AggregateResponse, Status> {
     let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     crate::records::read::keys::convert_read(router, &mut request, &options, deadline).await?;
-    let mut views = router.placement.views(&request.collection, deadline);
+    let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
-        let view = views.next().await?;
-        check_filter(&view, request.filter.as_ref())?;
+        let placement = placements.next().await?;
+        check_filter(&placement, request.filter.as_ref())?;
         let aggregations =
-            aggregations_from_wire(request.aggregations.clone(), &view.spec).map_err(invalid)?;
-        let context = ReadContext { router, view: &view, options: &options, deadline };
+            aggregations_from_wire(request.aggregations.clone(), &placement.spec).map_err(invalid)?;
+        let context = ReadContext { router, placement: &placement, options: &options, deadline };
         match attempt(context, &request, &aggregations).await {
             Ok(mut response) => {
                 let fields = RequestFields::of_filter(request.filter.as_ref());
@@ -45,19 +45,19 @@ pub async fn aggregate(
                 context.add_warnings(&mut response.coverage, fields).await;
                 return Ok(response);
             }
-            Err(CallError::StaleView) => {}
+            Err(CallError::StalePlacement) => {}
             Err(CallError::Failed(status)) => return Err(status),
         }
     }
 }
 
-/// Makes one attempt, with one view of the placement map.
+/// Makes one attempt, with one pinned placement.
 async fn attempt(
     context: ReadContext<'_>,
     request: &v1::AggregateRequest,
     aggregations: &[NamedAggregation],
 ) -> Result<v1::AggregateResponse, CallError> {
-    let partitions = &context.view.partitions;
+    let partitions = &context.placement.partitions;
     let call_partition = |partition: &Partition| -> BoxFuture<'_, Result<PartitionResponse<_>, CallError>> {
         context.call("aggregate", partition.id, |mut shard, call| {
             let message = call.request(shard::AggregateRequest {

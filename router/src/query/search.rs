@@ -105,12 +105,12 @@ pub(crate) async fn run(
     let options = ReadOptions::new(request.read()).map_err(invalid)?;
     keys::convert_read(router, &mut request, &options, deadline).await?;
     let output = request.output();
-    let mut views = router.placement.views(request.collection(), deadline);
+    let mut placements = router.placement.sequence(request.collection(), deadline);
     let mut failed_attempts = 0;
     while failed_attempts < ATTEMPTS_MAX {
-        let view = views.next().await?;
-        let query = request.to_query(&view.spec).map_err(invalid)?;
-        let context = ReadContext { router, view: &view, options: &options, deadline };
+        let placement = placements.next().await?;
+        let query = request.to_query(&placement.spec).map_err(invalid)?;
+        let context = ReadContext { router, placement: &placement, options: &options, deadline };
         let attempt = Attempt { context, query: &query, output, shared, is_first: failed_attempts == 0 };
         match execute(attempt).await {
             Ok(mut response) => {
@@ -121,7 +121,7 @@ pub(crate) async fn run(
             }
             Err(Interruption::ViewLost) => {
                 failed_attempts += 1;
-                views.restart();
+                placements.restart();
             }
             Err(Interruption::StalePlacement) => {}
             Err(Interruption::Failed(status)) => return Err(status),

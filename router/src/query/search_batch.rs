@@ -65,7 +65,9 @@ async fn run_searches(
     searches: Vec<(usize, v1::SearchRequest)>,
     deadline: Deadline,
 ) -> Result<Vec<passed::SearchResponse>, Status> {
-    let (router, scope, shared) = (&*router, &*scope, SharedCalls::default());
+    let router = &*router;
+    let scope = &*scope;
+    let shared = SharedCalls::default();
     let shared = (searches.len() > 1).then_some(&shared);
     let running = searches.into_iter().map(|(n, message)| async move {
         let search = |message, deadline| run(router, message, deadline, shared);

@@ -74,7 +74,9 @@ impl SharedCalls {
         let (response_tx, response_rx) = oneshot::channel();
         let mut waiting = self.0.lock();
         waiting.last_ticket += 1;
-        let (ticket, node, target) = (waiting.last_ticket, call.node, call.target.clone());
+        let ticket = waiting.last_ticket;
+        let node = call.node;
+        let target = call.target.clone();
         waiting.searches.push(WaitingSearch { ticket, node, target, request, response_tx });
         (ticket, response_rx)
     }

@@ -1,7 +1,5 @@
 //! Finds UUIDs that have several records, each in another notation.
 
-use std::collections::BTreeSet;
-
 use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
 use flotilla_model::record::Key;
@@ -14,23 +12,23 @@ use super::read::keys::{StoredNotations, describe_duplicate};
 use super::read::scan;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 
 /// Adds the UUIDs with several records to `response`. Reads all text keys of a collection with [`KeyRule::AnyNotation`].
 pub(crate) async fn find_duplicates(
     router: &Router,
-    view: &CollectionView,
+    placement: &PinnedPlacement,
     response: &mut v1::VerifyResponse,
     deadline: Deadline,
 ) -> Result<(), Status> {
-    if KeyRule::of(view.id) == KeyRule::Canonical {
+    if KeyRule::of(placement.id) == KeyRule::Canonical {
         return Ok(());
     }
-    let context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
+    let context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
     let mut request = v1::ScanRequest {
-        collection: view.spec.name.clone(),
+        collection: placement.spec.name.clone(),
         limit: BATCH_MAX as u32,
         // All notations sort after this character.
         from_key: Some(key_to_wire(&"/".into())),
@@ -43,13 +41,11 @@ pub(crate) async fn find_duplicates(
         keys.retain(|key| !key.is_canonical());
         let records = StoredNotations::read(context, keys.clone()).await?;
         // Counts each UUID once: in the page with the first of its other notations.
-        let is_first = |duplicate: &&BTreeSet<Key>| {
-            duplicate
-                .iter()
-                .find(|key| !key.is_canonical())
-                .is_some_and(|key| keys.binary_search(key).is_ok())
-        };
-        for duplicate in records.duplicates().filter(is_first) {
+        for duplicate in records.duplicates() {
+            let first = duplicate.iter().find(|key| !key.is_canonical());
+            if first.is_none_or(|key| keys.binary_search(key).is_err()) {
+                continue;
+            }
             response.duplicate_key_count += 1;
             if response.duplicate_keys.len() < CONFLICTS_MAX {
                 response.duplicate_keys.push(describe_duplicate(duplicate));

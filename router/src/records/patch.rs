@@ -18,7 +18,7 @@ use tonic::Status;
 
 use crate::Router;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 use crate::records::write::{WriteContext, filter_warnings, patch_command};
 use crate::request::datetime_warning;
 
@@ -28,20 +28,20 @@ pub async fn patch(
     request: v1::PatchRequest,
     deadline: Deadline,
 ) -> Result<v1::PatchResponse, Status> {
-    let view = router.placement.view(&request.collection, deadline).await?;
-    let mut warnings = Vec::from_iter(datetime_warning::find_in_patch(&view.spec, &request));
+    let placement = router.placement.pinned(&request.collection, deadline).await?;
+    let mut warnings = Vec::from_iter(datetime_warning::find_in_patch(&placement.spec, &request));
     let command = match request.target {
         None => return Err(invalid(Violation::new("target", "is missing: set patches or matching"))),
-        Some(Target::Patches(list)) => patch_command(check_patches(&view, list).map_err(invalid)?),
+        Some(Target::Patches(list)) => patch_command(check_patches(&placement, list).map_err(invalid)?),
         Some(Target::Matching(matching)) => {
-            let matching = check_matching(&view, matching).map_err(invalid)?;
+            let matching = check_matching(&placement, matching).map_err(invalid)?;
             if let Some(filter) = &matching.filter {
-                warnings.extend(filter_warnings(router, &view, deadline, filter).await);
+                warnings.extend(filter_warnings(router, &placement, deadline, filter).await);
             }
             Command::PatchMatching(matching)
         }
     };
-    let context = WriteContext::new(router, &view, request.request, deadline);
+    let context = WriteContext::new(router, &placement, request.request, deadline);
     let mut result = context.write(command).await?;
     let mut conflicts = result.take_conflicts();
     let conflict_count = result.unlisted_conflicts() + conflicts.len() as u64;
@@ -55,29 +55,29 @@ pub async fn patch(
 }
 
 /// Checks the patches. The error names the first invalid one.
-fn check_patches(view: &CollectionView, list: v1::PatchList) -> Result<shard::Patches, Violation> {
+fn check_patches(placement: &PinnedPlacement, list: v1::PatchList) -> Result<shard::Patches, Violation> {
     let v1::PatchList { patches, condition, change } = list;
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
     let options = patch_options_from_wire(condition.clone(), change.clone())?;
-    options.check(&view.spec, patches.len())?;
+    options.check(&placement.spec, patches.len())?;
     let indexes = (0..).take(patches.len()).collect();
-    let check = |(n, patch): (usize, v1::Patch)| {
+    let checked = patches.into_iter().enumerate().map(|(n, patch)| {
         let path = format!("patches[{n}]");
         let patch = patch_from_wire(&path, patch)?;
-        patch.check_with(&path, &view.spec, &options)?;
+        patch.check_with(&path, &placement.spec, &options)?;
         Ok(patch_to_wire(patch))
-    };
-    let patches = patches.into_iter().enumerate().map(check).collect::<Result<_, Violation>>()?;
+    });
+    let patches = checked.collect::<Result<_, Violation>>()?;
     Ok(shard::Patches { patches, indexes, condition, change })
 }
 
 fn check_matching(
-    view: &CollectionView,
+    placement: &PinnedPlacement,
     matching: v1::PatchMatching,
 ) -> Result<v1::PatchMatching, Violation> {
     let filter = matching.filter.clone();
     let filter = filter.ok_or_else(|| Violation::new("matching.filter", "is missing"))?;
-    CompiledFilter::new(&filter_from_wire(filter)?, &view.spec)?;
+    CompiledFilter::new(&filter_from_wire(filter)?, &placement.spec)?;
     let edit = edit_from_wire("matching", matching.set.clone(), matching.unset.clone())?;
     if edit.is_empty() {
         return Err(Violation::new("matching", "changes nothing: set or unset is required"));

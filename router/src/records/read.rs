@@ -13,7 +13,6 @@ use flotilla_model::Violation;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
-use flotilla_model::placement::Partition;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{VectorSpec, check_key, check_max};
@@ -27,17 +26,17 @@ use crate::Router;
 use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::CallError;
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
 
 /// Returns how many records to request from a node at once, so that they fit into one message with their vectors.
-pub(crate) fn records_per_call(view: &CollectionView, with_vectors: bool) -> usize {
+pub(crate) fn records_per_call(placement: &PinnedPlacement, with_vectors: bool) -> usize {
     if !with_vectors {
         return BATCH_MAX;
     }
-    let bytes: usize = view.spec.vectors.values().map(VectorSpec::bytes_max).sum();
+    let bytes: usize = placement.spec.vectors.values().map(VectorSpec::bytes_max).sum();
     (MESSAGE_BYTES_MAX / 2 / bytes.max(1)).clamp(1, BATCH_MAX)
 }
 
@@ -50,22 +49,16 @@ pub async fn get(
     check_max("keys", "keys", BATCH_MAX, request.keys.len()).map_err(invalid)?;
     let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     let warnings = keys::convert_read(router, &mut request, &options, deadline).await?;
-    let checked_key = |(n, key): (usize, &v1::Key)| {
+    let keys = request.keys.iter().enumerate().map(|(n, key)| {
         let key = key_from_wire("", Some(key.clone())).and_then(|key| check_key("", &key).map(|()| key));
         key.map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
-    };
-    let keys: Vec<Key> = request
-        .keys
-        .iter()
-        .enumerate()
-        .map(checked_key)
-        .collect::<Result<_, Violation>>()
-        .map_err(invalid)?;
+    });
+    let keys: Vec<Key> = keys.collect::<Result<_, Violation>>().map_err(invalid)?;
     Projection::new(&request.fields).map_err(invalid)?;
-    let mut views = router.placement.views(&request.collection, deadline);
+    let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
-        let view = views.next().await?;
-        let context = ReadContext { router, view: &view, options: &options, deadline };
+        let placement = placements.next().await?;
+        let context = ReadContext { router, placement: &placement, options: &options, deadline };
         match get_once(context, &request, &keys).await {
             Ok(mut response) => {
                 if let Some(coverage) = &mut response.coverage {
@@ -73,22 +66,22 @@ pub async fn get(
                 }
                 return Ok(response);
             }
-            Err(CallError::StaleView) => {}
+            Err(CallError::StalePlacement) => {}
             Err(CallError::Failed(status)) => return Err(status),
         }
     }
 }
 
-/// Makes one attempt, with one view of the placement map. Requires a checked request with checked keys; ignores its collection
+/// Makes one attempt, with one pinned placement. Requires a checked request with checked keys; ignores its collection
 /// name and read options.
 pub(crate) async fn get_once(
     context: ReadContext<'_>,
     request: &v1::GetRequest,
     keys: &[Key],
 ) -> Result<passed::GetResponse, CallError> {
-    let chunks = split_keys(context.view, keys, request)?;
+    let chunks = split_keys(context.placement, keys, request)?;
     let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
-    let call_partition = |(partition, keys): (PartitionId, Vec<v1::Key>)| -> BoxFuture<'_, _> {
+    let calls = chunks.into_iter().map(|(partition, keys)| -> BoxFuture<'_, _> {
         context.call("get", partition, move |mut shard, call| {
             let message = call.request(shard::GetRequest {
                 target: call.target(),
@@ -100,8 +93,8 @@ pub(crate) async fn get_once(
             });
             async move { shard.get(message).await }
         })
-    };
-    let results = context.gather(chunks.into_iter().map(call_partition).collect()).await?;
+    });
+    let results = context.gather(calls.collect()).await?;
     let mut coverage = CoverageBuilder::default();
     let mut found: Vec<Vec<Bytes>> = Vec::with_capacity(partitions.len());
     for (partition, result) in partitions.into_iter().zip(results) {
@@ -119,22 +112,18 @@ pub(crate) async fn get_once(
 
 /// Splits the keys of a request by partition, and into chunks that fit into one message each.
 fn split_keys(
-    view: &CollectionView,
+    placement: &PinnedPlacement,
     keys: &[Key],
     request: &v1::GetRequest,
 ) -> Result<Vec<(PartitionId, Vec<v1::Key>)>, Status> {
-    let owner = |key: &Key| {
-        let partition = view.partition_of(key).map(|partition| partition.id);
-        partition.ok_or_else(|| Status::internal("the placement map has no partition for a key"))
-    };
     if let [key] = keys {
-        return Ok(vec![(owner(key)?, request.keys.clone())]);
+        return Ok(vec![(placement.owner(key)?, request.keys.clone())]);
     }
     let mut keys_by_partition: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
     for (key, wire) in keys.iter().zip(&request.keys) {
-        keys_by_partition.entry(owner(key)?).or_default().push(wire.clone());
+        keys_by_partition.entry(placement.owner(key)?).or_default().push(wire.clone());
     }
-    let chunk = records_per_call(view, request.with_vectors);
+    let chunk = records_per_call(placement, request.with_vectors);
     let chunks = keys_by_partition
         .iter()
         .flat_map(|(p, keys)| keys.chunks(chunk).map(move |keys| (*p, keys.to_vec())));
@@ -156,26 +145,26 @@ pub async fn count(
 ) -> Result<v1::CountResponse, Status> {
     let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
     keys::convert_read(router, &mut request, &options, deadline).await?;
-    let mut views = router.placement.views(&request.collection, deadline);
+    let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
-        let view = views.next().await?;
-        check_filter(&view, request.filter.as_ref())?;
-        let context = ReadContext { router, view: &view, options: &options, deadline };
-        let call_partition = |partition: &Partition| -> BoxFuture<'_, _> {
+        let placement = placements.next().await?;
+        check_filter(&placement, request.filter.as_ref())?;
+        let context = ReadContext { router, placement: &placement, options: &options, deadline };
+        let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
             context.call("count", partition.id, |mut shard, call| {
                 let message = shard::CountRequest { target: call.target(), filter: request.filter.clone() };
                 let message = call.request(message);
                 async move { shard.count(message).await }
             })
-        };
-        let results = match context.gather(view.partitions.iter().map(call_partition).collect()).await {
+        });
+        let results = match context.gather(calls.collect()).await {
             Ok(results) => results,
-            Err(CallError::StaleView) => continue,
+            Err(CallError::StalePlacement) => continue,
             Err(CallError::Failed(status)) => return Err(status),
         };
         let mut coverage = CoverageBuilder::default();
         let mut count = 0;
-        for (partition, result) in view.partitions.iter().zip(results) {
+        for (partition, result) in placement.partitions.iter().zip(results) {
             let response = coverage
                 .record_result(partition.id, result, |response: &shard::CountResponse| response.log_index);
             count += response.map_or(0, |response| response.value.count);
@@ -187,9 +176,9 @@ pub async fn count(
 }
 
 /// Rejects a filter that does not fit the collection, before any node is called.
-pub(crate) fn check_filter(view: &CollectionView, filter: Option<&v1::Filter>) -> Result<(), Status> {
+pub(crate) fn check_filter(placement: &PinnedPlacement, filter: Option<&v1::Filter>) -> Result<(), Status> {
     if let Some(filter) = filter {
-        CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+        CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &placement.spec)
             .map_err(invalid)?;
     }
     Ok(())

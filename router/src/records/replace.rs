@@ -30,7 +30,6 @@ use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
 use flotilla_proto::convert::{filter_from_wire, record_from_encoded};
-use flotilla_proto::shard::meta_client::MetaClient;
 use flotilla_proto::shard::replace_request::Turn;
 use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::write_request::Command;
@@ -42,9 +41,9 @@ use tonic::{Code, Status};
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::{Deadline, deadline_exceeded};
-use crate::nodes::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
-use crate::nodes::node_client::NodeClient;
-use crate::nodes::placement::CollectionView;
+use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
+use crate::nodes::node_client::rpc;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::read::keys;
 use crate::records::read::keys::ContainsKeys;
@@ -90,7 +89,7 @@ struct ReceivedSet {
 /// A running replacement. Closed at the meta group if it is dropped before its end.
 struct Replacement {
     registration: Registration,
-    view: CollectionView,
+    placement: PinnedPlacement,
     filter: v1::Filter,
     /// The hash of the filter as the client has sent it.
     hash: ReplacementHash,
@@ -112,19 +111,23 @@ where
     let first = first
         .ok_or_else(|| Violation::new("collection", "is missing: the stream has no message"))
         .map_err(invalid)?;
-    let view = router.run_part(|deadline| router.placement.view(&first.collection, deadline)).await?;
+    let placement = router.run_part(|deadline| router.placement.pinned(&first.collection, deadline)).await?;
     let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing")).map_err(invalid)?;
     let hash = ReplacementHash::new(&filter);
-    let filter = with_stored_keys(router, &view, filter).await?;
-    let condition = CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+    let filter = with_stored_keys(router, &placement, filter).await?;
+    let condition = CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &placement.spec)
         .map_err(invalid)?;
-    let find_warnings = |deadline| filter_warnings(router, &view, deadline, &filter).map(Ok);
-    let warnings = router.run_part(find_warnings).await?;
-    let (request, attempt) =
-        (router.ids.acquire(first.request).map_err(invalid)?, router.ids.acquire(None).map_err(invalid)?);
-    let registration =
-        Registration { router: router.clone(), collection: view.id, id: attempt.id, request: request.id };
-    let mut replacement = Replacement { registration, view, filter, hash, epoch: 0, is_over: true };
+    let warnings =
+        router.run_part(|deadline| filter_warnings(router, &placement, deadline, &filter).map(Ok)).await?;
+    let request = router.ids.acquire(first.request).map_err(invalid)?;
+    let attempt = router.ids.acquire(None).map_err(invalid)?;
+    let registration = Registration {
+        router: router.clone(),
+        collection: placement.id,
+        id: attempt.id,
+        request: request.id,
+    };
+    let mut replacement = Replacement { registration, placement, filter, hash, epoch: 0, is_over: true };
     let committed_hash = replacement.open().await?;
     let mut record_warning = None;
     match committed_hash {
@@ -152,11 +155,11 @@ where
 /// Returns a filter or records with the keys of the stored records.
 async fn with_stored_keys<M: ContainsKeys>(
     router: &Router,
-    view: &CollectionView,
+    placement: &PinnedPlacement,
     mut message: M,
 ) -> Result<M, Status> {
     let deadline = router.admission.within(None);
-    let context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
+    let context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
     deadline.enforce(keys::convert(context, &mut message)).await?;
     Ok(message)
 }
@@ -177,19 +180,17 @@ impl Replacement {
     /// replacement and returns its hash.
     async fn open(&mut self) -> Result<Option<u64>, Status> {
         let deadline = Deadline::after(MOVE_TIMEOUT);
+        let id = self.registration.collection;
         let placement = &self.registration.router.placement;
-        let mut views = placement.views(&self.view.spec.name, deadline);
-        let is_settled = |map: &PlacementMap| {
-            let collection = map.collections.iter().find(|c| c.id == self.registration.collection);
-            collection.is_none_or(|collection| collection.slot_move.is_none())
-        };
+        let mut placements = placement.sequence(&self.placement.spec.name, deadline);
         let opened = loop {
             let status = match self.registration.report_turn(Turn::Open, 0, 0).await {
                 Err(status) if status.code() == Code::Aborted => status,
                 result => break result?,
             };
-            // The router's map can be older than the refusal. Each further view is newer, or available after a pause.
-            if views.next().await.is_err() || placement.wait_and_refresh(deadline, is_settled).await.is_err()
+            // The router's map can be older than the refusal. Each further placement is newer, or available after a pause.
+            if placements.next().await.is_err()
+                || placement.wait_and_refresh(deadline, |map| is_settled(map, id)).await.is_err()
             {
                 return Err(status);
             }
@@ -229,15 +230,16 @@ impl Replacement {
     /// Starts staging in every partition. Returns the generation that all of them have reached.
     async fn begin(&mut self) -> Result<u64, Status> {
         // Slots can have moved before the replacement was opened. They do not move until it ends.
-        let (epoch, name) = (Epoch(self.epoch), &self.view.spec.name);
+        let epoch = Epoch(self.epoch);
+        let name = &self.placement.spec.name;
         let router = &self.registration.router;
-        let current_view = |deadline| async move {
+        let current = router.run_part(|deadline| async move {
             router.placement.wait_for(epoch, deadline).await?;
-            router.placement.view(name, deadline).await
-        };
-        let view = router.run_part(current_view).await?;
-        if view.id == self.view.id {
-            self.view = view;
+            router.placement.pinned(name, deadline).await
+        });
+        let placement = current.await?;
+        if placement.id == self.placement.id {
+            self.placement = placement;
         }
         let responses = self.send_step_to_all(Step::Begin(self.filter.clone())).await?;
         Ok(responses.iter().map(|(_, response)| response.value.generation).min().unwrap_or(0))
@@ -253,8 +255,12 @@ impl Replacement {
     where
         S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
     {
-        let mut buffers: BTreeMap<PartitionId, PartitionBuffer> =
-            self.view.partitions.iter().map(|partition| (partition.id, PartitionBuffer::default())).collect();
+        let mut buffers: BTreeMap<PartitionId, PartitionBuffer> = self
+            .placement
+            .partitions
+            .iter()
+            .map(|partition| (partition.id, PartitionBuffer::default()))
+            .collect();
         let mut received = ReceivedSet { count: 0, hash: self.hash, warning: None };
         self.take(condition, first, &mut received, &mut buffers).await?;
         let mut next_part_at = Instant::now() + PART_INTERVAL;
@@ -304,26 +310,26 @@ impl Replacement {
         check_max("records", "records", BATCH_MAX, records.len()).map_err(invalid)?;
         let count = received.count;
         received.count += records.len();
-        let stored = with_stored_keys(&self.registration.router, &self.view, records.clone()).await?;
+        let stored = with_stored_keys(&self.registration.router, &self.placement, records.clone()).await?;
         for (n, encoded) in stored.into_iter().enumerate() {
             let record =
                 record_from_encoded(|| format!("records[{}]", count + n), &encoded).map_err(invalid)?;
-            self.view.spec.check_record_at(count + n, &record).map_err(invalid)?;
+            self.placement.spec.check_record_at(count + n, &record).map_err(invalid)?;
             if received.warning.is_none() {
-                received.warning = datetime_warning::find_in_record(&self.view.spec, &record);
+                received.warning = datetime_warning::find_in_record(&self.placement.spec, &record);
             }
             received.hash.add(&records[n..=n]).map_err(invalid)?;
-            let has_vector = |column: &str| {
+            let is_match = condition.matches_record(&record.key, &record.payload, &|column| {
                 record.vectors.contains_key(flotilla_model::schema::VectorSlot::vector_name(column))
-            };
-            if !condition.matches_record(&record.key, &record.payload, &has_vector) {
+            });
+            if !is_match {
                 let reason = format!(
                     "record `{}` does not match the filter of the replacement; every new record must match it",
                     record.key
                 );
                 return Err(invalid(Violation::new(format!("records[{}]", count + n), reason)));
             }
-            let partition = self.view.partition_of(&record.key).map(|partition| partition.id);
+            let partition = self.placement.partition_of(&record.key).map(|partition| partition.id);
             let buffer = partition.and_then(|id| buffers.get_mut(&id));
             let buffer =
                 buffer.ok_or_else(|| Status::internal("the placement map has no partition for a key"))?;
@@ -345,11 +351,11 @@ impl Replacement {
     /// Sends the next buffered part to a partition.
     async fn send(&self, partition: PartitionId, buffer: &mut PartitionBuffer) -> Result<(), Status> {
         let mut bytes = 0;
-        let fits = |record: &&Bytes| {
+        let fitting = buffer.records.iter().take(BATCH_MAX).take_while(|record| {
             bytes += record.len();
             bytes <= 2 * PART_BYTES
-        };
-        let count = buffer.records.iter().take(BATCH_MAX).take_while(fits).count().max(1);
+        });
+        let count = fitting.count().max(1);
         let rest = buffer.records.split_off(count.min(buffer.records.len()));
         let records = std::mem::replace(&mut buffer.records, rest);
         buffer.bytes = buffer.records.iter().map(Bytes::len).sum();
@@ -361,7 +367,8 @@ impl Replacement {
 
     async fn commit(&mut self, settled: u64, content_hash: u64) -> Result<(), Status> {
         let committed = self.registration.report_turn(Turn::Commit, settled, content_hash).await?;
-        (self.epoch, self.is_over) = (committed.epoch, true);
+        self.epoch = committed.epoch;
+        self.is_over = true;
         Ok(())
     }
 
@@ -369,7 +376,9 @@ impl Replacement {
     async fn settle(&self, is_retry: bool) -> Result<v1::ReplaceResponse, Status> {
         let responses = self.send_step_to_all(Step::Settle(shard::ReplaceSettle { is_retry })).await?;
         let mut coverage = CoverageBuilder::default();
-        let (mut written, mut inserted, mut removed) = (0, 0, 0);
+        let mut written = 0;
+        let mut inserted = 0;
+        let mut removed = 0;
         for (partition, response) in responses {
             written += response.value.affected;
             inserted += response.value.inserted;
@@ -384,20 +393,15 @@ impl Replacement {
         &self,
         step: Step,
     ) -> Result<Vec<(PartitionId, PartitionResponse<shard::WriteResponse>)>, Status> {
-        let send_to_partitions = |deadline| {
-            let calls = self.view.partitions.iter().map(|partition| {
-                let call: futures::future::BoxFuture<'_, _> =
-                    Box::pin(self.send_step(partition.id, step.clone(), deadline));
-                call
-            });
-            run_all(calls.collect())
-        };
-        let results = self
-            .registration
-            .router
-            .run_part(|deadline| async move { Ok(send_to_partitions(deadline).await) })
-            .await?;
-        let partitions = self.view.partitions.iter().map(|partition| partition.id);
+        let step = &step;
+        let sent = self.registration.router.run_part(|deadline| async move {
+            let partitions = self.placement.partitions.iter();
+            let calls =
+                partitions.map(|partition| self.send_step(partition.id, step.clone(), deadline).boxed());
+            Ok(run_all(calls.collect()).await)
+        });
+        let results = sent.await?;
+        let partitions = self.placement.partitions.iter().map(|partition| partition.id);
         partitions.zip(results).map(|(partition, result)| Ok((partition, result?))).collect()
     }
 
@@ -409,39 +413,45 @@ impl Replacement {
         deadline: Deadline,
     ) -> Result<PartitionResponse<shard::WriteResponse>, Status> {
         let Registration { router, id, .. } = &self.registration;
-        let mut views = router.placement.views(&self.view.spec.name, deadline);
+        let mut placements = router.placement.sequence(&self.placement.spec.name, deadline);
         let command = Command::Replace(shard::ReplaceStep { step: Some(step) });
         loop {
-            let view = views.next().await?;
-            if !view.has_layout_of(&self.view) {
+            let placement = placements.next().await?;
+            if !placement.has_layout_of(&self.placement) {
                 let reason =
                     "the collection's partitions changed during the replacement: send the request again";
                 return Err(ApiError::Aborted(reason.to_owned()).into());
             }
             let partition_call = PartitionCall {
                 operation: "write",
-                view: &view,
+                placement: &placement,
                 partition,
                 replicas: ReplicaSelector::Leader,
                 deadline,
             };
-            let send = |mut shard: NodeClient, call: CallContext| {
+            let sent = router.fanout.call(partition_call, |mut shard, call| {
                 let mut target = call.target();
                 if let Some(target) = &mut target {
                     target.epoch = target.epoch.max(self.epoch);
                 }
-                let (request, command) = (Some(*id), Some(command.clone()));
-                let write = shard::WriteRequest { target, request, content_hash: 0, command };
+                let command = Some(command.clone());
+                let write = shard::WriteRequest { target, request: Some(*id), content_hash: 0, command };
                 let message = call.request(write);
                 async move { shard.write(message).await }
-            };
-            match router.fanout.call(partition_call, send).await {
+            });
+            match sent.await {
                 Ok(response) => return Ok(response),
-                Err(CallError::StaleView) => {}
+                Err(CallError::StalePlacement) => {}
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
     }
+}
+
+/// Whether no slots of the collection are moving.
+fn is_settled(map: &PlacementMap, id: CollectionId) -> bool {
+    let collection = map.collections.iter().find(|c| c.id == id);
+    collection.is_none_or(|collection| collection.slot_move.is_none())
 }
 
 impl Registration {
@@ -460,9 +470,10 @@ impl Registration {
             request: Some(self.request),
             content_hash,
         };
-        let send = |mut meta: MetaClient<_>, request| async move { meta.replace(request).await };
         let router = &self.router;
-        router.run_part(|deadline| router.fanout.meta(deadline, ResendPolicy::Always, message, send)).await
+        router
+            .run_part(|deadline| router.fanout.meta(deadline, ResendPolicy::Always, message, rpc!(replace)))
+            .await
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use flotilla_model::placement::Partition;
 use flotilla_proto::{shard, v1};
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -42,23 +41,28 @@ async fn verify_one(
     deep: bool,
     deadline: Deadline,
 ) -> Result<v1::VerifyResponse, Status> {
-    let mut views = router.placement.views(name, deadline);
+    let mut placements = router.placement.sequence(name, deadline);
     loop {
-        let view = views.next().await?;
-        let call_partition = |partition: &Partition| -> BoxFuture<'_, _> {
-            let (view, partition, replicas) = (&view, partition.id, ReplicaSelector::Leader);
-            let partition_call = PartitionCall { operation: "digests", view, partition, replicas, deadline };
+        let placement = placements.next().await?;
+        let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
+            let partition_call = PartitionCall {
+                operation: "digests",
+                placement: &placement,
+                partition: partition.id,
+                replicas: ReplicaSelector::Leader,
+                deadline,
+            };
             Box::pin(router.fanout.call(partition_call, move |mut shard, call| {
                 let message = call.request(shard::DigestsRequest { target: call.target(), deep });
                 async move { shard.digests(message).await }
             }))
-        };
-        let results = run_all(view.partitions.iter().map(call_partition).collect()).await;
-        if results.iter().any(|result| matches!(result, Err(CallError::StaleView))) {
+        });
+        let results = run_all(calls.collect()).await;
+        if results.iter().any(|result| matches!(result, Err(CallError::StalePlacement))) {
             continue;
         }
         let mut response = v1::VerifyResponse { collection: name.to_owned(), ..Default::default() };
-        for (partition, result) in view.partitions.iter().zip(results) {
+        for (partition, result) in placement.partitions.iter().zip(results) {
             match result {
                 Ok(PartitionResponse { value: shard::DigestsResponse { replicas }, .. }) => {
                     response.divergent += divergent(&replicas);
@@ -70,18 +74,13 @@ async fn verify_one(
                     is_damaged: status.code() == tonic::Code::DataLoss,
                     ..Default::default()
                 }),
-                Err(CallError::StaleView) => {}
+                Err(CallError::StalePlacement) => {}
             }
         }
         // The search needs all partitions.
-        let is_available = |partition: &Partition| {
-            response
-                .replicas
-                .iter()
-                .any(|replica| replica.partition == partition.id.0 && replica.error.is_empty())
-        };
-        if view.partitions.iter().all(is_available) {
-            super::duplicates::find_duplicates(router, &view, &mut response, deadline).await?;
+        let valid = response.replicas.iter().filter(|replica| replica.error.is_empty());
+        if placement.partitions.iter().all(|p| valid.clone().any(|replica| replica.partition == p.id.0)) {
+            super::duplicates::find_duplicates(router, &placement, &mut response, deadline).await?;
         }
         return Ok(response);
     }
@@ -89,10 +88,10 @@ async fn verify_one(
 
 /// Counts the replicas of a partition with another digest than the most common one.
 fn divergent(replicas: &[v1::ReplicaDigest]) -> u64 {
-    let valid = || replicas.iter().filter(|r| r.error.is_empty());
-    let votes = |digest: &str| valid().filter(|r| r.digest == digest).count();
-    let majority = valid().map(|r| votes(&r.digest)).max().unwrap_or(0);
-    (valid().count() - majority) as u64
+    let valid = replicas.iter().filter(|r| r.error.is_empty());
+    let votes = valid.clone().map(|r| valid.clone().filter(|other| other.digest == r.digest).count());
+    let majority = votes.max().unwrap_or(0);
+    (valid.count() - majority) as u64
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use flotilla_model::Violation;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::{KeyRule, PartitionId};
 use flotilla_model::limits::BATCH_MAX;
-use flotilla_model::record::{Key, Record};
+use flotilla_model::record::Record;
 use flotilla_model::schema::{check_key, check_max, check_ttl};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
@@ -35,7 +35,7 @@ use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::read::{check_filter, keys};
 use crate::request::datetime_warning;
@@ -117,13 +117,13 @@ pub async fn upsert(
     request: passed::UpsertRequest,
     deadline: Deadline,
 ) -> Result<v1::UpsertResponse, Status> {
-    let view = router.placement.view(&request.collection, deadline).await?;
+    let placement = router.placement.pinned(&request.collection, deadline).await?;
     let mode = write_mode_from_wire(request.mode).map_err(invalid)?;
     let passed::UpsertRequest { records, ttl_ms, condition, .. } = request;
     check_ttl(ttl_ms).map_err(invalid)?;
-    check_filter(&view, condition.as_ref())?;
+    check_filter(&placement, condition.as_ref())?;
     let BatchSummary { has_expiry, has_other_notations, warning, checked } =
-        check(&view, &records).map_err(invalid)?;
+        check(&placement, &records).map_err(invalid)?;
     let has_stored_keys = !has_other_notations && condition.is_none();
     let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 && condition.is_none() {
         Command::Upsert(shard::Records { records })
@@ -131,7 +131,7 @@ pub async fn upsert(
         let indexes = (0..).take(records.len()).collect();
         upsert_command(shard::RecordsIf { records, mode: mode.into(), indexes, ttl_ms, condition })
     };
-    let context = WriteContext::new(router, &view, request.request, deadline);
+    let context = WriteContext::new(router, &placement, request.request, deadline);
     let context = WriteContext { checked: checked.as_ref(), has_stored_keys, ..context };
     let mut result = context.write(command).await?;
     let conflicts = result.take_conflicts();
@@ -170,23 +170,23 @@ struct BatchSummary {
 }
 
 /// Rejects the first invalid record.
-fn check(view: &CollectionView, records: &[Bytes]) -> Result<BatchSummary, Violation> {
+fn check(placement: &PinnedPlacement, records: &[Bytes]) -> Result<BatchSummary, Violation> {
     check_max("records", "records", BATCH_MAX, records.len())?;
-    let key_rule = KeyRule::of(view.id);
+    let key_rule = KeyRule::of(placement.id);
     let mut summary = BatchSummary::default();
     let mut add = |record: &Record| {
         summary.has_expiry |= record.expires_at_ms.is_some();
         summary.has_other_notations |= !key_rule.is_stored_form(&record.key);
         if summary.warning.is_none() {
-            summary.warning = datetime_warning::find_in_record(&view.spec, record);
+            summary.warning = datetime_warning::find_in_record(&placement.spec, record);
         }
     };
-    if view.is_in_process() {
-        let checked = view.check_records(records, add)?;
+    if placement.is_in_process() {
+        let checked = placement.check_records(records, add)?;
         return Ok(BatchSummary { checked: Some(checked), ..summary });
     }
     for (n, record) in records.iter().enumerate() {
-        add(&decode_checked(&view.spec, n, record)?);
+        add(&decode_checked(&placement.spec, n, record)?);
     }
     Ok(summary)
 }
@@ -251,7 +251,7 @@ pub async fn delete(
     request: v1::DeleteRequest,
     deadline: Deadline,
 ) -> Result<v1::DeleteResponse, Status> {
-    let view = router.placement.view(&request.collection, deadline).await?;
+    let placement = router.placement.pinned(&request.collection, deadline).await?;
     let mut warnings = Vec::new();
     let command = match request.target {
         None => return Err(invalid(Violation::new("target", "is missing: set keys or a filter"))),
@@ -268,13 +268,13 @@ pub async fn delete(
             Command::Delete(list)
         }
         Some(v1::delete_request::Target::Filter(filter)) => {
-            CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &view.spec)
+            CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &placement.spec)
                 .map_err(invalid)?;
-            warnings = filter_warnings(router, &view, deadline, &filter).await;
+            warnings = filter_warnings(router, &placement, deadline, &filter).await;
             Command::DeleteFilter(filter)
         }
     };
-    let context = WriteContext::new(router, &view, request.request, deadline);
+    let context = WriteContext::new(router, &placement, request.request, deadline);
     let result = context.write(command).await?;
     let deleted = result.affected();
     let coverage = result.into_coverage(warnings)?;
@@ -285,12 +285,12 @@ pub async fn delete(
 /// with the field.
 pub(crate) async fn filter_warnings(
     router: &Router,
-    view: &CollectionView,
+    placement: &PinnedPlacement,
     deadline: Deadline,
     filter: &v1::Filter,
 ) -> Vec<String> {
     let fields = RequestFields::of_filter(Some(filter));
-    router.field_warnings(view, &ReadOptions::default(), deadline, &fields).await
+    router.field_warnings(placement, &ReadOptions::default(), deadline, &fields).await
 }
 
 /// The common parameters of all calls of one write.
@@ -298,7 +298,7 @@ pub(crate) async fn filter_warnings(
 pub(crate) struct WriteContext<'a> {
     pub(crate) router: &'a Router,
     /// The collection that the write was checked for.
-    view: &'a CollectionView,
+    placement: &'a PinnedPlacement,
     /// The client's request id, if it sent one.
     pub(crate) id: Option<v1::RequestId>,
     pub(crate) deadline: Deadline,
@@ -313,17 +313,25 @@ pub(crate) struct WriteContext<'a> {
 impl<'a> WriteContext<'a> {
     pub(crate) fn new(
         router: &'a Router,
-        view: &'a CollectionView,
+        placement: &'a PinnedPlacement,
         id: Option<v1::RequestId>,
         deadline: Deadline,
     ) -> WriteContext<'a> {
-        WriteContext { router, view, id, deadline, content_hash: 0, checked: None, has_stored_keys: false }
+        WriteContext {
+            router,
+            placement,
+            id,
+            deadline,
+            content_hash: 0,
+            checked: None,
+            has_stored_keys: false,
+        }
     }
 
     /// Splits the command, sends the parts, and resends the parts that were rejected as stale.
     pub(crate) async fn write(self, mut command: Command) -> Result<WriteResult, Status> {
-        let WriteContext { router, view, deadline, .. } = self;
-        let collection = &view.spec.name;
+        let WriteContext { router, placement, deadline, .. } = self;
+        let collection = &placement.spec.name;
         let request_id = router.ids.acquire(self.id).map_err(invalid)?;
         let content_hash =
             if request_id.is_from_client() { content_hash(&command).map_err(invalid)? } else { 0 };
@@ -331,60 +339,61 @@ impl<'a> WriteContext<'a> {
         let mut result = WriteResult::default();
         // After the hash, because the result of the conversion can change between a write and its retry.
         if !self.has_stored_keys {
-            let read_context = ReadContext { router, view, options: &ReadOptions::default(), deadline };
+            let read_context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
             result.warnings = keys::convert(read_context, &mut command).await?;
         }
-        let mut views = router.placement.views_after(view, deadline);
-        let mut view = view.clone();
-        let mut parts = split(&view, command)?;
+        let mut placements = router.placement.sequence_after(placement, deadline);
+        let mut placement = placement.clone();
+        let mut parts = split(&placement, command)?;
         loop {
-            parts = context.send(&view, parts, &mut result).await?;
+            parts = context.send(&placement, parts, &mut result).await?;
             if parts.is_empty() {
                 return Ok(result);
             }
-            let newer = views.next().await?;
-            if newer.id != view.id {
+            let newer = placements.next().await?;
+            if newer.id != placement.id {
                 let reason = format!(
                     "collection `{collection}` was deleted and recreated during the write; {} records were acknowledged",
                     result.affected()
                 );
                 return Err(ApiError::Aborted(reason).into());
             }
-            if !newer.has_layout_of(&view) {
+            if !newer.has_layout_of(&placement) {
                 parts = rejoin(parts).map_or(Ok(Vec::new()), |command| split(&newer, command))?;
             }
-            view = newer;
+            placement = newer;
         }
     }
 
     /// Sends the parts concurrently. Returns the parts that were rejected as stale.
     async fn send(
         &self,
-        view: &CollectionView,
+        placement: &PinnedPlacement,
         parts: Vec<PartitionCommand>,
         result: &mut WriteResult,
     ) -> Result<Vec<PartitionCommand>, Status> {
         let WriteContext { router, id: request, deadline, content_hash, checked, .. } = *self;
-        let call_partition = |(partition, command): &PartitionCommand| -> BoxFuture<'_, _> {
-            let (partition, command) = (*partition, command.clone());
+        let calls = parts.iter().map(|(partition, command)| -> BoxFuture<'_, _> {
+            let command = command.clone();
             let partition_call = PartitionCall {
                 operation: "write",
-                view,
-                partition,
+                placement,
+                partition: *partition,
                 replicas: ReplicaSelector::Leader,
                 deadline,
             };
             Box::pin(router.fanout.call(partition_call, move |mut shard, call| {
-                let (target, timeout, command) = (call.target(), call.timeout(), Some(command.clone()));
-                let write = shard::WriteRequest { target, request, content_hash, command };
+                let timeout = call.timeout();
+                let command = Some(command.clone());
+                let write = shard::WriteRequest { target: call.target(), request, content_hash, command };
                 let mut message = call.request(write);
                 if let Some(checked) = checked {
                     message.extensions_mut().insert(checked.clone());
                 }
                 async move { shard.write_batched(message, timeout).await }
             }))
-        };
-        let outcomes = run_all(parts.iter().map(call_partition).collect()).await;
+        });
+        let outcomes = run_all(calls.collect()).await;
         let mut stale = Vec::new();
         let mut failure = None;
         for (part, outcome) in parts.into_iter().zip(outcomes) {
@@ -394,7 +403,7 @@ impl<'a> WriteContext<'a> {
                         matches!(part.1, Command::DeleteFilter(_) | Command::PatchMatching(_));
                     result.take(part.0, response, replaces_previous);
                 }
-                Err(CallError::StaleView) => stale.push(part),
+                Err(CallError::StalePlacement) => stale.push(part),
                 Err(CallError::Failed(status)) => failure = failure.or(Some(status)),
             }
         }
@@ -402,29 +411,22 @@ impl<'a> WriteContext<'a> {
     }
 }
 
-fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand>, Status> {
-    let owner_of = |key: Key| -> Result<PartitionId, Status> {
-        let partition = view.partition_of(&key).map(|p| p.id);
-        partition
-            .ok_or_else(|| Status::internal(format!("the placement map has no partition for key `{key}`")))
-    };
-    let owner = |field: &str, key: Option<v1::Key>| owner_of(key_from_wire(field, key).map_err(invalid)?);
-    let owner_of_record = |record: &Bytes| owner_of(decode_key("records.key", record).map_err(invalid)?);
+fn split(placement: &PinnedPlacement, command: Command) -> Result<Vec<PartitionCommand>, Status> {
     match command {
         Command::Upsert(batch) => {
             let mut parts: BTreeMap<PartitionId, Vec<Bytes>> = BTreeMap::new();
             for record in batch.records {
-                parts.entry(owner_of_record(&record)?).or_default().push(record);
+                parts.entry(record_owner(placement, &record)?).or_default().push(record);
             }
-            let part = |(p, records)| (p, Command::Upsert(shard::Records { records }));
-            Ok(parts.into_iter().map(part).collect())
+            let parts = parts.into_iter();
+            Ok(parts.map(|(p, records)| (p, Command::Upsert(shard::Records { records }))).collect())
         }
         Command::UpsertIf(batch) | Command::UpsertMatching(batch) => {
             let shard::RecordsIf { records, mode, indexes, ttl_ms, condition } = batch;
             let empty = shard::RecordsIf { mode, ttl_ms, condition, ..Default::default() };
             let mut parts: BTreeMap<PartitionId, shard::RecordsIf> = BTreeMap::new();
             for (record, position) in records.into_iter().zip(indexes) {
-                let part = parts.entry(owner_of_record(&record)?).or_insert_with(|| empty.clone());
+                let part = parts.entry(record_owner(placement, &record)?).or_insert_with(|| empty.clone());
                 part.records.push(record);
                 part.indexes.push(position);
             }
@@ -433,7 +435,7 @@ fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand
         Command::Delete(list) => {
             let mut parts: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
             for key in list.keys {
-                parts.entry(owner("keys", Some(key.clone()))?).or_default().push(key);
+                parts.entry(key_owner(placement, "keys", Some(key.clone()))?).or_default().push(key);
             }
             Ok(parts.into_iter().map(|(p, keys)| (p, Command::Delete(v1::KeyList { keys }))).collect())
         }
@@ -442,23 +444,33 @@ fn split(view: &CollectionView, command: Command) -> Result<Vec<PartitionCommand
             let empty = shard::Patches { condition, change, ..Default::default() };
             let mut parts: BTreeMap<PartitionId, shard::Patches> = BTreeMap::new();
             for (patch, position) in patches.into_iter().zip(indexes) {
-                let part =
-                    parts.entry(owner("patches.key", patch.key.clone())?).or_insert_with(|| empty.clone());
+                let owner = key_owner(placement, "patches.key", patch.key.clone())?;
+                let part = parts.entry(owner).or_insert_with(|| empty.clone());
                 part.patches.push(patch);
                 part.indexes.push(position);
             }
             Ok(parts.into_iter().map(|(p, part)| (p, patch_command(part))).collect())
         }
-        Command::PatchMatching(matching) => {
-            Ok(view.partitions.iter().map(|p| (p.id, Command::PatchMatching(matching.clone()))).collect())
-        }
+        Command::PatchMatching(matching) => Ok(placement
+            .partitions
+            .iter()
+            .map(|p| (p.id, Command::PatchMatching(matching.clone())))
+            .collect()),
         Command::Replace(step) => {
-            Ok(view.partitions.iter().map(|p| (p.id, Command::Replace(step.clone()))).collect())
+            Ok(placement.partitions.iter().map(|p| (p.id, Command::Replace(step.clone()))).collect())
         }
         Command::DeleteFilter(filter) => {
-            Ok(view.partitions.iter().map(|p| (p.id, Command::DeleteFilter(filter.clone()))).collect())
+            Ok(placement.partitions.iter().map(|p| (p.id, Command::DeleteFilter(filter.clone()))).collect())
         }
     }
+}
+
+fn key_owner(placement: &PinnedPlacement, field: &str, key: Option<v1::Key>) -> Result<PartitionId, Status> {
+    placement.owner(&key_from_wire(field, key).map_err(invalid)?)
+}
+
+fn record_owner(placement: &PinnedPlacement, record: &Bytes) -> Result<PartitionId, Status> {
+    placement.owner(&decode_key("records.key", record).map_err(invalid)?)
 }
 
 /// Joins the parts of one command again. Requires at least one part.

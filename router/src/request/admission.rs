@@ -262,13 +262,10 @@ impl AdmissionState {
     /// Passes the free permits to waiting requests.
     fn grant_permits(&mut self) {
         while !self.is_full() {
-            let is_waiting =
-                |class: &Class| !self.waiting[*class as usize].is_empty() && self.may_run(*class);
-            let is_below_core = |class: &Class| is_waiting(class) && self.has_core(*class);
-            let next = Class::ALL
+            let mut waiting = Class::ALL
                 .into_iter()
-                .find(is_below_core)
-                .or_else(|| Class::ALL.into_iter().find(is_waiting));
+                .filter(|class| !self.waiting[*class as usize].is_empty() && self.may_run(*class));
+            let next = waiting.clone().find(|class| self.has_core(*class)).or_else(|| waiting.next());
             let Some(class) = next else { return };
             if let Some((_, permit_tx)) = self.waiting[class as usize].pop_first() {
                 self.running[class as usize] += 1;
@@ -280,9 +277,8 @@ impl AdmissionState {
     }
 
     fn update_gauges(&self, class: Class) {
-        let signed = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-        self.gauges.0[class as usize].set(signed(self.waiting[class as usize].len()));
-        self.gauges.1[class as usize].set(signed(self.running[class as usize]));
+        self.gauges.0[class as usize].set(self.waiting[class as usize].len().try_into().unwrap_or(i64::MAX));
+        self.gauges.1[class as usize].set(self.running[class as usize].try_into().unwrap_or(i64::MAX));
     }
 }
 

@@ -34,26 +34,27 @@ pub(crate) fn find_in_aggregations(
     aggregations: &BTreeMap<String, v1::Aggregation>,
 ) -> Option<String> {
     // The other metrics of a datetime field are counts.
-    let is_datetime = |metric: &&v1::Aggregation| {
-        [Metric::Min, Metric::Max, Metric::Avg]
-            .iter()
-            .any(|kind| metric.kind == Some(aggregation::Kind::Metric((*kind).into())))
-    };
     aggregations.values().find_map(|groups| {
         let found = groups.having.iter().find_map(|test| {
-            let metric = groups.aggregations.get(&test.metric).filter(is_datetime)?;
+            let metric = groups.aggregations.get(&test.metric).filter(|metric| keeps_unit(metric))?;
             find_value(spec, &metric.field, [&test.gt, &test.gte, &test.lt, &test.lte].into_iter().flatten())
         });
-        let in_ranges = || {
-            let Some(aggregation::Kind::Ranges(list)) = &groups.kind else { return None };
-            find_value(
-                spec,
-                &groups.field,
-                list.ranges.iter().flat_map(|range| [&range.from, &range.to]).flatten(),
-            )
-        };
-        found.or_else(in_ranges).or_else(|| find_in_aggregations(spec, &groups.aggregations))
+        found
+            .or_else(|| find_in_ranges(spec, groups))
+            .or_else(|| find_in_aggregations(spec, &groups.aggregations))
     })
+}
+
+fn find_in_ranges(spec: &CollectionSpec, groups: &v1::Aggregation) -> Option<String> {
+    let Some(aggregation::Kind::Ranges(list)) = &groups.kind else { return None };
+    find_value(spec, &groups.field, list.ranges.iter().flat_map(|range| [&range.from, &range.to]).flatten())
+}
+
+/// Whether the result has the unit of the field, so that it is a datetime for a field of datetimes.
+fn keeps_unit(metric: &v1::Aggregation) -> bool {
+    [Metric::Min, Metric::Max, Metric::Avg]
+        .iter()
+        .any(|kind| metric.kind == Some(aggregation::Kind::Metric((*kind).into())))
 }
 
 /// Returns a warning about the first such value of a record, or about its expiry time.

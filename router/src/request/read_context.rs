@@ -10,15 +10,15 @@ use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, run_all_or_fail};
 use crate::nodes::node_client::NodeClient;
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::unknown_fields::RequestFields;
 
-/// A read with one view of the placement map.
+/// A read with one pinned placement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadContext<'a> {
     pub(crate) router: &'a Router,
-    pub(crate) view: &'a CollectionView,
+    pub(crate) placement: &'a PinnedPlacement,
     pub(crate) options: &'a ReadOptions,
     /// Deadline of the whole request.
     pub(crate) deadline: Deadline,
@@ -53,15 +53,16 @@ impl<'a> ReadContext<'a> {
         F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
     {
         let deadline = self.options.deadline(self.deadline);
-        let partition_call = PartitionCall { operation, view: self.view, partition, replicas, deadline };
+        let partition_call =
+            PartitionCall { operation, placement: self.placement, partition, replicas, deadline };
         Box::pin(self.router.fanout.call(partition_call, send))
     }
 
     /// Adds a warning to `coverage` for each unknown field of the request. If partitions are missing, there are no warnings.
     pub(crate) async fn add_warnings(self, coverage: &mut Option<v1::Coverage>, fields: RequestFields<'_>) {
-        let ReadContext { router, view, options, deadline } = self;
+        let ReadContext { router, placement, options, deadline } = self;
         if let Some(coverage) = coverage.as_mut().filter(|coverage| coverage.missing.is_empty()) {
-            coverage.warnings.extend(router.field_warnings(view, options, deadline, &fields).await);
+            coverage.warnings.extend(router.field_warnings(placement, options, deadline, &fields).await);
         }
     }
 

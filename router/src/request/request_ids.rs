@@ -45,8 +45,7 @@ impl RequestIds {
             return Ok(PooledRequestId { owner: None, id });
         }
         let free = self.free.lock().pop();
-        let new = || RequestId { client: self.random.next_u64().max(1), serial: 0 };
-        let last = free.unwrap_or_else(new);
+        let last = free.unwrap_or_else(|| RequestId { client: self.random.next_u64().max(1), serial: 0 });
         Ok(PooledRequestId { owner: Some(self), id: RequestId { serial: last.serial + 1, ..last } })
     }
 }
@@ -73,7 +72,8 @@ mod tests {
     #[test]
     fn concurrent_writes_have_distinct_ids() {
         let ids = RequestIds::new(Arc::new(RandomSource::new(Some(1))));
-        let (first, second) = (ids.acquire(None).unwrap(), ids.acquire(Some(RequestId::default())).unwrap());
+        let first = ids.acquire(None).unwrap();
+        let second = ids.acquire(Some(RequestId::default())).unwrap();
         let clients = (first.id.client, second.id.client);
         assert!(clients.0 != clients.1 && clients.0 != 0);
         assert_eq!((first.id.serial, second.id.serial), (1, 1));

@@ -21,7 +21,7 @@ use crate::nodes::fanout::Fanout;
 use crate::nodes::metrics::Metrics;
 use crate::nodes::node_channel::{INPROC, NodeChannel};
 use crate::nodes::node_monitor::NodeMonitor;
-use crate::nodes::placement::{CollectionView, Placement};
+use crate::nodes::placement::{PinnedPlacement, Placement};
 use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
@@ -332,18 +332,18 @@ impl Router {
     /// Returns a warning for each of `fields` that neither the schema nor any record has, and for implausible conditions.
     pub(crate) async fn field_warnings(
         &self,
-        view: &CollectionView,
+        placement: &PinnedPlacement,
         options: &ReadOptions,
         deadline: Deadline,
         fields: &RequestFields<'_>,
     ) -> Vec<String> {
-        let UncheckedFields { to_search, mut warnings } = self.fields.unchecked(view, fields);
+        let UncheckedFields { to_search, mut warnings } = self.fields.unchecked(placement, fields);
         if !to_search.is_empty() {
             // Boxed, because most requests need no calls.
-            let search = Box::pin(self.fields.search(&self.fanout, view, options, deadline, to_search));
+            let search = Box::pin(self.fields.search(&self.fanout, placement, options, deadline, to_search));
             warnings.extend(search.await);
         }
-        warnings.extend(fields.datetime_warning(&view.spec));
+        warnings.extend(fields.datetime_warning(&placement.spec));
         warnings.extend(fields.pattern_warning());
         warnings
     }

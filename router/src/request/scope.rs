@@ -406,13 +406,12 @@ impl Scope {
     /// Converts the collection names of a status to the caller's names.
     pub(crate) fn localize_status(&self, status: Status) -> Status {
         let Some(tenant) = self.namespace() else { return status };
-        let without_tenant = |text: String, kind: &str| {
-            text.replace(&format!("{kind} `{tenant}{SEPARATOR}"), &format!("{kind} `"))
-        };
-        let localize = |text: &str| ["collection", "alias"].into_iter().fold(text.to_owned(), without_tenant);
-        api_error::rewrite_status(&status, localize, "collection", |name| {
-            split_qualified_name(name).1.to_owned()
-        })
+        api_error::rewrite_status(
+            &status,
+            |text| without_tenant(text, tenant),
+            "collection",
+            |name| split_qualified_name(name).1.to_owned(),
+        )
     }
 
     /// Checks that the caller may send this request.
@@ -454,12 +453,15 @@ impl Scope {
 
     /// Removes the aliases of which the caller may not see both names, and converts the other names.
     pub(crate) fn visible_aliases(&self, aliases: BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let local = |name: String| {
-            if self.namespace().is_some() { split_qualified_name(&name).1.to_owned() } else { name }
-        };
         let visible =
             aliases.into_iter().filter(|(alias, collection)| self.can_see(alias) && self.can_see(collection));
-        visible.map(|(alias, collection)| (local(alias), local(collection))).collect()
+        visible
+            .map(|(alias, collection)| (self.without_namespace(alias), self.without_namespace(collection)))
+            .collect()
+    }
+
+    fn without_namespace(&self, name: String) -> String {
+        if self.namespace().is_some() { split_qualified_name(&name).1.to_owned() } else { name }
     }
 
     /// The collection name for the audit log, if the call is one that the log contains.
@@ -477,4 +479,11 @@ impl Scope {
             call.record_outcome(collection, outcome);
         }
     }
+}
+
+/// Removes the tenant from the names of collections and aliases in an error message.
+fn without_tenant(text: &str, tenant: &str) -> String {
+    ["collection", "alias"].into_iter().fold(text.to_owned(), |text, kind| {
+        text.replace(&format!("{kind} `{tenant}{SEPARATOR}"), &format!("{kind} `"))
+    })
 }

@@ -68,7 +68,8 @@ impl SlowQueries {
             return None;
         }
         let RequestTarget::Collection(collection) = message.target() else { return None };
-        let (collection, filter) = (collection.to_owned(), message.filter().map(v1::Filter::encode_to_vec));
+        let collection = collection.to_owned();
+        let filter = message.filter().map(v1::Filter::encode_to_vec);
         let hides_plan = message.explain_mut().is_some_and(|explain| !std::mem::replace(explain, true));
         Some(ObservedQuery { operation, collection, filter, threshold, hides_plan })
     }
@@ -190,7 +191,8 @@ impl LineCounter {
         let current = self.interval_end.filter(|end| now < *end);
         let interval_end = current.unwrap_or(now + INTERVAL);
         if current.is_none() {
-            (self.interval_end, self.written) = (Some(interval_end), 0);
+            self.interval_end = Some(interval_end);
+            self.written = 0;
         }
         if self.written < LINES_MAX {
             self.written += 1;
@@ -269,7 +271,8 @@ mod tests {
 
     #[test]
     fn lines_are_limited_per_interval() {
-        let (mut lines, start) = (LineCounter::default(), Instant::now());
+        let mut lines = LineCounter::default();
+        let start = Instant::now();
         let end = start + INTERVAL;
         for _ in 0..LINES_MAX {
             assert_eq!(lines.admit(start), LineAdmission::Write);

@@ -70,10 +70,10 @@ impl TenantIdentity {
         let name = &caller.name;
         match &caller.tenant {
             Some(tenant) => {
-                let invalid = |violation| ApiError::PermissionDenied(format!("{name}: {violation}"));
-                check_tenant("tenant", tenant).map_err(invalid)?;
-                let (tenant, class, isolation) = (tenant.clone(), caller.class, settings.isolation);
-                Ok(Some(TenantIdentity { tenant, class, isolation }))
+                check_tenant("tenant", tenant)
+                    .map_err(|violation| ApiError::PermissionDenied(format!("{name}: {violation}")))?;
+                let tenant = tenant.clone();
+                Ok(Some(TenantIdentity { tenant, class: caller.class, isolation: settings.isolation }))
             }
             // Administrators also have this right.
             None if caller.has_right_on_all(Right::Backup) => Ok(None),
@@ -126,12 +126,11 @@ pub(crate) struct TenantPermit(#[expect(dead_code, reason = "is held")] OwnedSem
 impl Tenants {
     /// Creates the state for a router with these limits.
     pub fn new(settings: Option<TenantSettings>, metrics: TenantMetrics, limits: &Limits) -> Tenants {
-        let share = |count: usize| (count / SHARE_DIVISOR).clamp(1, Semaphore::MAX_PERMITS);
         Tenants {
             settings,
             metrics,
             states: Mutex::default(),
-            share: (share(limits.running_max), share(limits.waiting_max)),
+            share: (tenant_share(limits.running_max), tenant_share(limits.waiting_max)),
         }
     }
 
@@ -149,12 +148,11 @@ impl Tenants {
             states.retain(|_, state| Arc::strong_count(state) > 1);
         }
         let permits = Arc::new(Semaphore::new(self.share.0));
-        let (waiting, delayed_refusals) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let new = Arc::new(TenantState {
             request_budget: RequestBudget::default(),
             permits,
-            waiting,
-            delayed_refusals,
+            waiting: AtomicUsize::new(0),
+            delayed_refusals: AtomicUsize::new(0),
         });
         states.insert(tenant.to_owned(), new.clone());
         new
@@ -175,7 +173,7 @@ impl Tenants {
         let (Some(member), Some(settings)) = (member, &self.settings) else { return Ok(()) };
         let state = self.tenant_state(&member.tenant);
         let limits = settings.classes.limits(member.class);
-        let lease_client = LeaseClient { fanout, member, by: deadline };
+        let lease_client = LeaseClient { fanout, member, deadline };
         if arrival == Arrival::Admitted {
             state.request_budget.overdraw(lease_client, limits.max_requests_per_minute).await?;
         } else if let Err(status) =
@@ -203,7 +201,7 @@ impl Tenants {
         let state = self.tenant_state(&member.tenant);
         let per_minute = settings.classes.limits(member.class).max_requests_per_minute;
         loop {
-            let lease_client = LeaseClient { fanout, member, by: Deadline::after(timeout) };
+            let lease_client = LeaseClient { fanout, member, deadline: Deadline::after(timeout) };
             match state.request_budget.take(lease_client, per_minute).await? {
                 Ok(()) => break,
                 Err(retry_after) => tokio::time::sleep(retry_after).await,
@@ -231,8 +229,10 @@ impl Tenants {
         }
         let waiting = WaitingCount::new(&state.waiting);
         if arrival == Arrival::New && waiting.before >= self.share.1 {
-            let (limit, max) = (TenantLimit::Concurrency, self.share.0 as u64);
-            let (tenant, retry_after) = (member.tenant.clone(), limit.retry_after());
+            let limit = TenantLimit::Concurrency;
+            let max = self.share.0 as u64;
+            let tenant = member.tenant.clone();
+            let retry_after = limit.retry_after();
             return Err(ApiError::TenantLimitReached { tenant, limit, max, retry_after }.into());
         }
         match tokio::time::timeout_at(deadline.at(), state.permits.clone().acquire_owned()).await {
@@ -250,6 +250,10 @@ impl Tenants {
             self.metrics.record_rejection(&member.tenant, status);
         }
     }
+}
+
+fn tenant_share(count: usize) -> usize {
+    (count / SHARE_DIVISOR).clamp(1, Semaphore::MAX_PERMITS)
 }
 
 /// Counts one waiting request until it is dropped.

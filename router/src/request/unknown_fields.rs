@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::{datetime_warning, pattern_warning};
 
@@ -179,17 +179,22 @@ enum FieldPresence {
 
 impl FieldChecker {
     /// Returns the fields that are neither declared nor known, at most [`UNKNOWN_FIELDS_MAX`].
-    pub(crate) fn unchecked(&self, view: &CollectionView, fields: &RequestFields<'_>) -> UncheckedFields {
-        let is_undeclared = |(name, _): &(&&str, &bool)| !is_declared(&view.spec.fields, name);
-        let mut undeclared = fields.paths.iter().filter(is_undeclared).peekable();
+    pub(crate) fn unchecked(
+        &self,
+        placement: &PinnedPlacement,
+        fields: &RequestFields<'_>,
+    ) -> UncheckedFields {
+        let undeclared = fields.paths.iter().filter(|(name, _)| !is_declared(&placement.spec.fields, name));
+        let mut undeclared = undeclared.peekable();
         let UncheckedFields { mut to_search, mut warnings } = UncheckedFields::default();
         if undeclared.peek().is_some() {
-            let (now, mut searched) = (Instant::now(), self.searched.lock());
+            let now = Instant::now();
+            let mut searched = self.searched.lock();
             for (name, is_negated) in undeclared.filter(|(name, _)| check_path("fields", name).is_ok()) {
                 if to_search.len() + warnings.len() >= UNKNOWN_FIELDS_MAX {
                     break;
                 }
-                let key = (view.id, (*name).to_owned());
+                let key = (placement.id, (*name).to_owned());
                 if searched.len() >= CACHED_MAX && !searched.contains_key(&key) {
                     searched.clear();
                 }
@@ -209,7 +214,7 @@ impl FieldChecker {
     pub(crate) async fn search(
         &self,
         fanout: &Fanout,
-        view: &CollectionView,
+        placement: &PinnedPlacement,
         options: &ReadOptions,
         deadline: Deadline,
         to_search: BTreeMap<String, bool>,
@@ -218,7 +223,7 @@ impl FieldChecker {
         // The request itself must not time out because of a warning.
         let deadline = deadline.capped(TIMEOUT.min(deadline.remaining() / 2));
         let names: Vec<String> = to_search.keys().cloned().collect();
-        let calls = call_partitions(fanout, view, options, deadline, &names);
+        let calls = call_partitions(fanout, placement, options, deadline, &names);
         let responses: Option<Vec<shard::UnknownFieldsResponse>> =
             match tokio::time::timeout_at(deadline.at(), calls).await {
                 Ok(Ok(responses)) => {
@@ -230,11 +235,11 @@ impl FieldChecker {
         let mut searched = self.searched.lock();
         let mut warnings = Vec::new();
         for (name, is_negated) in to_search {
-            let key = (view.id, name.clone());
+            let key = (placement.id, name.clone());
             let field = searched.entry(key).or_insert_with(|| SearchedField::new(now));
             field.add_pause(now, (now - started) * PAUSE_FACTOR);
             if let Some(responses) = &responses {
-                field.presence = FieldPresence::new(&name, responses, &view.spec.fields);
+                field.presence = FieldPresence::new(&name, responses, &placement.spec.fields);
                 warnings.extend(field.warning(&name, is_negated));
             }
         }
@@ -291,21 +296,21 @@ impl FieldPresence {
 
 /// Returns whether the collection declares the field or a field within it.
 fn is_declared(declared: &BTreeMap<String, FieldType>, name: &str) -> bool {
-    let is_within = |path: &String| path.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
-    declared.contains_key(name) || declared.keys().any(is_within)
+    declared.contains_key(name)
+        || declared.keys().any(|path| path.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
 }
 
 async fn call_partitions(
     fanout: &Fanout,
-    view: &CollectionView,
+    placement: &PinnedPlacement,
     options: &ReadOptions,
     deadline: Deadline,
     fields: &[String],
 ) -> Result<Vec<Result<PartitionResponse<shard::UnknownFieldsResponse>, tonic::Status>>, CallError> {
-    let calls = view.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
+    let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
         let partition_call = PartitionCall {
             operation: "unknown_fields",
-            view,
+            placement,
             partition: partition.id,
             replicas: ReplicaSelector::AllowedBy(options),
             deadline,
@@ -339,7 +344,8 @@ mod tests {
                 .unwrap();
         let inner = v1::Aggregation { field: "h".into(), ..Default::default() };
         let outer = v1::Aggregation { aggregations: [("x".to_owned(), inner)].into(), ..Default::default() };
-        let (filter, aggregations) = (filter_to_wire(&filter), [("y".to_owned(), outer)].into());
+        let filter = filter_to_wire(&filter);
+        let aggregations = [("y".to_owned(), outer)].into();
         let paths = ["g", "", "e"].map(str::to_owned);
         let fields = RequestFields::of_filter(Some(&filter)).and(&paths).and_aggregations(&aggregations);
         let expected = [

@@ -6,24 +6,28 @@ use tonic::{Request, Response, Status};
 
 use super::PublicApi;
 use crate::admin::backups;
-use crate::admin::backups::NodeBackups;
+use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
 
 /// Forwards a request to the method of the same name of a node.
 macro_rules! forward {
     ($api:ident . $method:ident ($request:ident), $name:literal, $node:expr) => {{
         let node = $node;
-        let send = |mut node: NodeBackups, request| async move { node.$method(request).await };
-        let work = |message, deadline| backups::forward(&$api.0, node, message, deadline, send);
-        $api.0.run(Operation::background($name), $request, work).await
+        $api.0
+            .run(Operation::background($name), $request, |message, deadline| {
+                backups::forward(&$api.0, node, message, deadline, rpc!($method))
+            })
+            .await
     }};
 }
 
 #[tonic::async_trait]
 impl Backups for PublicApi {
     async fn cut(&self, request: Request<v1::CutRequest>) -> Result<Response<v1::ConsistentCut>, Status> {
-        let work = |message, deadline| backups::cut(&self.0, message, deadline);
-        self.0.run(Operation::system("backup_cut"), request, work).await
+        let response = self.0.run(Operation::system("backup_cut"), request, |message, deadline| {
+            backups::cut(&self.0, message, deadline)
+        });
+        response.await
     }
 
     async fn keep(
@@ -60,13 +64,13 @@ impl Backups for PublicApi {
         request: Request<v1::CommitRestoreRequest>,
     ) -> Result<Response<v1::CommitRestoreResponse>, Status> {
         let node = request.get_ref().nodes.first().copied().unwrap_or_default();
-        let send = |mut node: NodeBackups, request| async move { node.commit(request).await };
-        let work = |message, deadline| async move {
-            let response = backups::forward(&self.0, node, message, deadline, send).await?;
-            // The caller's next request must find the collection.
-            self.0.placement.refresh(deadline).await?;
-            Ok(response)
-        };
-        self.0.run(Operation::change("restore_commit"), request, work).await
+        let response =
+            self.0.run(Operation::change("restore_commit"), request, |message, deadline| async move {
+                let response = backups::forward(&self.0, node, message, deadline, rpc!(commit)).await?;
+                // The caller's next request must find the collection.
+                self.0.placement.refresh(deadline).await?;
+                Ok(response)
+            });
+        response.await
     }
 }

@@ -20,78 +20,80 @@ impl Cluster for PublicApi {
         request: Request<v1::DescribeRequest>,
     ) -> Result<Response<v1::DescribeResponse>, Status> {
         let scope = self.0.scope(&request)?;
-        let work = |_, deadline| async move {
+        let response = self.0.run(Operation::system("describe"), request, |_, deadline| async move {
             let placement =
                 Some(scope.visible_map(map_to_wire(&*self.0.placement.wait_for_map(deadline).await?)));
             Ok(v1::DescribeResponse { placement, version: env!("CARGO_PKG_VERSION").to_owned() })
-        };
-        self.0.run(Operation::system("describe"), request, work).await
+        });
+        response.await
     }
 
     async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanResponse>, Status> {
-        self.0
-            .run(Operation::system("plan"), request, |plan, deadline| {
-                crate::admin::cluster::plan(&self.0, plan, deadline)
-            })
-            .await
+        let response = self.0.run(Operation::system("plan"), request, |plan, deadline| {
+            crate::admin::cluster::plan(&self.0, plan, deadline)
+        });
+        response.await
     }
 
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
-        self.0
-            .run(Operation::change("apply"), request, |apply, deadline| {
-                crate::admin::cluster::apply(&self.0, apply, deadline)
-            })
-            .await
+        let response = self.0.run(Operation::change("apply"), request, |apply, deadline| {
+            crate::admin::cluster::apply(&self.0, apply, deadline)
+        });
+        response.await
     }
 
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesResponse>, Status> {
         let scope = self.0.scope(&request)?;
-        let work = |moves, deadline| async move {
+        let response = self.0.run(Operation::system("moves"), request, |moves, deadline| async move {
             let mut response = crate::admin::cluster::moves(&self.0, moves, deadline).await?;
             response.moves.retain(|moved| scope.can_see(&moved.collection));
             Ok(response)
-        };
-        self.0.run(Operation::system("moves"), request, work).await
+        });
+        response.await
     }
 
     async fn control(
         &self,
         request: Request<v1::ControlRequest>,
     ) -> Result<Response<v1::ControlResponse>, Status> {
-        self.0
-            .run(Operation::change("control"), request, |control, deadline| {
-                crate::admin::cluster::control(&self.0, control, deadline)
-            })
-            .await
+        let response = self.0.run(Operation::change("control"), request, |control, deadline| {
+            crate::admin::cluster::control(&self.0, control, deadline)
+        });
+        response.await
     }
 
     async fn status(
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        let work = |status, deadline| crate::admin::cluster::status(&self.0, status, deadline);
-        self.0.run(Operation::system("status"), request, work).await
+        let response = self.0.run(Operation::system("status"), request, |status, deadline| {
+            crate::admin::cluster::status(&self.0, status, deadline)
+        });
+        response.await
     }
 
     async fn nodes(&self, request: Request<v1::NodesRequest>) -> Result<Response<v1::NodesResponse>, Status> {
-        let work = |_, deadline| crate::admin::cluster::nodes(&self.0, deadline);
-        self.0.run(Operation::system("nodes"), request, work).await
+        let response = self.0.run(Operation::system("nodes"), request, |_, deadline| {
+            crate::admin::cluster::nodes(&self.0, deadline)
+        });
+        response.await
     }
 
     async fn scale(&self, request: Request<v1::ScaleRequest>) -> Result<Response<v1::ScaleResponse>, Status> {
-        self.0
-            .run(Operation::change("scale"), request, |scale, deadline| {
-                crate::admin::cluster::scale(&self.0, scale, deadline)
-            })
-            .await
+        let response = self.0.run(Operation::change("scale"), request, |scale, deadline| {
+            crate::admin::cluster::scale(&self.0, scale, deadline)
+        });
+        response.await
     }
 
     async fn operate(
         &self,
         request: Request<v1::OperateRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        let work = |operate, deadline| crate::admin::cluster::operate(&self.0, operate, deadline);
-        self.0.run(Operation::system("operate"), request, work).await
+        let response = self.0.run(Operation::system("operate"), request, |operate, deadline| {
+            crate::admin::cluster::operate(&self.0, operate, deadline)
+        });
+        response.await
     }
 
     type VerifyStream = BoxStream<'static, Result<v1::VerifyResponse, Status>>;
@@ -126,10 +128,10 @@ impl Cluster for PublicApi {
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageResponse>, Status> {
         let scope = self.0.scope(&request)?;
-        let work = |usage, deadline| async move {
+        let response = self.0.run(Operation::system("usage"), request, |usage, deadline| async move {
             crate::admin::usage::usage(&self.0, usage, &scope, deadline).await
-        };
-        self.0.run(Operation::system("usage"), request, work).await
+        });
+        response.await
     }
 
     type WatchStream = BoxStream<'static, Result<v1::PlacementMap, Status>>;

@@ -17,18 +17,21 @@ impl Collections for PublicApi {
     ) -> Result<Response<v1::CreateCollectionResponse>, Status> {
         let scope = self.0.scope(&request)?;
         let tenancy = scope.member().map(TenantIdentity::tenancy);
-        let work = |message, deadline| collections::create(&self.0, message, tenancy, deadline);
-        self.0.run(Operation::change("create_collection"), request, work).await
+        let response = self.0.run(Operation::change("create_collection"), request, |message, deadline| {
+            collections::create(&self.0, message, tenancy, deadline)
+        });
+        response.await
     }
 
     async fn get(
         &self,
         request: Request<v1::GetCollectionRequest>,
     ) -> Result<Response<v1::GetCollectionResponse>, Status> {
-        let work = |message: v1::GetCollectionRequest, deadline| async move {
-            crate::admin::status::collection_status(&self.0, &message.name, deadline).await
-        };
-        self.0.run(Operation::system("get_collection"), request, work).await
+        let response =
+            self.0.run(Operation::system("get_collection"), request, |message, deadline| async move {
+                crate::admin::status::collection_status(&self.0, &message.name, deadline).await
+            });
+        response.await
     }
 
     async fn list(
@@ -36,24 +39,23 @@ impl Collections for PublicApi {
         request: Request<v1::ListCollectionsRequest>,
     ) -> Result<Response<v1::ListCollectionsResponse>, Status> {
         let scope = self.0.scope(&request)?;
-        let work = |_, deadline| async move {
+        let response = self.0.run(Operation::system("list_collections"), request, |_, deadline| async move {
             let mut response = collections::list(&self.0, deadline).await?;
             response.collections.retain(|c| c.spec.as_ref().is_some_and(|spec| scope.can_see(&spec.name)));
             response.aliases = scope.visible_aliases(response.aliases);
             Ok(response)
-        };
-        self.0.run(Operation::system("list_collections"), request, work).await
+        });
+        response.await
     }
 
     async fn update(
         &self,
         request: Request<v1::UpdateCollectionRequest>,
     ) -> Result<Response<v1::UpdateCollectionResponse>, Status> {
-        self.0
-            .run(Operation::change("update_collection"), request, |message, deadline| {
-                collections::update(&self.0, message, deadline)
-            })
-            .await
+        let response = self.0.run(Operation::change("update_collection"), request, |message, deadline| {
+            collections::update(&self.0, message, deadline)
+        });
+        response.await
     }
 
     async fn update_aliases(
@@ -61,26 +63,30 @@ impl Collections for PublicApi {
         request: Request<v1::UpdateAliasesRequest>,
     ) -> Result<Response<v1::UpdateAliasesResponse>, Status> {
         let scope = self.0.scope(&request)?;
-        let work = |message, deadline| collections::update_aliases(&self.0, &scope, message, deadline);
-        self.0.run(Operation::change("update_aliases"), request, work).await
+        let response = self.0.run(Operation::change("update_aliases"), request, |message, deadline| {
+            collections::update_aliases(&self.0, &scope, message, deadline)
+        });
+        response.await
     }
 
     async fn compact(
         &self,
         request: Request<v1::CompactCollectionRequest>,
     ) -> Result<Response<v1::CompactCollectionResponse>, Status> {
-        let work = |message, deadline| compaction::compact(&self.0, message, deadline);
-        self.0.run(Operation::background("compact_collection"), request, work).await
+        let response =
+            self.0.run(Operation::background("compact_collection"), request, |message, deadline| {
+                compaction::compact(&self.0, message, deadline)
+            });
+        response.await
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteCollectionRequest>,
     ) -> Result<Response<v1::DeleteCollectionResponse>, Status> {
-        self.0
-            .run(Operation::change("delete_collection"), request, |message, deadline| {
-                collections::delete(&self.0, message, deadline)
-            })
-            .await
+        let response = self.0.run(Operation::change("delete_collection"), request, |message, deadline| {
+            collections::delete(&self.0, message, deadline)
+        });
+        response.await
     }
 }

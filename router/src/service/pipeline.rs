@@ -42,19 +42,21 @@ pub(crate) fn responses(
         let _ = tokio::time::timeout(AGE_MAX, drained).await;
     };
     let scope = Arc::new(scope);
-    let respond = move |request: Result<v1::PipelineRequest, Status>| {
-        let (router, scope) = (router.clone(), scope.clone());
-        let is_search = request.as_ref().is_ok_and(|r| matches!(r.request, Some(Request::Search(_))));
-        let memory = RequestAccount::take_request_memory();
-        let response = async move {
-            let _memory = memory;
-            let response = run_read(&router, &scope, request?).await;
-            let response = response.unwrap_or_else(|status| Answer::Failure(failure(&status)));
-            Ok::<_, Status>(PipelineResponse { answer: Some(response) })
-        };
-        Box::pin(async move { if is_search { run_on_task(response).await } else { response.await } })
-    };
-    requests.take_until(Box::pin(stream_end)).map(respond).buffered(CONCURRENT_READS_MAX)
+    let responses =
+        requests.take_until(Box::pin(stream_end)).map(move |request: Result<v1::PipelineRequest, Status>| {
+            let router = router.clone();
+            let scope = scope.clone();
+            let is_search = request.as_ref().is_ok_and(|r| matches!(r.request, Some(Request::Search(_))));
+            let memory = RequestAccount::take_request_memory();
+            let response = async move {
+                let _memory = memory;
+                let response = run_read(&router, &scope, request?).await;
+                let response = response.unwrap_or_else(|status| Answer::Failure(failure(&status)));
+                Ok::<_, Status>(PipelineResponse { answer: Some(response) })
+            };
+            Box::pin(async move { if is_search { run_on_task(response).await } else { response.await } })
+        });
+    responses.buffered(CONCURRENT_READS_MAX)
 }
 
 async fn run_read(

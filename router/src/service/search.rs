@@ -13,26 +13,28 @@ impl Search for PublicApi {
         &self,
         request: Request<v1::SearchRequest>,
     ) -> Result<Response<passed::SearchResponse>, Status> {
-        self.0
-            .run(Operation::read("search"), request, |message, deadline| {
-                crate::query::search::search(&self.0, message, deadline)
-            })
-            .await
+        let response = self.0.run(Operation::read("search"), request, |message, deadline| {
+            crate::query::search::search(&self.0, message, deadline)
+        });
+        response.await
     }
 
     async fn query(
         &self,
         request: Request<v1::QueryRequest>,
     ) -> Result<Response<passed::SearchResponse>, Status> {
-        let work = |message, deadline| crate::query::search::run(&self.0, message, deadline, None);
-        self.0.run(Operation::read("query"), request, work).await
+        let response = self.0.run(Operation::read("query"), request, |message, deadline| {
+            crate::query::search::run(&self.0, message, deadline, None)
+        });
+        response.await
     }
 
     async fn search_batch(
         &self,
         request: Request<v1::SearchBatchRequest>,
     ) -> Result<Response<passed::SearchBatchResponse>, Status> {
-        let (scope, deadline) = (self.0.scope(&request)?, self.0.deadline(request.metadata()));
+        let scope = self.0.scope(&request)?;
+        let deadline = self.0.deadline(request.metadata());
         crate::query::search_batch::search_batch(&self.0, &scope, request.into_inner(), deadline)
             .await
             .map(Response::new)

@@ -147,7 +147,8 @@ fn serve_and_drain(
         set_health(&health, ServingStatus::NotServing).await;
         let routes = routes(&router, &health, &options)?;
         let (closing, closed) = watch::channel(false);
-        let (readiness, outage) = (router.placement.readiness(), router.monitor.outage());
+        let readiness = router.placement.readiness();
+        let outage = router.monitor.outage();
         let stop = async move {
             follow_readiness(&health, readiness, outage, shutdown).await;
             set_health(&health, ServingStatus::NotServing).await;
@@ -226,13 +227,9 @@ fn routes(
     let health = tonic_health::pb::health_server::HealthServer::new(
         tonic_health::server::HealthService::from_health_reporter(health.clone()),
     );
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(flotilla_proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
+    let reflection = reflection_builder().build_v1()?;
     // The Python package grpcio-reflection only supports v1alpha.
-    let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
+    let reflection_alpha = reflection_builder().build_v1alpha()?;
     let authenticator = options.authenticator.clone();
     let has_authentication = authenticator.is_some();
     let check = move |request: axum::extract::Request| {
@@ -259,6 +256,12 @@ fn routes(
     })
 }
 
+fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
+    tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(flotilla_proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+}
+
 /// Answers calls that the access rules allow but that only other ports serve. The port adds the reason.
 async fn unimplemented() -> axum::http::Response<tonic::body::Body> {
     tonic::Status::unimplemented("").into_http()
@@ -267,9 +270,11 @@ async fn unimplemented() -> axum::http::Response<tonic::body::Body> {
 fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
     let authenticator = options.authenticator.clone().filter(|_| !options.metrics_open);
     let metrics = router.metrics.clone();
-    let (placement, readiness) = (router.placement.clone(), router.placement.readiness());
-    let (draining, outage) = (router.draining(), router.monitor.outage());
-    let metrics_page = move |request: axum::extract::Request| async move {
+    let placement = router.placement.clone();
+    let readiness = router.placement.readiness();
+    let draining = router.draining();
+    let outage = router.monitor.outage();
+    let metrics_page = get(move |request: axum::extract::Request| async move {
         if let Err(error) = check_metrics_access(authenticator.as_deref(), &request) {
             return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
         }
@@ -277,22 +282,25 @@ fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
             Ok((kind, body)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], body),
             Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n")),
         }
-    };
-    let ready_page = move || async move {
-        let unavailable = |reason: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
+    });
+    let ready_page = get(move || async move {
         let Outage { is_total, reason } = outage.borrow().clone();
         match (*readiness.borrow(), *draining.borrow()) {
-            (_, true) => unavailable("shutting down"),
-            (false, false) => unavailable(&placement.failure_text()),
-            (true, false) if is_total => unavailable(&format!("{reason}; only {ANY_READS}")),
+            (_, true) => not_ready("shutting down"),
+            (false, false) => not_ready(&placement.failure_text()),
+            (true, false) if is_total => not_ready(&format!("{reason}; only {ANY_READS}")),
             (true, false) if reason.is_empty() => (StatusCode::OK, "ready\n".to_owned()),
             (true, false) => (StatusCode::OK, format!("ready, but {reason}\n")),
         }
-    };
+    });
     flotilla_port::pages::index(options.http_api.as_ref().map(|http_api| http_api.version()))
-        .route("/metrics", get(metrics_page))
+        .route("/metrics", metrics_page)
         .route("/livez", get(|| async { "alive\n" }))
-        .route("/readyz", get(ready_page))
+        .route("/readyz", ready_page)
+}
+
+fn not_ready(reason: &str) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
 }
 
 /// Checks that an HTTP request may change the cluster: the caller must be an administrator of all collections, without a

@@ -86,7 +86,8 @@ impl Drop for Cluster {
 }
 
 fn read(consistency: Consistency, preference: ReadPreference) -> v1::ReadOptions {
-    let (consistency, preference) = (consistency.into(), preference.into());
+    let consistency = consistency.into();
+    let preference = preference.into();
     v1::ReadOptions { consistency, preference, ..Default::default() }
 }
 

@@ -250,7 +250,9 @@ impl FakeNode {
     ) -> Result<(CollectionPlacement, PartitionId), Status> {
         let target = target.cloned().unwrap();
         let timeout = request.metadata().get("grpc-timeout").map(|t| t.to_str().unwrap().to_owned());
-        let (partition, epoch, fresh) = (target.partition, target.epoch, target.fresh);
+        let partition = target.partition;
+        let epoch = target.epoch;
+        let fresh = target.fresh;
         self.0.seen.lock().push(ReceivedCall { operation, epoch, timeout, view, partition, fresh });
         self.apply_fault(operation).await?;
         if view > 0 && self.0.refused_views.lock().contains(&PartitionId(partition)) {
@@ -449,7 +451,8 @@ impl Shard for FakeNode {
         let store = stores.entry(partition).or_default();
         let key = |key: v1::Key| key_from_wire("k", Some(key)).unwrap();
         let found = message.keys.into_iter().filter_map(|k| store.records.get(&key(k)).cloned());
-        let (with_payload, with_vectors) = (message.with_payload, message.with_vectors);
+        let with_payload = message.with_payload;
+        let with_vectors = message.with_vectors;
         let records = found.map(|r| wire(r, with_payload, with_vectors, &message.fields)).collect();
         Ok(Response::new(shard::GetResponse { records, log_index: store.log_index }))
     }

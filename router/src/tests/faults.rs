@@ -76,7 +76,8 @@ async fn scan_stream_survives_map_change() {
 async fn scan_keeps_its_views_until_keys_move() {
     let mut harness = TestRouter::with_records(300).await;
     let mut request = scan(50);
-    let (mut keys, mut changes) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut changes = Vec::new();
     for page in 0.. {
         match page {
             // A replacement begins a new epoch and moves no keys.
@@ -304,7 +305,8 @@ async fn named_leader_is_cached() {
 async fn node_without_newer_placement_is_skipped() {
     let (fakes, mut records) = two_nodes().await;
     let placement = fakes[0].map().collections[0].clone();
-    let (seen, current) = (placement.epoch.0, placement.epoch.0);
+    let seen = placement.epoch.0;
+    let current = placement.epoch.0;
     let placement = Some(Box::new(placement_to_wire(&placement)));
     let refusal = ApiError::StaleEpoch { seen, current, placement };
     (0..100).for_each(|_| fakes[0].fault("count", Fault::Refuse(refusal.clone())));

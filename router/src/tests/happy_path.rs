@@ -204,7 +204,8 @@ async fn scan_pages_and_stream_return_all_records() {
     assert_eq!(keys, (0..625).map(|n| n * 4 + 3).collect::<Vec<u64>>());
 
     let mut stream = harness.records.scan_stream(scan(1_234)).await.unwrap().into_inner();
-    let (mut count, mut last) = (0, String::new());
+    let mut count = 0;
+    let mut last = String::new();
     while let Some(page) = stream.message().await.unwrap() {
         count += page.records.len();
         last = page.next;

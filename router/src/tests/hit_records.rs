@@ -41,7 +41,8 @@ async fn search(harness: &mut TestRouter, request: v1::SearchRequest) -> v1::Sea
 
 #[tokio::test]
 async fn single_partition_returns_records_with_hits() {
-    let (mut one, mut three) = (new_harness(1, 60).await, new_harness(3, 60).await);
+    let mut one = new_harness(1, 60).await;
+    let mut three = new_harness(3, 60).await;
     for request in requests() {
         let single = search(&mut one, request.clone()).await;
         assert!(!single.hits.is_empty(), "{request:?}");
@@ -53,7 +54,8 @@ async fn single_partition_returns_records_with_hits() {
 
 #[tokio::test]
 async fn records_omitted_by_the_search_are_fetched() {
-    let (mut one, mut three) = (new_harness(1, 60).await, new_harness(3, 60).await);
+    let mut one = new_harness(1, 60).await;
+    let mut three = new_harness(3, 60).await;
     for (calls, request) in (1..).zip(requests().into_iter().skip(1)) {
         let request = v1::SearchRequest { limit: Some(25), score_threshold: None, ..request };
         let single = search(&mut one, request.clone()).await;

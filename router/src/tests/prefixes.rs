@@ -46,7 +46,9 @@ fn partition_counts(coverage: Option<v1::Coverage>) -> (u32, u32) {
 
 /// Returns all keys with a prefix, read in pages, and how many partitions were called and answered.
 async fn paged(harness: &mut TestRouter, prefix: &str, limit: u32) -> (Vec<String>, BTreeSet<(u32, u32)>) {
-    let (mut request, mut keys, mut coverages) = (prefix_scan(prefix, limit), Vec::new(), BTreeSet::new());
+    let mut request = prefix_scan(prefix, limit);
+    let mut keys = Vec::new();
+    let mut coverages = BTreeSet::new();
     loop {
         let page = harness.records.scan(request.clone()).await.unwrap().into_inner();
         keys.extend(page.records.iter().map(text));

@@ -234,7 +234,8 @@ async fn tenant_concurrency_is_limited() {
     };
     let first = spawn_count(&harness.records);
     until(|| !harness.fake.seen("count").is_empty()).await;
-    let (second, third) = (spawn_count(&harness.records), spawn_count(&harness.records));
+    let second = spawn_count(&harness.records);
+    let third = spawn_count(&harness.records);
     let (error, waiting) = match futures::future::select(second, third).await {
         futures::future::Either::Left((ended, other)) => (ended, other),
         futures::future::Either::Right((ended, other)) => (ended, other),

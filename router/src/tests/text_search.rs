@@ -43,7 +43,8 @@ pub(super) fn text_query(query: &str) -> v1::TextQuery {
 }
 
 pub(super) fn search_text(text: v1::TextQuery, limit: u32) -> v1::SearchRequest {
-    let (collection, text) = ("vms".into(), Some(text));
+    let collection = "vms".into();
+    let text = Some(text);
     v1::SearchRequest { collection, text, limit: Some(limit), explain: true, ..Default::default() }
 }
 
@@ -58,7 +59,8 @@ fn keys(response: &v1::SearchResponse) -> Vec<u64> {
 
 #[tokio::test]
 async fn scores_are_independent_of_partitioning() {
-    let (mut one, mut four) = (new_harness(1, 200).await, new_harness(4, 200).await);
+    let mut one = new_harness(1, 200).await;
+    let mut four = new_harness(4, 200).await;
     let queries = [
         text_query("disk"),
         text_query("disk full host"),

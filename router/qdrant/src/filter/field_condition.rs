@@ -274,16 +274,15 @@ impl TestedField {
     }
 
     fn range(&self, from: Option<Bounded>, to: Option<Bounded>) -> v1::filter::Range {
-        let wire = |value: &Value| Some(value_to_wire(value));
         let mut range = v1::filter::Range { field: self.path.clone(), ..Default::default() };
         match from {
-            Some((value, true)) => range.gte = wire(&value),
-            Some((value, false)) => range.gt = wire(&value),
+            Some((value, true)) => range.gte = Some(value_to_wire(&value)),
+            Some((value, false)) => range.gt = Some(value_to_wire(&value)),
             None => {}
         }
         match to {
-            Some((value, true)) => range.lte = wire(&value),
-            Some((value, false)) => range.lt = wire(&value),
+            Some((value, true)) => range.lte = Some(value_to_wire(&value)),
+            Some((value, false)) => range.lt = Some(value_to_wire(&value)),
             None => {}
         }
         range
@@ -295,10 +294,11 @@ impl TestedField {
     }
 
     fn one_of(&self, values: &[Literal]) -> v1::Filter {
-        let test = |values: &[v1::Value]| {
-            filter(Kind::In(v1::filter::In { field: self.path.clone(), values: values.to_vec() }))
-        };
-        any(self.fitting(values).chunks(FILTER_VALUES_MAX).map(test).collect())
+        let values = self.fitting(values);
+        let lists = values.chunks(FILTER_VALUES_MAX).map(<[_]>::to_vec);
+        any(lists
+            .map(|values| filter(Kind::In(v1::filter::In { field: self.path.clone(), values })))
+            .collect())
     }
 
     /// The field has a value other than these.
@@ -332,20 +332,22 @@ impl Match {
         if has_several(&is_present) {
             return Err(Failure::bad_input("`match` has one member: use one condition for each test"));
         }
-        let path = || field.path.clone();
-        let words =
-            |query, any| field.test_texts(Kind::Match(v1::filter::Match { field: path(), query, any }));
+        let path = field.path.clone();
         Ok(match self {
             Match { value: Some(value), .. } => field.one_of(&[value]),
             Match { any: Some(values), .. } => field.one_of(&values.0),
             Match { except: Some(values), .. } => field.except(&values.0),
-            Match { text: Some(query), .. } => words(query, false),
-            Match { text_any: Some(query), .. } => words(query, true),
+            Match { text: Some(query), .. } => {
+                field.test_texts(Kind::Match(v1::filter::Match { field: path, query, any: false }))
+            }
+            Match { text_any: Some(query), .. } => {
+                field.test_texts(Kind::Match(v1::filter::Match { field: path, query, any: true }))
+            }
             Match { phrase: Some(query), .. } => {
-                field.test_texts(Kind::Phrase(v1::filter::Phrase { field: path(), query }))
+                field.test_texts(Kind::Phrase(v1::filter::Phrase { field: path, query }))
             }
             Match { prefix: Some(prefix), .. } => {
-                field.test_texts(Kind::Prefix(v1::filter::Prefix { field: path(), prefix }))
+                field.test_texts(Kind::Prefix(v1::filter::Prefix { field: path, prefix }))
             }
             Match { substring: Some(part), .. } => {
                 let mut pattern = "*".to_owned();
@@ -355,7 +357,7 @@ impl Match {
                     }
                     pattern.push(c);
                 }
-                field.test_texts(Kind::Glob(v1::filter::Glob { field: path(), pattern: pattern + "*" }))
+                field.test_texts(Kind::Glob(v1::filter::Glob { field: path, pattern: pattern + "*" }))
             }
             Match { .. } => return Err(Failure::invalid("filter", "`match` has no value")),
         })
@@ -367,9 +369,10 @@ impl Range {
     fn convert(self, field: &TestedField, has_datetimes: bool) -> v1::Filter {
         let [gt, gte, lt, lte] = [self.gt, self.gte, self.lt, self.lte]
             .map(|bound| if has_datetimes { bound.map(Bound::with_microseconds) } else { bound });
-        let (from, to) = (stricter(gt, gte, Ordering::Greater), stricter(lt, lte, Ordering::Less));
-        let is_text = |bound: &Option<Bounded>| matches!(bound, Some((Value::Text(_), _)));
-        match (is_text(&from) || is_text(&to), field.kind) {
+        let from = stricter(gt, gte, Ordering::Greater);
+        let to = stricter(lt, lte, Ordering::Less);
+        let has_text = [&from, &to].iter().any(|bound| matches!(bound, Some((Value::Text(_), _))));
+        match (has_text, field.kind) {
             (false, _) if !field.has_numbers() => never(),
             (false, _) if from.is_none() && to.is_none() => {
                 filter(Kind::Range(field.range(None, Some((Value::Float(f64::MAX), true)))))
@@ -472,9 +475,10 @@ fn read_scalar<'de, D: Deserializer<'de>>(deserializer: D, has_booleans: bool) -
         }
 
         fn visit_bool<E: Error>(self, boolean: bool) -> Result<Value, E> {
-            match self.0 {
-                true => Ok(Value::Bool(boolean)),
-                false => Err(E::invalid_type(Unexpected::Bool(boolean), &self)),
+            if self.0 {
+                Ok(Value::Bool(boolean))
+            } else {
+                Err(E::invalid_type(Unexpected::Bool(boolean), &self))
             }
         }
 

@@ -53,7 +53,9 @@ fn square(lon: f64, lat: f64, side: f64) -> Value {
 #[test]
 fn conditions_match_the_same_points_as_in_qdrant() {
     let is = |key: &str, value: Value| json!({"key": key, "match": {"value": value}});
-    let (red, five, b) = (is("c", "red".into()), is("n", 5.into()), is("tags", "b".into()));
+    let red = is("c", "red".into());
+    let five = is("n", 5.into());
+    let b = is("tags", "b".into());
     let three = json!([red, five, b]);
     for (filter, expected) in [
         (json!({}), &[1, 2, 3, 4, 5, 6, 7][..]),

@@ -82,8 +82,8 @@ fn vector_params(params: VectorParams) -> BodyValue {
 }
 
 fn hnsw_config(config: HnswConfigDiff) -> BodyValue {
-    let (m, ef_construct) = (config.m.map(BodyValue::from), config.ef_construct.map(BodyValue::from));
-    BodyValue::object([("m", m), ("ef_construct", ef_construct)])
+    let ef_construct = config.ef_construct.map(BodyValue::from);
+    BodyValue::object([("m", config.m.map(BodyValue::from)), ("ef_construct", ef_construct)])
 }
 
 fn quantization_config(config: QuantizationConfig) -> BodyValue {
@@ -321,52 +321,57 @@ impl ResponseMessage for GetCollectionInfoResponse {
 }
 
 fn collection_info(result: &Value) -> CollectionInfo {
-    let number = |path: &str| result.pointer(path).and_then(Value::as_u64);
-    let small = |path: &str| number(path).and_then(|number| u32::try_from(number).ok());
     let params = CollectionParams {
-        shard_number: small("/config/params/shard_number").unwrap_or_default(),
+        shard_number: u32_at(result, "/config/params/shard_number").unwrap_or_default(),
         on_disk_payload: true,
         vectors_config: result.pointer("/config/params/vectors").map(vectors_config),
-        replication_factor: small("/config/params/replication_factor"),
-        write_consistency_factor: small("/config/params/write_consistency_factor"),
+        replication_factor: u32_at(result, "/config/params/replication_factor"),
+        write_consistency_factor: u32_at(result, "/config/params/write_consistency_factor"),
         sparse_vectors_config: result.pointer("/config/params/sparse_vectors").map(sparse_vectors_config),
     };
     let hnsw_config = HnswConfigDiff {
-        m: number("/config/hnsw_config/m"),
-        ef_construct: number("/config/hnsw_config/ef_construct"),
-        full_scan_threshold: number("/config/hnsw_config/full_scan_threshold"),
+        m: u64_at(result, "/config/hnsw_config/m"),
+        ef_construct: u64_at(result, "/config/hnsw_config/ef_construct"),
+        full_scan_threshold: u64_at(result, "/config/hnsw_config/full_scan_threshold"),
     };
     let optimizer_config = OptimizersConfigDiff {
         deleted_threshold: result
             .pointer("/config/optimizer_config/deleted_threshold")
             .and_then(Value::as_f64),
-        vacuum_min_vector_number: number("/config/optimizer_config/vacuum_min_vector_number"),
-        default_segment_number: number("/config/optimizer_config/default_segment_number"),
-        flush_interval_sec: number("/config/optimizer_config/flush_interval_sec"),
+        vacuum_min_vector_number: u64_at(result, "/config/optimizer_config/vacuum_min_vector_number"),
+        default_segment_number: u64_at(result, "/config/optimizer_config/default_segment_number"),
+        flush_interval_sec: u64_at(result, "/config/optimizer_config/flush_interval_sec"),
     };
     let wal_config = WalConfigDiff {
-        wal_capacity_mb: number("/config/wal_config/wal_capacity_mb"),
-        wal_segments_ahead: number("/config/wal_config/wal_segments_ahead"),
-    };
-    let schema = |index: &Value| PayloadSchemaInfo {
-        // The first number means an unknown type.
-        data_type: enum_number(&index["data_type"], INDEX_TYPES).map_or(0, |kind| kind + 1),
-        points: index["points"].as_u64(),
+        wal_capacity_mb: u64_at(result, "/config/wal_config/wal_capacity_mb"),
+        wal_segments_ahead: u64_at(result, "/config/wal_config/wal_segments_ahead"),
     };
     CollectionInfo {
         status: enum_number(&result["status"], STATUSES).unwrap_or_default(),
         optimizer_status: Some(OptimizerStatus { ok: result["optimizer_status"] == "ok" }),
-        segments_count: number("/segments_count").unwrap_or_default(),
+        segments_count: u64_at(result, "/segments_count").unwrap_or_default(),
         config: Some(CollectionConfig {
             params: Some(params),
             hnsw_config: Some(hnsw_config),
             optimizer_config: Some(optimizer_config),
             wal_config: Some(wal_config),
         }),
-        payload_schema: members(&result["payload_schema"], schema),
-        points_count: number("/points_count"),
-        indexed_vectors_count: number("/indexed_vectors_count"),
+        payload_schema: members(&result["payload_schema"], |index| PayloadSchemaInfo {
+            // The first number means an unknown type.
+            data_type: enum_number(&index["data_type"], INDEX_TYPES).map_or(0, |kind| kind + 1),
+            points: index["points"].as_u64(),
+        }),
+        points_count: u64_at(result, "/points_count"),
+        indexed_vectors_count: u64_at(result, "/indexed_vectors_count"),
     }
+}
+
+fn u64_at(result: &Value, path: &str) -> Option<u64> {
+    result.pointer(path).and_then(Value::as_u64)
+}
+
+fn u32_at(result: &Value, path: &str) -> Option<u32> {
+    u64_at(result, path).and_then(|number| u32::try_from(number).ok())
 }
 
 /// Converts the members of an object.
@@ -377,18 +382,22 @@ fn members<T>(object: &Value, convert: impl Fn(&Value) -> T) -> BTreeMap<String,
 
 /// Converts the vector without a name, or the vectors by name.
 fn vectors_config(vectors: &Value) -> VectorsConfig {
-    let params = |config: &Value| VectorParams {
+    let config = if vectors["size"].is_number() {
+        Config::Params(params_message(vectors))
+    } else {
+        Config::ParamsMap(VectorParamsMap { map: members(vectors, params_message) })
+    };
+    VectorsConfig { config: Some(config) }
+}
+
+fn params_message(config: &Value) -> VectorParams {
+    VectorParams {
         size: config["size"].as_u64().unwrap_or_default(),
         distance: enum_number(&config["distance"], DISTANCES).unwrap_or_default(),
         datatype: enum_number(&config["datatype"], DATATYPES),
         multivector_config: config.get("multivector_config").map(|_| MultiVectorConfig {}),
         ..Default::default()
-    };
-    let config = match vectors["size"].is_number() {
-        true => Config::Params(params(vectors)),
-        false => Config::ParamsMap(VectorParamsMap { map: members(vectors, params) }),
-    };
-    VectorsConfig { config: Some(config) }
+    }
 }
 
 fn sparse_vectors_config(vectors: &Value) -> SparseVectorConfig {

@@ -49,8 +49,7 @@ pub(super) fn condition(condition: Condition) -> BodyValue {
 fn field_condition(field: FieldCondition) -> BodyValue {
     let numbers = field.range.map(|range| bounds([range.lt, range.gt, range.gte, range.lte]));
     let datetimes = field.datetime_range.map(|range| {
-        let text = |time: Option<prost_types::Timestamp>| time.map(|time| time.to_string());
-        bounds([text(range.lt), text(range.gt), text(range.gte), text(range.lte)])
+        bounds([range.lt, range.gt, range.gte, range.lte].map(|time| time.map(|time| time.to_string())))
     });
     let counts = field.values_count.map(|count| bounds([count.lt, count.gt, count.gte, count.lte]));
     let geo_box = field.geo_bounding_box.map(|geo_box| {
@@ -163,7 +162,8 @@ mod tests {
         };
         let texts = || RepeatedStrings { strings: vec!["x".into(), "y".into()] };
         let integers = || RepeatedIntegers { integers: vec![1, -2] };
-        let (near, far) = (GeoPoint { lon: 1.0, lat: 2.0 }, GeoPoint { lon: 3.0, lat: -4.0 });
+        let near = GeoPoint { lon: 1.0, lat: 2.0 };
+        let far = GeoPoint { lon: 3.0, lat: -4.0 };
         let range = Range { gte: Some(1.5), lt: Some(9.0), ..Default::default() };
         let geo_box = GeoBoundingBox { top_left: Some(near), bottom_right: Some(far) };
         let id = PointId { point_id_options: Some(PointIdOptions::Num(7)) };

@@ -45,7 +45,8 @@ impl RequestMessage for SearchPointGroups {
             shard_key_selector: self.shard_key_selector,
             sparse_indices: self.sparse_indices,
         };
-        let (collection, timeout) = (search.collection_name.clone(), search.timeout);
+        let collection = search.collection_name.clone();
+        let timeout = search.timeout;
         let body = BodyValue::object(search_members(search).into_iter().chain(groups));
         EndpointRequest::new(collection, timeout, body)
     }
@@ -86,7 +87,8 @@ impl RequestMessage for RecommendPointGroups {
             timeout: self.timeout,
             shard_key_selector: self.shard_key_selector,
         };
-        let (collection, timeout) = (recommend.collection_name.clone(), recommend.timeout);
+        let collection = recommend.collection_name.clone();
+        let timeout = recommend.timeout;
         let body = BodyValue::object(recommend_members(recommend).into_iter().chain(groups));
         EndpointRequest::new(collection, timeout, body)
     }
@@ -134,10 +136,6 @@ fn recommend(message: RecommendPoints) -> BodyValue {
 }
 
 fn recommend_members(message: RecommendPoints) -> [Member; 13] {
-    let examples = |ids: Vec<PointId>, vectors: Vec<Vector>| {
-        let ids = ids.into_iter().map(point_id);
-        Some(BodyValue::List(Box::new(ids.chain(vectors.into_iter().map(vector)))))
-    };
     [
         ("positive", examples(message.positive, message.positive_vectors)),
         ("negative", examples(message.negative, message.negative_vectors)),
@@ -153,6 +151,11 @@ fn recommend_members(message: RecommendPoints) -> [Member; 13] {
         ("with_vector", message.with_vectors.and_then(with_vectors)),
         ("shard_key", shard_key(message.shard_key_selector)),
     ]
+}
+
+fn examples(ids: Vec<PointId>, vectors: Vec<Vector>) -> Option<BodyValue> {
+    let ids = ids.into_iter().map(point_id);
+    Some(BodyValue::List(Box::new(ids.chain(vectors.into_iter().map(vector)))))
 }
 
 fn discover(message: DiscoverPoints) -> BodyValue {

@@ -47,7 +47,8 @@ impl RequestMessage for QueryPointGroups {
             lookup_from: self.lookup_from,
             timeout: self.timeout,
         };
-        let (collection, timeout) = (query.collection_name.clone(), query.timeout);
+        let collection = query.collection_name.clone();
+        let timeout = query.timeout;
         let body = BodyValue::object(query_members(query).into_iter().chain(groups));
         EndpointRequest::new(collection, timeout, body)
     }
@@ -124,16 +125,16 @@ pub(super) fn lookup_location(message: LookupLocation) -> BodyValue {
 }
 
 pub(super) fn order_by(message: OrderBy) -> BodyValue {
-    let first = |value| match value {
+    let start_from = message.start_from.and_then(|start| start.value).map(|value| match value {
         FirstValue::Float(float) => BodyValue::from(float),
         FirstValue::Integer(integer) => integer.into(),
         FirstValue::Timestamp(time) => time.to_string().into(),
         FirstValue::Datetime(text) => text.into(),
-    };
+    });
     BodyValue::object([
         ("key", Some(message.key.into())),
         ("direction", message.direction.map(|direction| enum_name(direction, &["asc", "desc"]))),
-        ("start_from", message.start_from.and_then(|start| start.value).map(first)),
+        ("start_from", start_from),
     ])
 }
 
@@ -210,18 +211,6 @@ fn formula(message: Formula) -> BodyValue {
 
 fn expression(message: Expression) -> BodyValue {
     let Some(operation) = message.variant else { return BodyValue::Null };
-    let operand = |name, operand: Box<Expression>| BodyValue::member(name, expression(*operand));
-    let operands = |name, operands| BodyValue::member(name, BodyValue::list(operands, expression));
-    let decay = |name, params: Box<DecayParamsExpression>| {
-        let DecayParamsExpression { x, target, scale, midpoint } = *params;
-        let params = BodyValue::object([
-            ("x", optional(x)),
-            ("target", optional(target)),
-            ("scale", scale.map(BodyValue::from)),
-            ("midpoint", midpoint.map(BodyValue::from)),
-        ]);
-        BodyValue::member(name, params)
-    };
     match operation {
         Operation::Constant(number) => number.into(),
         Operation::Variable(name) => name.into(),
@@ -232,10 +221,10 @@ fn expression(message: Expression) -> BodyValue {
         }
         Operation::Datetime(text) => BodyValue::member("datetime", text),
         Operation::DatetimeKey(key) => BodyValue::member("datetime_key", key),
-        Operation::Mult(list) => operands("mult", list.mult),
-        Operation::Sum(list) => operands("sum", list.sum),
-        Operation::Max(list) => operands("max", list.max),
-        Operation::Min(list) => operands("min", list.min),
+        Operation::Mult(list) => BodyValue::member("mult", BodyValue::list(list.mult, expression)),
+        Operation::Sum(list) => BodyValue::member("sum", BodyValue::list(list.sum, expression)),
+        Operation::Max(list) => BodyValue::member("max", BodyValue::list(list.max, expression)),
+        Operation::Min(list) => BodyValue::member("min", BodyValue::list(list.min, expression)),
         Operation::Div(division) => {
             let DivExpression { left, right, by_zero_default } = *division;
             let default = by_zero_default.map(BodyValue::from);
@@ -248,17 +237,28 @@ fn expression(message: Expression) -> BodyValue {
             let members = [("base", optional(base)), ("exponent", optional(exponent))];
             BodyValue::member("pow", BodyValue::object(members))
         }
-        Operation::Neg(inner) => operand("neg", inner),
-        Operation::Abs(inner) => operand("abs", inner),
-        Operation::Sqrt(inner) => operand("sqrt", inner),
-        Operation::Exp(inner) => operand("exp", inner),
-        Operation::Log10(inner) => operand("log10", inner),
-        Operation::Ln(inner) => operand("ln", inner),
-        Operation::Acosh(inner) => operand("acosh", inner),
-        Operation::ExpDecay(params) => decay("exp_decay", params),
-        Operation::GaussDecay(params) => decay("gauss_decay", params),
-        Operation::LinDecay(params) => decay("lin_decay", params),
+        Operation::Neg(inner) => BodyValue::member("neg", expression(*inner)),
+        Operation::Abs(inner) => BodyValue::member("abs", expression(*inner)),
+        Operation::Sqrt(inner) => BodyValue::member("sqrt", expression(*inner)),
+        Operation::Exp(inner) => BodyValue::member("exp", expression(*inner)),
+        Operation::Log10(inner) => BodyValue::member("log10", expression(*inner)),
+        Operation::Ln(inner) => BodyValue::member("ln", expression(*inner)),
+        Operation::Acosh(inner) => BodyValue::member("acosh", expression(*inner)),
+        Operation::ExpDecay(params) => decay("exp_decay", *params),
+        Operation::GaussDecay(params) => decay("gauss_decay", *params),
+        Operation::LinDecay(params) => decay("lin_decay", *params),
     }
+}
+
+fn decay(name: &'static str, params: DecayParamsExpression) -> BodyValue {
+    let DecayParamsExpression { x, target, scale, midpoint } = params;
+    let params = BodyValue::object([
+        ("x", optional(x)),
+        ("target", optional(target)),
+        ("scale", scale.map(BodyValue::from)),
+        ("midpoint", midpoint.map(BodyValue::from)),
+    ]);
+    BodyValue::member(name, params)
 }
 
 fn optional(message: Option<Box<Expression>>) -> Option<BodyValue> {

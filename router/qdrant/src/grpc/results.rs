@@ -131,11 +131,12 @@ struct PairResult {
 
 impl From<PairsResult> for SearchMatrixPairs {
     fn from(PairsResult { pairs }: PairsResult) -> SearchMatrixPairs {
-        let pair = |PairResult { a, b, score }| {
-            let (a, b) = (Some(id_message(a)), Some(id_message(b)));
-            SearchMatrixPair { a, b, score }
-        };
-        SearchMatrixPairs { pairs: pairs.into_iter().map(pair).collect() }
+        let pairs = pairs.into_iter().map(|PairResult { a, b, score }| SearchMatrixPair {
+            a: Some(id_message(a)),
+            b: Some(id_message(b)),
+            score,
+        });
+        SearchMatrixPairs { pairs: pairs.collect() }
     }
 }
 
@@ -228,7 +229,7 @@ impl ResponseMessage for FacetResponse {
     type Result = FacetResult;
 
     fn from_result(result: FacetResult, time: f64) -> FacetResponse {
-        let hit = |HitResult { value, count }| {
+        let hits = result.hits.into_iter().map(|HitResult { value, count }| {
             let variant = match value {
                 Value::Bool(boolean) => FacetKind::BoolValue(boolean),
                 Value::String(text) => FacetKind::StringValue(text),
@@ -238,8 +239,8 @@ impl ResponseMessage for FacetResponse {
                 },
             };
             FacetHit { value: Some(FacetValue { variant: Some(variant) }), count }
-        };
-        FacetResponse { hits: result.hits.into_iter().map(hit).collect(), time }
+        });
+        FacetResponse { hits: hits.collect(), time }
     }
 }
 

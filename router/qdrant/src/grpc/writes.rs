@@ -40,8 +40,9 @@ pub(super) struct EncodedUpsert {
 impl RequestMessage for EncodedUpsert {
     fn into_request(self) -> EndpointRequest {
         // The endpoint rejects the text, and its error contains it.
-        let decode = |bytes| PointStruct::decode(bytes).map_or_else(|error| error.to_string().into(), point);
-        let points = BodyValue::list(self.points, decode);
+        let points = BodyValue::list(self.points, |bytes| {
+            PointStruct::decode(bytes).map_or_else(|error| error.to_string().into(), point)
+        });
         let body = upsert(points, self.update_mode, self.update_filter, self.shard_key_selector);
         EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
     }
@@ -172,11 +173,11 @@ fn point(message: PointStruct) -> BodyValue {
 }
 
 fn update_vectors(message: UpdateVectors) -> BodyValue {
-    let point = |PointVectors { id, vectors: changed }| {
+    let points = BodyValue::list(message.points, |PointVectors { id, vectors: changed }| {
         BodyValue::object([("id", id.map(point_id)), ("vector", Some(vectors(changed)))])
-    };
+    });
     BodyValue::object([
-        ("points", Some(BodyValue::list(message.points, point))),
+        ("points", Some(points)),
         ("update_filter", message.update_filter.map(filter)),
         ("shard_key", shard_key(message.shard_key_selector)),
     ])

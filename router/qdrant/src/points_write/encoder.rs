@@ -113,7 +113,9 @@ impl<'de> Visitor<'de> for UpsertSeed {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut encoder = PointEncoder { collection: self.0, batches: Vec::new(), count: 0, failure: None };
-        let (mut mode, mut has_points, mut update_filter) = (UpdateMode::default(), false, None);
+        let mut mode = UpdateMode::default();
+        let mut has_points = false;
+        let mut update_filter = None;
         while let Some(name) = map.next_key::<MemberName>()? {
             match &*name {
                 "points" => map.next_value_seed(&mut encoder)?,
@@ -200,8 +202,8 @@ impl PointEncoder {
     fn add(&mut self, point: PointJson) -> usize {
         match self.encode(point) {
             Ok(record) => {
-                let is_full = |batch: &RecordBatch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES;
-                if self.batches.last().is_none_or(is_full) {
+                let last = self.batches.last();
+                if last.is_none_or(|batch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES) {
                     self.batches.push(RecordBatch::default());
                 }
                 if let Some(batch) = self.batches.last_mut() {
@@ -239,20 +241,14 @@ impl PointEncoder {
     fn add_columns(&mut self, columns: ColumnsJson) -> Result<(), String> {
         let ColumnsJson { ids, vectors, payloads } = columns;
         let count = ids.len();
-        let check_length = |column: &str, len: usize| match len == count {
-            true => Ok(()),
-            false => Err(format!(
-                "{INVALID_BODY}[batch.{column}: expected {count} elements, as in `ids`, got {len}]"
-            )),
-        };
         let mut columns = match vectors {
             VectorColumns::Unnamed(vectors) => vec![(String::new(), vectors.into_iter())],
             VectorColumns::Named(columns) => {
                 columns.into_iter().map(|(name, vectors)| (name, vectors.into_iter())).collect()
             }
         };
-        columns.iter().try_for_each(|(_, vectors)| check_length("vectors", vectors.len()))?;
-        payloads.as_ref().map_or(Ok(()), |payloads| check_length("payloads", payloads.len()))?;
+        columns.iter().try_for_each(|(_, vectors)| check_length("vectors", vectors.len(), count))?;
+        payloads.as_ref().map_or(Ok(()), |payloads| check_length("payloads", payloads.len(), count))?;
         let mut payloads = payloads.unwrap_or_default().into_iter();
         for id in ids {
             let vectors =
@@ -267,6 +263,13 @@ impl PointEncoder {
         }
         Ok(())
     }
+}
+
+fn check_length(column: &str, len: usize, count: usize) -> Result<(), String> {
+    if len == count {
+        return Ok(());
+    }
+    Err(format!("{INVALID_BODY}[batch.{column}: expected {count} elements, as in `ids`, got {len}]"))
 }
 
 impl<'de> Deserialize<'de> for VectorColumns {

@@ -152,8 +152,9 @@ impl DeletePayloadJson {
 impl DeleteVectorsJson {
     pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
         let target = target(self.points, self.filter, collection)?;
-        let stored = |name: &String| collection.vector(name).map(|field| field.stored.to_owned());
-        let names = self.vector.iter().map(stored).collect::<Result<_, Failure>>()?;
+        let stored =
+            self.vector.iter().map(|name| collection.vector(name).map(|field| field.stored.to_owned()));
+        let names = stored.collect::<Result<_, Failure>>()?;
         Ok(PointWrite::DeleteVectors { target, names })
     }
 }

@@ -77,7 +77,8 @@ pub(crate) async fn matrix_offsets(call: RestCall) -> Result<Answer, Failure> {
 async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let collection = call.collection().await?;
     let request: MatrixRequest = call.json().await?;
-    let (sample, limit) = (request.sample.unwrap_or(SAMPLE_DEFAULT), request.limit.unwrap_or(LIMIT_DEFAULT));
+    let sample = request.sample.unwrap_or(SAMPLE_DEFAULT);
+    let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
     if !(2..=SAMPLE_MAX).contains(&sample) {
         return Err(Failure::invalid(
             "sample",

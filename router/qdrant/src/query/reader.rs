@@ -45,7 +45,8 @@ impl RecordReader<'_> {
         let record_bytes: usize = self.collection.vectors.values().map(VectorSpec::bytes_max).sum();
         let keys_per_call = (VECTOR_BYTES_PER_CALL / record_bytes.max(1)).clamp(1, BATCH_MAX);
         let parts = v1::GetRequest { with_vectors: true, ..Default::default() };
-        let (mut vectors, mut value_count) = (BTreeMap::new(), 0);
+        let mut vectors = BTreeMap::new();
+        let mut value_count = 0;
         for keys in keys.chunks(keys_per_call) {
             for record in self.records(keys, &parts).await? {
                 let mut record =

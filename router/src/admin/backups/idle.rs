@@ -10,19 +10,20 @@ use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::shard;
 use futures::future::BoxFuture;
 
-use super::{CutMember, NodeBackups, forward};
+use super::{CutMember, forward};
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::run_all;
+use crate::nodes::node_client::rpc;
 
 /// A node answers from its memory. The cut continues without one that takes longer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) type Pins = BTreeMap<PartitionId, PartitionResponse<shard::PinResponse>>;
 
-fn voters<'a>((view, partition): &CutMember<'a>) -> &'a [NodeId] {
-    view.partition(*partition).map_or(&[], |partition| &partition.replicas)
+fn voters<'a>((placement, partition): &CutMember<'a>) -> &'a [NodeId] {
+    placement.partition(*partition).map_or(&[], |partition| &partition.replicas)
 }
 
 /// Returns the partitions in which each node votes. Omits nodes that are down, and partitions with one replica, which never hibernate.
@@ -44,19 +45,13 @@ fn by_voter<'a>(
 pub(super) async fn pin(router: &Router, cut: u64, members: &[CutMember<'_>], deadline: Deadline) -> Pins {
     let deadline = deadline.capped(CALL_TIMEOUT);
     let nodes = by_voter(router, members.iter().copied());
-    let call = |(node, members): (&NodeId, &Vec<CutMember<'_>>)| -> BoxFuture<'_, _> {
-        let targets = members.iter().map(|(view, partition)| view.target(*partition)).collect();
-        let send = |mut node: NodeBackups, request| async move { node.pin_idle(request).await };
-        Box::pin(deadline.enforce(forward(
-            router,
-            node.0,
-            shard::PinIdleRequest { cut, targets },
-            deadline,
-            send,
-        )))
-    };
+    let calls = nodes.iter().map(|(node, members)| -> BoxFuture<'_, _> {
+        let targets = members.iter().map(|(placement, partition)| placement.target(*partition)).collect();
+        let message = shard::PinIdleRequest { cut, targets };
+        Box::pin(deadline.enforce(forward(router, node.0, message, deadline, rpc!(pin_idle))))
+    });
     let mut pins = Pins::new();
-    for (node, response) in nodes.keys().zip(run_all(nodes.iter().map(call).collect()).await) {
+    for (node, response) in nodes.keys().zip(run_all(calls.collect()).await) {
         for (partition, value) in response.unwrap_or_default().pins {
             pins.insert(PartitionId(partition), PartitionResponse { value, node: *node });
         }
@@ -74,18 +69,12 @@ pub(super) async fn confirm(
     let deadline = deadline.capped(CALL_TIMEOUT);
     let mut pinned = members.iter().copied().filter(|(_, partition)| pins.contains_key(partition));
     let nodes = by_voter(router, pinned.clone());
-    let call = |(node, members): (&NodeId, &Vec<CutMember<'_>>)| -> BoxFuture<'_, _> {
+    let calls = nodes.iter().map(|(node, members)| -> BoxFuture<'_, _> {
         let partitions = members.iter().map(|(_, partition)| partition.0).collect();
-        let send = |mut node: NodeBackups, request| async move { node.log_ends(request).await };
-        Box::pin(deadline.enforce(forward(
-            router,
-            node.0,
-            shard::LogEndsRequest { partitions },
-            deadline,
-            send,
-        )))
-    };
-    let responses = run_all(nodes.iter().map(call).collect()).await.into_iter().flatten();
+        let message = shard::LogEndsRequest { partitions };
+        Box::pin(deadline.enforce(forward(router, node.0, message, deadline, rpc!(log_ends))))
+    });
+    let responses = run_all(calls.collect()).await.into_iter().flatten();
     // Two addresses can lead to the same node, which must count once.
     let ends: BTreeMap<NodeId, _> =
         responses.map(|response| (NodeId(response.node), response.log_indexes)).collect();

@@ -13,11 +13,12 @@ use flotilla_model::placement::NodeKind;
 use flotilla_proto::shard::RouterFilesRequest;
 use flotilla_security::credentials::Keys;
 use flotilla_security::reload::{RELOAD_INTERVAL, read_bounded};
-use futures::future::BoxFuture;
+use futures::FutureExt;
 
-use super::{NodeBackups, forward};
+use super::forward;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::run_all;
+use crate::nodes::node_client::rpc;
 use crate::{Router, ServerFiles};
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,23 +54,21 @@ async fn send_to_others(router: &Router, files: &RouterFilesRequest, informed: &
     let Some(map) = router.placement.map() else { return };
     informed.retain(|node| map.node(*node).is_some());
     let others = map.nodes.iter().filter(|node| node.role == NodeKind::Shard && !informed.contains(&node.id));
-    let send = |node: NodeId| -> BoxFuture<'_, Option<NodeId>> {
-        Box::pin(async move {
-            let deadline = Deadline::after(SEND_TIMEOUT);
-            let message = RouterFilesRequest { node: node.0, ..files.clone() };
-            let store =
-                |mut node: NodeBackups, request| async move { node.store_router_files(request).await };
-            let stored = deadline.enforce(forward(router, node.0, message, deadline, store)).await;
-            if let Err(status) = &stored {
-                tracing::debug!(
-                    node = node.0,
-                    error = status.message(),
-                    "a node has not stored the files for backups"
-                );
-            }
-            stored.is_ok().then_some(node)
-        })
-    };
-    let calls = others.map(|node| send(node.id)).collect();
+    let calls = others.map(|node| send_to_node(router, files, node.id).boxed()).collect();
     informed.extend(run_all(calls).await.into_iter().flatten());
+}
+
+/// Returns the node if it has stored the files.
+async fn send_to_node(router: &Router, files: &RouterFilesRequest, node: NodeId) -> Option<NodeId> {
+    let deadline = Deadline::after(SEND_TIMEOUT);
+    let message = RouterFilesRequest { node: node.0, ..files.clone() };
+    let stored = deadline.enforce(forward(router, node.0, message, deadline, rpc!(store_router_files))).await;
+    if let Err(status) = &stored {
+        tracing::debug!(
+            node = node.0,
+            error = status.message(),
+            "a node has not stored the files for backups"
+        );
+    }
+    stored.is_ok().then_some(node)
 }

@@ -32,8 +32,8 @@ impl ReplicaQueue {
 
     /// Returns the next replica to call, or `None` if the round is over. The replica counts as running until [`ReplicaQueue::mark_ended`].
     pub(super) fn next(&mut self, is_healthy: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let free = || self.named_leader.iter().chain(&self.order).copied().filter(|node| self.is_free(node));
-        let next = free().find(|node| is_healthy(*node)).or_else(|| free().next())?;
+        let mut free = self.named_leader.iter().chain(&self.order).copied().filter(|node| self.is_free(node));
+        let next = free.clone().find(|node| is_healthy(*node)).or_else(|| free.next())?;
         self.called.push(next);
         self.running.push(next);
         Some(next)

@@ -15,7 +15,7 @@ use crate::nodes::deadline::deadline_exceeded;
 /// The next step after a failed attempt.
 #[derive(Debug, PartialEq)]
 pub(super) enum RetryDecision {
-    /// The view is stale. Contains the newer placement, if the node sent it.
+    /// The placement is stale. Contains the newer placement, if the node sent it.
     Stale(Option<Box<v1::CollectionPlacement>>),
     /// Another replica leads: this one, if the node named it.
     NotLeader(Option<NodeId>),
@@ -51,12 +51,13 @@ pub(super) fn is_unresponsive(status: &Status) -> bool {
 /// Whether the request cannot have reached the node.
 pub(super) fn is_not_received(status: &Status) -> bool {
     // With an own connector, as for TLS, tonic reports the timeout of a connection attempt as a plain I/O error.
-    let is_connect_timeout = |error: &(dyn Error + 'static)| {
-        let cause = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        cause.is_some_and(|cause| cause.is::<tokio::time::error::Elapsed>())
-    };
     api_error::is_not_sent(status)
         || successors(status.source(), |error| (*error).source()).any(is_connect_timeout)
+}
+
+fn is_connect_timeout(error: &(dyn Error + 'static)) -> bool {
+    let cause = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    cause.is_some_and(|cause| cause.is::<tokio::time::error::Elapsed>())
 }
 
 /// Whether a broken connection caused the status, and not an answer of the node.

@@ -193,9 +193,10 @@ impl<'a> RetryState<'a> {
     pub(super) fn on_error(&mut self, node: NodeId, status: Status) -> Result<(), CallError> {
         let now = Instant::now();
         self.queue.mark_ended(node);
-        match is_unresponsive(&status) {
-            true => self.fanout.health.record_failure(node, now),
-            false => self.fanout.health.record_response(node, None, now),
+        if is_unresponsive(&status) {
+            self.fanout.health.record_failure(node, now);
+        } else {
+            self.fanout.health.record_response(node, None, now);
         }
         match RetryDecision::from_status(&status) {
             RetryDecision::Fail => return Err(CallError::Failed(status_for_caller(status))),
@@ -204,7 +205,7 @@ impl<'a> RetryState<'a> {
             RetryDecision::Stale(newer) => {
                 self.fanout.metrics.retries.inc();
                 newer.map_or(Ok(()), |newer| self.fanout.placement.install_collection(*newer))?;
-                return Err(CallError::StaleView);
+                return Err(CallError::StalePlacement);
             }
             RetryDecision::NotLeader(leader) => {
                 self.fanout.monitor.record_replica_answer(node);
@@ -229,7 +230,7 @@ impl<'a> RetryState<'a> {
 
     /// Whether a node has a newer placement of the collection than the caller.
     fn is_newer(&self, placement: &v1::CollectionPlacement) -> bool {
-        placement.collection.as_ref().is_none_or(|collection| collection.epoch > self.call.view.epoch.0)
+        placement.collection.as_ref().is_none_or(|collection| collection.epoch > self.call.placement.epoch.0)
     }
 
     /// Returns the error for a lost quorum once no running attempt can be expected to end: a leader without a quorum accepts writes,
@@ -238,15 +239,15 @@ impl<'a> RetryState<'a> {
         // The first round has not started yet.
         self.last_error.as_ref()?;
         // A node that has failed before is not expected to succeed now.
-        let first_attempts = || self.queue.running().iter().filter(|node| !self.failed.contains(node));
-        if !first_attempts().all(|node| self.unresponsive.contains(node)) {
+        let mut first_attempts = self.queue.running().iter().filter(|node| !self.failed.contains(node));
+        if !first_attempts.clone().all(|node| self.unresponsive.contains(node)) {
             return None;
         }
-        let PartitionCall { view, partition, replicas, .. } = self.call;
-        let partition = view.partition(partition)?;
+        let PartitionCall { placement, partition, replicas, .. } = self.call;
+        let partition = placement.partition(partition)?;
         // One replica is sufficient for such a read, so it fails only after all have refused it.
-        let may_succeed = replicas.allows_any() && first_attempts().next().is_some();
-        self.fanout.monitor.partition_error(&view.spec.name, partition, may_succeed)
+        let may_succeed = replicas.allows_any() && first_attempts.next().is_some();
+        self.fanout.monitor.partition_error(&placement.spec.name, partition, may_succeed)
     }
 
     fn final_error(&mut self) -> Status {

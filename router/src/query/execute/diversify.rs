@@ -26,7 +26,7 @@ pub(super) async fn select(
     let hits: Vec<&Candidate> = hits.iter().collect();
     let mut with_vectors = Vec::with_capacity(hits.len());
     let mut value_count = 0;
-    for hits in hits.chunks(records_per_call(execution.views.context.view, true)) {
+    for hits in hits.chunks(records_per_call(execution.views.context.placement, true)) {
         let mut records = read_hits(execution, &parts, hits).await?;
         for hit in hits {
             let record = records.remove(&hit.key).map(|record| decode(&record)).transpose()?;

@@ -38,7 +38,7 @@ pub(super) async fn read_vectors(
     field: &VectorField,
     examples: &Examples,
 ) -> Result<Vec<Vector>, Interruption> {
-    let placement = execution.views.context.view;
+    let placement = execution.views.context.placement;
     let keys = examples.keys();
     let mut located = Vec::with_capacity(keys.len());
     for key in &keys {

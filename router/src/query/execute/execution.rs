@@ -62,7 +62,7 @@ impl<'a> Execution<'a> {
     pub(super) fn new(attempt: Attempt<'a>) -> Result<Execution<'a>, Violation> {
         Ok(Execution {
             query: attempt.query,
-            output: CheckedOutput::new(attempt.output, &attempt.context.view.spec)?,
+            output: CheckedOutput::new(attempt.output, &attempt.context.placement.spec)?,
             views: PinnedViews::new(attempt.context),
             shared: attempt.shared,
             records: HashMap::new(),

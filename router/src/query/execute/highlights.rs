@@ -148,7 +148,8 @@ impl Highlighter {
     /// Returns the matching words of a text; in a phrase search, only those of whole phrases.
     fn marks(&self, text: &str) -> Vec<Mark> {
         let mut marks = Vec::new();
-        let (mut byte, mut char) = (0, 0);
+        let mut byte = 0;
+        let mut char = 0;
         let mut buffer = String::new();
         for token in words(text) {
             let bits = self.clauses_of(token.text, &mut buffer);

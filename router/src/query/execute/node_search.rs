@@ -102,7 +102,7 @@ impl NodeSearch {
         vector: Vector,
     ) -> Result<NodeSearch, Interruption> {
         let mut vector = vector_to_wire(vector);
-        if let Some(column) = execution.views.context.view.spec.idf_vectors.get(&field.name).cloned() {
+        if let Some(column) = execution.views.context.placement.spec.idf_vectors.get(&field.name).cloned() {
             Box::pin(weigh_sparse_query(&mut execution.views, column, &mut vector)).await?;
         }
         let mut search =
@@ -260,7 +260,7 @@ pub(super) async fn call_partitions(
     for ((partition, _), response) in requests.iter().zip(responses) {
         if let Some(mut response) = response {
             execution.add_partition_plan(
-                execution.views.context.view.partitions[*partition].id,
+                execution.views.context.placement.partitions[*partition].id,
                 response.plan.take(),
             );
             answered.push((*partition, response));
@@ -320,8 +320,10 @@ async fn search_batch(
         {
             let response =
                 responses.next().ok_or_else(|| invalid_response("a search of a batch has no response"))?;
-            execution
-                .add_partition_plan(execution.views.context.view.partitions[partition].id, response.plan);
+            execution.add_partition_plan(
+                execution.views.context.placement.partitions[partition].id,
+                response.plan,
+            );
             lists.push(partition_hits(partition, response.hits)?);
         }
     }

@@ -93,7 +93,7 @@ pub(super) async fn read(
     for (partition, key) in keys {
         keys_by_partition.entry(*partition).or_default().push(key_to_wire(key));
     }
-    let keys_per_call = records_per_call(execution.views.context.view, parts.with_vectors);
+    let keys_per_call = records_per_call(execution.views.context.placement, parts.with_vectors);
     let mut requests: Vec<(usize, &[v1::Key])> = Vec::new();
     for (partition, keys) in &keys_by_partition {
         requests.extend(keys.chunks(keys_per_call).map(|keys| (*partition, keys)));

@@ -46,7 +46,7 @@ pub(super) async fn add(
     let stage_count = execution.response.stages.len();
     let filter = matches(execution, &execution.query.root, 0).await?;
     execution.response.stages.truncate(stage_count);
-    CompiledFilter::new(&filter, &execution.views.context.view.spec)
+    CompiledFilter::new(&filter, &execution.views.context.placement.spec)
         .map_err(|violation| violation.with_prefix("matches"))?;
     let scope = RecordScope::matching([&filter]);
     let count = if aggregates_hits || requested.aggregations.is_empty() {
@@ -118,7 +118,7 @@ async fn aggregate(
     scope: &RecordScope,
     wire: &BTreeMap<String, v1::Aggregation>,
 ) -> Result<v1::AggregateResponse, Interruption> {
-    let aggregations = aggregations_from_wire(wire.clone(), &execution.views.context.view.spec)?;
+    let aggregations = aggregations_from_wire(wire.clone(), &execution.views.context.placement.spec)?;
     let partitions = (0..execution.views.partition_count()).filter(|partition| scope.includes(*partition));
     let requests: Vec<_> = partitions.map(|partition| (partition, partition)).collect();
     let responses = execution.views.call("aggregate", &requests, |partition, view, mut shard, call| {

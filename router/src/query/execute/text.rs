@@ -203,7 +203,8 @@ mod tests {
             list(&[("connections", 9), ("connectome", 2), ("convect", 1)], false),
         ];
         let select = |max: usize| {
-            let (mut clause, mut cut) = (exact_clause(&word), false);
+            let mut clause = exact_clause(&word);
+            let mut cut = false;
             for (expansion, lists) in word.expansions().zip([&terms[..], &forms[..]]) {
                 cut |= select_expansions(expansion, english, lists.iter(), max, &mut clause);
             }

@@ -79,7 +79,7 @@ pub(super) struct PinnedViews<'a> {
 
 impl<'a> PinnedViews<'a> {
     pub(super) fn new(context: ReadContext<'a>) -> PinnedViews<'a> {
-        let partitions = vec![PartitionState::NotCalled; context.view.partitions.len()];
+        let partitions = vec![PartitionState::NotCalled; context.placement.partitions.len()];
         PinnedViews { context, partitions, has_changed: false }
     }
 
@@ -133,14 +133,14 @@ impl<'a> PinnedViews<'a> {
                 PartitionState::Missing(_) => continue,
             };
             uses_views |= view != 0;
-            let id = context.view.partitions[*partition].id;
+            let id = context.placement.partitions[*partition].id;
             calls.push(
                 context.call_by(operation, id, replicas, move |shard, call| send(request, view, shard, call)),
             );
             called.push(position);
         }
         let results = context.gather(calls).await.map_err(|error| match error {
-            CallError::StaleView => Interruption::StalePlacement,
+            CallError::StalePlacement => Interruption::StalePlacement,
             // The node has restarted, or the partition has another leader.
             CallError::Failed(status)
                 if uses_views && matches!(status.code(), Code::Aborted | Code::NotFound) =>
@@ -185,7 +185,7 @@ impl<'a> PinnedViews<'a> {
     /// No partition answered.
     pub(super) fn coverage(&self) -> Result<v1::Coverage, Status> {
         let mut coverage = CoverageBuilder::default();
-        for (partition, state) in self.context.view.partitions.iter().zip(&self.partitions) {
+        for (partition, state) in self.context.placement.partitions.iter().zip(&self.partitions) {
             match state {
                 PartitionState::NotCalled => {}
                 PartitionState::Pinned(node, view) => coverage.record_response(partition.id, *view, *node),

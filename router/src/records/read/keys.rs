@@ -57,9 +57,9 @@ pub(crate) async fn convert_read(
     });
     let Some(name) = request.collection_name_mut().filter(|_| has_uuids) else { return Ok(Vec::new()) };
     // Boxed, so that requests without UUIDs do not reserve space for the calls.
-    let view = Box::pin(router.placement.view(name, deadline)).await?;
-    name.clone_from(&view.spec.name);
-    convert(ReadContext { router, view: &view, options, deadline }, request).await
+    let placement = Box::pin(router.placement.pinned(name, deadline)).await?;
+    name.clone_from(&placement.spec.name);
+    convert(ReadContext { router, placement: &placement, options, deadline }, request).await
 }
 
 /// Converts the keys of a message. Returns a warning for each UUID with several records.
@@ -67,7 +67,7 @@ pub(crate) async fn convert(
     context: ReadContext<'_>,
     message: &mut impl ContainsKeys,
 ) -> Result<Vec<String>, Status> {
-    if KeyRule::of(context.view.id) == KeyRule::Canonical {
+    if KeyRule::of(context.placement.id) == KeyRule::Canonical {
         message.visit_uuids(&mut |key, _| (!key.is_canonical()).then(|| key.canonical()));
         return Ok(Vec::new());
     }
@@ -84,10 +84,10 @@ pub(crate) async fn convert(
         .visit_uuids(&mut |key, role| Some(records.stored_key(&key, role)).filter(|stored| *stored != key));
     let warnings: Vec<String> = records.duplicates().take(CONFLICTS_MAX).map(describe_duplicate).collect();
     if let Some(warning) = warnings.first()
-        && context.router.logged_duplicates.lock().insert(context.view.id)
+        && context.router.logged_duplicates.lock().insert(context.placement.id)
     {
         tracing::warn!(
-            collection = context.view.spec.name,
+            collection = context.placement.spec.name,
             "{warning}; `flotilla verify` lists all such keys"
         );
     }
@@ -100,16 +100,16 @@ pub(crate) struct StoredNotations(BTreeMap<Key, BTreeSet<Key>>);
 impl StoredNotations {
     pub(crate) async fn read(context: ReadContext<'_>, uuids: Vec<Key>) -> Result<StoredNotations, Status> {
         let mut found: BTreeMap<Key, BTreeSet<Key>> = BTreeMap::new();
-        let mut views = context.router.placement.views_after(context.view, context.deadline);
-        let mut view = context.view.clone();
+        let mut placements = context.router.placement.sequence_after(context.placement, context.deadline);
+        let mut placement = context.placement.clone();
         for uuids in uuids.chunks(BATCH_MAX) {
             let keys: Vec<Key> = uuids.iter().flat_map(Key::notations).collect();
             let request =
                 v1::GetRequest { keys: keys.iter().map(key_to_wire).collect(), ..Default::default() };
             let response = loop {
-                match get_once(ReadContext { view: &view, ..context }, &request, &keys).await {
+                match get_once(ReadContext { placement: &placement, ..context }, &request, &keys).await {
                     Ok(response) => break response,
-                    Err(CallError::StaleView) => view = views.next().await?,
+                    Err(CallError::StalePlacement) => placement = placements.next().await?,
                     Err(CallError::Failed(status)) => return Err(status),
                 }
             };

@@ -26,7 +26,6 @@ use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_model::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
-use flotilla_model::placement::Partition;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{check_key, check_key_prefix};
@@ -46,7 +45,7 @@ use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, ReplicaSelector};
 use crate::nodes::merge;
 use crate::nodes::merge::{FetchedRecords, PageCapacity, PageStatus};
-use crate::nodes::placement::CollectionView;
+use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
@@ -98,7 +97,8 @@ struct PageStream {
 impl PageStream {
     async fn next(&mut self) -> Result<passed::ScanResponse, Status> {
         let limit = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(STREAM_PAGE);
-        let (router, scan) = (&self.router, &mut self.scan);
+        let router = &self.router;
+        let scan = &mut self.scan;
         let started = Instant::now();
         let query = router.slow_queries.observe("scan_stream", true, &mut scan.request);
         let mut page = router.run_part(|deadline| scan.page(router, limit, deadline)).await;
@@ -124,7 +124,7 @@ struct Scan {
     left_out: BTreeMap<PartitionId, Status>,
     cursors: Option<Cursors>,
     shown: ShownViews,
-    /// The [layout](CollectionView::layout) in which the partitions showed these views.
+    /// The [layout](PinnedPlacement::layout) in which the partitions showed these views.
     shown_layout: u64,
     /// Whether a page showed a newer state than the first one.
     has_changed: bool,
@@ -141,10 +141,10 @@ pub(crate) enum RecordPosition {
     Opaque(Vec<u8>),
 }
 
-/// The fetched records of each partition, in the order of the view.
+/// The fetched records of each partition, in the order of the placement.
 struct Cursors {
-    view: CollectionView,
-    /// The [layout](CollectionView::layout) of the view.
+    placement: PinnedPlacement,
+    /// The [layout](PinnedPlacement::layout) of the placement.
     layout: u64,
     runs: Vec<FetchedRecords<RecordPosition, Bytes>>,
     /// Time of the last response of each partition.
@@ -168,16 +168,16 @@ impl Scan {
             }
         }
         let left_out = BTreeMap::new();
-        let (collection, last, cursors, shown) = (None, None, None, ShownViews::new());
+
         let is_first = request.next.is_empty();
         Ok(Scan {
             request,
             options,
-            collection,
-            last,
+            collection: None,
+            last: None,
             left_out,
-            cursors,
-            shown,
+            cursors: None,
+            shown: ShownViews::new(),
             shown_layout: 0,
             has_changed: false,
             is_first,
@@ -196,12 +196,12 @@ impl Scan {
         }
         let mut page = self.read_page(router, limit, deadline).await?;
         if std::mem::take(&mut self.is_first)
-            && let Some(Cursors { view, .. }) = &self.cursors
+            && let Some(Cursors { placement, .. }) = &self.cursors
         {
             let fields = RequestFields::of_filter(self.request.filter.as_ref());
             let fields = fields.and(self.request.fields.iter().chain([&self.request.order_by]));
             let fields = fields.and(self.request.then_by.iter().map(|sort| &sort.field));
-            let context = ReadContext { router, view, options: &self.options, deadline };
+            let context = ReadContext { router, placement, options: &self.options, deadline };
             context.add_warnings(&mut page.coverage, fields).await;
         }
         Ok(page)
@@ -214,14 +214,14 @@ impl Scan {
         deadline: Deadline,
     ) -> Result<passed::ScanResponse, Status> {
         let name = self.request.collection.clone();
-        let mut views = router.placement.views(&name, deadline);
+        let mut placements = router.placement.sequence(&name, deadline);
         let mut page = Vec::new();
         let mut capacity = PageCapacity { records: limit, bytes: PAGE_BYTES };
         loop {
             let cursors = match self.cursors.take() {
                 Some(cursors) => self.cursors.insert(cursors),
                 None => {
-                    let cursors = self.open(views.next().await?)?;
+                    let cursors = self.open(placements.next().await?)?;
                     self.cursors.insert(cursors)
                 }
             };
@@ -233,17 +233,17 @@ impl Scan {
             if let Some((position, _)) = page.last() {
                 self.last = Some(position.clone());
             }
-            let (request, options, last) = (&self.request, &self.options, self.last.as_ref());
+            let last = self.last.as_ref();
             // After a layout change, the old views no longer match the ownership of the keys.
             let shown = (self.shown_layout == cursors.layout).then_some(&self.shown);
-            let parameters = ScanParameters { request, options, last, shown };
+            let parameters = ScanParameters { request: &self.request, options: &self.options, last, shown };
             match cursors.fetch_more(router, parameters, capacity, deadline).await {
                 Ok(missing) => {
                     self.left_out.extend(missing);
                     self.record_views();
                     self.keep_views(router, deadline).await;
                 }
-                Err(CallError::StaleView) => self.change_view(views.next().await?)?,
+                Err(CallError::StalePlacement) => self.change_placement(placements.next().await?)?,
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
@@ -251,45 +251,44 @@ impl Scan {
 
     /// Records which views the partitions show now, and whether they differ from those of the first page.
     fn record_views(&mut self) {
-        let Some(Cursors { view, layout, answered, .. }) = &self.cursors else { return };
+        let Some(Cursors { placement, layout, answered, .. }) = &self.cursors else { return };
         if self.shown_layout != *layout {
             self.has_changed |= !self.shown.is_empty();
             self.shown.clear();
             self.shown_layout = *layout;
         }
         let is_first = self.shown.is_empty();
-        let owns_keys = |ordinal: usize| view.slots.iter().any(|owner| usize::from(*owner) == ordinal);
-        for (ordinal, (partition, answered)) in view.partitions.iter().zip(answered).enumerate() {
+        for (ordinal, (partition, answered)) in placement.partitions.iter().zip(answered).enumerate() {
             let Some((node, log_index)) = *answered else { continue };
             let now = ShownView { node, log_index, is_complete: false };
             self.has_changed |= match self.shown.insert(partition.id, now) {
                 Some(before) => before.log_index != log_index,
                 // The partition was left out of the first page.
-                None => !is_first && owns_keys(ordinal),
+                None => !is_first && placement.slots.iter().any(|owner| usize::from(*owner) == ordinal),
             };
         }
     }
 
     /// Continues with a newer placement. The fetched records remain valid if each key belongs to the same partition as before.
-    fn change_view(&mut self, view: CollectionView) -> Result<(), Status> {
+    fn change_placement(&mut self, placement: PinnedPlacement) -> Result<(), Status> {
         let cursors = match self.cursors.take() {
-            Some(cursors) if view.has_layout_of(&cursors.view) => cursors.with_view(view),
-            _ => self.open(view)?,
+            Some(cursors) if placement.has_layout_of(&cursors.placement) => cursors.with_placement(placement),
+            _ => self.open(placement)?,
         };
         self.cursors = Some(cursors);
         Ok(())
     }
 
-    /// Starts the scan with `view`, or restarts it after the last returned record.
-    fn open(&mut self, view: CollectionView) -> Result<Cursors, Status> {
-        check_filter(&view, self.request.filter.as_ref())?;
+    /// Starts the scan with `placement`, or restarts it after the last returned record.
+    fn open(&mut self, placement: PinnedPlacement) -> Result<Cursors, Status> {
+        check_filter(&placement, self.request.filter.as_ref())?;
         let v1::ScanRequest { order_by, descending, order_from, then_by, .. } = &self.request;
-        scan_order_from_wire(order_by, *descending, order_from.clone(), then_by, &view.spec)
+        scan_order_from_wire(order_by, *descending, order_from.clone(), then_by, &placement.spec)
             .map_err(invalid)?;
         match self.collection {
             None if !self.request.next.is_empty() => {
-                let position =
-                    token::decode(&self.request.next, view.id, (&self.request).into()).map_err(invalid)?;
+                let position = token::decode(&self.request.next, placement.id, (&self.request).into())
+                    .map_err(invalid)?;
                 self.last = Some(if has_positions(&self.request) {
                     RecordPosition::Opaque(position.last)
                 } else {
@@ -297,11 +296,12 @@ impl Scan {
                         Key::from_bytes(&position.last).ok_or_else(token::invalid_token).map_err(invalid)?,
                     )
                 });
-                (self.shown, self.shown_layout) = (position.shown, position.layout);
+                self.shown = position.shown;
+                self.shown_layout = position.layout;
                 self.has_changed = position.has_changed;
             }
-            Some(id) if id != view.id => {
-                return Err(ApiError::NotFound("collection", view.spec.name.clone()).into());
+            Some(id) if id != placement.id => {
+                return Err(ApiError::NotFound("collection", placement.spec.name.clone()).into());
             }
             None if self.request.from_key.is_some() => {
                 let first = key_from_wire("from_key", self.request.from_key.clone()).map_err(invalid)?;
@@ -310,27 +310,27 @@ impl Scan {
             }
             _ => {}
         }
-        if self.collection.replace(view.id).is_none() {
+        if self.collection.replace(placement.id).is_none() {
             // The scan does not follow a changed alias.
-            self.request.collection.clone_from(&view.spec.name);
+            self.request.collection.clone_from(&placement.spec.name);
         }
-        let (layout, prefix) = (view.layout(), self.request.key_prefix.as_deref());
-        let is_called = |ordinal: usize| prefix.is_none_or(|prefix| view.may_own_prefix(ordinal, prefix));
-        let complete = |partition: &Partition| {
+        let layout = placement.layout();
+        let prefix = self.request.key_prefix.as_deref();
+        let answered = placement.partitions.iter().map(|partition| {
             let shown = self.shown.get(&partition.id).filter(|_| layout == self.shown_layout);
             shown.filter(|shown| shown.is_complete).map(|shown| (shown.node, shown.log_index))
-        };
-        let answered: Vec<Option<(NodeId, LogIndex)>> = view.partitions.iter().map(complete).collect();
-        let run = |(ordinal, partition): (usize, &Partition)| {
+        });
+        let answered: Vec<Option<(NodeId, LogIndex)>> = answered.collect();
+        let runs = placement.partitions.iter().enumerate().map(|(ordinal, partition)| {
             let is_left_out = self.left_out.contains_key(&partition.id);
-            let more = is_called(ordinal) && !is_left_out && answered[ordinal].is_none();
+            let is_called = prefix.is_none_or(|prefix| placement.may_own_prefix(ordinal, prefix));
+            let more = is_called && !is_left_out && answered[ordinal].is_none();
             FetchedRecords { more, ..FetchedRecords::default() }
-        };
-        let runs: Vec<FetchedRecords<RecordPosition, Bytes>> =
-            view.partitions.iter().enumerate().map(run).collect();
+        });
+        let runs: Vec<FetchedRecords<RecordPosition, Bytes>> = runs.collect();
         let called = runs.iter().filter(|run| run.more).count();
-        let used_at = vec![Instant::now(); view.partitions.len()];
-        Ok(Cursors { view, layout, runs, used_at, called, answered })
+        let used_at = vec![Instant::now(); placement.partitions.len()];
+        Ok(Cursors { placement, layout, runs, used_at, called, answered })
     }
 
     fn build_response(
@@ -343,27 +343,28 @@ impl Scan {
             self.last = Some(position.clone());
         }
         let cursors = self.cursors.as_ref();
-        let more = |c: &Cursors| c.runs.iter().any(has_records);
         let next = match (&self.last, self.collection, cursors) {
-            (Some(last), Some(id), Some(cursors)) if is_full && more(cursors) => {
+            (Some(last), Some(id), Some(cursors)) if is_full && cursors.runs.iter().any(has_records) => {
                 let last = match last {
                     RecordPosition::Key(key) => key.to_bytes(),
                     RecordPosition::Opaque(position) => position.clone(),
                 };
                 let mut shown = self.shown.clone();
-                for (partition, run) in cursors.view.partitions.iter().zip(&cursors.runs) {
+                for (partition, run) in cursors.placement.partitions.iter().zip(&cursors.runs) {
                     if let Some(shown) = shown.get_mut(&partition.id) {
                         shown.is_complete = !has_records(run) && !self.left_out.contains_key(&partition.id);
                     }
                 }
-                let (layout, has_changed) = (cursors.layout, self.has_changed);
-                let position = ScanPosition { last, layout, shown, has_changed };
+                let position =
+                    ScanPosition { last, layout: cursors.layout, shown, has_changed: self.has_changed };
                 token::encode(id, (&self.request).into(), &position)
             }
             _ => String::new(),
         };
         let mut coverage = CoverageBuilder::default();
-        for (partition, answered) in cursors.iter().flat_map(|c| c.view.partitions.iter().zip(&c.answered)) {
+        for (partition, answered) in
+            cursors.iter().flat_map(|c| c.placement.partitions.iter().zip(&c.answered))
+        {
             match (self.left_out.get(&partition.id), answered) {
                 (Some(status), _) => coverage.record_missing(partition.id, status),
                 (None, Some((node, index))) => coverage.record_response(partition.id, *index, *node),
@@ -400,14 +401,16 @@ fn has_records(run: &FetchedRecords<RecordPosition, Bytes>) -> bool {
 }
 
 impl Cursors {
-    /// Returns the same records with a newer view, which has the same layout.
-    fn with_view(mut self, view: CollectionView) -> Cursors {
+    /// Returns the same records with a newer placement, which has the same layout.
+    fn with_placement(mut self, placement: PinnedPlacement) -> Cursors {
         // New partitions own no keys yet.
-        let new_run = || FetchedRecords { more: false, ..FetchedRecords::default() };
-        self.runs.resize_with(view.partitions.len(), new_run);
-        self.used_at.resize(view.partitions.len(), Instant::now());
-        self.answered.resize(view.partitions.len(), None);
-        Cursors { view, ..self }
+        self.runs.resize_with(placement.partitions.len(), || FetchedRecords {
+            more: false,
+            ..FetchedRecords::default()
+        });
+        self.used_at.resize(placement.partitions.len(), Instant::now());
+        self.answered.resize(placement.partitions.len(), None);
+        Cursors { placement, ..self }
     }
 
     /// Fetches the next records of each partition without buffered ones. Returns the partitions that did not answer and may be
@@ -426,18 +429,19 @@ impl Cursors {
             Some(RecordPosition::Key(key)) => (Some(key_to_wire(key)), Vec::new()),
             Some(RecordPosition::Opaque(position)) => (None, position.clone()),
         };
-        let context = ReadContext { router, view: &self.view, options, deadline };
-        let needs_records = |run: &FetchedRecords<_, _>| run.records.is_empty() && run.more;
-        let called: Vec<usize> =
-            (0..self.runs.len()).filter(|ordinal| needs_records(&self.runs[*ordinal])).collect();
-        let call_partition = |ordinal: &usize| -> BoxFuture<'_, _> {
-            let id = context.view.partitions[*ordinal].id;
+        let context = ReadContext { router, placement: &self.placement, options, deadline };
+        let called: Vec<usize> = (0..self.runs.len())
+            .filter(|ordinal| self.runs[*ordinal].records.is_empty() && self.runs[*ordinal].more)
+            .collect();
+        let calls = called.iter().map(|ordinal| -> BoxFuture<'_, _> {
+            let id = context.placement.partitions[*ordinal].id;
             let shown_view = shown.and_then(|shown| shown.get(&id).copied());
             let replicas = shown_view.map_or(ReplicaSelector::AllowedBy(options), |shown| {
                 ReplicaSelector::OnlyView(shown.node, shown.log_index)
             });
             let view = shown_view.map_or(0, |shown| shown.log_index);
-            let (after, after_place) = (after.clone(), after_place.clone());
+            let after = after.clone();
+            let after_place = after_place.clone();
             context.call_by("scan", id, replicas, move |mut shard, call| {
                 let message = call.request(shard::ScanRequest {
                     target: call.target(),
@@ -458,12 +462,12 @@ impl Cursors {
                 });
                 async move { shard.scan(message).await }
             })
-        };
+        });
         let results: Vec<Result<PartitionResponse<shard::ScanResponse>, Status>> =
-            context.gather(called.iter().map(call_partition).collect()).await?;
+            context.gather(calls.collect()).await?;
         let mut missing = Vec::new();
         for (ordinal, result) in called.into_iter().zip(results) {
-            let id = self.view.partitions[ordinal].id;
+            let id = self.placement.partitions[ordinal].id;
             match result {
                 Ok(PartitionResponse { value, node })
                     if value.then_by_count as usize != request.then_by.len() =>
@@ -497,7 +501,8 @@ impl Cursors {
         let even_share = requested.div_ceil(partitions);
         let share =
             if partitions == 1 { requested } else { (even_share + even_share / 4 + 8).min(requested) };
-        let per_call_max = if with_vectors { records_per_call(&self.view, true) } else { LIMIT_MAX as usize };
+        let per_call_max =
+            if with_vectors { records_per_call(&self.placement, true) } else { LIMIT_MAX as usize };
         share.clamp(1, per_call_max) as u32
     }
 }
@@ -514,11 +519,12 @@ pub(crate) fn check_page(
     let mut positions = response.positions.into_iter();
     for record in response.records {
         let key = decode_key("record.key", &record)?;
-        let position = match is_ordered {
-            true => RecordPosition::Opaque(
+        let position = if is_ordered {
+            RecordPosition::Opaque(
                 positions.next().ok_or_else(|| Violation::new("page", "has fewer positions than records"))?,
-            ),
-            false => RecordPosition::Key(key),
+            )
+        } else {
+            RecordPosition::Key(key)
         };
         if run.records.back().map(|(position, _)| position).or(last).is_some_and(|before| *before >= position)
         {
@@ -538,16 +544,16 @@ fn check_prefix(
     run: FetchedRecords<RecordPosition, Bytes>,
     prefix: Option<&str>,
 ) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
-    let has_prefix = |prefix: &str, position: &RecordPosition| match position {
-        RecordPosition::Key(key) => key.has_prefix(prefix),
-        RecordPosition::Opaque(_) => false,
-    };
     match prefix {
-        Some(prefix) if run.records.iter().any(|(position, _)| !has_prefix(prefix, position)) => {
+        Some(prefix) if run.records.iter().any(|(position, _)| !has_prefix(position, prefix)) => {
             Err(Violation::new("page", format!("contains a key without the prefix `{prefix}`")))
         }
         _ => Ok(run),
     }
+}
+
+fn has_prefix(position: &RecordPosition, prefix: &str) -> bool {
+    matches!(position, RecordPosition::Key(key) if key.has_prefix(prefix))
 }
 
 #[cfg(test)]

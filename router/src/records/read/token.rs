@@ -70,7 +70,8 @@ pub(super) struct ShownView {
 pub(super) struct ScanPosition {
     /// The position of the last record.
     pub(super) last: Vec<u8>,
-    /// The assignment of keys to partitions at that time: see [`CollectionView::layout`](crate::nodes::placement::CollectionView::layout).
+    /// The assignment of keys to partitions at that time: see
+    /// [`PinnedPlacement::layout`](crate::nodes::placement::PinnedPlacement::layout).
     pub(super) layout: u64,
     /// The view of each partition.
     pub(super) shown: ShownViews,
@@ -168,19 +169,21 @@ pub(super) fn invalid_token() -> Violation {
 
 /// Decodes the part after the header.
 fn decode_body(mut rest: &[u8]) -> Option<ScanPosition> {
-    let number = |rest: &mut &[u8]| decode_varint(rest).ok();
-    let length = usize::try_from(number(&mut rest)?).ok()?;
+    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
     let (last, rest) = rest.split_at_checked(length)?;
     let (layout, mut rest) = rest.split_first_chunk::<8>()?;
-    let has_changed = number(&mut rest)? != 0;
-    let count = number(&mut rest)?;
+    let has_changed = decode_varint(&mut rest).ok()? != 0;
+    let count = decode_varint(&mut rest).ok()?;
     let mut shown = ShownViews::new();
     for _ in 0..count.min(u64::from(PARTITIONS_MAX)) {
-        let partition = PartitionId(number(&mut rest)?);
-        let (node, log_index) = (NodeId(number(&mut rest)?), number(&mut rest)?);
-        shown.insert(partition, ShownView { node, log_index, is_complete: number(&mut rest)? != 0 });
+        let partition = PartitionId(decode_varint(&mut rest).ok()?);
+        let node = NodeId(decode_varint(&mut rest).ok()?);
+        let log_index = decode_varint(&mut rest).ok()?;
+        let is_complete = decode_varint(&mut rest).ok()? != 0;
+        shown.insert(partition, ShownView { node, log_index, is_complete });
     }
-    let (last, layout) = (last.to_vec(), u64::from_le_bytes(*layout));
+    let last = last.to_vec();
+    let layout = u64::from_le_bytes(*layout);
     (rest.is_empty() && !last.is_empty()).then_some(ScanPosition { last, layout, shown, has_changed })
 }
 
@@ -278,7 +281,8 @@ mod tests {
         assert_eq!(predecessor(&"42\0".into()), longest("41"));
         assert_eq!(predecessor(&"\0".into()), Some(Key::Number(u64::MAX)));
         for text in ["b", "ä", "x\u{10000}", "0191d2a4-7b3c-7def-8abc-0123456789ab"] {
-            let (key, before) = (Key::from(text), predecessor(&text.into()).unwrap());
+            let key = Key::from(text);
+            let before = predecessor(&text.into()).unwrap();
             assert!(before < key && before.to_bytes().len() == KEY_BYTES_MAX + 1, "{text}");
         }
     }

@@ -139,7 +139,8 @@ async fn poll_pending<'a>(
 }
 
 fn random_limits(rng: &mut SmallRng) -> Limits {
-    let (core, running_max) = (rng.random_range(1..4), rng.random_range(1..12));
+    let core = rng.random_range(1..4);
+    let running_max = rng.random_range(1..12);
     Limits { core, running_max, waiting_max: rng.random_range(0..6) }
 }
 

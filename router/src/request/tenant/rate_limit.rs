@@ -15,7 +15,6 @@ use std::time::Duration;
 use flotilla_model::tenant::{TenantLimit, TokenBucket, reservation_size};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard;
-use flotilla_proto::shard::meta_client::MetaClient;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
@@ -23,7 +22,7 @@ use tonic::Status;
 use super::TenantIdentity;
 use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::fanout::{Fanout, ResendPolicy};
-use crate::nodes::node_channel::NodeChannel;
+use crate::nodes::node_client::rpc;
 
 /// Timeout for the call to the leader.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,17 +34,17 @@ const LOCAL_LIMIT_DURATION: Duration = Duration::from_secs(1);
 pub(crate) struct LeaseClient<'a> {
     pub(crate) fanout: &'a Fanout,
     pub(crate) member: &'a TenantIdentity,
-    pub(crate) by: Deadline,
+    pub(crate) deadline: Deadline,
 }
 
 impl LeaseClient<'_> {
     /// Reports `overdrawn` requests, and requests a lease for `wanted` further ones.
     pub(crate) async fn lease(self, wanted: u64, overdrawn: u64) -> Result<shard::LeaseResponse, Status> {
-        let LeaseClient { fanout, member, by: deadline } = self;
-        let (tenant, class) = (member.tenant.clone(), member.class.name().to_owned());
+        let LeaseClient { fanout, member, deadline } = self;
+        let tenant = member.tenant.clone();
+        let class = member.class.name().to_owned();
         let message = shard::LeaseRequest { tenant, class, wanted, overdrawn };
-        let send = |mut meta: MetaClient<NodeChannel>, request| async move { meta.lease(request).await };
-        deadline.enforce(fanout.meta(deadline, ResendPolicy::Always, message, send)).await
+        deadline.enforce(fanout.meta(deadline, ResendPolicy::Always, message, rpc!(lease))).await
     }
 }
 
@@ -133,7 +132,8 @@ impl RequestBudget {
         let taken = self.take(lease_client, per_minute).await?;
         taken.map_err(|retry_after| {
             let max = self.state.lock().limit_or(per_minute);
-            let (tenant, limit) = (lease_client.member.tenant.clone(), TenantLimit::Requests);
+            let tenant = lease_client.member.tenant.clone();
+            let limit = TenantLimit::Requests;
             ApiError::TenantLimitReached { tenant, limit, max, retry_after }.into()
         })
     }
@@ -149,7 +149,7 @@ impl RequestBudget {
                 return Ok(taken);
             }
             // Boxed, because this future is rare and large, and every request would otherwise reserve space for it.
-            let _guard = Box::pin(self.lock_lease(lease_client.by)).await?;
+            let _guard = Box::pin(self.lock_lease(lease_client.deadline)).await?;
             if let Some(taken) = self.state.lock().take(Instant::now()) {
                 return Ok(taken);
             }
@@ -172,7 +172,7 @@ impl RequestBudget {
             }
             state.overdrawn += 1;
         }
-        let _guard = Box::pin(self.lock_lease(lease_client.by)).await?;
+        let _guard = Box::pin(self.lock_lease(lease_client.deadline)).await?;
         if self.state.lock().has_unreported_overdraft(Instant::now()) {
             Box::pin(self.request_lease(lease_client, per_minute)).await;
         }
@@ -189,7 +189,8 @@ impl RequestBudget {
     async fn request_lease(&self, lease_client: LeaseClient<'_>, per_minute: u64) {
         let per_minute = self.state.lock().limit_or(per_minute);
         let overdrawn = std::mem::take(&mut self.state.lock().overdrawn);
-        let lease_client = LeaseClient { by: lease_client.by.capped(LEASE_TIMEOUT), ..lease_client };
+        let lease_client =
+            LeaseClient { deadline: lease_client.deadline.capped(LEASE_TIMEOUT), ..lease_client };
         let response = lease_client.lease(reservation_size(per_minute), overdrawn).await;
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -230,9 +231,12 @@ mod tests {
     /// leader.
     fn simulate_minute(routers: usize, per_minute: u64, interval: Duration) -> (u64, u64) {
         let limits = Limits { max_requests_per_minute: per_minute, ..TenantClass::Default.limits() };
-        let (start, mut bucket) = (Instant::now(), TokenBucket::new(per_minute, Duration::ZERO));
+        let start = Instant::now();
+        let mut bucket = TokenBucket::new(per_minute, Duration::ZERO);
         let mut routers: Vec<BudgetState> = (0..routers).map(|_| BudgetState::default()).collect();
-        let (mut admitted, mut calls, mut elapsed) = (0, 0, Duration::ZERO);
+        let mut admitted = 0;
+        let mut calls = 0;
+        let mut elapsed = Duration::ZERO;
         while elapsed < Duration::from_secs(60) {
             for state in &mut routers {
                 let mut taken = state.take(start + elapsed);
@@ -271,7 +275,8 @@ mod tests {
 
     #[test]
     fn local_limit_applies_without_leader() {
-        let (start, mut state) = (Instant::now(), BudgetState { per_minute: 600, ..BudgetState::default() });
+        let start = Instant::now();
+        let mut state = BudgetState { per_minute: 600, ..BudgetState::default() };
         state.start_local_limit(start);
         let admitted = (0..100).filter(|_| state.take(start) == Some(Ok(()))).count();
         assert_eq!(admitted, 20);

@@ -93,7 +93,8 @@ impl Meta for FakeNode {
         let partitions: Vec<Partition> = (0..spec.partitions).map(partition).collect();
         let slots = ring::assign_slots(&partitions.iter().map(|p| (p.id.0, 1.0)).collect::<Vec<_>>());
         let id = uuid::Uuid::from_u128(epoch.0.into());
-        let (slot_move, replacements) = (None, Default::default());
+        let slot_move = None;
+        let replacements = Default::default();
         let placement =
             CollectionPlacement { id, spec, epoch, partitions, slots, slot_move, replacements, tenancy };
         let collection = Some(collection_to_wire(&placement));
@@ -116,7 +117,8 @@ impl Meta for FakeNode {
             map.epoch.0 += 1;
             let epoch = map.epoch;
             if let Some(c) = map.collections.iter_mut().find(|c| c.spec.name == message.name) {
-                let (fields, languages) = (message.add_fields.clone(), message.languages.clone());
+                let fields = message.add_fields.clone();
+                let languages = message.languages.clone();
                 c.spec.fields.extend(fields_from_wire("f", fields, "l", languages).unwrap());
                 c.epoch = epoch;
                 updated = Ok(collection_to_wire(c));

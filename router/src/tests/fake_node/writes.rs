@@ -34,7 +34,8 @@ impl Writes for FakeNode {
         request: Request<Streaming<shard::WriteBatch>>,
     ) -> Result<Response<Self::ApplyStream>, Status> {
         let (results, outgoing) = mpsc::unbounded_channel();
-        let (fake, mut incoming) = (self.clone(), request.into_inner());
+        let fake = self.clone();
+        let mut incoming = request.into_inner();
         tokio::spawn(async move {
             let mut running = BTreeMap::new();
             while let Ok(Some(batch)) = incoming.message().await {
@@ -45,7 +46,9 @@ impl Writes for FakeNode {
                 }
                 running.retain(|ticket, _| !batch.cancelled.contains(ticket));
                 for write in batch.writes {
-                    let (ticket, fake, results) = (write.ticket, fake.clone(), results.clone());
+                    let ticket = write.ticket;
+                    let fake = fake.clone();
+                    let results = results.clone();
                     let writing = async move { drop(results.send(Ok(fake.write_one(write).await))) };
                     running.insert(ticket, AbortOnDrop(tokio::spawn(writing)));
                 }
@@ -84,7 +87,8 @@ impl FakeNode {
         let id = message.request.map(|r| (r.client, r.serial)).filter(|(client, _)| *client != 0);
         let is_new = id.is_none_or(|id| store.serials.insert(id));
         store.log_index += u64::from(is_new);
-        let (mut conflicts, records_before) = (Vec::new(), store.records.len());
+        let mut conflicts = Vec::new();
+        let records_before = store.records.len();
         let affected = match message.command.unwrap() {
             _ if !is_new => 0,
             Command::Upsert(batch) => {
@@ -109,7 +113,8 @@ impl FakeNode {
                 let requested = list.patches.len();
                 for (n, patch) in list.patches.into_iter().enumerate() {
                     let patch = patch_from_wire("p", patch).map_err(invalid)?;
-                    let (key, place) = (Some(key_to_wire(&patch.key)), list.indexes[n]);
+                    let key = Some(key_to_wire(&patch.key));
+                    let place = list.indexes[n];
                     if !store.edit(&patch.key, &patch.edit) {
                         conflicts.push(v1::Conflict { key, index: place, ..Default::default() });
                     }
@@ -151,7 +156,8 @@ impl Store {
         let mut payload = record.payload.clone();
         let is_applied = edit.apply(&mut payload).is_ok();
         if is_applied {
-            (record.payload, record.version) = (payload, self.log_index);
+            record.payload = payload;
+            record.version = self.log_index;
         }
         is_applied
     }

@@ -26,9 +26,11 @@ const VIEW_USE_DIVISOR: u32 = 4;
 impl Scan {
     /// Uses the views of the partitions with buffered records that were not called for [`VIEW_USE_INTERVAL`].
     pub(super) async fn keep_views(&mut self, router: &Router, deadline: Deadline) {
-        let Some(Cursors { view, runs, used_at, .. }) = &mut self.cursors else { return };
+        let Some(Cursors { placement, runs, used_at, .. }) = &mut self.cursors else { return };
         let mut idle: Vec<(PartitionId, ShownView)> = Vec::new();
-        for ((partition, run), used_at) in view.partitions.iter().zip(runs.iter()).zip(used_at.iter_mut()) {
+        for ((partition, run), used_at) in
+            placement.partitions.iter().zip(runs.iter()).zip(used_at.iter_mut())
+        {
             if !run.records.is_empty()
                 && used_at.elapsed() >= VIEW_USE_INTERVAL
                 && let Some(shown) = self.shown.get(&partition.id)
@@ -41,12 +43,12 @@ impl Scan {
         if idle.is_empty() {
             return;
         }
-        let view = &*view;
+        let placement = &*placement;
         let deadline = Deadline::after(VIEW_USE_TIMEOUT.min(deadline.remaining() / VIEW_USE_DIVISOR));
-        let use_view = |(partition, shown): &(PartitionId, ShownView)| -> BoxFuture<'_, _> {
-            let (partition, node, log_index) = (*partition, shown.node, shown.log_index);
+        let calls = idle.iter().map(|&(partition, ShownView { node, log_index, .. })| -> BoxFuture<'_, _> {
             let replicas = ReplicaSelector::OnlyView(node, log_index);
-            let partition_call = PartitionCall { operation: "scan", view, partition, replicas, deadline };
+            let partition_call =
+                PartitionCall { operation: "scan", placement, partition, replicas, deadline };
             Box::pin(router.fanout.call_node(partition_call, node, move |mut shard, call| {
                 let message = call.request(shard::ScanRequest {
                     target: call.target(),
@@ -57,8 +59,8 @@ impl Scan {
                 });
                 async move { shard.scan(message).await }
             }))
-        };
-        let calls = run_all(idle.iter().map(use_view).collect());
+        });
+        let calls = run_all(calls.collect());
         let _ = tokio::time::timeout_at(deadline.at(), calls).await;
     }
 }
