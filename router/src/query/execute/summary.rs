@@ -60,7 +60,7 @@ pub(super) fn check(execution: &Execution<'_>) -> Result<(), Violation> {
     let requested = execution.output.requested;
     if requested.with_total || !(requested.aggregations.is_empty() || execution.output.aggregates_hits) {
         let filter = matches::filter(&execution.query.root, &mut |_| Vec::new());
-        CompiledFilter::new(&filter, &execution.views.context.view.spec).map_err(|violation| {
+        CompiledFilter::new(&filter, &execution.views.context.placement.spec).map_err(|violation| {
             let field = if requested.with_total { "with_total" } else { "aggregations" };
             Violation::new(
                 field,
@@ -103,7 +103,7 @@ async fn aggregate(
     scope: &RecordScope,
     wire: &BTreeMap<String, v1::Aggregation>,
 ) -> Result<v1::AggregateResponse, Interruption> {
-    let aggregations = aggregations_from_wire(wire.clone(), &execution.views.context.view.spec)?;
+    let aggregations = aggregations_from_wire(wire.clone(), &execution.views.context.placement.spec)?;
     let partitions = (0..execution.views.partition_count()).filter(|partition| scope.includes(*partition));
     let requests: Vec<_> = partitions.map(|partition| (partition, partition)).collect();
     let responses = execution.views.call("aggregate", &requests, |partition, view, mut shard, call| {
