@@ -46,15 +46,12 @@ impl Fault {
 
     /// Creates a [`Fault::OtherFormat`] for a file of format `found`. This program reads only format `known`.
     pub fn other_format(file: impl Into<PathBuf>, found: u32, known: u32) -> Fault {
-        let reason = match found > known {
-            true => {
-                format!("was written by a newer version: its format is {found}, this version reads {known}")
-            }
-            false => {
-                "was written by a development version before 0.1.0, which this version does not read: export \
+        let reason = if found > known {
+            format!("was written by a newer version: its format is {found}, this version reads {known}")
+        } else {
+            "was written by a development version before 0.1.0, which this version does not read: export \
                       the data with the version that wrote it, and import it here"
-                    .to_owned()
-            }
+                .to_owned()
         };
         Fault::OtherFormat { file: file.into(), reason }
     }

@@ -76,8 +76,7 @@ pub(super) fn check(op: FileOp, path: &Path) -> io::Result<()> {
     }
     let path = path.to_string_lossy();
     for fault in active_faults.iter().filter(|fault| fault.op == op && path.contains(&fault.path)) {
-        let decrement = |left: u64| left.checked_sub(1);
-        if fault.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok() {
+        if fault.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             fault.failed.fetch_add(1, Ordering::SeqCst);
             return Err(fault.failure.error());
         }

@@ -357,8 +357,10 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
 
 /// Creates a folder and its missing parents, and makes their names durable.
 pub fn make_dir(path: &Path) -> io::Result<()> {
-    let missing = |path: &&Path| !path.as_os_str().is_empty() && !exists(path).unwrap_or(false);
-    let created: Vec<&Path> = path.ancestors().take_while(missing).collect();
+    let created: Vec<&Path> = path
+        .ancestors()
+        .take_while(|path| !path.as_os_str().is_empty() && !exists(path).unwrap_or(false))
+        .collect();
     create_dir_all(path)?;
     created.into_iter().try_for_each(|created| sync_dir(parent(created)))
 }
@@ -569,7 +571,8 @@ mod tests {
         remove_dir_all(&dir.path().join("b")).unwrap();
         assert_eq!(read(&dir.path().join("c")).unwrap(), b"x");
         assert!(!exists(&dir.path().join("a")).unwrap());
-        let (free, total) = (free_bytes(dir.path()).unwrap(), total_bytes(dir.path()).unwrap());
+        let free = free_bytes(dir.path()).unwrap();
+        let total = total_bytes(dir.path()).unwrap();
         assert!(0 < free && free <= total, "{free} of {total}");
     }
 }

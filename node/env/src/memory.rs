@@ -50,11 +50,19 @@ pub fn processors() -> usize {
 
 /// Returns the CPU time per second that this process may use. Unlike [`processors`], it can be a fraction, as in the limit of a container.
 pub fn cpu_limit() -> f64 {
-    let read = |file: &str| real::read_to_string(Path::new(CGROUP_ROOT).join(file)).ok();
-    let quota =
-        || read("cpu.max").or_else(|| Some(read("cpu/cpu.cfs_quota_us")? + &read("cpu/cpu.cfs_period_us")?));
-    let quota = if is_simulated() { None } else { quota().and_then(|text| parse_quota(&text)) };
+    let quota = if is_simulated() { None } else { read_cpu_quota().and_then(|text| parse_quota(&text)) };
     quota.unwrap_or(processors() as f64).min(processors() as f64 + 1.0)
+}
+
+/// Reads the quota and the period from the files of cgroup v2, or else of v1.
+fn read_cpu_quota() -> Option<String> {
+    read_cgroup_file("cpu.max").or_else(|| {
+        Some(read_cgroup_file("cpu/cpu.cfs_quota_us")? + &read_cgroup_file("cpu/cpu.cfs_period_us")?)
+    })
+}
+
+fn read_cgroup_file(file: &str) -> Option<String> {
+    real::read_to_string(Path::new(CGROUP_ROOT).join(file)).ok()
 }
 
 /// Parses the quota and the period of a control group. Returns `None` if there is no limit.
@@ -118,7 +126,8 @@ mod tests {
         assert_eq!(parse_used(status), Some(152 << 10));
         assert_eq!(parse_used("VmRSS:\t 12 kB\n"), None);
         assert_eq!(parse_used("RssAnon:\t many kB\n"), None);
-        let (used, limit) = (used().unwrap(), limit().unwrap());
+        let used = used().unwrap();
+        let limit = limit().unwrap();
         assert!(0 < used && used < limit && limit < UNLIMITED, "{used} of {limit}");
         assert!(cpu_seconds() > 0.0);
     }

@@ -31,7 +31,8 @@ pub fn uuid() -> Uuid {
 mod tests {
     #[test]
     fn uuids_are_unique_and_version_4() {
-        let (a, b) = (super::uuid(), super::uuid());
+        let a = super::uuid();
+        let b = super::uuid();
         assert_ne!(a, b);
         assert_eq!(a.get_version_num(), 4);
         assert_ne!(super::u64(), super::u64());

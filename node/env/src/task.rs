@@ -92,13 +92,12 @@ pub fn run_with_low_priority<T: Send>(work: impl Fn() -> T + Sync) -> T {
     }
     #[cfg(target_os = "linux")]
     let result = thread::scope(|scope| {
-        let run_background = || {
+        let handle = thread::Builder::new().name("background".to_owned()).spawn_scoped(scope, || {
             if let Err(error) = rustix::process::nice(BACKGROUND_NICE) {
                 tracing::debug!(%error, "cannot lower the priority of background work");
             }
             work()
-        };
-        let handle = thread::Builder::new().name("background".to_owned()).spawn_scoped(scope, run_background);
+        });
         handle.ok().map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
     #[cfg(not(target_os = "linux"))]

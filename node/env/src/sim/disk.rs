@@ -182,7 +182,8 @@ impl Disk {
         let mut state = self.state.lock();
         state.process += 1;
         state.changes_left = u64::MAX;
-        (state.stop_at, state.stopped_at) = (None, None);
+        state.stop_at = None;
+        state.stopped_at = None;
         state.locked.clear();
     }
 
@@ -191,7 +192,8 @@ impl Disk {
         self.kill_process();
         let mut state = self.state.lock();
         let DiskState { tree, files, rng, counts, .. } = &mut *state;
-        let (mut kept, mut lost) = (0, 0);
+        let mut kept = 0;
+        let mut lost = 0;
         let mut survives = || {
             let survives = cut == PowerCut::Torn && rng.random_bool(0.5);
             *(if survives { &mut kept } else { &mut lost }) += 1;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rand::Rng as _;
@@ -31,7 +31,8 @@ impl FileContent {
     }
 
     fn write(&mut self, bytes: &[u8], offset: u64) {
-        let (begin, end) = (offset as usize, offset as usize + bytes.len());
+        let begin = offset as usize;
+        let end = offset as usize + bytes.len();
         if end > self.visible.len() {
             self.resize(end as u64);
         }
@@ -104,8 +105,8 @@ fn skips_sync(path: impl FnOnce() -> PathBuf) -> bool {
     if planted::has(Bug::NoSync) {
         return path().extension().is_some_and(|extension| extension == "wal");
     }
-    let is_segment = |part: Component<'_>| part.as_os_str().to_string_lossy().starts_with("seg-");
-    planted::has(Bug::ManifestFirst) && path().components().any(is_segment)
+    planted::has(Bug::ManifestFirst)
+        && path().components().any(|part| part.as_os_str().to_string_lossy().starts_with("seg-"))
 }
 
 #[derive(Debug)]
@@ -139,8 +140,8 @@ impl Disk {
         {
             file.resize(0);
         }
-        let (process, appends) = (state.process, mode == OpenMode::Append);
-        Ok(SimulatedFile { disk: self.clone(), number, process, appends, position: 0 })
+        let appends = mode == OpenMode::Append;
+        Ok(SimulatedFile { disk: self.clone(), number, process: state.process, appends, position: 0 })
     }
 }
 

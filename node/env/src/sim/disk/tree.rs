@@ -175,13 +175,15 @@ impl Tree {
     /// Returns all files with a name and removes folders without one. Call it only after a power failure, when no file is
     /// open.
     pub(super) fn linked_files(&mut self) -> BTreeSet<u64> {
-        let (mut files, mut folders, mut pending) = (BTreeSet::new(), BTreeSet::from([ROOT]), vec![ROOT]);
+        let mut files = BTreeSet::new();
+        let mut folders = BTreeSet::from([ROOT]);
+        let mut pending = vec![ROOT];
         while let Some(number) = pending.pop() {
             for inode in self.folders.get(&number).into_iter().flat_map(|folder| folder.visible.values()) {
-                match inode.is_dir {
-                    true if folders.insert(inode.number) => pending.push(inode.number),
-                    true => {}
-                    false => drop(files.insert(inode.number)),
+                if !inode.is_dir {
+                    files.insert(inode.number);
+                } else if folders.insert(inode.number) {
+                    pending.push(inode.number);
                 }
             }
         }
@@ -197,7 +199,8 @@ impl Tree {
 
     /// Returns all files with their paths.
     pub(super) fn paths(&self) -> Vec<(PathBuf, u64)> {
-        let (mut files, mut pending) = (Vec::new(), vec![(PathBuf::new(), ROOT)]);
+        let mut files = Vec::new();
+        let mut pending = vec![(PathBuf::new(), ROOT)];
         while let Some((path, number)) = pending.pop() {
             for (name, entry) in self.folders.get(&number).into_iter().flat_map(|folder| &folder.visible) {
                 let path = path.join(name);
