@@ -63,7 +63,8 @@ impl StoppedLog {
         let last = store.get_log_state().await?.last_log_id;
         let last = last.filter(|id| id.index >= next_index(mark.applied)).max(mark.applied);
         let mut membership = mark.membership.membership().clone();
-        let (mut next, end) = (next_index(mark.applied), next_index(last));
+        let mut next = next_index(mark.applied);
+        let end = next_index(last);
         while next < end {
             let entries = store.limited_get_log_entries(next, end).await?;
             if entries.first().is_none_or(|entry| entry.log_id.index != next) {
@@ -78,9 +79,8 @@ impl StoppedLog {
                 }
             }
         }
-        let node_ids = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
         let members = Members {
-            configurations: membership.get_joint_config().iter().map(node_ids).collect(),
+            configurations: membership.get_joint_config().iter().map(crate::members::node_ids).collect(),
             learners: membership.learner_ids().map(NodeId).collect(),
             ..Members::default()
         };
@@ -209,7 +209,8 @@ mod tests {
     async fn forced_entries_keep_the_order_of_the_logs() {
         let folder = tempfile::tempdir().unwrap();
         let lanes = Lanes::open(folder.path(), flotilla_log::Options::default()).unwrap().0;
-        let (lost, mut last_ids) = (nodes(&[2, 3]), Vec::new());
+        let lost = nodes(&[2, 3]);
+        let mut last_ids = Vec::new();
         for (group, commands) in [(1, 2), (2, 2), (3, 5)] {
             let log = log_with(&lanes, group, commands).await;
             let mut count = 0;

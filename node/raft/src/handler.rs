@@ -73,10 +73,11 @@ impl RaftHandler for Group {
         if let Some(higher) = self.peers.guard().floor(self.id)?.higher_vote(&vote) {
             return encode_response(&AppendEntriesResponse::<Types>::HigherVote(higher));
         }
-        let decode_error = || ApiError::Internal("cannot decode a log entry".to_owned());
         let entries: Vec<Entry> = entries
             .iter()
-            .map(|body| decode_entry(body).ok_or_else(decode_error))
+            .map(|body| {
+                decode_entry(body).ok_or_else(|| ApiError::Internal("cannot decode a log entry".to_owned()))
+            })
             .collect::<Result<_, _>>()?;
         self.join_floor.record_append(&vote, leader_commit);
         let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
@@ -156,7 +157,8 @@ impl RaftHandler for Group {
             return Err(self.not_leader(self.leader().map(|leader| leader.0)));
         }
         let is_removed = self.raft.with_raft_state(move |state| {
-            let (last, committed) = (state.membership_state.effective(), state.membership_state.committed());
+            let last = state.membership_state.effective();
+            let committed = state.membership_state.committed();
             let is_settled =
                 last.log_id() == committed.log_id() && last.membership().get_joint_config().len() == 1;
             is_settled && last.membership().get_node(&node.0).is_none()

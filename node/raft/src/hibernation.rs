@@ -283,7 +283,8 @@ impl Group {
         if current.state != ServerState::Leader {
             return None;
         }
-        let (term, log_index) = (current.current_term, current.last_log_index?);
+        let term = current.current_term;
+        let log_index = current.last_log_index?;
         let membership = current.membership_config.membership();
         let is_settled = membership.get_joint_config().len() == 1
             && current.membership_config.log_id() == current.committed_membership_config.log_id()
@@ -327,15 +328,15 @@ impl Group {
         };
         let metrics = self.raft.metrics();
         let current = metrics.borrow_watched();
-        let voters = || current.membership_config.membership().get_joint_config().iter().flatten();
-        let accepts = |node: &&u64| **node == self.node.0 || answer_of(NodeId(**node)) == Some(true);
-        let is_late =
-            |node: &&NodeId| answer_of(**node).is_none() && !self.peers.contacts().is_silent(**node);
+        let voters = current.membership_config.membership().get_joint_config().iter().flatten();
+        let accepting =
+            voters.clone().filter(|node| **node == self.node.0 || answer_of(NodeId(**node)) == Some(true));
+        let unanswered = others.iter().filter(|node| answer_of(**node).is_none());
         AnswerCount {
             is_refused: others.iter().any(|node| answer_of(*node) == Some(false)),
-            voters: voters().count(),
-            accepting_voters: voters().filter(accepts).count(),
-            late: others.iter().filter(is_late).count(),
+            voters: voters.count(),
+            accepting_voters: accepting.count(),
+            late: unanswered.filter(|node| !self.peers.contacts().is_silent(**node)).count(),
         }
     }
 

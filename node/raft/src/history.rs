@@ -40,7 +40,8 @@ pub struct History(Vec<TermCommands>);
 
 impl History {
     pub(crate) fn record(&mut self, entry: LogId, command: &[u8]) {
-        let (leader, index) = ((entry.leader_id.term, entry.leader_id.node_id), entry.index);
+        let leader = (entry.leader_id.term, entry.leader_id.node_id);
+        let index = entry.index;
         if let Some(term) = self.0.last_mut().filter(|term| term.leader == leader) {
             term.last = index;
             return;
@@ -78,7 +79,8 @@ mod tests {
     use crate::types::Types;
 
     fn with(history: &History, term: u64, indexes: std::ops::Range<u64>, command: &str) -> History {
-        let (mut history, leader) = (history.clone(), LeaderIdOf::<Types>::new(term, 1).to_committed());
+        let mut history = history.clone();
+        let leader = LeaderIdOf::<Types>::new(term, 1).to_committed();
         indexes.for_each(|index| history.record(LogId::new(leader, index), command.as_bytes()));
         history
     }
@@ -86,7 +88,8 @@ mod tests {
     #[test]
     fn copy_with_the_same_terms_and_indexes_has_another_history() {
         let copied = with(&History::default(), 1, 2..5, "a");
-        let (original, copy) = (with(&copied, 2, 6..9, "b"), with(&copied, 2, 6..20, "c"));
+        let original = with(&copied, 2, 6..9, "b");
+        let copy = with(&copied, 2, 6..20, "c");
         assert_eq!(original.position_at(12).index, 8);
         assert!(with(&original, 3, 10..12, "d").continues(original.position_at(9)));
         assert!(copy.continues(original.position_at(5)) && !copy.continues(original.position_at(6)));
@@ -95,8 +98,8 @@ mod tests {
     #[test]
     fn replica_that_missed_commands_has_another_history() {
         let empty = History::default();
-        let (leader, survivor) =
-            (with(&empty, 1, 2..9, "a"), with(&with(&empty, 1, 2..8, "a"), 7, 9..20, "b"));
+        let leader = with(&empty, 1, 2..9, "a");
+        let survivor = with(&with(&empty, 1, 2..8, "a"), 7, 9..20, "b");
         assert!(survivor.continues(leader.position_at(7)) && !survivor.continues(leader.position_at(8)));
         assert!(leader.continues(empty.position_at(1)) && !leader.continues(empty.position_at(2)));
     }

@@ -234,20 +234,16 @@ impl Group {
         folder: PathBuf,
         context: NodeContext,
     ) -> Result<Group, Fault> {
-        let io_fault = |step: &str, error: &dyn std::fmt::Display| Fault::Io {
-            file: format!("group {id}").into(),
-            reason: format!("{step}: {error}"),
-            is_full: false,
-        };
         let node = context.peers.node();
-        let config =
-            context.options.config(id).validate().map_err(|e| io_fault("invalid Raft configuration", &e))?;
+        let config = context.options.config(id).validate();
+        let config = config.map_err(|e| start_fault(id, "invalid Raft configuration", &e))?;
         let is_open = Arc::new(AtomicBool::new(false));
         let machine = StateMachine::new(machine, folder, is_open.clone())?;
-        let (published, history) = (machine.published(), machine.history());
-        let has_voted = log.vote().map_err(|e| io_fault("cannot read the vote", &e))?.is_some();
+        let published = machine.published();
+        let history = machine.history();
+        let has_voted = log.vote().map_err(|e| start_fault(id, "cannot read the vote", &e))?.is_some();
         let boot_index =
-            log.state().map_err(|e| io_fault("cannot read the log", &e))?.last_index.unwrap_or(0);
+            log.state().map_err(|e| start_fault(id, "cannot read the log", &e))?.last_index.unwrap_or(0);
         let boot_index = boot_index.max(machine.applied().map_or(0, |id| id.index));
         let store = LogStore::new(log.clone()).with_durable_index(machine.durable());
         let mut starts_election = false;
@@ -255,17 +251,17 @@ impl Group {
             (Some(applied), _) => store
                 .align_with_state(applied)
                 .await
-                .map_err(|e| io_fault("cannot align the log with the state", &e))?,
+                .map_err(|e| start_fault(id, "cannot align the log with the state", &e))?,
             (None, GroupStart::Create(voters)) => {
                 let is_new = store
                     .bootstrap(&voters)
                     .await
-                    .map_err(|e| io_fault("cannot write the first entry", &e))?;
+                    .map_err(|e| start_fault(id, "cannot write the first entry", &e))?;
                 starts_election = is_new && voters.first() == Some(&node);
             }
             (None, GroupStart::Join) => {}
         }
-        let join_floor = store.load_join_floor().map_err(|e| io_fault("cannot read the vote", &e))?;
+        let join_floor = store.load_join_floor().map_err(|e| start_fault(id, "cannot read the vote", &e))?;
         if machine.applied().is_some() {
             // A restored state has no log.
             join_floor.restore(None);
@@ -280,7 +276,7 @@ impl Group {
         let sent_commit_index = network.sent_commit_index.clone();
         let raft = openraft::Raft::new(node.0, Arc::new(config), network, store, machine)
             .await
-            .map_err(|e| io_fault("cannot start the Raft core", &e))?;
+            .map_err(|e| start_fault(id, "cannot start the Raft core", &e))?;
         is_open.store(true, Ordering::SeqCst);
         let quiet = if has_voted { context.options.lease() } else { Duration::ZERO };
         let heartbeat = Duration::from_millis(context.options.heartbeat_ms);
@@ -312,7 +308,8 @@ impl Group {
         group.follow_guard();
         // No other node can be or become the leader, so the election need not wait for a timeout.
         if (starts_election || group.members().is_only_voter(node)) && group.has_reached_floor() {
-            group.raft.trigger().elect(false).await.map_err(|e| io_fault("cannot start an election", &e))?;
+            let started = group.raft.trigger().elect(false).await;
+            started.map_err(|e| start_fault(id, "cannot start an election", &e))?;
         }
         Ok(group)
     }
@@ -353,16 +350,17 @@ impl Group {
 
     async fn ready(&self, timeout: Duration) -> Result<(), ApiError> {
         let wait = self.raft.wait(Some(timeout));
-        let not_ready = |reason: &str| {
-            ApiError::Unavailable(format!("partition {} is not ready yet: it {reason}", self.id))
-        };
         wait.metrics(|m| m.current_leader.is_some(), "waiting for a leader")
             .await
-            .map_err(|_| not_ready("has no leader"))?;
+            .map_err(|_| self.not_ready("has no leader"))?;
         wait.applied_index_at_least(Some(self.gate.index), "waiting for the boot index")
             .await
-            .map_err(|_| not_ready("has not applied its log"))?;
+            .map_err(|_| self.not_ready("has not applied its log"))?;
         Ok(())
+    }
+
+    fn not_ready(&self, reason: &str) -> ApiError {
+        ApiError::Unavailable(format!("partition {} is not ready yet: it {reason}", self.id))
     }
 
     /// Waits until `index` is applied on this node. The caller limits the time.
@@ -423,6 +421,10 @@ impl Group {
     fn not_leader(&self, leader: Option<u64>) -> ApiError {
         ApiError::NotLeader { partition: self.id.0, leader }
     }
+}
+
+fn start_fault(id: PartitionId, step: &str, error: &dyn std::fmt::Display) -> Fault {
+    Fault::Io { file: format!("group {id}").into(), reason: format!("{step}: {error}"), is_full: false }
 }
 
 #[cfg(test)]

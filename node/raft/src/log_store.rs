@@ -94,8 +94,9 @@ impl LogStore {
         let body = encode_entry(&entry).map_err(io::Error::other)?;
         self.log.save_vote(encode_mark(&vote)?).await.map_err(io::Error::other)?;
         let (flushed_sender, flushed) = tokio::sync::oneshot::channel();
-        let callback = move |result| drop(flushed_sender.send(result));
-        self.log.append(vec![LogEntry { index: 0, body }], callback).await.map_err(io::Error::other)?;
+        let entries = vec![LogEntry { index: 0, body }];
+        let appended = self.log.append(entries, move |result| drop(flushed_sender.send(result))).await;
+        appended.map_err(io::Error::other)?;
         flushed.await.map_err(io::Error::other)??;
         Ok(true)
     }
@@ -163,6 +164,7 @@ impl LogStore {
             return Ok(Vec::new());
         }
         let entries = self.log.read(from..to, bytes_max).map_err(io::Error::other)?;
+        debug_assert!(entries.is_sorted_by(|a, b| a.index + 1 == b.index), "the log has no gaps");
         entries.iter().map(decode).collect()
     }
 }

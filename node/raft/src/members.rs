@@ -72,7 +72,6 @@ impl Group {
         let current = metrics.borrow_watched();
         let stored = &current.membership_config;
         let membership = stored.membership();
-        let node_ids = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
         Members {
             configurations: membership.get_joint_config().iter().map(node_ids).collect(),
             learners: membership.learner_ids().map(NodeId).collect(),
@@ -226,4 +225,8 @@ impl Group {
         let result = wait.metrics(|m| m.current_leader != Some(node), "waiting for another leader").await;
         result.is_ok()
     }
+}
+
+pub(crate) fn node_ids(voters: &BTreeSet<u64>) -> BTreeSet<NodeId> {
+    voters.iter().copied().map(NodeId).collect()
 }

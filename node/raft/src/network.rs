@@ -246,8 +246,6 @@ impl RaftNetworkV2<Types> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         self.sends_snapshot = true;
-        let stream_error =
-            |status: Status| StreamingError::Unreachable(Unreachable::new(&io::Error::other(status)));
         let bulk = self.network.peers.bulk(self.target).map_err(|error| stream_error(error.into()))?;
         let to = self.network.peers.recipient(self.target, self.network.group);
         let sending = snapshot_sender::send(bulk, to, vote, snapshot.snapshot, self.network.throttle.clone());
@@ -271,4 +269,8 @@ impl RaftNetworkV2<Types> for Connection {
             self.with_timeout(RPCTypes::TransferLeader, option.soft_ttl(), client.transfer(message));
         decode_body(&response.await?.get_ref().body)
     }
+}
+
+fn stream_error(status: Status) -> StreamingError<Types> {
+    StreamingError::Unreachable(Unreachable::new(&io::Error::other(status)))
 }

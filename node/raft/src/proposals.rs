@@ -70,16 +70,13 @@ impl ProposalQueue {
     /// See [`super::Group::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Reply, ApiError> {
         let (reply, receiver) = oneshot::channel();
-        let closed = || ApiError::Unavailable(format!("partition {} is closing on this node", self.group));
-        self.queue
-            .send(QueuedProposal { command, reply, span: Span::current() })
-            .await
-            .map_err(|_| closed())?;
-        let unknown_result = |_| {
+        self.queue.send(QueuedProposal { command, reply, span: Span::current() }).await.map_err(|_| {
+            ApiError::Unavailable(format!("partition {} is closing on this node", self.group))
+        })?;
+        receiver.await.map_err(|_| {
             let reason = "the group stopped; it is unknown whether the write was applied, so retry it with the same request id";
             ApiError::Unavailable(format!("partition {}: {reason}", self.group))
-        };
-        receiver.await.map_err(unknown_result)?
+        })?
     }
 
     /// Stops the task. Later proposals return an error.
@@ -111,14 +108,16 @@ async fn run(group: PartitionId, raft: Raft, log: GroupLog, mut queue: mpsc::Rec
         while !queued.is_empty() && (in_flight.is_empty() || is_large_enough(&queued)) {
             let batch: Vec<QueuedProposal> = queued.drain(..next_batch_len(&queued)).collect();
             let proposals = batch.len();
-            let start = |proposal: QueuedProposal| {
+            assert!(proposals > 0, "the first proposal fits into a batch, whatever its size");
+            let started = batch.into_iter().map(|proposal| {
                 let span = proposal.span.in_scope(|| replicate_span(group, proposals));
                 (Proposal(proposal.command), (proposal.reply, span))
-            };
-            let (commands, replies): (Vec<Proposal>, Vec<_>) = batch.into_iter().map(start).unzip();
+            });
+            let (commands, replies): (Vec<Proposal>, Vec<_>) = started.unzip();
             match raft.client_write_many(commands).await {
                 Ok(mut results) => {
-                    let (log, raft) = (&log, &raft);
+                    let log = &log;
+                    let raft = &raft;
                     in_flight.push(async move {
                         for (reply, span) in replies {
                             let Some(result) = results.next().await else { return };
@@ -170,12 +169,12 @@ fn is_large_enough(queued: &[QueuedProposal]) -> bool {
 /// Returns the number of proposals at the front that fit one batch; at least one.
 fn next_batch_len(queued: &[QueuedProposal]) -> usize {
     let mut bytes = 0;
-    let fits = |proposal: &&QueuedProposal| {
+    let fitting = queued.iter().take(BATCH_MAX).take_while(|proposal| {
         let fits = bytes < BATCH_BYTES_MAX;
         bytes += proposal.command.len();
         fits
-    };
-    queued.iter().take(BATCH_MAX).take_while(fits).count()
+    });
+    fitting.count()
 }
 
 /// Waits for the cause of the stop, because the first error may only report the stop itself.

@@ -50,13 +50,16 @@ fn invalid_input(message: impl Into<String>) -> io::Error {
 
 /// Rejects paths outside the folder and paths that conflict with the marker file.
 fn check_path(path: &str) -> io::Result<()> {
-    let is_plain = |part: &str| !part.is_empty() && part != "." && part != ".." && !part.contains('\0');
     let top = path.split('/').next().unwrap_or_default();
     let is_marker = top.strip_prefix(COMPLETE).is_some_and(|rest| rest.is_empty() || rest == ".new");
-    if path.len() > 512 || is_marker || !path.split('/').all(is_plain) {
+    if path.len() > 512 || is_marker || !path.split('/').all(is_plain_name) {
         return Err(invalid_input(format!("`{path}` is not a valid path of a snapshot file")));
     }
     Ok(())
+}
+
+fn is_plain_name(part: &str) -> bool {
+    !part.is_empty() && part != "." && part != ".." && !part.contains('\0')
 }
 
 impl SnapshotReceiver {
@@ -93,21 +96,16 @@ impl SnapshotReceiver {
     /// Returns the number of bytes that exist: the whole file if the replica or an earlier transfer has it, or the part that
     /// an interrupted transfer received.
     fn existing_bytes(own: &Path, staged: &Path, file: &peer::SnapshotFile) -> io::Result<u64> {
-        let is_same = |path: &Path| -> io::Result<bool> {
-            Ok(fs::exists(path)?
-                && fs::open(path)?.len()? == file.bytes
-                && checksum(path)? == (file.bytes, file.crc))
-        };
         if fs::exists(staged)? {
             let length = fs::open(staged)?.len()?;
             // A shorter file is the result of an interrupted transfer. But if it has a second hard link, it belongs to the
             // replica and was linked for an earlier offer. Appending to it would change the replica's file.
-            if length < file.bytes && fs::link_count(staged)? == 1 || is_same(staged)? {
+            if length < file.bytes && fs::link_count(staged)? == 1 || has_content(staged, file)? {
                 return Ok(length.min(file.bytes));
             }
             fs::remove_file(staged)?;
         }
-        if is_same(own)? {
+        if has_content(own, file)? {
             fs::hard_link(own, staged)?;
             return Ok(file.bytes);
         }
@@ -213,6 +211,11 @@ impl SnapshotReceiver {
     }
 }
 
+/// Whether `path` exists and has the length and the checksum of `file`.
+fn has_content(path: &Path, file: &peer::SnapshotFile) -> io::Result<bool> {
+    Ok(fs::exists(path)? && fs::open(path)?.len()? == file.bytes && checksum(path)? == (file.bytes, file.crc))
+}
+
 /// Deletes files of an earlier offer that are not part of this one.
 fn remove_unlisted(staging: &Path, paths: &BTreeSet<&str>) -> io::Result<()> {
     let mut folders = vec![String::new()];
@@ -232,7 +235,8 @@ fn remove_unlisted(staging: &Path, paths: &BTreeSet<&str>) -> io::Result<()> {
 
 /// Replaces `folder` with the complete staged state. No file in `folder` may be open.
 pub fn install(folder: &Path) -> io::Result<()> {
-    let (staging, old) = (staging_folder(folder), with_suffix(folder, ".old"));
+    let staging = staging_folder(folder);
+    let old = with_suffix(folder, ".old");
     if fs::exists(&old)? {
         fs::remove_dir_all(&old)?;
     }
@@ -252,7 +256,8 @@ pub fn install(folder: &Path) -> io::Result<()> {
 
 /// Completes a replacement that a crash interrupted, and deletes the links of unfinished outgoing snapshots.
 pub fn recover(folder: &Path) -> io::Result<()> {
-    let (staging, old) = (staging_folder(folder), with_suffix(folder, ".old"));
+    let staging = staging_folder(folder);
+    let old = with_suffix(folder, ".old");
     if fs::exists(&staging.join(COMPLETE))? {
         install(folder)?;
     }
@@ -329,7 +334,8 @@ mod tests {
     #[test]
     fn interrupted_transfer_continues_and_replaces_folder() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, folder) = (dir.path().join("source"), dir.path().join("7"));
+        let source = dir.path().join("source");
+        let folder = dir.path().join("7");
         sample(&source);
         std::fs::create_dir_all(folder.join("seg-1")).unwrap();
         std::fs::write(folder.join("MANIFEST"), vec![1; 5000]).unwrap();
@@ -356,7 +362,8 @@ mod tests {
     #[test]
     fn state_older_than_that_of_the_replica_is_discarded() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, folder) = (dir.path().join("source"), dir.path().join("7"));
+        let source = dir.path().join("source");
+        let folder = dir.path().join("7");
         sample(&source);
         let files = list(&source).unwrap();
         std::fs::create_dir_all(&folder).unwrap();
@@ -380,7 +387,8 @@ mod tests {
     #[test]
     fn recovery_completes_installation_after_crash() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, folder) = (dir.path().join("source"), dir.path().join("7"));
+        let source = dir.path().join("source");
+        let folder = dir.path().join("7");
         sample(&source);
         let files = list(&source).unwrap();
         for crash in 0..3 {
@@ -491,7 +499,8 @@ mod tests {
     #[test]
     fn longer_offered_file_does_not_change_linked_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, folder) = (dir.path().join("source"), dir.path().join("7"));
+        let source = dir.path().join("source");
+        let folder = dir.path().join("7");
         sample(&source);
         sample(&folder);
         let (receiver, offsets) = SnapshotReceiver::open(&folder, list(&source).unwrap()).unwrap();
@@ -531,7 +540,8 @@ mod tests {
     #[test]
     fn damaged_files_and_outside_paths_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, folder) = (dir.path().join("source"), dir.path().join("7"));
+        let source = dir.path().join("source");
+        let folder = dir.path().join("7");
         sample(&source);
         let mut files = list(&source).unwrap();
         files[2].crc ^= 1;

@@ -102,21 +102,19 @@ pub(super) async fn send(
     state: DurableState,
     throttle: Arc<Throttle>,
 ) -> Result<Vote, Status> {
-    let internal = |message: String| Status::internal(message);
-    let links =
-        state.links.clone().ok_or_else(|| internal("this replica has no durable state to send".into()))?;
+    let links = state.links.clone().ok_or_else(|| internal("this replica has no durable state to send"))?;
     let listed_links = links.clone();
     let files = task::spawn_cpu(move || list(listed_links.path())).await;
-    let files = files.map_err(|e| internal(e.to_string()))?.map_err(|e| internal(e.to_string()))?;
+    let files = files.map_err(internal)?.map_err(internal)?;
     let head: OfferHead = (vote, state.mark.clone());
-    let head = encode(&head).map_err(|e| internal(e.to_string()))?;
+    let head = encode(&head).map_err(internal)?;
     let offer = peer::SnapshotOffer { to: Some(to.clone()), head, files: files.clone() };
     let mut offer_client = client.clone();
     let mut request = tonic::Request::new(offer);
     request.set_timeout(RESPONSE_TIMEOUT);
     let response = offer_client.offer(request).await?.into_inner();
     if !response.refused.is_empty() {
-        return postcard::from_bytes(&response.refused).map_err(|e| internal(e.to_string()));
+        return postcard::from_bytes(&response.refused).map_err(internal);
     }
     if response.from.len() != files.len() {
         return Err(internal(format!(
@@ -134,7 +132,11 @@ pub(super) async fn send(
     let result = send_client.send(ReceiverStream::new(pieces)).await;
     reader.abort();
     let installed = result?.into_inner();
-    postcard::from_bytes(&installed.body).map_err(|e| internal(e.to_string()))
+    postcard::from_bytes(&installed.body).map_err(internal)
+}
+
+fn internal(error: impl ToString) -> Status {
+    Status::internal(error.to_string())
 }
 
 /// Lists all files below `folder` with their lengths and checksums, sorted by path.

@@ -139,7 +139,11 @@ impl StateMachine {
         let mark = postcard::to_extend(&(&self.mark, &*self.history.lock()), Vec::with_capacity(MARK_BYTES))
             .map_err(io::Error::other)?;
         self.machine.publish(applied.index, mark).map_err(io_error)?;
-        self.published.store(applied.index, Ordering::SeqCst);
+        let previous = self.published.swap(applied.index, Ordering::SeqCst);
+        assert!(
+            previous <= applied.index || !self.is_open.load(Ordering::SeqCst),
+            "the published log index never decreases"
+        );
         for (responder, reply) in replies.drain(..) {
             responder.send(reply);
         }
@@ -177,7 +181,11 @@ impl RaftStateMachine<Types> for StateMachine {
                 count = 0;
             }
         }
-        if count > 0 { self.publish(&mut replies) } else { Ok(()) }
+        if count > 0 {
+            self.publish(&mut replies)?;
+        }
+        assert!(replies.is_empty(), "each applied entry is published and answered");
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> DurableState {
@@ -188,7 +196,12 @@ impl RaftStateMachine<Types> for StateMachine {
             tracing::error!(%fault, "cannot purge the log, because the durable mark is damaged");
             Mark::default()
         });
-        self.durable.fetch_max(mark.applied.map_or(0, |id| id.index), Ordering::SeqCst);
+        let durable = mark.applied.map_or(0, |id| id.index);
+        assert!(
+            durable <= self.published.load(Ordering::SeqCst) || !self.is_open.load(Ordering::SeqCst),
+            "the durable state is never ahead of the published state"
+        );
+        self.durable.fetch_max(durable, Ordering::SeqCst);
         DurableState { mark, links: None }
     }
 
@@ -218,7 +231,8 @@ impl RaftStateMachine<Types> for StateMachine {
 }
 
 fn snapshot(state: DurableState) -> SnapshotOf<Types, DurableState> {
-    let (last_log_id, last_membership) = (state.mark.applied, state.mark.membership.clone());
+    let last_log_id = state.mark.applied;
+    let last_membership = state.mark.membership.clone();
     openraft::Snapshot { meta: SnapshotMetaOf::<Types> { last_log_id, last_membership }, snapshot: state }
 }
 

@@ -55,11 +55,10 @@ pub struct Mark {
 /// a log that this node wrote in term 0 and has purged since.
 pub fn restored_mark(node: flotilla_model::ids::NodeId, index: u64) -> Result<Vec<u8>, postcard::Error> {
     use openraft::vote::RaftLeaderId as _;
-    let log_id =
-        |index| LogId::new(openraft::alias::LeaderIdOf::<Types>::new(0, node.0).to_committed(), index);
+    let leader = openraft::alias::LeaderIdOf::<Types>::new(0, node.0).to_committed();
     let members = Membership::new_with_defaults(vec![[node.0].into()], []);
-    let membership = StoredMembership::new(Some(log_id(0)), members);
-    postcard::to_stdvec(&Mark { applied: Some(log_id(index)), membership })
+    let membership = StoredMembership::new(Some(LogId::new(leader, 0)), members);
+    postcard::to_stdvec(&Mark { applied: Some(LogId::new(leader, index)), membership })
 }
 
 #[derive(Serialize, Deserialize)]

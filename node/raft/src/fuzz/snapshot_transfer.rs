@@ -87,9 +87,12 @@ pub fn snapshot(bytes: &[u8]) {
 
 /// Generates the offered files and their contents.
 fn offer(input: &mut Input<'_>) -> (Vec<SnapshotFile>, Vec<Vec<u8>>) {
-    let (mut files, mut contents) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut contents = Vec::new();
     for _ in 0..usize::from(input.read_u8()).min(FILES_MAX) {
-        let (name, corruption, len) = (input.read_u8(), input.read_u8(), usize::from(input.read_u8()));
+        let name = input.read_u8();
+        let corruption = input.read_u8();
+        let len = usize::from(input.read_u8());
         let path = match NAMES.get(usize::from(name)) {
             Some(name) => (*name).to_owned(),
             None => String::from_utf8_lossy(input.read_bytes(usize::from(name) % 24)).into_owned(),
@@ -117,7 +120,9 @@ fn send(
     input: &mut Input<'_>,
 ) -> SnapshotReceiver {
     for _ in 0..usize::from(input.read_u8() % 16) {
-        let (n, kind, len) = (usize::from(input.read_u8()), input.read_u8(), usize::from(input.read_u8()));
+        let n = usize::from(input.read_u8());
+        let kind = input.read_u8();
+        let len = usize::from(input.read_u8());
         let expected = offsets.get(n).copied().unwrap_or_default();
         let offset = match kind % 4 {
             0 => input.read_u64(),

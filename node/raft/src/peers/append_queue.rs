@@ -95,12 +95,15 @@ impl AppendClient {
     /// # Errors
     /// The status from the other node; `Unavailable` if it cannot be reached or the stream breaks.
     pub async fn append(&self, append: Append) -> Result<Bytes, Status> {
-        let closed = || Status::unavailable("the stream to the node is closed");
         let (response, receiver) = oneshot::channel();
         let due = clock::now() + append.delay_max;
-        self.0.send(QueuedAppend { append, due, response }).await.map_err(|_| closed())?;
-        receiver.await.map_err(|_| closed())?
+        self.0.send(QueuedAppend { append, due, response }).await.map_err(|_| stream_closed())?;
+        receiver.await.map_err(|_| stream_closed())?
     }
+}
+
+fn stream_closed() -> Status {
+    Status::unavailable("the stream to the node is closed")
 }
 
 async fn run(
