@@ -99,18 +99,21 @@ pub struct LoadReport {
 
 impl From<&v1::ShardLoad> for LoadReport {
     fn from(load: &v1::ShardLoad) -> LoadReport {
-        let finite = |value: f64| if value.is_finite() { value.max(0.0) } else { 0.0 };
         LoadReport {
             memory_used: load.memory_used_bytes,
             memory_limit: load.memory_limit_bytes,
             disk_used: load.disk_used_bytes,
             disk_whole: load.disk_bytes,
-            cpu_used: finite(load.cpu_used),
-            cpus: finite(load.cpus),
+            cpu_used: finite_or_zero(load.cpu_used),
+            cpus: finite_or_zero(load.cpus),
             p99: Duration::try_from_secs_f64(load.search_p99_seconds).ok().filter(|p99| !p99.is_zero()),
             queued: load.reads_waiting,
         }
     }
+}
+
+fn finite_or_zero(value: f64) -> f64 {
+    if value.is_finite() { value.max(0.0) } else { 0.0 }
 }
 
 /// Size and load of the cluster at one time: the input of a recommendation.
@@ -282,7 +285,8 @@ impl Autoscaler {
         history.decision.scale_in_blocker = assessment.scale_in_blocker();
         history.scale_out(&assessment);
         history.scale_in(&assessment);
-        (history.at, history.records) = (observation.at, observation.records);
+        history.at = observation.at;
+        history.records = observation.records;
         let decision = history.decision.clone();
         self.history = Some(history);
         decision
@@ -291,11 +295,11 @@ impl Autoscaler {
 
 impl AutoscalerHistory {
     fn of(observation: &ClusterObservation) -> AutoscalerHistory {
-        let (at, members, records) = (observation.at, observation.members, observation.records);
+        let members = observation.members;
         AutoscalerHistory {
-            at,
+            at: observation.at,
             members,
-            records,
+            records: observation.records,
             decision: keep_members(members),
             shortage_since: None,
             low_load_since: None,
@@ -305,14 +309,18 @@ impl AutoscalerHistory {
     /// Adopts a number of nodes that changed independently of the recommendation. Drops the history after a gap of
     /// `gap_max`.
     fn adopt_members(&mut self, observation: &ClusterObservation, gap_max: Duration) {
-        let (former, current, wanted) = (self.members, observation.members, self.decision.nodes);
+        let former = self.members;
+        let current = observation.members;
+        let wanted = self.decision.nodes;
         let is_expected = (former < current && current <= wanted) || (former > current && current >= wanted);
         if former != current && !is_expected {
             self.decision = keep_members(current);
-            (self.shortage_since, self.low_load_since) = (None, None);
+            self.shortage_since = None;
+            self.low_load_since = None;
         }
         if observation.at.saturating_sub(self.at) > gap_max {
-            (self.shortage_since, self.low_load_since) = (None, None);
+            self.shortage_since = None;
+            self.low_load_since = None;
         }
         self.members = current;
     }
@@ -358,7 +366,8 @@ impl AutoscalerHistory {
     fn decide(&mut self, nodes: u32, reason: ScaleReason, note: String) {
         let scale_in_blocker = self.decision.scale_in_blocker;
         self.decision = ScaleDecision { nodes, reason, note, scale_in_blocker };
-        (self.shortage_since, self.low_load_since) = (None, None);
+        self.shortage_since = None;
+        self.low_load_since = None;
     }
 }
 
@@ -508,12 +517,12 @@ impl Assessment<'_> {
 
     /// Usage of a resource if the load were spread over `nodes` nodes (1.0 = full); `None` if unknown.
     fn usage(&self, resource: ScaleReason, nodes: u32) -> Option<f64> {
-        let usage_of = |node: &LoadReport| match resource {
+        let reports = self.observation.figures.iter().map(|node| match resource {
             ScaleReason::Memory => (node.memory_used as f64, node.memory_limit as f64),
             ScaleReason::Disk => (node.disk_used as f64, node.disk_whole as f64),
             _ => (node.cpu_used, node.cpus),
-        };
-        let reports = self.observation.figures.iter().map(usage_of).filter(|(_, capacity)| *capacity > 0.0);
+        });
+        let reports = reports.filter(|(_, capacity)| *capacity > 0.0);
         let (used, capacity) = reports.fold((0.0, 0.0), |sum, node| (sum.0 + node.0, sum.1 + node.1));
         let capacity_per_node = capacity / self.observation.figures.len().max(1) as f64;
         (capacity > 0.0 && nodes > 0).then(|| used / (capacity_per_node * f64::from(nodes)))

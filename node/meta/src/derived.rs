@@ -73,9 +73,10 @@ impl SledStore {
 
     fn try_open(folder: &Path) -> Result<SledStore, String> {
         let path: PathBuf = folder.to_owned();
-        let open = move || sled::Config::new().path(path).cache_capacity(4 << 20).flush_every_ms(None).open();
         // On some damage sled panics instead of returning an error.
-        match std::panic::catch_unwind(open) {
+        match std::panic::catch_unwind(move || {
+            sled::Config::new().path(path).cache_capacity(4 << 20).flush_every_ms(None).open()
+        }) {
             Ok(Ok(db)) => Ok(SledStore { db }),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("sled panicked while opening its files".to_owned()),

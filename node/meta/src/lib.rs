@@ -107,7 +107,8 @@ impl MetaGroup {
     pub async fn install(&self, received: SnapshotReceiver, end: LogIndex) -> Result<(), Fault> {
         let _guard = self.reopening.lock().await;
         self.group().stop().await;
-        let (folder, applied) = (self.folder.clone(), self.group().applied());
+        let folder = self.folder.clone();
+        let applied = self.group().applied();
         let installed = task::spawn_cpu(move || received.install(&folder, applied, end)).await;
         // Reopen in any case: if the snapshot was not moved into place, the former state is still valid.
         let published = self.published.clone();
@@ -169,8 +170,9 @@ impl MetaGroup {
     /// Nodes that this leader heard from recently, including itself.
     pub fn reachable_nodes(&self) -> Vec<NodeId> {
         let group = self.group();
-        let is_alive = |node: &NodeId| *node == group.node() || group.is_responsive(*node);
-        self.map().nodes.iter().map(|node| node.id).filter(is_alive).collect()
+        let map = self.map();
+        let nodes = map.nodes.iter().map(|node| node.id);
+        nodes.filter(|node| *node == group.node() || group.is_responsive(*node)).collect()
     }
 
     /// As [`MetaGroup::reachable_nodes`], but waits up to 3 s for nodes that have just joined, until there are enough for
@@ -178,7 +180,8 @@ impl MetaGroup {
     async fn reachable_nodes_for(&self, replicas: u32) -> Vec<NodeId> {
         let deadline = clock::now() + NODE_CONTACT_TIMEOUT;
         loop {
-            let (map, alive) = (self.map(), self.reachable_nodes());
+            let map = self.map();
+            let alive = self.reachable_nodes();
             let available = map.nodes.iter().filter(|node| node.accepts_replicas());
             let required = replica_placement::full_replica_count(replicas);
             let reachable = available.clone().filter(|node| alive.contains(&node.id)).count();
@@ -211,7 +214,8 @@ impl MetaGroup {
     /// `UNAVAILABLE` if the meta group has no leader, or this node does not receive its entries within `timeout`.
     pub async fn read_map(&self, timeout: Duration) -> Result<Arc<PlacementMap>, ApiError> {
         let epoch = self.read_epoch().await?;
-        let (mut maps, deadline) = (self.watch(), (clock::now() + timeout).to_tokio());
+        let mut maps = self.watch();
+        let deadline = (clock::now() + timeout).to_tokio();
         match tokio::time::timeout_at(deadline, maps.wait_for(|map| map.epoch >= epoch)).await {
             Ok(Ok(map)) => Ok(map.clone()),
             Ok(Err(_)) | Err(_) => {
@@ -348,8 +352,8 @@ impl MetaGroup {
         let mut request = tonic::Request::new(peer::Envelope { to, body: command.clone() });
         request.set_timeout(Duration::from_secs(5));
         let response = client.submit(request).await;
-        let to_error = |status: tonic::Status| ApiError::Unavailable(status.message().to_owned());
-        Ok(response.map_err(to_error)?.into_inner().body.to_vec())
+        let response = response.map_err(|status| ApiError::Unavailable(status.message().to_owned()))?;
+        Ok(response.into_inner().body.to_vec())
     }
 
     async fn maybe_checkpoint(&self) {
@@ -377,10 +381,9 @@ async fn open_group(
     node_context: &NodeContext,
     published: PublishedCatalogue,
 ) -> Result<Group, Fault> {
-    let to_fault = |reason: String| Fault::Io { file: folder.to_owned(), reason, is_full: false };
-    snapshot_receiver::recover(folder).map_err(|e| to_fault(e.to_string()))?;
-    let log = lanes.group(META_GROUP.0).map_err(|e| to_fault(e.to_string()))?;
-    let log_last = log.state().map_err(|e| to_fault(e.to_string()))?.last_index;
+    snapshot_receiver::recover(folder).map_err(|e| stopped::open_fault(folder, e))?;
+    let log = lanes.group(META_GROUP.0).map_err(|e| stopped::open_fault(folder, e))?;
+    let log_last = log.state().map_err(|e| stopped::open_fault(folder, e))?.last_index;
     let machine = MetaMachine::open(folder, log_last, published)?;
     Group::open(META_GROUP, start, log, Box::new(machine), folder.to_owned(), node_context.clone()).await
 }

@@ -193,7 +193,8 @@ impl Machine for MetaMachine {
         self.derived_age += 1;
         if self.derived_age * DERIVED_BYTES_PER_CHANGE >= self.derived_bytes {
             let state = encode(&self.state)?;
-            (self.derived_bytes, self.derived_age) = (state.len(), 0);
+            self.derived_bytes = state.len();
+            self.derived_age = 0;
             // If the derived store fails, the next boot only replays more of the log.
             if let Err(error) = self.derived.apply_batch(&[(STATE, state)]) {
                 tracing::warn!(error, "could not write the catalogue to the derived store");

@@ -102,16 +102,14 @@ impl Plan {
             Goal::Replace(node, _) if !self.is_complete() && !has_effect => ("replace.node", node),
             _ => return Ok(()),
         };
-        let count =
-            |replicas| if replicas == 1 { "1 replica".to_owned() } else { format!("{replicas} replicas") };
         let mut reasons = Vec::new();
         if self.without_target > 0 {
-            let replicas = count(self.without_target);
+            let replicas = replica_count_text(self.without_target);
             reasons
                 .push(format!("no other node can receive {replicas} of node {node}. Add a shard node first"));
         }
         if self.without_quorum > 0 {
-            let replicas = count(self.without_quorum);
+            let replicas = replica_count_text(self.without_quorum);
             reasons.push(format!(
                 "{replicas} of node {node} cannot move, because most replicas of the same partition do not answer. Start their nodes, \
                  or delete the collection"
@@ -119,6 +117,10 @@ impl Plan {
         }
         Err(Violation::new(field, format!("nothing was changed: {}", reasons.join(". "))).into())
     }
+}
+
+fn replica_count_text(replicas: usize) -> String {
+    if replicas == 1 { "1 replica".to_owned() } else { format!("{replicas} replicas") }
 }
 
 /// Maximum number of moves in one plan.
@@ -176,8 +178,7 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn find_node(&self, node: NodeId, field: &str) -> Result<&'a Node, ApiError> {
-        let unknown = || Violation::new(field, format!("node {node} does not exist")).into();
-        self.map.node(node).ok_or_else(unknown)
+        self.map.node(node).ok_or_else(|| Violation::new(field, format!("node {node} does not exist")).into())
     }
 
     /// Returns the node whose replicas will move. Adds a warning if it can have none.
@@ -261,9 +262,8 @@ impl<'a> Planner<'a> {
                 present.len() + moving.len()
             ));
         }
-        let is_worse =
-            |partition: &&&Partition| !self.keeps_zones(&partition.target_replicas(), replaced, target);
-        let same_zone = moving.iter().filter(is_worse).count();
+        let same_zone =
+            moving.iter().filter(|p| !self.keeps_zones(&p.target_replicas(), replaced, target)).count();
         self.warn_of_zone(target, same_zone);
         self.drain_node(node, Some(successor), "replace");
         Ok(())
@@ -320,9 +320,8 @@ impl<'a> Planner<'a> {
         remaining.retain(|node| *node != leaving);
         let with_space: Vec<&Node> =
             candidates.iter().copied().filter(|node| self.has_space(node.id, partition.id)).collect();
-        let best_of =
-            |nodes: &[&Node]| replica_placement::best_node(self.map, nodes, &remaining, &self.loads);
-        best_of(&with_space).or_else(|| best_of(candidates))
+        replica_placement::best_node(self.map, &with_space, &remaining, &self.loads)
+            .or_else(|| replica_placement::best_node(self.map, candidates, &remaining, &self.loads))
     }
 
     fn has_space(&self, node: NodeId, partition: PartitionId) -> bool {
@@ -349,29 +348,21 @@ impl<'a> Planner<'a> {
     }
 
     fn move_replica(&mut self, id: PartitionId, from: NodeId, to: NodeId) -> Result<(), ApiError> {
-        let invalid = |field: &str, reason: String| ApiError::from(Violation::new(field, reason));
-        let (collection, partition) = self
-            .map
-            .partition(id)
-            .ok_or_else(|| invalid("move_replica.partition", format!("partition {id} does not exist")))?;
+        let (collection, partition) = self.map.partition(id).ok_or_else(|| {
+            Violation::new("move_replica.partition", format!("partition {id} does not exist"))
+        })?;
         let target = self.find_node(to, "move_replica.to")?;
         if !partition.replicas.contains(&from) {
-            return Err(invalid(
-                "move_replica.from",
-                format!("node {from} has no replica of partition {id}"),
-            ));
+            let reason = format!("node {from} has no replica of partition {id}");
+            return Err(Violation::new("move_replica.from", reason).into());
         }
         if partition.replicas.contains(&to) {
-            return Err(invalid(
-                "move_replica.to",
-                format!("node {to} already has a replica of partition {id}"),
-            ));
+            let reason = format!("node {to} already has a replica of partition {id}");
+            return Err(Violation::new("move_replica.to", reason).into());
         }
         if let Some(reason) = exclusion_reason(target) {
-            return Err(invalid(
-                "move_replica.to",
-                format!("node {to} cannot receive the replica: {reason}. Choose another node"),
-            ));
+            let reason = format!("node {to} cannot receive the replica: {reason}. Choose another node");
+            return Err(Violation::new("move_replica.to", reason).into());
         }
         if !self.input.alive.contains(&to) {
             self.planned.warnings.push(format!("node {to} does not answer, so the move waits for it"));
@@ -391,8 +382,8 @@ impl<'a> Planner<'a> {
 
     /// Removes the replica and adds it again, so that it never votes without the entries that it lost.
     fn rebuild(&mut self, id: PartitionId, node: NodeId) -> Result<(), ApiError> {
-        let unknown = || ApiError::NotFound("partition", id.to_string());
-        let (collection, partition) = self.map.partition(id).ok_or_else(unknown)?;
+        let (collection, partition) =
+            self.map.partition(id).ok_or_else(|| ApiError::NotFound("partition", id.to_string()))?;
         let is_learner_node = self.map.node(node).is_some_and(|node| node.role == NodeKind::Replica);
         let has_replica = partition.replicas.contains(&node) || partition.learners.contains(&node);
         let shard_nodes = self.map.nodes.iter().filter(|node| node.role == NodeKind::Shard).count();
@@ -467,11 +458,11 @@ pub fn slot_moves(placement: &CollectionPlacement) -> Vec<(u16, u16, Vec<u16>)> 
 fn even_ranges(slots: &[u16], partitions: usize) -> Vec<u16> {
     let mut owners = slots.to_vec();
     loop {
-        let count = |ordinal: usize| owners.iter().filter(|owner| usize::from(**owner) == ordinal).count();
-        let fullest = (0..partitions).max_by_key(|ordinal| (count(*ordinal), std::cmp::Reverse(*ordinal)));
-        let emptiest = (0..partitions).min_by_key(|ordinal| (count(*ordinal), *ordinal));
+        let fullest = (0..partitions)
+            .max_by_key(|ordinal| (slot_count(&owners, *ordinal), std::cmp::Reverse(*ordinal)));
+        let emptiest = (0..partitions).min_by_key(|ordinal| (slot_count(&owners, *ordinal), *ordinal));
         let (Some(full), Some(empty)) = (fullest, emptiest) else { return owners };
-        if count(full) < count(empty) + 2 {
+        if slot_count(&owners, full) < slot_count(&owners, empty) + 2 {
             return owners;
         }
         let last = owners.iter().rposition(|owner| usize::from(*owner) == full);
@@ -480,6 +471,10 @@ fn even_ranges(slots: &[u16], partitions: usize) -> Vec<u16> {
             _ => return owners,
         }
     }
+}
+
+fn slot_count(owners: &[u16], ordinal: usize) -> usize {
+    owners.iter().filter(|owner| usize::from(**owner) == ordinal).count()
 }
 
 #[cfg(test)]

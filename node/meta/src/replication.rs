@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::ids::{NodeId, PartitionId};
-use flotilla_model::placement::{CollectionPlacement, Node, NodeKind, Partition, PlacementMap};
+use flotilla_model::placement::{Node, NodeKind, Partition, PlacementMap};
 
 use super::catalogue::moves::{Move, MoveKind, MoveState, PlannedMove};
 use super::catalogue::replica_placement;
@@ -36,24 +36,22 @@ pub fn surplus_replicas(
     input: &PlanInput,
     moving: &BTreeSet<PartitionId>,
 ) -> Vec<PlannedMove> {
-    let has_surplus = |(collection, partition): &(&CollectionPlacement, &Partition)| {
+    let with_surplus = map.partitions().filter(|(collection, partition)| {
         (1..partition.replicas.len()).contains(&(collection.spec.replication_factor as usize))
-            && partition.change.is_none()
-            && !moving.contains(&partition.id)
-            && input.has_quorum(partition)
-    };
+            && can_change(partition, input, moving)
+    });
     let mut loads = None;
     let mut moves = Vec::new();
-    for (collection, partition) in map.partitions().filter(has_surplus).take(ADDITIONS_MAX) {
+    for (collection, partition) in with_surplus.take(ADDITIONS_MAX) {
         let loads = loads.get_or_insert_with(|| replica_placement::loads(map));
         let holders: Vec<&Node> = partition.replicas.iter().filter_map(|node| map.node(*node)).collect();
-        let rank = |node: &Node| {
+        let ranked = holders.iter().map(|node| {
             let in_zone = replica_placement::replicas_in_zone(node, &holders);
-            (!input.alive.contains(&node.id), !node.accepts_replicas(), in_zone)
-        };
-        let load = |node: &Node| replica_placement::relative_load(node, loads);
-        let surplus = holders.iter().max_by(|a, b| rank(a).cmp(&rank(b)).then(load(a).total_cmp(&load(b))));
-        let Some(node) = surplus.map(|node| node.id) else { continue };
+            let rank = (!input.alive.contains(&node.id), !node.accepts_replicas(), in_zone);
+            (rank, replica_placement::relative_load(node, loads), node.id)
+        });
+        let surplus = ranked.max_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+        let Some((_, _, node)) = surplus else { continue };
         loads.entry(node).or_default().replicas -= 1.0;
         moves.push(PlannedMove {
             collection: collection.id,
@@ -72,18 +70,11 @@ pub fn missing_replicas(
     moving: &BTreeSet<PartitionId>,
 ) -> Vec<PlannedMove> {
     let nodes = input.available_nodes(map);
-    let replicas_wanted = |collection: &CollectionPlacement| {
-        replica_placement::full_replica_count(collection.spec.replication_factor)
-    };
-    let can_grow = |(collection, partition): &(&CollectionPlacement, &Partition)| {
-        let wanted = replicas_wanted(collection);
-        partition.replicas.len() < wanted
-            && wanted <= nodes.len()
-            && partition.change.is_none()
-            && !moving.contains(&partition.id)
-            && input.has_quorum(partition)
-    };
-    let mut growing = map.partitions().filter(can_grow).peekable();
+    let growing = map.partitions().filter(|(collection, partition)| {
+        let wanted = replica_placement::full_replica_count(collection.spec.replication_factor);
+        partition.replicas.len() < wanted && wanted <= nodes.len() && can_change(partition, input, moving)
+    });
+    let mut growing = growing.peekable();
     if growing.peek().is_none() {
         return Vec::new();
     }
@@ -92,7 +83,7 @@ pub fn missing_replicas(
     let mut loads = replica_placement::loads(map);
     for (collection, partition) in growing {
         let mut replicas = partition.replicas.clone();
-        while replicas.len() < replicas_wanted(collection)
+        while replicas.len() < replica_placement::full_replica_count(collection.spec.replication_factor)
             && moves.len() < additions_max
             && let Some(node) = replica_placement::best_node(map, &nodes, &replicas, &loads)
         {
@@ -109,6 +100,11 @@ pub fn missing_replicas(
     moves
 }
 
+/// Whether a new move can change the replicas of the partition.
+fn can_change(partition: &Partition, input: &PlanInput, moving: &BTreeSet<PartitionId>) -> bool {
+    partition.change.is_none() && !moving.contains(&partition.id) && input.has_quorum(partition)
+}
+
 /// Returns the moves to nodes that cannot accept the replica any more, if a later plan selects another node. Abort them, because they
 /// block all later moves of their partitions.
 ///
@@ -119,7 +115,7 @@ pub fn impossible_moves<'a>(
     open_moves: impl Iterator<Item = &'a Move>,
     is_lost: impl Fn(NodeId) -> bool,
 ) -> Vec<u64> {
-    let is_impossible = |m: &&Move| {
+    let impossible = open_moves.filter(|m| {
         let MoveKind::Replica { partition, add, remove } = m.planned.kind else { return false };
         let Some(node) = add else {
             // The next plan removes the lost replica instead.
@@ -134,12 +130,13 @@ pub fn impossible_moves<'a>(
             return is_lost && (is_own || leaving.contains(&node) || leaving.contains(&source));
         }
         // Read replicas copy all partitions, so no other node can replace them.
-        let is_unavailable =
-            |node: &Node| node.role == NodeKind::Shard && (is_lost || !node.accepts_replicas());
+        let is_unavailable = map
+            .node(node)
+            .is_none_or(|node| node.role == NodeKind::Shard && (is_lost || !node.accepts_replicas()));
         // A running addition to a draining node ends first. The plan of the drain then moves the replica away.
-        (is_lost || m.state == MoveState::Queued) && map.node(node).is_none_or(is_unavailable)
-    };
-    open_moves.filter(is_impossible).map(|m| m.id).collect()
+        (is_lost || m.state == MoveState::Queued) && is_unavailable
+    });
+    impossible.map(|m| m.id).collect()
 }
 
 /// Returns the target node of each running copy. Skips the partitions in `without_quorum`: their moves copy nothing, and would block
@@ -148,17 +145,17 @@ pub fn copy_targets<'a>(
     open_moves: impl Iterator<Item = &'a Move>,
     without_quorum: &BTreeSet<PartitionId>,
 ) -> Vec<NodeId> {
-    let target = |m: &Move| match m.planned.kind {
+    let targets = open_moves.filter(|m| m.state == MoveState::Running).filter_map(|m| match m.planned.kind {
         MoveKind::Replica { partition, add, .. } if !without_quorum.contains(&partition) => add,
         MoveKind::Replica { .. } | MoveKind::Slots { .. } => None,
-    };
-    open_moves.filter(|m| m.state == MoveState::Running).filter_map(target).collect()
+    });
+    targets.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use flotilla_model::ids::Epoch;
-    use flotilla_model::placement::NodeState;
+    use flotilla_model::placement::{CollectionPlacement, NodeState};
     use flotilla_model::schema::CollectionSpec;
 
     use super::*;
@@ -260,7 +257,8 @@ mod tests {
             is_impossible(map, MoveState::Queued, add, remove, is_lost)
         };
         let mut changed = map(4, 0);
-        (changed.nodes[2].state, changed.nodes[3].role) = (NodeState::Draining, NodeKind::Replica);
+        changed.nodes[2].state = NodeState::Draining;
+        changed.nodes[3].role = NodeKind::Replica;
         assert!(!needs(&changed, 2, None, false) && needs(&changed, 2, None, true));
         assert!(needs(&changed, 3, None, false), "the node is draining");
         assert!(!is_impossible(&changed, MoveState::Running, 3, None, false), "the addition ends first");

@@ -15,16 +15,19 @@ use super::machine::{MetaMachine, PublishedCatalogue};
 /// Returns the log of the group in `folder`, and the catalogue after all its entries. This includes entries that are not committed
 /// yet, because a recovery commits them.
 pub async fn read(folder: &Path, lanes: &Lanes) -> Result<(StoppedLog, Catalogue), Fault> {
-    let to_fault = |reason: String| Fault::Io { file: folder.to_owned(), reason, is_full: false };
     snapshot_receiver::recover(folder).map_err(|error| Fault::io(folder, &error))?;
-    let log = lanes.group(META_GROUP.0).map_err(|error| to_fault(error.to_string()))?;
-    let log_last = log.state().map_err(|error| to_fault(error.to_string()))?.last_index;
+    let log = lanes.group(META_GROUP.0).map_err(|error| open_fault(folder, error))?;
+    let log_last = log.state().map_err(|error| open_fault(folder, error))?.last_index;
     let published = PublishedCatalogue::default();
     let mark = MetaMachine::open(folder, log_last, published.clone())?.boot_mark();
     let mut catalogue = published.read_catalogue(Catalogue::clone);
     // No caller waits for the outcomes.
     let log = StoppedLog::read(log, &mark, |command| drop(catalogue.apply(command))).await;
     Ok((log.map_err(|error| Fault::io(folder, &error))?, catalogue))
+}
+
+pub(crate) fn open_fault(folder: &Path, error: impl ToString) -> Fault {
+    Fault::Io { file: folder.to_owned(), reason: error.to_string(), is_full: false }
 }
 
 /// Deletes the derived store in `folder`. Call it before a forced entry is appended: the store can be ahead of the log, and would then

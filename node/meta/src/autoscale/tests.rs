@@ -75,7 +75,8 @@ impl SimulatedDay {
 
     fn follow(&mut self, second: u64, target: u32) {
         if let Some((_, members)) = self.change.filter(|(at, _)| *at <= second) {
-            (self.members, self.change) = (members, None);
+            self.members = members;
+            self.change = None;
         } else if self.change.is_none() && target != self.members {
             let duration = if target > self.members { 180 } else { 1_200 };
             self.change = Some((second + duration, target));
@@ -88,13 +89,16 @@ fn simulate_day(seed: u64) -> String {
     let mut day =
         SimulatedDay { noise: SmallRng::seed_from_u64(seed), members: 3, change: None, records: 6_000_000 };
     let mut autoscaler = Autoscaler::new(Options::default());
-    let (mut last, mut text) = (None, String::new());
+    let mut last = None;
+    let mut text = String::new();
     for second in (0..DAY).step_by(STEP as usize) {
         let decision = autoscaler.observe(&day.observation(second));
         day.follow(second, decision.nodes);
         if last.as_ref() != Some(&decision) {
             let blocker = decision.scale_in_blocker.map_or("-", ScaleInBlocker::word);
-            let (nodes, reason, members) = (decision.nodes, decision.reason.word(), day.members);
+            let nodes = decision.nodes;
+            let reason = decision.reason.word();
+            let members = day.members;
             writeln!(
                 text,
                 "{} nodes {members} desired {nodes} {reason:<9} blocked by {blocker:<11} {}",
@@ -256,7 +260,8 @@ proptest! {
         let options = Options { nodes_min, nodes_max: 12, ..Options::default() };
         let mut autoscaler = Autoscaler::new(options);
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut now, mut members) = (0_u64, 3_u32.max(replication).max(nodes_min));
+        let mut now = 0_u64;
+        let mut members = 3_u32.max(replication).max(nodes_min);
         let mut last: Option<(u64, bool)> = None;
         let mut before = members;
         for (share, p99, queued, is_moving, spans) in shares {

@@ -8,6 +8,7 @@ use flotilla_model::placement::{CollectionPlacement, NodeKind, Partition, initia
 use flotilla_model::record::Key;
 use flotilla_model::schema::{CollectionChange, CollectionSpec, Strategy};
 
+use super::moves::MoveKind;
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
 
 impl Catalogue {
@@ -31,7 +32,8 @@ impl Catalogue {
         let partitions = self.new_partitions(spec.partitions, spec.replication_factor, alive)?;
         let slots = initial_slots(&spec);
         let epoch = self.next_epoch();
-        let (slot_move, replacements) = (None, Default::default());
+        let slot_move = None;
+        let replacements = Default::default();
         let placement =
             CollectionPlacement { id, spec, epoch, partitions, slots, slot_move, replacements, tenancy };
         let position = self.map.collections.partition_point(|other| other.spec.name < placement.spec.name);
@@ -65,11 +67,11 @@ impl Catalogue {
             self.map.nodes.iter().filter(|node| node.role == NodeKind::Replica).map(|node| node.id).collect();
         let first = self.next_partition;
         self.next_partition += u64::from(count);
-        let partition = |(n, replicas)| Partition {
+        let partitions = (0..).zip(chosen).map(|(n, replicas)| Partition {
             learners: learners.clone(),
             ..Partition::new(PartitionId(first + n), replicas)
-        };
-        Ok((0..).zip(chosen).map(partition).collect())
+        });
+        Ok(partitions.collect())
     }
 
     pub(super) fn update(&mut self, name: &str, change: CollectionChange) -> Result<Outcome, ChangeError> {
@@ -96,10 +98,8 @@ impl Catalogue {
 
     /// The epochs of the collections stay, because the order of the replicas affects no request.
     pub(super) fn set_preferred_leaders(&mut self, leaders: &BTreeMap<PartitionId, NodeId>) -> Outcome {
-        let is_affected = |collection: &CollectionPlacement| {
-            collection.partitions.iter().any(|p| leaders.contains_key(&p.id))
-        };
-        let affected = self.map.collections.iter_mut().filter(|collection| is_affected(collection));
+        let collections = self.map.collections.iter_mut();
+        let affected = collections.filter(|c| c.partitions.iter().any(|p| leaders.contains_key(&p.id)));
         for partition in affected.flat_map(|collection| &mut collection.partitions) {
             let leader = leaders.get(&partition.id);
             if let Some(position) = partition.replicas.iter().position(|node| Some(node) == leader) {
@@ -133,10 +133,12 @@ impl Catalogue {
             return Err(ChangeError::Invalid("partitions".into(), reason));
         }
         let id = self.map.collections[index].id;
-        let is_slot_move = |m: &super::moves::Move| {
-            m.planned.collection == id && matches!(m.planned.kind, super::moves::MoveKind::Slots { .. })
-        };
-        if !splits.is_empty() && self.moves.open().any(is_slot_move) {
+        if !splits.is_empty()
+            && self
+                .moves
+                .open()
+                .any(|m| m.planned.collection == id && matches!(m.planned.kind, MoveKind::Slots { .. }))
+        {
             // A slot move identifies ranges by their number, and a split changes the numbers.
             return Err(ChangeError::Stale(
                 "ranges of the collection are still moving: retry when their moves have ended".into(),
@@ -156,7 +158,9 @@ impl Catalogue {
         if has_splits {
             placement.replacements.open.clear();
         }
-        (placement.spec, placement.slots, placement.epoch) = (spec, slots, epoch);
+        placement.spec = spec;
+        placement.slots = slots;
+        placement.epoch = epoch;
         Ok(Outcome::Placement(placement.clone()))
     }
 }

@@ -226,10 +226,12 @@ impl Catalogue {
         if started.state != MoveState::Queued {
             return Ok(Outcome::Epoch(self.map.epoch));
         }
-        let (collection, kind) = (started.planned.collection, started.planned.kind.clone());
+        let collection = started.planned.collection;
+        let kind = started.planned.kind.clone();
         if let Err(reason) = self.add_to_map(id, collection, kind) {
             let failed = self.moves.get_mut(id)?;
-            (failed.state, failed.note) = (MoveState::Failed, reason);
+            failed.state = MoveState::Failed;
+            failed.note = reason;
             return Ok(Outcome::Epoch(self.map.epoch));
         }
         self.moves.get_mut(id)?.state = MoveState::Running;
@@ -244,9 +246,8 @@ impl Catalogue {
             return Err(format!("node {node} is draining"));
         }
         let nodes: Vec<NodeId> = self.map.nodes.iter().map(|node| node.id).collect();
-        let is_learner_node =
-            |node: NodeId| self.map.node(node).is_some_and(|node| node.role == NodeKind::Replica);
-        let learners: Vec<NodeId> = nodes.iter().copied().filter(|node| is_learner_node(*node)).collect();
+        let known = nodes.iter().filter_map(|node| self.map.node(*node));
+        let learners: Vec<NodeId> = known.filter(|n| n.role == NodeKind::Replica).map(|n| n.id).collect();
         let epoch = Epoch(self.map.epoch.0 + 1);
         let found = self.map.collections.iter_mut().find(|c| c.id == collection);
         let placement = found.ok_or("the collection was deleted")?;
@@ -283,14 +284,12 @@ impl Catalogue {
                 if placement.slot_move.is_some() {
                     return Err("other slots of the collection are moving".into());
                 }
-                let ordinal = |wanted| placement.partitions.iter().position(|p| p.id == wanted);
-                let (Some(owner), Some(_)) = (ordinal(from), ordinal(to)) else {
+                let owner = placement.partitions.iter().position(|p| p.id == from);
+                let Some(owner) = owner.filter(|_| placement.partitions.iter().any(|p| p.id == to)) else {
                     return Err("a partition does not exist".into());
                 };
-                let is_owned = |slot: &u16| {
-                    placement.slots.get(usize::from(*slot)) == u16::try_from(owner).ok().as_ref()
-                };
-                if !slots.iter().all(is_owned) {
+                let owner = u16::try_from(owner).ok();
+                if slots.iter().any(|slot| placement.slots.get(usize::from(*slot)).copied() != owner) {
                     return Err("a slot belongs to another partition".into());
                 }
                 placement.slot_move = Some(SlotMove { id, from, to, slots });
@@ -360,7 +359,8 @@ impl Catalogue {
     pub(super) fn report(&mut self, id: u64, permille: u16, note: String) -> Result<Outcome, ChangeError> {
         let reported = self.moves.get_mut(id)?;
         if !reported.has_ended() {
-            (reported.permille, reported.note) = (permille.min(999), note);
+            reported.permille = permille.min(999);
+            reported.note = note;
         }
         Ok(Outcome::Epoch(self.map.epoch))
     }

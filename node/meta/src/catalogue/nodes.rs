@@ -39,7 +39,9 @@ impl Catalogue {
                 return Err(ChangeError::Invalid("node.uuid".into(), reason));
             }
             Some(existing) => {
-                (node.id, node.state, node.role) = (existing.id, existing.state, existing.role);
+                node.id = existing.id;
+                node.state = existing.state;
+                node.role = existing.role;
                 if *existing == node {
                     return Ok(Outcome::Node(node.id));
                 }
@@ -147,12 +149,12 @@ impl Catalogue {
         leader: NodeId,
         is_alive: impl Fn(NodeId) -> bool,
     ) -> Partition {
-        let is_candidate = |node: &&Node| {
-            let is_needed =
-                || node.role == NodeKind::Shard && scaling::voting_replicas(&self.map, node.id) > 0;
-            (node.accepts_replicas() || is_needed()) && (is_alive(node.id) || voters.contains(&node.id))
-        };
-        let mut candidates: Vec<&Node> = self.map.nodes.iter().filter(is_candidate).collect();
+        let candidates = self.map.nodes.iter().filter(|node| {
+            node.accepts_replicas()
+                || node.role == NodeKind::Shard && scaling::voting_replicas(&self.map, node.id) > 0
+        });
+        let mut candidates: Vec<&Node> =
+            candidates.filter(|node| is_alive(node.id) || voters.contains(&node.id)).collect();
         let count = if candidates.len() >= META_VOTERS { META_VOTERS } else { candidates.len().min(1) };
         let mut chosen: Vec<&Node> = Vec::with_capacity(count);
         while chosen.len() < count {

@@ -60,7 +60,8 @@ impl Catalogue {
         let index = index.ok_or_else(|| ChangeError::NoCollection(collection.to_string()))?;
         let placement = &mut self.map.collections[index];
         let is_moving = placement.slot_move.is_some();
-        let (epoch, replacements) = (placement.epoch, &mut placement.replacements);
+        let epoch = placement.epoch;
+        let replacements = &mut placement.replacements;
         let of_request = match phase {
             ReplacementPhase::Open { request, .. } => replacements.committed_by_request(request),
             ReplacementPhase::Commit { .. } | ReplacementPhase::Close => None,
@@ -80,8 +81,7 @@ impl Catalogue {
                 // The client repeats the request, so it has given up the earlier attempt.
                 replacements.open.retain(|open| open.request != request);
                 if replacements.open.len() >= REPLACES_OPEN_MAX {
-                    let is_recent = |opened_ms| now_ms.saturating_sub(opened_ms) < OPEN_AGE_MS_MAX;
-                    replacements.open.retain(|open| is_recent(open.opened_ms));
+                    replacements.open.retain(|open| now_ms.saturating_sub(open.opened_ms) < OPEN_AGE_MS_MAX);
                 }
                 if replacements.open.len() >= REPLACES_OPEN_MAX {
                     let reason = format!("the collection already has {REPLACES_OPEN_MAX} open replacements");

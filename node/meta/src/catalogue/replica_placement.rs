@@ -1,5 +1,6 @@
 //! Chooses nodes for replicas: first in different zones, then by load relative to weight. Pure functions.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
@@ -71,14 +72,7 @@ pub fn place_replicas(
         let mut chosen: Vec<&Node> = Vec::with_capacity(replicas);
         while chosen.len() < replicas {
             let free = nodes.iter().copied().filter(|node| !chosen.iter().any(|c| c.id == node.id));
-            let Some(next) = free.min_by(|a, b| {
-                let rank =
-                    |node: &Node| (replicas_in_zone(node, &chosen), relative_load(node, &loads), node.id);
-                let (a, b) = (rank(a), rank(b));
-                a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)).then(a.2.cmp(&b.2))
-            }) else {
-                break;
-            };
+            let Some(next) = free.min_by(|a, b| compare(a, b, &chosen, &loads)) else { break };
             chosen.push(next);
         }
         put_preferred_leader_first(&mut chosen, &loads);
@@ -124,13 +118,13 @@ pub fn best_node(
 ) -> Option<NodeId> {
     let existing_nodes: Vec<&Node> = existing.iter().filter_map(|id| map.node(*id)).collect();
     let free = nodes.iter().copied().filter(|node| !existing.contains(&node.id));
-    free.min_by(|a, b| {
-        let rank =
-            |node: &Node| (replicas_in_zone(node, &existing_nodes), relative_load(node, loads), node.id);
-        let (a, b) = (rank(a), rank(b));
-        a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)).then(a.2.cmp(&b.2))
-    })
-    .map(|node| node.id)
+    free.min_by(|a, b| compare(a, b, &existing_nodes, loads)).map(|node| node.id)
+}
+
+/// Orders the candidates for a replica beside those on `existing`, the best first.
+fn compare(a: &Node, b: &Node, existing: &[&Node], loads: &BTreeMap<NodeId, PlacementLoad>) -> Ordering {
+    let by_zone = replicas_in_zone(a, existing).cmp(&replicas_in_zone(b, existing));
+    by_zone.then(relative_load(a, loads).total_cmp(&relative_load(b, loads))).then(a.id.cmp(&b.id))
 }
 
 #[cfg(test)]
@@ -139,7 +133,8 @@ mod tests {
 
     fn node(id: u64, zone: &str, weight: f64) -> Node {
         let mut node = Node::new(NodeId(id), uuid::Uuid::from_u128(id.into()), "h:1");
-        (node.zone, node.weight) = (zone.to_owned(), weight);
+        node.zone = zone.to_owned();
+        node.weight = weight;
         node
     }
 

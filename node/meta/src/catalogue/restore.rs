@@ -29,10 +29,10 @@ impl Catalogue {
     pub(super) fn restore(&mut self, restored: RestoredCollection) -> Result<Outcome, ChangeError> {
         let RestoredCollection { id, spec, slots, nodes, owner, aliases } = restored;
         if let Some(existing) = self.map.collection_by_id(id) {
-            return match existing.spec.name == spec.name {
-                true => Ok(Outcome::Placement(existing.clone())),
-                false => Err(ChangeError::Exists(existing.spec.name.clone())),
-            };
+            if existing.spec.name != spec.name {
+                return Err(ChangeError::Exists(existing.spec.name.clone()));
+            }
+            return Ok(Outcome::Placement(existing.clone()));
         }
         if let Some(node) =
             nodes.iter().find(|id| !self.map.node(**id).is_some_and(|node| node.accepts_replicas()))
@@ -41,11 +41,13 @@ impl Catalogue {
                 "node {node} does not accept replicas any more: repeat the restore"
             )));
         }
-        let (name, replication_factor) = (spec.name.clone(), spec.replication_factor);
+        let name = spec.name.clone();
+        let replication_factor = spec.replication_factor;
         self.create(id, CollectionSpec { replication_factor: 1, ..spec }, &nodes, owner)?;
         let index = self.position(&name)?;
         let placement = &mut *self.map.collections[index];
-        (placement.spec.replication_factor, placement.slots) = (replication_factor, slots);
+        placement.spec.replication_factor = replication_factor;
+        placement.slots = slots;
         for (partition, node) in placement.partitions.iter_mut().zip(nodes) {
             partition.replicas = vec![node];
         }

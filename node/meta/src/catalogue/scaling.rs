@@ -56,11 +56,11 @@ pub fn replicas_per_partition_max(map: &PlacementMap) -> u32 {
 
 /// Number of partitions with a voting replica on the node, including replicas that are being added or removed.
 pub fn voting_replicas(map: &PlacementMap, node: NodeId) -> usize {
-    let has_replica = |partition: &flotilla_model::placement::Partition| {
+    let on_node = map.partitions().filter(|(_, partition)| {
         partition.replicas.contains(&node)
             || partition.change.is_some_and(|change| change.add == Some(node) || change.remove == Some(node))
-    };
-    map.partitions().filter(|(_, partition)| has_replica(partition)).count()
+    });
+    on_node.count()
 }
 
 /// Whether the node can stop for good without data loss.
@@ -135,24 +135,25 @@ impl Catalogue {
 
     /// Returns the nodes that must leave for this target, without those that an operator is already draining.
     fn nodes_beyond(&self, target: u32) -> Result<BTreeSet<NodeId>, ChangeError> {
-        let invalid = |reason: String| ChangeError::Invalid("scale.to".into(), reason);
         let nodes_min = replicas_per_partition_max(&self.map).max(1);
         if target < nodes_min {
-            return Err(invalid(format!(
+            return Err(invalid_target(format!(
                 "must be at least {nodes_min}, got {target}: a partition has {nodes_min} replicas, each on its own node"
             )));
         }
         if let Some(node) = shards(&self.map).find(|node| node.ordinal.is_none() && node.accepts_replicas()) {
             let reason = format!("node {} has no ordinal (--shard-id): drain it by its id instead", node.id);
-            return Err(invalid(reason));
+            return Err(invalid_target(reason));
         }
         let is_managed = |node: &Node| node.accepts_replicas() || self.scaling.leaving.contains(&node.id);
-        let beyond = |node: &&Node| node.ordinal.is_some_and(|ordinal| ordinal >= target) && is_managed(node);
-        let leaving: BTreeSet<NodeId> = shards(&self.map).filter(beyond).map(|node| node.id).collect();
+        let leaving: BTreeSet<NodeId> = shards(&self.map)
+            .filter(|node| node.ordinal.is_some_and(|ordinal| ordinal >= target) && is_managed(node))
+            .map(|node| node.id)
+            .collect();
         let remaining =
             shards(&self.map).filter(|node| is_managed(node) && !leaving.contains(&node.id)).count();
         if (remaining as u64) < u64::from(nodes_min) {
-            return Err(invalid(format!(
+            return Err(invalid_target(format!(
                 "only {remaining} nodes would remain, but a partition has {nodes_min} replicas"
             )));
         }
@@ -161,11 +162,17 @@ impl Catalogue {
 
     /// Aborts the moves of replicas away from these nodes.
     fn abort_moves_from(&mut self, nodes: &[NodeId]) -> Result<(), ChangeError> {
-        let moves_away = |kind: &MoveKind| matches!(kind, MoveKind::Replica { add: Some(_), remove: Some(node), .. } if nodes.contains(node));
-        let open: Vec<u64> =
-            self.moves.open().filter(|m| moves_away(&m.planned.kind)).map(|m| m.id).collect();
+        let open = self.moves.open().filter_map(|m| match m.planned.kind {
+            MoveKind::Replica { add: Some(_), remove: Some(node), .. } if nodes.contains(&node) => Some(m.id),
+            _ => None,
+        });
+        let open: Vec<u64> = open.collect();
         open.into_iter().try_for_each(|id| self.abort(id))
     }
+}
+
+fn invalid_target(reason: String) -> ChangeError {
+    ChangeError::Invalid("scale.to".into(), reason)
 }
 
 #[cfg(test)]

@@ -30,8 +30,12 @@ impl Catalogue {
         tenancy.check(name)?;
         let count = self.owned_by(&tenancy.tenant).count() as u64;
         if count >= limits.max_collections {
-            let (limit, max) = (TenantLimit::Collections, limits.max_collections);
-            return Err(ChangeError::Limited { tenant: tenancy.tenant, limit, max });
+            let max = limits.max_collections;
+            return Err(ChangeError::Limited {
+                tenant: tenancy.tenant,
+                limit: TenantLimit::Collections,
+                max,
+            });
         }
         Ok(Some(tenancy))
     }
@@ -71,7 +75,8 @@ impl Catalogue {
             change(tenancy);
             tenancy.limits = classes.limits(tenancy.class);
             if *tenancy != former {
-                (placement.epoch, map.epoch) = (next, next);
+                placement.epoch = next;
+                map.epoch = next;
             }
         }
         Outcome::Epoch(map.epoch)
@@ -152,7 +157,8 @@ mod tests {
         let next = Epoch(epoch.0 + 1);
         assert_eq!(catalogue.apply_change(classify), Ok(Outcome::Epoch(next)));
         let placement = |catalogue: &Catalogue, name: &str| catalogue.map.collection(name).unwrap().clone();
-        let (acme, other) = (placement(&catalogue, "acme/a"), placement(&catalogue, "beta/a"));
+        let acme = placement(&catalogue, "acme/a");
+        let other = placement(&catalogue, "beta/a");
         assert_eq!(acme.tenancy.unwrap().limits, TenantClass::Enterprise.limits());
         assert_eq!((acme.epoch, other.epoch < next), (next, true));
         catalogue.apply_change(Change::SetFullTenants(["beta".to_owned()].into())).unwrap();

@@ -138,7 +138,9 @@ fn learner_rebuild_removes_and_adds() {
     let mut catalogue = with_nodes(1);
     catalogue.add_node(Node { role: NodeKind::Replica, ..node(8) }).unwrap();
     let placement = create(&mut catalogue, spec("a"));
-    let (collection, partition, learner) = (placement.id, placement.partitions[0].id, NodeId(2));
+    let collection = placement.id;
+    let partition = placement.partitions[0].id;
+    let learner = NodeId(2);
     let rebuild = |catalogue: &mut Catalogue| {
         let goal = plan::Goal::Rebuild(partition, learner);
         let planned = plan::plan(&catalogue.map, &goal, &plan::PlanInput::default()).unwrap();
@@ -402,7 +404,8 @@ fn replaced(outcome: Result<Outcome, ChangeError>) -> (u64, u64) {
 fn replacement_ends_by_commit_close_or_layout_change() {
     let mut catalogue = with_nodes(1);
     let placement = create(&mut catalogue, spec("a"));
-    let (collection, epoch) = (placement.id, placement.epoch.0);
+    let collection = placement.id;
+    let epoch = placement.epoch.0;
     assert_eq!(replaced(catalogue.replace(collection, (1, 1), open(1))), (epoch + 1, 0));
     assert_eq!(
         replaced(catalogue.replace(collection, (1, 1), open(1))),

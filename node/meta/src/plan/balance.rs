@@ -54,8 +54,11 @@ impl Distribution {
         bytes: impl Fn(PartitionId) -> f64,
         replicas: usize,
     ) -> Distribution {
-        let rate_of = |id| input.requests_per_second.get(&id).copied().unwrap_or(0.0);
-        let requests = relative(map, rate_of, MEAN_REQUESTS_PER_SECOND_MIN);
+        let requests = relative(
+            map,
+            |id| input.requests_per_second.get(&id).copied().unwrap_or(0.0),
+            MEAN_REQUESTS_PER_SECOND_MIN,
+        );
         let mut distribution = Distribution { costs: BTreeMap::new(), sums: BTreeMap::new() };
         for (_, partition) in map.partitions() {
             let cost = 1.0 + bytes(partition.id) + requests(partition.id);
@@ -123,11 +126,11 @@ pub fn preferred_leaders(map: &PlacementMap, input: &PlanInput) -> BTreeMap<Part
         map.partitions().map(|(_, partition)| (partition.id, partition.replicas.as_slice())).collect();
     let mut leaders = BTreeMap::new();
     for _ in 0..MOVES_MAX {
-        let can_move = |id: PartitionId, from: &Node, to: &Node| {
+        let transfer = distribution.next_transfer(&nodes, |id, from, to| {
             let replicas = replicas.get(&id).copied().unwrap_or_default();
             leaders.get(&id).or(replicas.first()) == Some(&from.id) && replicas.contains(&to.id)
-        };
-        let Some((partition, from, to)) = distribution.next_transfer(&nodes, can_move) else { break };
+        });
+        let Some((partition, from, to)) = transfer else { break };
         distribution.transfer(partition, from.id, to.id);
         leaders.insert(partition, to.id);
     }
@@ -152,15 +155,15 @@ impl Planner<'_> {
                 nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
             }
             recorded = self.planned.moves.len();
-            let can_move = |id: PartitionId, from: &Node, to: &Node| {
+            let transfer = distribution.next_transfer(&nodes, |id, from, to| {
                 let holders = replicas.get(&id).map_or(&[][..], Vec::as_slice);
                 holders.contains(&from.id)
                     && !holders.contains(&to.id)
                     && !self.without_quorum.contains(&id)
                     && self.keeps_zones(holders, from, to)
                     && self.has_space(to.id, id)
-            };
-            let Some((id, from, to)) = distribution.next_transfer(&nodes, can_move) else { return };
+            });
+            let Some((id, from, to)) = transfer else { return };
             let Some((collection, partition)) = map.partition(id) else { return };
             self.push(collection, partition, Some(to.id), Some(from.id), "rebalance");
         }

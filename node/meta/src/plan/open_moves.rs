@@ -19,11 +19,10 @@ pub fn plan_behind(
     goal: &Goal,
     input: &PlanInput,
 ) -> Result<Plan, ApiError> {
-    let ids = |moves: &[&Move]| moves.iter().map(|m| m.id).collect::<Vec<u64>>();
     let (impossible, open): (Vec<&Move>, Vec<&Move>) =
         open.iter().partition(|m| is_impossible(m, goal, &map, input));
     let serving: Vec<&Move> = open.iter().copied().filter(|m| serves_goal(&m.planned.kind, goal)).collect();
-    let open_moves = ids(&serving);
+    let open_moves = move_ids(&serving);
     if matches!(goal, Goal::Move(..)) && !open_moves.is_empty() {
         return Ok(Plan { open_moves, ..Plan::default() });
     }
@@ -45,7 +44,11 @@ pub fn plan_behind(
             .warnings
             .push("the cluster adds missing replicas to other nodes instead of this one".to_owned());
     }
-    Ok(Plan { open_moves, impossible_moves: ids(&impossible), ..planned })
+    Ok(Plan { open_moves, impossible_moves: move_ids(&impossible), ..planned })
+}
+
+fn move_ids(moves: &[&Move]) -> Vec<u64> {
+    moves.iter().map(|m| m.id).collect()
 }
 
 /// Whether a move brings a replica to the node that must become empty, and has to end before that.
@@ -92,11 +95,10 @@ fn serves_goal(kind: &MoveKind, goal: &Goal) -> bool {
 
 /// Returns the map as it will be when these moves of voting replicas have ended. All other changes are removed.
 fn map_after(open: &[&Move], mut map: Arc<PlacementMap>) -> Arc<PlacementMap> {
-    let votes = |node: &NodeId| map.node(*node).is_none_or(|node| node.role == NodeKind::Shard);
     let mut changes: BTreeMap<PartitionId, Vec<ReplicaChange>> = BTreeMap::new();
     for m in open {
         if let MoveKind::Replica { partition, add, remove } = m.planned.kind
-            && add.iter().chain(&remove).all(votes)
+            && add.iter().chain(&remove).flat_map(|id| map.node(*id)).all(|node| node.role == NodeKind::Shard)
         {
             changes.entry(partition).or_default().push(ReplicaChange { id: m.id, add, remove });
         }

@@ -81,7 +81,8 @@ fn impossible_goals_are_refused() {
 fn chosen_node_receives_the_replicas_or_is_rejected_with_the_reason() {
     let mut map = map(7, &[&[1, 2, 3], &[1, 3, 4], &[1, 2, 4]]);
     let mut input = plan_input(&map);
-    (map.nodes[4].state, map.nodes[5].role) = (NodeState::Draining, NodeKind::Replica);
+    map.nodes[4].state = NodeState::Draining;
+    map.nodes[5].role = NodeKind::Replica;
     input.alive.remove(&NodeId(7));
     input.bytes.insert(PartitionId(1), 1_000);
     let replace = |map: &PlacementMap, input: &PlanInput, by: u64| {
@@ -105,7 +106,8 @@ fn chosen_node_receives_the_replicas_or_is_rejected_with_the_reason() {
     assert_eq!(waiting.warnings, ["node 7 does not answer, so the move waits for it"]);
 
     // Node 4 already has a replica of two of the partitions.
-    (map.nodes[2].zone, map.nodes[3].zone) = ("a".into(), "a".into());
+    map.nodes[2].zone = "a".into();
+    map.nodes[3].zone = "a".into();
     let planned = replace(&map, &input, 4).unwrap();
     let added = |planned: &PlannedMove| match planned.kind {
         MoveKind::Replica { add: Some(node), .. } => node.0,
