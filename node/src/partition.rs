@@ -189,7 +189,8 @@ impl Replica {
             Ok::<_, Fault>((store, restored, quarantine))
         });
         let (store, restored, quarantine) = opened.await.map_err(|_| Fault::Cancelled)??;
-        let (store, quarantine) = (Arc::new(store), Arc::new(quarantine));
+        let store = Arc::new(store);
+        let quarantine = Arc::new(quarantine);
         let signals = WorkerSignals { quarantine: quarantine.clone(), ..WorkerSignals::default() };
         let digests = signals.digests.clone();
         let machine = PartitionMachine::new(collection, store.clone(), restored, signals.clone())?;
@@ -207,7 +208,8 @@ impl Replica {
         {
             tracing::warn!(partition = id.0, %error, "opened a replica that has not finished its log replay");
         }
-        let (permits, options) = (shared.work_permits.clone(), shared.worker);
+        let permits = shared.work_permits.clone();
+        let options = shared.worker;
         let worker = Worker::start(collection, store.clone(), group.clone(), signals, permits, options);
         let worker = Arc::new(worker);
         let views = Arc::<ViewCache>::default();
@@ -219,9 +221,9 @@ impl Replica {
             views.clone(),
         );
         let maintenance = Mutex::new(Some(task::spawn(maintenance)));
-        let (lag, ownership) = (ReplicaLag::default(), OwnershipState::default());
         let recall = RecallMonitor::new(shared.recall.clone());
-        let (read_permits, peers) = (shared.read_permits.clone(), shared.home.peers.clone());
+        let read_permits = shared.read_permits.clone();
+        let peers = shared.home.peers.clone();
         Ok(Replica {
             id,
             collection,
@@ -229,9 +231,9 @@ impl Replica {
             store,
             group,
             published_state,
-            ownership,
+            ownership: OwnershipState::default(),
             views,
-            lag,
+            lag: ReplicaLag::default(),
             recall,
             read_permits,
             computing: Arc::default(),
@@ -292,7 +294,7 @@ impl Replica {
 
     /// Returns the partition's ownership according to the newest placement that this node has applied.
     pub fn ownership(&self) -> Arc<Ownership> {
-        self.ownership.owned()
+        self.ownership.current()
     }
 
     /// Returns the published state of slot moves and replacements.
@@ -357,13 +359,13 @@ impl Replica {
         &self,
         keys: Vec<Key>,
         parts: RecordParts,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<(Vec<Bytes>, LogIndex), ApiError> {
         check_max("keys", "keys", flotilla_model::limits::LIMIT_MAX as usize, keys.len())?;
-        let view = self.view_for(terms).await?;
+        let view = self.view_for(read_terms).await?;
         let log_index = view.at;
         let spec = self.store.spec();
-        let hidden = terms.owned.hidden_keys(&view, &keys)?;
+        let hidden = read_terms.ownership.hidden_keys(&view, &keys)?;
         let is_short = keys.len() <= INLINE_KEYS_MAX;
         let memory = Reservation::empty();
         let read = move || {
@@ -377,9 +379,10 @@ impl Replica {
             }
             Ok(reader.finish())
         };
-        let records = match is_short {
-            true => read().map_err(|fault| self.read_failed(&fault))?,
-            false => self.compute(move |_| read()).await?,
+        let records = if is_short {
+            read().map_err(|fault| self.read_failed(&fault))?
+        } else {
+            self.compute(move |_| read()).await?
         };
         Ok((records?, log_index))
     }
@@ -387,10 +390,12 @@ impl Replica {
     /// Calls `visit` with each key that the partition owns and that exists in the current local state, in ascending order.
     pub async fn for_each_key(&self, mut visit: impl FnMut(Key)) -> Result<(), ApiError> {
         const KEYS_PER_PAGE: usize = 10_000;
-        let (view, owned) = (self.store.view(), self.ownership());
+        let view = self.store.view();
+        let ownership = self.ownership();
         let mut after = None;
         loop {
-            let (view, from) = (view.clone(), after.take());
+            let view = view.clone();
+            let from = after.take();
             let page = self
                 .compute(move |_| {
                     let segments: Vec<&dyn SegmentView> = view.segments().collect();
@@ -400,7 +405,7 @@ impl Replica {
                 })
                 .await?;
             after = page.0.last().cloned();
-            page.0.into_iter().filter(|key| owned.area.contains(&key.to_bytes())).for_each(&mut visit);
+            page.0.into_iter().filter(|key| ownership.area.contains(&key.to_bytes())).for_each(&mut visit);
             if !page.1 {
                 return Ok(());
             }

@@ -174,7 +174,8 @@ impl Node {
         let partitions = folder.path().join("partitions");
         let registry = Arc::new(Registry::new(partitions, lanes.clone(), shared));
         let member = options.member(folder.uuid(), node_id);
-        let (mut tasks, join_rejection) = (Vec::new(), join::JoinRejection::default());
+        let mut tasks = Vec::new();
+        let join_rejection = join::JoinRejection::default();
         let heartbeat = Duration::from_millis(options.raft.heartbeat_ms);
         let mut rollback = None;
         if options.cluster.is_none() {
@@ -184,8 +185,9 @@ impl Node {
                 let reason = "this folder belongs to a cluster: use `flotilla node`";
                 return Err(join::join_fault(reason.to_owned()));
             }
-            let to_fault = |e: ApiError| join::join_fault(format!("the meta group did not start: {e}"));
-            meta.register_single_node(member).await.map_err(to_fault)?;
+            meta.register_single_node(member)
+                .await
+                .map_err(|e| join::join_fault(format!("the meta group did not start: {e}")))?;
             registry.mark_map_current();
             registry.reconcile(&meta.map(), true).await;
             tasks.push(registry.start_on_use_task(meta.watch(), options.idle_interval).await);
@@ -248,7 +250,6 @@ impl Node {
         );
         let divergence_checker = Arc::new(divergence_checker);
         tasks.push(task::spawn(divergence_checker.clone().run()));
-        let (tasks, defaults) = (Mutex::new(tasks), options.defaults);
         let max_lag = Duration::from_millis(options.lag.max_lag_ms);
         let help = "Duration of successful reads and writes on the node, by partition";
         let timings =
@@ -261,8 +262,8 @@ impl Node {
             peers,
             mover,
             divergence_checker,
-            tasks,
-            defaults,
+            tasks: Mutex::new(tasks),
+            defaults: options.defaults,
             max_lag,
             heartbeat,
             rollback,
@@ -333,7 +334,9 @@ impl Node {
 
     /// Services for other nodes, without access control: wrap them with [`guarded`].
     pub fn peer_routes(&self) -> Routes {
-        let (registry, meta, peers) = (self.registry.clone(), self.meta.clone(), self.peers.clone());
+        let registry = self.registry.clone();
+        let meta = self.meta.clone();
+        let peers = self.peers.clone();
         let raft = RaftServer::new(RaftService::new(registry.clone(), meta.clone(), peers.clone()));
         let peer = PeerServer::new(PeerService::new(registry, meta, peers));
         Routes::new(
@@ -423,7 +426,8 @@ impl Node {
 
     /// Differences between this node and the placement map: missing or extra replicas, leftover logs, unfinished slot moves.
     pub fn differences_from_map(&self) -> Vec<String> {
-        let (map, node_id) = (self.meta.map(), self.id());
+        let map = self.meta.map();
+        let node_id = self.id();
         let assigned: BTreeSet<PartitionId> = map
             .partitions()
             .filter(|(_, p)| p.replica_nodes().any(|node| node == node_id))
@@ -446,7 +450,9 @@ impl Node {
 
     /// Prometheus collector of the node's metrics.
     pub fn metrics(&self) -> metrics::NodeMetrics {
-        let (registry, meta, timings) = (self.registry.clone(), self.meta.clone(), self.timings.clone());
+        let registry = self.registry.clone();
+        let meta = self.meta.clone();
+        let timings = self.timings.clone();
         metrics::NodeMetrics::new(
             registry,
             meta,

@@ -262,7 +262,8 @@ impl SlotMoves {
             current.epoch = current.epoch.max(new.epoch);
             let is_new = current.is_overflowed;
             if is_new {
-                (current.begun, current.is_overflowed) = (index, false);
+                current.begun = index;
+                current.is_overflowed = false;
             }
             return Ok(is_new);
         }
@@ -334,7 +335,8 @@ impl SlotMoves {
             Some(current) => {
                 current.epoch = current.epoch.max(new.epoch);
                 if current.fence != new.fence {
-                    (current.fence, current.sequence) = (new.fence, 0);
+                    current.fence = new.fence;
+                    current.sequence = 0;
                 }
                 Ok(())
             }

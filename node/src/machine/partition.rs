@@ -75,9 +75,9 @@ fn decode(store: &Store, machine: &[u8]) -> Result<PersistedState, Fault> {
     if machine.is_empty() {
         return Ok(PersistedState::default());
     }
-    let damaged =
-        |e| Fault::damaged(store.manifest_path(), 0, format!("cannot decode the machine's state: {e}"));
-    PersistedState::decode(machine).map_err(damaged)
+    PersistedState::decode(machine).map_err(|e| {
+        Fault::damaged(store.manifest_path(), 0, format!("cannot decode the machine's state: {e}"))
+    })
 }
 
 impl PartitionMachine {
@@ -122,7 +122,8 @@ impl PartitionMachine {
     /// Returns the specification for a filter that the leader has checked with these fields. It depends only on the log, because
     /// replicas receive changes of the collection at different times. A valid filter has the same meaning if its fields are lenient.
     fn spec_for_filter(&self, fields: BTreeMap<String, FieldType>) -> CollectionSpec {
-        let (vector_slots, lenient_fields) = (self.store.vector_slots(), fields.keys().cloned().collect());
+        let vector_slots = self.store.vector_slots();
+        let lenient_fields = fields.keys().cloned().collect();
         let present = vector_slots.iter().filter(|slot| !slot.is_dropped);
         let vectors =
             present.map(|slot| (VectorSlot::vector_name(&slot.column).to_owned(), slot.spec)).collect();
@@ -145,6 +146,7 @@ impl PartitionMachine {
                 self.delete_matching(index, request, &filter, fields, layout)
             }
             Operation::Digest { deep } => {
+                // The digest must include the earlier commands of this batch.
                 self.store.publish(index);
                 self.signals.digests.record(index, self.store.view(), deep);
                 Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
@@ -293,10 +295,18 @@ impl Machine for PartitionMachine {
     }
 
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {
+        assert_eq!(
+            self.presence.generation, self.replaces.generation,
+            "views have the generation of the last settled replacement"
+        );
         self.applied = index;
         self.mark = mark;
         self.store.publish(index);
         if std::mem::take(&mut self.has_new_moves) {
+            debug_assert!(
+                self.presence.write_closed == self.moves.presence().write_closed,
+                "writes are admitted by the current state of the slot moves"
+            );
             self.published_state.moves.send_replace(Arc::new(self.moves.clone()));
         }
         if std::mem::take(&mut self.has_new_replacements) {

@@ -31,7 +31,8 @@ struct TestMachine {
 fn open(dir: &Path) -> TestMachine {
     let spec = Arc::new(CollectionSpec { name: "c".into(), partitions: 1, ..Default::default() });
     let (store, restored) = Store::open(dir, spec, Options::default()).unwrap();
-    let (store, signals) = (Arc::new(store), WorkerSignals::default());
+    let store = Arc::new(store);
+    let signals = WorkerSignals::default();
     let machine = PartitionMachine::new(COLLECTION, store.clone(), restored, signals.clone()).unwrap();
     TestMachine { machine, store, signals }
 }

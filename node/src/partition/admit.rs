@@ -15,9 +15,9 @@ use crate::machine::command::{LimitedRows, Operation, PatchRow, PayloadRules};
 use crate::machine::moves::{ImportCursor, MoveStep, SlotMoves};
 
 /// Returns the step to propose first: the end of an import, if the caller's map assigns the imported keys to this partition.
-pub(super) fn pending_import_end(moves: &SlotMoves, owned: &Ownership) -> Option<MoveStep> {
+pub(super) fn pending_import_end(moves: &SlotMoves, ownership: &Ownership) -> Option<MoveStep> {
     let incoming = moves.incoming.as_ref()?;
-    let is_due = incoming.cursor == ImportCursor::Complete && incoming.area.is_subset(&owned.area);
+    let is_due = incoming.cursor == ImportCursor::Complete && incoming.area.is_subset(&ownership.area);
     is_due.then_some(MoveStep::EndImport { id: incoming.id, is_committed: true })
 }
 
@@ -25,17 +25,17 @@ pub(super) fn pending_import_end(moves: &SlotMoves, owned: &Ownership) -> Option
 pub(super) fn admit(
     spec: &CollectionSpec,
     moves: &SlotMoves,
-    owned: &Ownership,
+    ownership: &Ownership,
     write: WriteOperation,
 ) -> Result<Operation, ApiError> {
     Ok(match write {
-        WriteOperation::Upsert(batch) => Operation::Upsert(batch.rows(spec, owned)?),
+        WriteOperation::Upsert(batch) => Operation::Upsert(batch.rows(spec, ownership)?),
         WriteOperation::UpsertIf(conditions, batch) => {
-            Operation::UpsertIf(conditions.into_iter().zip(batch.rows(spec, owned)?).collect())
+            Operation::UpsertIf(conditions.into_iter().zip(batch.rows(spec, ownership)?).collect())
         }
         WriteOperation::UpsertMatching(filter, conditions, batch) => {
             CompiledFilter::new(&filter, spec)?;
-            let rows = conditions.into_iter().zip(batch.rows(spec, owned)?).collect();
+            let rows = conditions.into_iter().zip(batch.rows(spec, ownership)?).collect();
             Operation::UpsertMatching { rows, filter, fields: spec.fields.clone(), records_max: None }
         }
         WriteOperation::Patch(patches, options) => {
@@ -43,7 +43,7 @@ pub(super) fn admit(
             options.check(spec, patches.len())?;
             let patches = (0..).zip(&patches).map(|(n, patch)| patch_row(spec, n, patch, &options));
             let patches: Vec<PatchRow> = patches.collect::<Result<_, _>>()?;
-            owned.check(patches.iter().map(|patch| patch.key.as_slice()))?;
+            ownership.check(patches.iter().map(|patch| patch.key.as_slice()))?;
             if options == PatchOptions::default() {
                 Operation::Patch { patches, rules: rules(spec) }
             } else {
@@ -52,18 +52,18 @@ pub(super) fn admit(
         }
         WriteOperation::PatchMatching(filter, edit) => {
             edit.check("matching")?;
-            check_matching(spec, moves, owned, &filter)?;
+            check_matching(spec, moves, ownership, &filter)?;
             Operation::PatchMatching { filter, edit, rules: rules(spec), layout: moves.layout }
         }
         WriteOperation::Delete(keys) => {
             check_max("keys", "keys", BATCH_MAX, keys.len())?;
             keys.iter().try_for_each(|key| check_key("keys", key))?;
             let bytes: Vec<Vec<u8>> = keys.iter().map(Key::to_bytes).collect();
-            owned.check(bytes.iter().map(Vec::as_slice))?;
+            ownership.check(bytes.iter().map(Vec::as_slice))?;
             Operation::Delete(keys)
         }
         WriteOperation::DeleteFilter(filter) => {
-            check_matching(spec, moves, owned, &filter)?;
+            check_matching(spec, moves, ownership, &filter)?;
             Operation::DeleteMatching { filter, fields: spec.fields.clone(), layout: moves.layout }
         }
     })
@@ -74,8 +74,8 @@ pub(super) fn admit(
 /// The leader of the meta group sums up the storage of each tenant every few seconds. The map contains whether a tenant has
 /// reached its limit. [`quota`](super::quota) limits the bytes written between two sums. The state machine checks the number
 /// of records, because it depends on the order of the log.
-pub(super) fn apply_tenant_limits(body: Operation, owned: &Ownership) -> Result<Operation, ApiError> {
-    let Some(tenancy) = &owned.tenancy else { return Ok(body) };
+pub(super) fn apply_tenant_limits(body: Operation, ownership: &Ownership) -> Result<Operation, ApiError> {
+    let Some(tenancy) = &ownership.tenancy else { return Ok(body) };
     let is_write = matches!(
         body,
         Operation::Upsert(_)
@@ -89,7 +89,7 @@ pub(super) fn apply_tenant_limits(body: Operation, owned: &Ownership) -> Result<
     if is_write && tenancy.is_full {
         return Err(ApiError::storage_exceeded(tenancy));
     }
-    Ok(match (body, owned.records_max) {
+    Ok(match (body, ownership.records_max) {
         (Operation::Upsert(rows), Some(records_max)) => {
             Operation::WithRecordLimit { records_max, rows: LimitedRows::Unconditional(rows) }
         }
@@ -106,10 +106,6 @@ pub(super) fn apply_tenant_limits(body: Operation, owned: &Ownership) -> Result<
 /// Returns the number of bytes that a command adds to the store, without those that only the store can determine: changes by
 /// filter, and the unchanged parts of patched records. The next sum of the tenant's storage includes them.
 pub(super) fn added_bytes(body: &Operation) -> u64 {
-    let patch_size = |patch: &PatchRow| {
-        let values = patch.vectors.iter().map(|vector| vector.values.len() * 4).sum::<usize>();
-        (patch.key.len() + values) as u64
-    };
     match body {
         Operation::Upsert(rows)
         | Operation::WithRecordLimit { rows: LimitedRows::Unconditional(rows), .. } => {
@@ -129,17 +125,22 @@ pub(super) fn added_bytes(body: &Operation) -> u64 {
     }
 }
 
+fn patch_size(patch: &PatchRow) -> u64 {
+    let values = patch.vectors.iter().map(|vector| vector.values.len() * 4).sum::<usize>();
+    (patch.key.len() + values) as u64
+}
+
 /// Rejects an invalid filter, and a caller's map that is older or newer than the partition's state. The state machine checks
 /// `layout` again, because slots can move in the meantime.
 fn check_matching(
     spec: &CollectionSpec,
     moves: &SlotMoves,
-    owned: &Ownership,
+    ownership: &Ownership,
     filter: &Filter,
 ) -> Result<(), ApiError> {
     CompiledFilter::new(filter, spec)?;
-    if !moves.received.is_subset(&owned.area) || moves.moved_away.overlaps(&owned.area) {
-        return Err(owned.stale());
+    if !moves.received.is_subset(&ownership.area) || moves.moved_away.overlaps(&ownership.area) {
+        return Err(ownership.stale());
     }
     Ok(())
 }

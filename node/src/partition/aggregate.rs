@@ -23,9 +23,9 @@ impl Replica {
     pub async fn aggregate(
         &self,
         query: AggregateQuery,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<(PartialResult, LogIndex), ApiError> {
-        let read = self.read_view(terms).await?;
+        let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
         let result = self
             .compute(move |cancelled| {

@@ -86,11 +86,11 @@ impl Cuts {
         self: &Arc<Cuts>,
         cut: u64,
         replica: &Replica,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
         pause: Duration,
     ) -> Result<(LogIndex, v1::HistoryPosition), ApiError> {
         // Before the pause, because this can propose the steps of a replacement.
-        let mut read = replica.read_view(terms).await?;
+        let mut read = replica.read_view(read_terms).await?;
         let (end_pause, pause_ended) = oneshot::channel();
         let until = (clock::now() + pause).to_tokio();
         if !pause.is_zero()
@@ -100,9 +100,9 @@ impl Cuts {
                 let _ = tokio::time::timeout_at(until, pause_ended).await;
                 drop(paused);
             }));
-            read = replica.read_view(terms).await?;
+            read = replica.read_view(read_terms).await?;
         }
-        self.keep(cut, replica, read, terms.owned.area.clone(), Some(end_pause))
+        self.keep(cut, replica, read, read_terms.ownership.area.clone(), Some(end_pause))
     }
 
     /// Like [`Cuts::pin`], for an idle partition of this leader with the placement of `epoch`. Returns `None` for all others.
@@ -114,15 +114,17 @@ impl Cuts {
     ) -> Result<Option<(LogIndex, v1::HistoryPosition)>, ApiError> {
         let Some(log_index) = replica.group.idle_index() else { return Ok(None) };
         let view = replica.store.view();
-        let owned = replica.ownership();
+        let ownership = replica.ownership();
         if view.at != log_index
-            || owned.epoch != epoch
-            || view.presence().generation != owned.replaces.generation
+            || ownership.epoch != epoch
+            || view.presence().generation != ownership.replaces.generation
         {
             return Ok(None);
         }
-        let Ok(ownership_filter) = replica.ownership.ownership_filter(&view, &owned) else { return Ok(None) };
-        self.keep(cut, replica, ReadView { view, ownership_filter }, owned.area.clone(), None).map(Some)
+        let Ok(ownership_filter) = replica.ownership.ownership_filter(&view, &ownership) else {
+            return Ok(None);
+        };
+        self.keep(cut, replica, ReadView { view, ownership_filter }, ownership.area.clone(), None).map(Some)
     }
 
     fn keep(
@@ -180,12 +182,12 @@ impl Cuts {
         &self,
         cut: u64,
         replica: &Replica,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
         log_index: LogIndex,
     ) -> Result<bool, ApiError> {
         let Ok(pinned) = self.pinned(cut, replica.id()) else { return Ok(false) };
         let _pause = pinned.pause.lock().take();
-        Ok(pinned.rows.view.at == log_index && replica.is_still_at(log_index, terms).await?)
+        Ok(pinned.rows.view.at == log_index && replica.is_still_at(log_index, read_terms).await?)
     }
 
     /// Keeps a cut for another [`IDLE_MAX`].
@@ -219,10 +221,12 @@ impl Cuts {
         let pinned = self.pinned(cut, partition)?;
         let rows = pinned.rows.clone();
         let ExportKind::Since(base_cut) = kind else {
-            let describe = || self.compute(kind, move || Export::complete(rows.clone()).map(Arc::new));
-            return pinned.complete.get_or_try_init(describe).await.cloned();
+            let described = pinned
+                .complete
+                .get_or_try_init(|| self.compute(kind, move || Export::complete(rows.clone()).map(Arc::new)));
+            return described.await.cloned();
         };
-        let describe = || async {
+        let described = pinned.changes.get_or_try_init(|| async {
             let compared = async {
                 let base = match base_cut {
                     Some(cut) => Some(self.pinned(cut, partition)?.described().ok_or_else(missing_cut)?),
@@ -237,8 +241,8 @@ impl Cuts {
                 (result, _) => result?,
             };
             Ok::<_, ApiError>((base_cut, Arc::new(export)))
-        };
-        let (described_base, export) = pinned.changes.get_or_try_init(describe).await?;
+        });
+        let (described_base, export) = described.await?;
         if *described_base == base_cut { Ok(export.clone()) } else { Err(missing_cut()) }
     }
 
@@ -248,19 +252,23 @@ impl Cuts {
         kind: ExportKind,
         base: BaseState,
     ) -> Result<Export, ApiError> {
-        let (partition, log_index) = (pinned.clone(), base.log_index);
+        let partition = pinned.clone();
+        let log_index = base.log_index;
         let earlier = HistoryPosition { id: base.history_id, index: log_index };
-        let describe = move || match partition.history.continues(earlier) {
-            true => Export::changes_without_view(partition.rows.clone(), &partition.owned, &base),
-            false => Ok(None),
-        };
-        let Some((export, digest)) = self.compute(kind, describe).await? else {
+        let described = self.compute(kind, move || {
+            if !partition.history.continues(earlier) {
+                return Ok(None);
+            }
+            Export::changes_without_view(partition.rows.clone(), &partition.owned, &base)
+        });
+        let Some((export, digest)) = described.await? else {
             let reason = format!(
                 "the log does not continue entry {log_index}: the partition was recovered, or its data folder is a copy"
             );
             return Err(Violation::new("base_state", reason).into());
         };
-        let (cuts, digest) = (self.clone(), Arc::new(digest));
+        let cuts = self.clone();
+        let digest = Arc::new(digest);
         let computed = task::spawn(async move {
             let work = digest.clone();
             let result = tokio::select! {
@@ -302,12 +310,12 @@ impl Cuts {
 
 impl Replica {
     /// Returns whether the partition is still at this log index.
-    async fn is_still_at(&self, log_index: LogIndex, terms: ReadTerms<'_>) -> Result<bool, ApiError> {
+    async fn is_still_at(&self, log_index: LogIndex, read_terms: ReadTerms<'_>) -> Result<bool, ApiError> {
         #[cfg(feature = "sim")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::CutUnconfirmed) {
             return Ok(true);
         }
-        Ok(self.view_for(terms).await?.at == log_index)
+        Ok(self.view_for(read_terms).await?.at == log_index)
     }
 }
 

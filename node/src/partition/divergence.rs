@@ -165,20 +165,20 @@ impl DigestComparison {
 
     /// Returns the digest of the majority of the replicas that answered. Without a majority, returns the leader's digest.
     pub fn majority(&self) -> Option<&str> {
-        let digests = || self.digests.values().filter_map(|digest| digest.as_deref().ok());
-        let votes = |digest: &str| digests().filter(|other| *other == digest).count();
-        let majority = digests()
-            .max_by_key(|digest| votes(digest))
-            .filter(|digest| votes(digest) * 2 > digests().count());
+        let digests = self.digests.values().filter_map(|digest| digest.as_deref().ok());
+        let total = digests.clone().count();
+        let majority = digests
+            .clone()
+            .find(|digest| digests.clone().filter(|other| other == digest).count() * 2 > total);
         majority.or_else(|| self.digests.get(&self.leader)?.as_deref().ok())
     }
 
     /// Returns the nodes with a digest that differs from the majority's.
     pub fn divergent(&self) -> Vec<NodeId> {
         let Some(majority) = self.majority() else { return Vec::new() };
-        let differs =
-            |digest: &Result<String, String>| digest.as_deref().is_ok_and(|digest| digest != majority);
-        self.digests.iter().filter(|(_, digest)| differs(digest)).map(|(node, _)| *node).collect()
+        let differing =
+            self.digests.iter().filter(|(_, digest)| digest.as_deref().is_ok_and(|d| d != majority));
+        differing.map(|(node, _)| *node).collect()
     }
 
     /// Whether all replicas returned the same digest.
@@ -206,7 +206,7 @@ impl Replica {
         let started = clock::now();
         let index = self.propose_digest(deep).await?;
         let query = DigestQuery { partition: self.id, index, deep, majority: None, timeout };
-        let digest_of = |node: NodeId| {
+        let requests = nodes.into_iter().map(|node| {
             let remaining = timeout.saturating_sub(started.elapsed());
             let query = DigestQuery { timeout: remaining, ..query.clone() };
             async move {
@@ -216,14 +216,14 @@ impl Replica {
                     }
                     source.request_digest(node, query).await
                 };
-                let timed_out = |_| {
+                let response = tokio::time::timeout(remaining, digest).await.unwrap_or_else(|_| {
                     Err(ApiError::DeadlineExceeded(format!("no digest within {} ms", timeout.as_millis())))
-                };
-                (node, tokio::time::timeout(remaining, digest).await.unwrap_or_else(timed_out))
+                });
+                (node, response)
             }
-        };
+        });
         let mut comparison = DigestComparison::new(index, self.group.node());
-        for (node, response) in futures::future::join_all(nodes.into_iter().map(digest_of)).await {
+        for (node, response) in futures::future::join_all(requests).await {
             comparison.add(node, response);
         }
         Ok(comparison)
@@ -250,17 +250,12 @@ impl Replica {
     pub async fn digest_at(&self, index: LogIndex, deep: bool) -> Result<Digest, ApiError> {
         self.check_serving()?;
         self.group.wait_applied(index).await?;
-        let not_stored = || {
-            ApiError::Aborted(format!(
-                "partition {} does not store the digest at log index {index} any more; compare at a newer index",
-                self.id
-            ))
-        };
         if !deep {
-            return self.digests.rolling_digest(index).ok_or_else(not_stored);
+            return self.digests.rolling_digest(index).ok_or_else(|| self.digest_not_stored(index));
         }
         // The replica keeps the view only for a short time, and the check can take longer.
-        let mut scan = DeepDigestScan::new(self.digests.view(index).ok_or_else(not_stored)?);
+        let mut scan =
+            DeepDigestScan::new(self.digests.view(index).ok_or_else(|| self.digest_not_stored(index))?);
         self.check_files().await?;
         loop {
             let (returned_scan, digest) = self
@@ -274,6 +269,13 @@ impl Replica {
                 None => scan = returned_scan,
             }
         }
+    }
+
+    fn digest_not_stored(&self, index: LogIndex) -> ApiError {
+        ApiError::Aborted(format!(
+            "partition {} does not store the digest at log index {index} any more; compare at a newer index",
+            self.id
+        ))
     }
 
     /// Reads all files of this replica, and repairs the damaged ones.

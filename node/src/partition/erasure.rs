@@ -20,7 +20,7 @@ impl Replica {
     pub(super) async fn catch_up(&self, timeout: Duration) -> Result<LogIndex, ApiError> {
         let fresh =
             ReadFreshness { consistency: Consistency::Bounded(Duration::ZERO), log_index_min: 0, timeout };
-        Ok(self.view_for(ReadTerms { at: 0, fresh, owned: &self.ownership() }).await?.at)
+        Ok(self.view_for(ReadTerms { at: 0, fresh, ownership: &self.ownership() }).await?.at)
     }
 
     /// Starts or continues the erasure up to `index`. Returns the remaining work as a predicate, or `None` if it is complete.

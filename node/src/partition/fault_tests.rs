@@ -63,7 +63,9 @@ async fn flipped_bit_is_repaired_or_quarantines_replica() {
     files(&folder, &mut paths);
     let originals: Vec<Vec<u8>> = paths.iter().map(|path| std::fs::read(path).unwrap()).collect();
     let options = worker::Options { verify_every: Duration::from_millis(1), ..Default::default() };
-    let (mut found_at_open, mut found_later, mut repaired) = (0, 0, 0);
+    let mut found_at_open = 0;
+    let mut found_later = 0;
+    let mut repaired = 0;
     for path in &paths {
         let original = std::fs::read(path).unwrap();
         if original.is_empty() {
@@ -218,7 +220,8 @@ async fn full_disk_rejects_writes_until_space_is_free() {
     let writer = tokio::spawn({
         let one = one.clone();
         async move {
-            let (mut done, mut rejected) = (0, 0);
+            let mut done = 0;
+            let mut rejected = 0;
             while rejected == 0 {
                 match upsert(&one, done * 40..(done + 1) * 40).await {
                     Ok(_) => done += 1,

@@ -22,18 +22,18 @@ impl Replica {
     pub(super) async fn view_of_generation(
         &self,
         fresh: ReadFreshness,
-        owned: &Ownership,
+        ownership: &Ownership,
     ) -> Result<View, ApiError> {
-        self.wait_for_generation(owned, fresh.timeout).await?;
+        self.wait_for_generation(ownership, fresh.timeout).await?;
         self.view(fresh).await
     }
 
     /// Waits until this replica has applied the replacements committed in the caller's map. The leader proposes them first.
-    async fn wait_for_generation(&self, owned: &Ownership, timeout: Duration) -> Result<(), ApiError> {
-        let required = owned.replaces.generation;
+    async fn wait_for_generation(&self, ownership: &Ownership, timeout: Duration) -> Result<(), ApiError> {
+        let required = ownership.replaces.generation;
         let mut state = self.published_state.replaces.subscribe();
         if self.group.is_leader() {
-            self.apply_committed_replacements(owned).await?;
+            self.apply_committed_replacements(ownership).await?;
         }
         let reached =
             tokio::time::timeout(timeout, state.wait_for(|state| state.generation >= required)).await;
@@ -48,9 +48,9 @@ impl Replica {
     }
 
     /// Proposes the replacements that the caller's map contains as committed, in their order. Requires leadership.
-    pub(crate) async fn apply_committed_replacements(&self, owned: &Ownership) -> Result<(), ApiError> {
-        let required = owned.replaces.generation;
-        for CommittedReplacement { generation, id, .. } in owned.replaces.committed.iter().copied() {
+    pub(crate) async fn apply_committed_replacements(&self, ownership: &Ownership) -> Result<(), ApiError> {
+        let required = ownership.replaces.generation;
+        for CommittedReplacement { generation, id, .. } in ownership.replaces.committed.iter().copied() {
             let is_due = {
                 let state = self.published_state.replaces.borrow();
                 let is_staged = state.staged.iter().any(|(staged, ..)| *staged == id);

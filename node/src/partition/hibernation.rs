@@ -34,12 +34,12 @@ impl Registry {
     pub fn accept_hibernation(&self, from: NodeId, groups: &[peer::IdleGroup]) -> Vec<bool> {
         let replicas: BTreeMap<PartitionId, Arc<Replica>> =
             self.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
-        let accepts = |group: &peer::IdleGroup| {
+        let answers = groups.iter().map(|group| {
             replicas.get(&PartitionId(group.partition)).is_some_and(|replica| {
                 replica.group().accept_hibernation(from, group, replica.take_was_used())
             })
-        };
-        groups.iter().map(accepts).collect()
+        });
+        answers.collect()
     }
 }
 
@@ -106,9 +106,9 @@ async fn announce_idle_groups(replicas: Vec<Arc<Replica>>, peers: &Peers, timeou
         }
     }
     for Announcement { replica, group, answers } in &announcements {
-        let answer_of =
-            |node| answers.iter().find(|(other, _)| *other == node).map(|(_, is_accepted)| *is_accepted);
-        replica.group().finish_announcement(group, answer_of);
+        replica.group().finish_announcement(group, |node| {
+            answers.iter().find(|(other, _)| *other == node).map(|(_, is_accepted)| *is_accepted)
+        });
     }
 }
 

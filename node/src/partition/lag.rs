@@ -143,8 +143,10 @@ impl ReplicaLag {
 
     /// Requests answers at the full rate, because a read waits for one.
     pub fn request_answers(&self) {
-        let (mut activity, now) = (self.activity.lock(), clock::now());
-        (activity.active_at, activity.awaited_at) = (now, Some(now));
+        let mut activity = self.activity.lock();
+        let now = clock::now();
+        activity.active_at = now;
+        activity.awaited_at = Some(now);
     }
 
     /// Whether a read may be waiting for the leader's answer.
@@ -156,7 +158,8 @@ impl ReplicaLag {
     fn is_due(&self, applied: LogIndex, now: Instant) -> bool {
         let mut activity = self.activity.lock();
         if activity.applied != applied {
-            (activity.applied, activity.active_at) = (applied, now);
+            activity.applied = applied;
+            activity.active_at = now;
         }
         let is_idle = now - activity.active_at >= IDLE_AFTER;
         if is_idle && activity.asked_at.is_some_and(|asked_at| now - asked_at < IDLE_INTERVAL) {
@@ -184,7 +187,7 @@ impl Registry {
     pub async fn read_indexes(&self, partitions: &[PartitionId]) -> Vec<LogIndex> {
         let replicas: BTreeMap<PartitionId, Arc<Replica>> =
             self.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
-        let index = |id: &PartitionId| {
+        let indexes = partitions.iter().map(|id| {
             let replica = replicas.get(id).cloned();
             async move {
                 match replica {
@@ -192,8 +195,8 @@ impl Registry {
                     None => 0,
                 }
             }
-        };
-        futures::future::join_all(partitions.iter().map(index)).await
+        });
+        futures::future::join_all(indexes).await
     }
 }
 
@@ -215,7 +218,8 @@ pub async fn measure_lag(registry: Arc<Registry>, peers: Arc<Peers>, options: Op
         }
         for (leader, replicas) in by_leader(active) {
             if pending.insert(leader) {
-                let (registry, peers) = (registry.clone(), peers.clone());
+                let registry = registry.clone();
+                let peers = peers.clone();
                 requests.push(Box::pin(async move {
                     update_lag(&registry, &peers, leader, replicas).await;
                     leader
@@ -300,7 +304,8 @@ mod tests {
 
     #[test]
     fn lag_is_time_since_newest_applied_answer() {
-        let (start, mut lag) = (clock::now(), Lag::default());
+        let start = clock::now();
+        let mut lag = Lag::default();
         assert_eq!(lag.stats(0, start), (None, 0));
         lag.record_answer(at(start, 0), 10);
         lag.record_answer(at(start, 100), 20);
@@ -320,7 +325,8 @@ mod tests {
 
     #[test]
     fn idle_partition_has_no_lag() {
-        let (start, mut lag) = (clock::now(), Lag::default());
+        let start = clock::now();
+        let mut lag = Lag::default();
         for n in 0..1_000 {
             lag.record_answer(at(start, n * 100), 7);
             lag.record_applied(7);
@@ -331,7 +337,8 @@ mod tests {
 
     #[test]
     fn leaders_of_idle_replicas_are_asked_once_per_second() {
-        let (start, lag) = (clock::now(), ReplicaLag::default());
+        let start = clock::now();
+        let lag = ReplicaLag::default();
         let requests =
             |from: u64, applied| (0..100).filter(|n| lag.is_due(applied, at(start, from + n * 100))).count();
         assert_eq!(requests(0, 5), 100, "it was just active");
@@ -341,7 +348,8 @@ mod tests {
 
     #[test]
     fn late_answers_do_not_increase_lag() {
-        let (start, mut lag) = (clock::now(), Lag::default());
+        let start = clock::now();
+        let mut lag = Lag::default();
         lag.record_answer(at(start, 100), 50);
         lag.record_answer(at(start, 50), 60);
         assert_eq!(lag.required_log_index(start), Some(50), "the answer to an older request is ignored");
@@ -360,7 +368,8 @@ mod tests {
 
     #[test]
     fn pending_answers_are_bounded() {
-        let (start, mut lag) = (clock::now(), Lag::default());
+        let start = clock::now();
+        let mut lag = Lag::default();
         for n in 0..10_000 {
             lag.record_answer(at(start, n * 100), n + 1);
         }

@@ -44,12 +44,11 @@ impl MoveSource for Replica {
 impl Replica {
     /// Applies an import step that another node sent, and returns the encoded reply.
     pub async fn import(&self, command: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let invalid = |reason: String| Violation::new("command", reason);
-        let command =
-            Command::decode(command).map_err(|reason| invalid(format!("cannot be decoded: {reason:?}")))?;
+        let command = Command::decode(command)
+            .map_err(|reason| Violation::new("command", format!("cannot be decoded: {reason:?}")))?;
         let step = match command.body {
             Operation::Move(step @ (MoveStep::BeginImport { .. } | MoveStep::Import(_))) => step,
-            _ => return Err(invalid("must be an import step of a slot move".to_owned()).into()),
+            _ => return Err(Violation::new("command", "must be an import step of a slot move").into()),
         };
         if command.collection != self.collection {
             return Err(ApiError::NotFound("collection", command.collection.to_string()));
@@ -100,7 +99,8 @@ impl MoveTargetClient {
         id: PartitionId,
     ) -> MoveTargetClient {
         let replicas = placement.partition(id).map(|partition| partition.replicas.clone());
-        let (collection, epoch) = (placement.id, placement.epoch);
+        let collection = placement.id;
+        let epoch = placement.epoch;
         MoveTargetClient { registry, peers, collection, epoch, id, replicas: replicas.unwrap_or_default() }
     }
 

@@ -92,7 +92,7 @@ pub(super) struct OwnershipState {
 /// The current ownership, and the keys owned before.
 #[derive(Clone, Default)]
 struct OwnershipHistory {
-    owned: Arc<Ownership>,
+    ownership: Arc<Ownership>,
     /// Time at which this process received the current area. At startup the previous area is unknown, so the first placement
     /// counts as a change.
     changed_at: Option<Instant>,
@@ -102,20 +102,21 @@ struct OwnershipHistory {
 
 impl OwnershipState {
     /// Applies a newer placement. Ignores older ones.
-    pub fn apply(&self, owned: Ownership) {
+    pub fn apply(&self, ownership: Ownership) {
         let former = self.history.load_full();
-        if former.owned.epoch >= owned.epoch {
+        if former.ownership.epoch >= ownership.epoch {
             return;
         }
         let mut history = (*former).clone();
-        let is_first = former.owned.epoch == Epoch(0);
-        if is_first || former.owned.area != owned.area {
+        let is_first = former.ownership.epoch == Epoch(0);
+        if is_first || former.ownership.area != ownership.area {
             history.changed_at = Some(clock::now());
         }
-        if !is_first && former.owned.area != owned.area {
-            history.previous_area = former.previous_area.union(&former.owned.area).difference(&owned.area);
+        if !is_first && former.ownership.area != ownership.area {
+            history.previous_area =
+                former.previous_area.union(&former.ownership.area).difference(&ownership.area);
         }
-        history.owned = Arc::new(owned);
+        history.ownership = Arc::new(ownership);
         self.history.store(Arc::new(history));
     }
 
@@ -125,8 +126,8 @@ impl OwnershipState {
     }
 
     /// Returns the ownership according to the newest placement.
-    pub fn owned(&self) -> Arc<Ownership> {
-        self.history.load().owned.clone()
+    pub fn current(&self) -> Arc<Ownership> {
+        self.history.load().ownership.clone()
     }
 
     /// Returns the time of the last change of the owned keys, as seen by this process. A replica that has applied all writes
@@ -135,13 +136,18 @@ impl OwnershipState {
         self.history.load().changed_at
     }
 
-    /// Returns the filter for rows that an owner of `owned` must not see; `None` if the view has no such rows.
-    pub fn ownership_filter(&self, view: &View, owned: &Ownership) -> Result<Option<Arc<KeyMask>>, ApiError> {
+    /// Returns the filter for rows that an owner of `ownership` must not see; `None` if the view has no such rows.
+    pub fn ownership_filter(
+        &self,
+        view: &View,
+        ownership: &Ownership,
+    ) -> Result<Option<Arc<KeyMask>>, ApiError> {
         let presence = view.presence();
-        let mut hidden = presence.keys_to_hide(&owned.area).map_err(|_| owned.stale())?;
+        let mut hidden = presence.keys_to_hide(&ownership.area).map_err(|_| ownership.stale())?;
         let previous_area = &self.history.load().previous_area;
         if !previous_area.is_subset(&presence.incomplete) {
-            hidden = hidden.union(&previous_area.difference(&presence.incomplete).difference(&owned.area));
+            hidden =
+                hidden.union(&previous_area.difference(&presence.incomplete).difference(&ownership.area));
         }
         if hidden.is_empty() {
             return Ok(None);

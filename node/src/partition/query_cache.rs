@@ -226,16 +226,15 @@ pub struct QueryCache {
 impl QueryCache {
     /// Creates an empty cache.
     pub fn new(options: Options, resources: Arc<ResourceLimits>) -> QueryCache {
-        let zero = || AtomicU64::new(0);
         let stripes = std::array::from_fn(|_| Mutex::default());
         QueryCache {
             options,
             resources,
             stripes,
-            flights: zero(),
-            hits: zero(),
-            shared: zero(),
-            misses: zero(),
+            flights: AtomicU64::new(0),
+            hits: AtomicU64::new(0),
+            shared: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
         }
     }
 
@@ -272,7 +271,8 @@ impl QueryCache {
             return CacheLookup::Pending(pending);
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
-        let (number, alive) = (self.flights.fetch_add(1, Ordering::Relaxed), Arc::new(()));
+        let number = self.flights.fetch_add(1, Ordering::Relaxed);
+        let alive = Arc::new(());
         let entry = InFlightEntry {
             key: key.clone(),
             state: state.clone(),
@@ -284,8 +284,9 @@ impl QueryCache {
             return CacheLookup::Miss(None);
         }
         drop(stripe);
-        let (cache, key, state) = (self.clone(), key.clone(), state.clone());
-        let writer = InFlightWriter { cache, key, state, number, is_complete: false };
+        let key = key.clone();
+        let state = state.clone();
+        let writer = InFlightWriter { cache: self.clone(), key, state, number, is_complete: false };
         CacheLookup::Miss(Some(InFlight { writer, alive }))
     }
 
@@ -301,9 +302,12 @@ impl QueryCache {
 
     /// Returns the counters and the size of the cache.
     pub fn stats(&self) -> QueryCacheStats {
-        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let (hits, shared, misses) = (load(&self.hits), load(&self.shared), load(&self.misses));
-        let mut stats = QueryCacheStats { hits, shared, misses, ..QueryCacheStats::default() };
+        let mut stats = QueryCacheStats {
+            hits: self.hits.load(Ordering::Relaxed),
+            shared: self.shared.load(Ordering::Relaxed),
+            misses: self.misses.load(Ordering::Relaxed),
+            ..QueryCacheStats::default()
+        };
         for stripe in &self.stripes {
             let stripe = stripe.lock();
             stats.bytes += stripe.bytes();
@@ -326,18 +330,19 @@ pub(super) struct InFlightEntry {
 
 /// Returns the approximate size of a result in bytes.
 fn bytes_of(result: &SearchResult) -> u64 {
-    let hit = |hit: &PartialHit| {
-        let key = match &hit.key {
-            Key::Number(_) => 0,
-            Key::Text(text) => text.len(),
-        };
-        (size_of::<PartialHit>() + key) as u64
-    };
-    let hits: u64 = result.hits.iter().map(hit).sum();
+    let hits: u64 = result.hits.iter().map(hit_bytes).sum();
     let groups = result.groups.iter();
     let groups: u64 =
-        groups.map(|group| GROUP_OVERHEAD_BYTES + group.hits.iter().map(hit).sum::<u64>()).sum();
+        groups.map(|group| GROUP_OVERHEAD_BYTES + group.hits.iter().map(hit_bytes).sum::<u64>()).sum();
     hits + groups + result.plan.steps.len() as u64 * 16 + RESULT_OVERHEAD_BYTES
+}
+
+fn hit_bytes(hit: &PartialHit) -> u64 {
+    let key = match &hit.key {
+        Key::Number(_) => 0,
+        Key::Text(text) => text.len(),
+    };
+    (size_of::<PartialHit>() + key) as u64
 }
 
 /// Bytes per result in addition to its hits: the plan and the cache entry.

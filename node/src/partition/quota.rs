@@ -98,15 +98,16 @@ impl StorageQuotas {
         let accepted = quota.accepted.saturating_add(bytes);
         if accepted > max {
             // The next message may grant more, because records were deleted or other nodes wrote less.
-            let (tenant, max) = (tenancy.tenant.clone(), tenancy.limits.max_storage_bytes);
+            let tenant = tenancy.tenant.clone();
             return Err(ApiError::TenantLimitReached {
                 tenant,
                 limit: TenantLimit::Storage,
-                max,
+                max: tenancy.limits.max_storage_bytes,
                 retry_after: RETRY_AFTER,
             });
         }
-        (quota.accepted, quota.in_flight) = (accepted, quota.in_flight.saturating_add(bytes));
+        quota.accepted = accepted;
+        quota.in_flight = quota.in_flight.saturating_add(bytes);
         Ok(QuotaReservation { quotas: self.clone(), tenant: tenancy.tenant.clone(), bytes })
     }
 

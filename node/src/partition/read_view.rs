@@ -22,7 +22,7 @@ pub struct ReadTerms<'a> {
     /// The required freshness.
     pub fresh: ReadFreshness,
     /// The partition's ownership according to the caller's map.
-    pub owned: &'a Ownership,
+    pub ownership: &'a Ownership,
 }
 
 /// A frozen view, and the filter for rows that the caller must not see.
@@ -47,9 +47,9 @@ impl ReadView {
 
 impl Replica {
     /// Returns the view for a read, without the rows that the caller must not see.
-    pub(super) async fn read_view(&self, terms: ReadTerms<'_>) -> Result<ReadView, ApiError> {
-        let view = self.view_for(terms).await?;
-        let ownership_filter = self.ownership.ownership_filter(&view, terms.owned)?;
+    pub(super) async fn read_view(&self, read_terms: ReadTerms<'_>) -> Result<ReadView, ApiError> {
+        let view = self.view_for(read_terms).await?;
+        let ownership_filter = self.ownership.ownership_filter(&view, read_terms.ownership)?;
         Ok(ReadView { view, ownership_filter })
     }
 
@@ -58,14 +58,18 @@ impl Replica {
     /// The requested view can belong to an earlier generation. The caller received it together with the views of all other
     /// partitions, at one epoch, so all of them belong to the same generation. In these views, the pages of a scan show the
     /// records from before a replacement. A newer view has another log index, which informs the caller.
-    pub(super) async fn view_for(&self, terms: ReadTerms<'_>) -> Result<View, ApiError> {
-        let ReadTerms { at: log_index, fresh, owned } = terms;
+    pub(super) async fn view_for(&self, read_terms: ReadTerms<'_>) -> Result<View, ApiError> {
+        let ReadTerms { at: log_index, fresh, ownership } = read_terms;
         let mut view = self.view_at(log_index, fresh).await?;
         let is_requested = log_index != 0 && view.at == log_index;
-        if !is_requested && view.presence().generation < owned.replaces.generation {
+        if !is_requested && view.presence().generation < ownership.replaces.generation {
             let fresh = ReadFreshness { log_index_min: fresh.log_index_min.max(log_index), ..fresh };
-            view = Box::pin(self.view_of_generation(fresh, owned)).await?;
+            view = Box::pin(self.view_of_generation(fresh, ownership)).await?;
         }
-        if view.presence().generation > owned.replaces.generation { Err(owned.stale()) } else { Ok(view) }
+        if view.presence().generation > ownership.replaces.generation {
+            Err(ownership.stale())
+        } else {
+            Ok(view)
+        }
     }
 }

@@ -140,8 +140,9 @@ impl RecallSample {
     pub(super) fn compare(&self, result: &SearchResult, exact: &SearchResult, partitions: u32) {
         let share = exact.hits.len().div_ceil(partitions.max(1) as usize);
         let Some(furthest) = exact.hits[..share].last() else { return };
-        let is_correct = |distance: f32| distance <= furthest.distance || distance.is_nan();
-        let correct = result.hits.iter().filter(|hit| is_correct(hit.distance)).count();
+        let distances = result.hits.iter().map(|hit| hit.distance);
+        let correct =
+            distances.filter(|distance| *distance <= furthest.distance || distance.is_nan()).count();
         if let Some(recall) = self.recall.upgrade()
             && let Some(vector) = recall.vectors.lock().get_mut(&self.vector)
         {

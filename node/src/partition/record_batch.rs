@@ -54,7 +54,11 @@ impl RecordBatch {
 
     /// Returns the rows, in order. Validates the records, unless a router in this process has done it with `spec`. Rejects keys that
     /// the partition does not own.
-    pub(super) fn rows(&self, spec: &CollectionSpec, owned: &Ownership) -> Result<Vec<StoredRow>, ApiError> {
+    pub(super) fn rows(
+        &self,
+        spec: &CollectionSpec,
+        ownership: &Ownership,
+    ) -> Result<Vec<StoredRow>, ApiError> {
         check_max("records", "records", BATCH_MAX, self.records.len())?;
         let is_checked = self.checked.as_ref().is_some_and(|checked| checked.spec() == spec);
         let first_postponed = self.records.len() - self.postponed.len();
@@ -72,7 +76,7 @@ impl RecordBatch {
             }
             rows.push(StoredRow::from_domain(record, spec)?);
         }
-        owned.check(rows.iter().map(|row| row.key.as_slice()))?;
+        ownership.check(rows.iter().map(|row| row.key.as_slice()))?;
         Ok(rows)
     }
 }

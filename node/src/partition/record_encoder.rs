@@ -79,7 +79,8 @@ impl<'a> RecordEncoder<'a> {
         memory: Reservation,
     ) -> RecordEncoder<'a> {
         let buffer = Vec::with_capacity(count.saturating_mul(RECORD_BYTES).min(BUFFER_BYTES));
-        let (ends, records) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let ends = Vec::with_capacity(count);
+        let records = Vec::with_capacity(count);
         RecordEncoder { spec, parts, buffer, ends, records, record_bytes: 0, memory: Ok(memory) }
     }
 
@@ -101,11 +102,16 @@ impl<'a> RecordEncoder<'a> {
             expires_at_ms: segment.expires_at_ms(row)?,
         };
         let parts = self.parts;
-        let fields = |out: &mut FieldEncoder<'_>| match parts.payload {
-            true => payload(parts, segment, row, &mut |name, value| encode_field(name, value, out)),
-            false => Ok(()),
-        };
-        encode_record(record, fields, &mut self.buffer)?;
+        encode_record(
+            record,
+            |out| {
+                if !parts.payload {
+                    return Ok(());
+                }
+                payload(parts, segment, row, &mut |name, value| encode_field(name, value, out))
+            },
+            &mut self.buffer,
+        )?;
         self.ends.push(self.buffer.len());
         if self.buffer.len() >= BUFFER_BYTES {
             self.finish_buffer();

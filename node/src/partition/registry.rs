@@ -140,8 +140,8 @@ impl Registry {
     ) -> Result<Option<StagedId>, Fault> {
         let ordinal =
             collection.partitions.iter().position(|partition| partition.id == id).unwrap_or_default();
-        let (staged, folder) =
-            (StagedId { collection: collection.id, ordinal: ordinal as u32 }, self.folder_of(id));
+        let staged = StagedId { collection: collection.id, ordinal: ordinal as u32 };
+        let folder = self.folder_of(id);
         let is_needed = self.start_mode(collection, id) == GroupStart::Create(vec![self.node])
             && self.staging.is_ready(staged)?
             && !fs::exists(&folder).map_err(|error| Fault::io(&folder, &error))?;
@@ -317,7 +317,8 @@ impl Registry {
         };
         self.replicas.write().insert(id, ReplicaEntry::Opening);
         replica.stop().await;
-        let (folder, applied) = (self.folder_of(id), replica.group().applied());
+        let folder = self.folder_of(id);
+        let applied = replica.group().applied();
         let installed = task::spawn_cpu(move || received.install(&folder, applied, end)).await;
         if let Ok(Err(error)) = &installed {
             tracing::error!(partition = id.0, %error, "could not install a Raft snapshot");
@@ -470,11 +471,11 @@ impl Registry {
     /// Returns all replicas that serve requests.
     pub fn serving(&self) -> Vec<Arc<Replica>> {
         let entries = self.replicas.read();
-        let serving = |entry: &ReplicaEntry| match entry {
+        let replicas = entries.values().filter_map(|entry| match entry {
             ReplicaEntry::Serving(replica) if replica.quarantine_reason().is_none() => Some(replica.clone()),
             _ => None,
-        };
-        entries.values().filter_map(serving).collect()
+        });
+        replicas.collect()
     }
 
     /// Returns the number of bytes that this node stores for each tenant.
@@ -491,14 +492,14 @@ impl Registry {
     /// Returns the partitions that are quarantined here, with the reasons.
     pub fn quarantined(&self) -> Vec<(PartitionId, String)> {
         let entries = self.replicas.read();
-        let to_reason = |(id, entry): (&PartitionId, &ReplicaEntry)| match entry {
+        let reasons = entries.iter().filter_map(|(id, entry)| match entry {
             ReplicaEntry::Quarantined(reason) => Some((*id, reason.clone())),
             ReplicaEntry::Serving(replica) => {
                 replica.quarantine_reason().map(|reason| (*id, reason.to_owned()))
             }
             ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_) | ReplicaEntry::Opening => None,
-        };
-        entries.iter().filter_map(to_reason).collect()
+        });
+        reasons.collect()
     }
 
     /// Stops all replicas.

@@ -24,11 +24,11 @@ impl Replica {
         id: ReplacementId,
         epoch: Epoch,
         filter: Filter,
-        owned: &Ownership,
+        ownership: &Ownership,
     ) -> Result<(u64, LogIndex), ApiError> {
         let spec = self.store.spec();
         CompiledFilter::new(&filter, &spec)?;
-        self.apply_committed_replacements(owned).await?;
+        self.apply_committed_replacements(ownership).await?;
         let fields = spec.fields.clone();
         self.replace_step(ReplacementStep::Begin { id, epoch, filter, fields }).await
     }
@@ -39,9 +39,9 @@ impl Replica {
         id: ReplacementId,
         sequence: u64,
         records: &RecordBatch,
-        owned: &Ownership,
+        ownership: &Ownership,
     ) -> Result<(u64, LogIndex), ApiError> {
-        let rows = records.rows(&self.store.spec(), owned)?;
+        let rows = records.rows(&self.store.spec(), ownership)?;
         self.check_tenant_limits()?;
         self.wait_for_capacity().await?;
         let _reserved = self.reserve_quota(|| rows.iter().map(|row| row.size() as u64).sum()).await?;
@@ -52,9 +52,9 @@ impl Replica {
     pub async fn replace_settle(
         &self,
         id: ReplacementId,
-        owned: &Ownership,
+        ownership: &Ownership,
     ) -> Result<Option<AppliedReplacement>, ApiError> {
-        self.apply_committed_replacements(owned).await?;
+        self.apply_committed_replacements(ownership).await?;
         let state = self.published_state.replaces.borrow().clone();
         Ok(state.done.iter().rev().find(|replaced| replaced.id == id).copied())
     }
@@ -67,10 +67,10 @@ impl Replica {
     /// Rejects records of a tenant that exceeds its record or storage limit. Staged records do not count, because they may
     /// replace as many others. One replacement can therefore exceed the limit, but the next write is rejected.
     fn check_tenant_limits(&self) -> Result<(), ApiError> {
-        let owned = self.ownership();
-        match &owned.tenancy {
+        let ownership = self.ownership();
+        match &ownership.tenancy {
             Some(tenancy) if tenancy.is_full => Err(ApiError::storage_exceeded(tenancy)),
-            Some(tenancy) if owned.records_max.is_some_and(|max| self.store.live() > max) => {
+            Some(tenancy) if ownership.records_max.is_some_and(|max| self.store.live() > max) => {
                 Err(ApiError::vectors_exceeded(tenancy))
             }
             _ => Ok(()),

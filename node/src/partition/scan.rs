@@ -129,23 +129,24 @@ impl PageReader {
 
 impl Replica {
     /// Returns the next records in the order of [`ScanQuery::start`], at most [`ScanQuery::limit`].
-    pub async fn scan(&self, scan: ScanQuery, terms: ReadTerms<'_>) -> Result<RecordPage, ApiError> {
-        let read = self.read_view(terms).await?;
-        let (log_index, kept_view) = (read.view.at, scan.keep_view.then(|| read.view.clone()));
+    pub async fn scan(&self, scan: ScanQuery, read_terms: ReadTerms<'_>) -> Result<RecordPage, ApiError> {
+        let read = self.read_view(read_terms).await?;
+        let log_index = read.view.at;
+        let kept_view = scan.keep_view.then(|| read.view.clone());
         let page = PageReader { read, spec: self.store.spec(), scan };
-        let to_error = |fault: Fault| self.read_failed(&fault);
-        let found = page.runs_inline().then(|| page.find(&|| false)).transpose().map_err(to_error)?;
+        let found = page.runs_inline().then(|| page.find(&|| false)).transpose();
+        let found = found.map_err(|fault| self.read_failed(&fault))?;
         let memory = Reservation::empty();
         let (records, found) = match found {
             Some(found) if found.rows.len() <= INLINE_ROWS_MAX => {
-                (page.read(&found, memory).map_err(to_error)?, found)
+                (page.read(&found, memory).map_err(|fault| self.read_failed(&fault))?, found)
             }
             found => {
-                let work = move |cancelled: &dyn Fn() -> bool| {
+                self.compute(move |cancelled| {
                     let found = found.map_or_else(|| page.find(cancelled), Ok)?;
                     Ok((page.read(&found, memory)?, found))
-                };
-                self.compute(work).await?
+                })
+                .await?
             }
         };
         let records = records?;
@@ -162,16 +163,17 @@ impl Replica {
     pub async fn count(
         &self,
         filter: Option<CompiledFilter>,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<(u64, LogIndex), ApiError> {
-        let read = self.read_view(terms).await?;
+        let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
         let is_filter_cheap = filter.as_ref().is_none_or(|filter| is_cheap(&read.view, filter));
         let is_light = read.ownership_filter.is_none() && is_filter_cheap;
         let count = move || read.with_segments(|segments| flotilla_query::count(segments, filter.as_ref()));
-        let count = match is_light {
-            true => count().map_err(|fault| self.read_failed(&fault))?,
-            false => self.compute(move |_| count()).await?,
+        let count = if is_light {
+            count().map_err(|fault| self.read_failed(&fault))?
+        } else {
+            self.compute(move |_| count()).await?
         };
         Ok((count, log_index))
     }

@@ -44,10 +44,10 @@ impl Replica {
         &self,
         search: Arc<PartitionSearch>,
         cache_key: Option<CacheKey>,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<PartitionSearchResult, ApiError> {
         let started = clock::now();
-        let read = self.read_view(terms).await?;
+        let read = self.read_view(read_terms).await?;
         let view_search = Arc::new(ViewSearch { read, spec: self.store.spec(), search });
         self.search_view(view_search, cache_key, started).await
     }
@@ -103,7 +103,8 @@ impl Replica {
         started: Instant,
         is_cached: bool,
     ) -> PartitionSearchResult {
-        let (view, duration) = (view_search.read.view.clone(), started.elapsed());
+        let view = view_search.read.view.clone();
+        let duration = started.elapsed();
         self.resources.load().record_search(duration);
         self.worker.record_search(started);
         if answer.plan.has_damaged_index {
@@ -162,9 +163,9 @@ impl Replica {
     pub async fn term_weights(
         &self,
         request: TextStatsRequest,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<(TextStats, LogIndex), ApiError> {
-        let read = self.read_view(terms).await?;
+        let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
         let weights = self
             .compute(move |cancelled| {
@@ -180,10 +181,11 @@ impl Replica {
         &self,
         column: String,
         indices: Vec<u32>,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<(SparseStats, LogIndex), ApiError> {
-        let read = self.read_view(terms).await?;
-        let (log_index, mut stats) = (read.view.at, SparseStats::new(indices));
+        let read = self.read_view(read_terms).await?;
+        let log_index = read.view.at;
+        let mut stats = SparseStats::new(indices);
         self.compute(move |_| {
             read.with_segments(|segments| {
                 segments.iter().try_for_each(|segment| {
@@ -206,7 +208,9 @@ impl Replica {
         let Some(sample) = self.recall.sample(&view_search.search, &view_search.spec, records) else {
             return;
         };
-        let (result, partition, quarantine) = (result.clone(), self.id, self.quarantine.clone());
+        let result = result.clone();
+        let partition = self.id;
+        let quarantine = self.quarantine.clone();
         drop(task::spawn(async move {
             let compared = task::spawn_cpu(move || {
                 let exact =
@@ -287,7 +291,8 @@ mod tests {
         let read = replica.read_view(linearizable_terms()).await.unwrap();
         let is_short = |partitions, vector: &str| {
             let spec = Arc::new(CollectionSpec { partitions, ..(*replica.spec()).clone() });
-            let (vector, query) = (vector.to_owned(), vec![1.0, 0.0]);
+            let vector = vector.to_owned();
+            let query = vec![1.0, 0.0];
             let search = PartitionSearch { vector, query, limit: 5, ef: 10, ..PartitionSearch::default() };
             ViewSearch { read: read.clone(), spec, search: Arc::new(search) }.is_short()
         };
@@ -313,7 +318,8 @@ mod tests {
             upsert(&replica, 0..20).await.unwrap();
             (node, replica)
         });
-        let (vector, query) = ("default".to_owned(), vec![1.0, 0.0]);
+        let vector = "default".to_owned();
+        let query = vec![1.0, 0.0];
         let search =
             Arc::new(PartitionSearch { vector, query, limit: 5, ef: 10, ..PartitionSearch::default() });
         let run_search = |payload| {
@@ -329,7 +335,8 @@ mod tests {
             let counts = (0..20).map(|_| allocation_counter::measure(|| run_search(payload)).count_total);
             counts.min().unwrap()
         };
-        let (keys, records) = (count_allocations(false), count_allocations(true));
+        let keys = count_allocations(false);
+        let records = count_allocations(true);
         assert!(keys <= ALLOCATIONS_MAX, "{keys} allocations");
         assert!(
             records <= keys + RECORD_ALLOCATIONS_MAX,

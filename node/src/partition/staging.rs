@@ -97,12 +97,11 @@ impl Staging {
 
     /// Renames a finished partition to the folder of its replica.
     pub fn adopt(&self, id: StagedId, folder: &Path) -> Result<(), Fault> {
-        let io = |error: std::io::Error| Fault::io(folder, &error);
         let parent = folder.parent().unwrap_or(folder);
-        fs::make_dir(parent).map_err(io)?;
-        fs::rename(&self.ready_folder(id), folder).map_err(io)?;
+        fs::make_dir(parent).map_err(|error| Fault::io(folder, &error))?;
+        fs::rename(&self.ready_folder(id), folder).map_err(|error| Fault::io(folder, &error))?;
         self.partitions.lock().remove(&id.name());
-        fs::sync_dir(parent).and_then(|()| fs::sync_dir(&self.dir)).map_err(io)
+        fs::sync_dir(parent).and_then(|()| fs::sync_dir(&self.dir)).map_err(|error| Fault::io(folder, &error))
     }
 
     /// Applies a step. Deletes the staged data if it is damaged, so that the next attempt starts again.
@@ -122,7 +121,8 @@ impl Staging {
             staged.used_at = clock::now();
             let result = staging.apply(id, &mut staged, step);
             if let Err(fault) = &result {
-                (staged.spec, staged.folder) = (None, None);
+                staged.spec = None;
+                staged.folder = None;
                 if !matches!(fault, Fault::Io { .. }) {
                     Store::destroy(&staging.dir.join(id.name()))?;
                 }
@@ -150,8 +150,10 @@ impl Staging {
             let what = format!("the node already restores {PARTITIONS_MAX} partitions");
             return Err(ApiError::Exhausted { what, retry_after: IDLE_MAX });
         }
-        let new = || Arc::new(StagedPartition { used_at: clock::now(), spec: None, folder: None }.into());
-        Ok(partitions.entry(id.name()).or_insert_with(new).clone())
+        let staged = partitions.entry(id.name()).or_insert_with(|| {
+            Arc::new(StagedPartition { used_at: clock::now(), spec: None, folder: None }.into())
+        });
+        Ok(staged.clone())
     }
 
     fn apply(
@@ -160,7 +162,8 @@ impl Staging {
         staged: &mut StagedPartition,
         step: StagingStep,
     ) -> Result<v1::StageResponse, Fault> {
-        let (dir, ready) = (self.dir.join(id.name()), self.ready_folder(id));
+        let dir = self.dir.join(id.name());
+        let ready = self.ready_folder(id);
         let mut response = v1::StageResponse::default();
         match step {
             StagingStep::Begin(spec) => {
@@ -174,9 +177,13 @@ impl Staging {
                         response.files = folder.files()?.into_iter().map(blob_file_to_wire).collect()
                     }
                     Some((_, Some(sequence))) => {
-                        (response.has_all_files, response.sequence) = (true, sequence)
+                        response.has_all_files = true;
+                        response.sequence = sequence;
                     }
-                    None => (response.has_all_files, response.sequence) = (true, u64::MAX),
+                    None => {
+                        response.has_all_files = true;
+                        response.sequence = u64::MAX;
+                    }
                 }
             }
             StagingStep::Write(pieces) => {
@@ -213,7 +220,8 @@ impl Staging {
                     Some(v1::PartitionContent { records: view.live(), digests, ..Default::default() });
             }
             StagingStep::Discard => {
-                (staged.spec, staged.folder) = (None, None);
+                staged.spec = None;
+                staged.folder = None;
                 Store::destroy(&dir)?;
                 // A partial deletion must not look finished.
                 if self.is_ready(id)? {

@@ -67,10 +67,12 @@ mod tests {
 
     #[tokio::test]
     async fn replica_without_a_log_accepts_a_forced_membership() {
-        let (data, log_folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let data = tempfile::tempdir().unwrap();
+        let log_folder = tempfile::tempdir().unwrap();
         let lanes = Lanes::open(log_folder.path(), flotilla_log::Options::default()).unwrap().0;
         let replicas = StoppedReplicas::new(data.path().join("partitions"), &lanes);
-        let (id, lost) = (PartitionId(1), BTreeSet::from([NodeId(3)]));
+        let id = PartitionId(1);
+        let lost = BTreeSet::from([NodeId(3)]);
         assert!(replicas.log(id).await.unwrap().is_none());
         let empty = replicas.log_or_empty(id).await.unwrap();
         assert!(empty.last_index().is_none() && !empty.has_quorum(&lost));

@@ -41,7 +41,7 @@ pub fn all_keys() -> Ownership {
 /// Returns the terms of a linearizable read that can see every key of a partition.
 pub fn linearizable_terms() -> ReadTerms<'static> {
     static ALL_KEYS: LazyLock<Ownership> = LazyLock::new(all_keys);
-    ReadTerms { at: 0, fresh: FRESH, owned: &ALL_KEYS }
+    ReadTerms { at: 0, fresh: FRESH, ownership: &ALL_KEYS }
 }
 
 /// The log and the replicas of a node.

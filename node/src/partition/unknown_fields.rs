@@ -11,13 +11,13 @@ impl Replica {
     pub async fn unknown_fields(
         &self,
         fields: Vec<String>,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<(UnknownFields, LogIndex), ApiError> {
-        let read = self.read_view(terms).await?;
+        let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
-        let find = move |cancelled: &dyn Fn() -> bool| {
+        let unknown = self.compute(move |cancelled| {
             read.with_segments(|segments| flotilla_query::unknown_fields(segments, &fields, cancelled))
-        };
-        Ok((self.compute(find).await?, log_index))
+        });
+        Ok((unknown.await?, log_index))
     }
 }

@@ -93,13 +93,8 @@ impl ViewCache {
 
     /// Drops expired views. Returns whether other views remain.
     pub fn drop_expired(&self) -> bool {
-        let has_remaining = |views: &Mutex<TimedViews>, age_max| {
-            let mut views = views.lock();
-            drop_expired(&mut views, age_max);
-            !views.is_empty()
-        };
-        let has_recent = has_remaining(&self.recent, AGE_MAX);
-        has_remaining(&self.scans, SCAN_IDLE_MAX) || has_recent
+        let has_recent = retain_unexpired(&self.recent, AGE_MAX);
+        retain_unexpired(&self.scans, SCAN_IDLE_MAX) || has_recent
     }
 
     /// Drops views of searches that are older than `age_max`. With `all`, also drops the views of scans.
@@ -121,12 +116,20 @@ impl ViewCache {
         if log_index == 0 {
             return None;
         }
-        let find = |views: &Mutex<TimedViews>| {
-            let views = views.lock();
-            views.iter().rev().find(|stored| stored.view.at == log_index).map(|stored| stored.view.clone())
-        };
-        find(&self.scans).or_else(|| find(&self.recent))
+        find_view(&self.scans, log_index).or_else(|| find_view(&self.recent, log_index))
     }
+}
+
+fn find_view(views: &Mutex<TimedViews>, log_index: LogIndex) -> Option<View> {
+    let views = views.lock();
+    views.iter().rev().find(|stored| stored.view.at == log_index).map(|stored| stored.view.clone())
+}
+
+/// Returns whether any views remain.
+fn retain_unexpired(views: &Mutex<TimedViews>, age_max: Duration) -> bool {
+    let mut views = views.lock();
+    drop_expired(&mut views, age_max);
+    !views.is_empty()
 }
 
 fn drop_expired(views: &mut TimedViews, age_max: Duration) {
@@ -152,7 +155,8 @@ mod tests {
     #[test]
     fn views_of_continuing_scans_are_evicted_last() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, views) = (open(dir.path()), ViewCache::default());
+        let store = open(dir.path());
+        let views = ViewCache::default();
         let insert = |log_index: LogIndex, has_more| {
             store.publish(log_index);
             views.insert_for_scan(&store.view(), has_more);
@@ -176,7 +180,8 @@ mod tests {
     #[test]
     fn expired_views_are_dropped_without_reads() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, views) = (open(dir.path()), ViewCache::default());
+        let store = open(dir.path());
+        let views = ViewCache::default();
         assert!(!views.drop_expired());
         views.insert(store.view());
         views.insert_for_scan(&store.view(), true);

@@ -81,22 +81,22 @@ impl Replica {
         }
     }
 
-    /// Returns when the write is durable, applied and visible on this replica. Rejects keys that are not in `owned`.
+    /// Returns when the write is durable, applied and visible on this replica. Rejects keys outside `ownership`.
     pub async fn write(
         &self,
         request: Option<RequestId>,
         write: WriteOperation,
-        owned: &Ownership,
+        ownership: &Ownership,
     ) -> Result<WriteResult, ApiError> {
         self.check_serving()?;
-        if let Some(step) = admit::pending_import_end(&self.published_state.moves(), owned) {
+        if let Some(step) = admit::pending_import_end(&self.published_state.moves(), ownership) {
             let _result = self.propose_move_step(step).await?;
         }
-        if self.published_state.replaces.borrow().generation < owned.replaces.generation {
-            self.apply_committed_replacements(owned).await?;
+        if self.published_state.replaces.borrow().generation < ownership.replaces.generation {
+            self.apply_committed_replacements(ownership).await?;
         }
         let adds_rows = write.adds_rows();
-        let body = admit::admit(&self.store.spec(), &self.published_state.moves(), owned, write)?;
+        let body = admit::admit(&self.store.spec(), &self.published_state.moves(), ownership, write)?;
         let body = admit::apply_tenant_limits(body, &self.ownership())?;
         if adds_rows {
             self.wait_for_capacity().await?;
@@ -118,7 +118,7 @@ impl Replica {
             Reply::PerRecord { affected, inserted, log_index, rejected: refused, unlisted } => {
                 Ok(WriteResult { affected, inserted, log_index, refused, unlisted })
             }
-            Reply::Rejected(Rejection::Moved) => Err(owned.stale()),
+            Reply::Rejected(Rejection::Moved) => Err(ownership.stale()),
             Reply::Rejected(Rejection::PartitionFull) => Err(self.record_limit_error()),
             Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
             other => Err(ApiError::Internal(format!(
@@ -133,8 +133,8 @@ impl Replica {
         &self,
         bytes: impl FnOnce() -> u64,
     ) -> Result<Option<QuotaReservation>, ApiError> {
-        let owned = self.ownership();
-        let Some(tenancy) = owned.tenancy.as_ref().filter(|_| self.group.is_leader()) else {
+        let ownership = self.ownership();
+        let Some(tenancy) = ownership.tenancy.as_ref().filter(|_| self.group.is_leader()) else {
             return Ok(None);
         };
         match bytes() {

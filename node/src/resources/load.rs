@@ -90,7 +90,8 @@ impl SearchDurations {
         let elapsed_sets = self.started_at.elapsed().as_secs() / BUCKET_SET_DURATION.as_secs();
         if elapsed_sets > 0 {
             self.before = if elapsed_sets == 1 { self.now } else { [0; BUCKETS] };
-            (self.now, self.started_at) = ([0; BUCKETS], clock::now());
+            self.now = [0; BUCKETS];
+            self.started_at = clock::now();
         }
     }
 }

@@ -61,12 +61,14 @@ impl PressureStep {
     /// below its threshold, to prevent frequent changes.
     #[must_use]
     pub fn next(self, pressure: f64) -> PressureStep {
-        let reached = |margin: f64| {
-            PRESSURE_STEPS.iter().rev().find(|step| pressure >= step.threshold() - margin).copied()
-        };
-        let rising = reached(0.0).unwrap_or_default();
-        let retained = reached(HYSTERESIS).unwrap_or_default();
+        let rising = Self::reached(pressure, 0.0).unwrap_or_default();
+        let retained = Self::reached(pressure, HYSTERESIS).unwrap_or_default();
         rising.max(self.min(retained))
+    }
+
+    /// Returns the highest step whose threshold, lowered by `margin`, the pressure reaches.
+    fn reached(pressure: f64, margin: f64) -> Option<PressureStep> {
+        PRESSURE_STEPS.iter().rev().find(|step| pressure >= step.threshold() - margin).copied()
     }
 }
 
@@ -104,7 +106,8 @@ mod tests {
 
     #[test]
     fn rising_and_falling_pressure_visits_each_step_once() {
-        let (mut step, mut steps) = (PressureStep::Normal, vec![PressureStep::Normal]);
+        let mut step = PressureStep::Normal;
+        let mut steps = vec![PressureStep::Normal];
         let rising = (0..=100).map(|percent| f64::from(percent) / 100.0);
         for pressure in rising.clone().chain(rising.rev()) {
             let next = step.next(pressure);

@@ -60,12 +60,12 @@ impl ContactCaller {
     /// Calls all nodes until they have answered. If one does not, a router may have seen a later state of this node in its place.
     async fn wait_for_witnesses(&self) {
         let deadline = clock::now() + WITNESS_TIMEOUT;
-        let wait = async |node| {
+        let waits = self.peers.nodes().into_iter().map(async |node| {
             while !self.check(node).await && clock::now() < deadline {
                 clock::sleep(self.heartbeat / 2).await;
             }
-        };
-        join_all(self.peers.nodes().into_iter().map(wait)).await;
+        });
+        join_all(waits).await;
     }
 
     /// Allows the elections of all groups that have reached their floor.

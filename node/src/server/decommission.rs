@@ -93,9 +93,9 @@ impl Node {
         let mut maps = self.meta.watch();
         let remaining = deadline - clock::now();
         let result = tokio::time::timeout(remaining, maps.wait_for(|map| map.epoch >= epoch)).await;
-        let outdated =
-            || ApiError::Unavailable(format!("this node does not have map epoch {epoch} yet: retry"));
-        let map = result.map_err(|_| outdated())?.map_err(|_| outdated())?.clone();
+        let map = result.ok().and_then(Result::ok).map(|map| map.clone()).ok_or_else(|| {
+            ApiError::Unavailable(format!("this node does not have map epoch {epoch} yet: retry"))
+        })?;
         let node = map.node(self.id()).ok_or_else(|| ApiError::NotFound("node", self.id().to_string()))?;
         Ok(DecommissionStatus {
             is_leaving: !node.accepts_replicas(),

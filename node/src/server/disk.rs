@@ -101,8 +101,10 @@ impl DiskController {
 
     async fn sample(&self) -> io::Result<DiskSample> {
         let folder = self.folder.clone();
-        let measure = move || Ok::<_, io::Error>((fs::free_bytes(&folder)?, fs::total_bytes(&folder)?));
-        let (free, total) = task::spawn_cpu(measure).await.map_err(io::Error::other)??;
+        let measured = task::spawn_cpu(move || {
+            Ok::<_, io::Error>((fs::free_bytes(&folder)?, fs::total_bytes(&folder)?))
+        });
+        let (free, total) = measured.await.map_err(io::Error::other)??;
         let mut sample =
             DiskSample { free, total, reserve_file: self.reserve_file.bytes(), reserve_file_target: 0 };
         if self.resources.is_disk_tight(free + sample.reserve_file) {

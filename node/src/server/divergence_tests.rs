@@ -36,8 +36,8 @@ async fn start(dir: &std::path::Path, seeds: &[SocketAddr]) -> (Arc<Node>, Socke
         ..Default::default()
     });
     let node = Arc::new(Node::open(options).await.unwrap());
-    let (routes, port) =
-        (node.guarded_peer_routes(), Ports::new(PortLimits::default()).unwrap().port(PortKind::PEERS));
+    let routes = node.guarded_peer_routes();
+    let port = Ports::new(PortLimits::default()).unwrap().port(PortKind::PEERS);
     task::spawn(
         async move { port.listen(listener, routes.into_axum_router(), std::future::pending()).await },
     );
@@ -69,7 +69,8 @@ impl Cluster {
         }
         let spec =
             CollectionSpec { name: "c".into(), partitions: 1, replication_factor: 3, ..Default::default() };
-        let (node_refs, spec) = (&nodes, &spec);
+        let node_refs = &nodes;
+        let spec = &spec;
         eventually("a collection of three replicas", || async move {
             let leader = node_refs.iter().find(|node| node.meta.group().is_leader())?;
             if leader.meta.reachable_nodes().len() < 3 {
@@ -144,8 +145,8 @@ async fn divergent_replica_is_detected_and_rebuilt() {
         assert!(divergent.registry.quarantined().is_empty(), "the replica is rebuilt");
         let count = eventually("a count", || async {
             let (_, replica) = cluster.leader().await;
-            let terms = ReadTerms { at: 0, fresh: LINEARIZABLE, owned: &replica.ownership() };
-            replica.count(None, terms).await.ok()
+            let read_terms = ReadTerms { at: 0, fresh: LINEARIZABLE, ownership: &replica.ownership() };
+            replica.count(None, read_terms).await.ok()
         })
         .await;
         assert_eq!(count.0, 50 - round);

@@ -60,16 +60,15 @@ pub struct DataFolder {
 impl DataFolder {
     /// Opens the folder, or creates it.
     pub fn open(path: &Path) -> Result<DataFolder, Fault> {
-        let fault = |error: io::Error| io_fault(path, &error);
-        fs::make_dir(path).map_err(fault)?;
-        let lock = fs::lock_folder(path).map_err(fault)?;
-        reset_if_marked(path).map_err(fault)?;
+        fs::make_dir(path).map_err(|e| io_fault(path, &e))?;
+        let lock = fs::lock_folder(path).map_err(|e| io_fault(path, &e))?;
+        reset_if_marked(path).map_err(|e| io_fault(path, &e))?;
         let file = path.join("NODE");
-        let (uuid, membership) = if fs::exists(&file).map_err(fault)? {
-            parse(&file, &fs::read(&file).map_err(fault)?)?
+        let (uuid, membership) = if fs::exists(&file).map_err(|e| io_fault(path, &e))? {
+            parse(&file, &fs::read(&file).map_err(|e| io_fault(path, &e))?)?
         } else {
             let uuid = random::uuid();
-            fs::write_atomic(&file, encode(uuid, None).as_bytes()).map_err(fault)?;
+            fs::write_atomic(&file, encode(uuid, None).as_bytes()).map_err(|e| io_fault(path, &e))?;
             (uuid, None)
         };
         Ok(DataFolder { path: path.to_owned(), uuid, membership, _lock: lock })
@@ -107,11 +106,10 @@ impl DataFolder {
 
     /// Whether the folder contains files of a replica.
     pub fn has_replicas(&self) -> bool {
-        let has_entries = |name: &str| match fs::read_dir(&self.path.join(name)) {
+        ["partitions", "tenants"].iter().any(|name| match fs::read_dir(&self.path.join(name)) {
             Ok(entries) => !entries.is_empty(),
             Err(error) => error.kind() != io::ErrorKind::NotFound,
-        };
-        has_entries("partitions") || has_entries("tenants")
+        })
     }
 
     /// Opens the log of the folder, and logs what its recovery dropped. Call it before [`DataFolder::bind`], so that the folder of
@@ -181,32 +179,30 @@ fn encode(uuid: Uuid, membership: Option<Membership>) -> String {
 }
 
 fn parse(file: &Path, bytes: &[u8]) -> Result<(Uuid, Option<Membership>), Fault> {
-    let damaged = |reason: String| Fault::Damaged { file: file.to_owned(), offset: 0, reason };
-    let text = std::str::from_utf8(bytes).map_err(|e| damaged(e.to_string()))?;
-    let find = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
-    let value = |key: &str| find(key).ok_or_else(|| damaged(format!("line `{key} ...` is missing")));
-    let number = |key: &str| {
-        let value = value(key)?;
-        value.parse::<u32>().map_err(|_| damaged(format!("`{key} {value}` is not a number")))
-    };
+    let text = std::str::from_utf8(bytes).map_err(|e| Fault::damaged(file, 0, e.to_string()))?;
     for (key, expected) in [("format", FORMAT), ("hash", u32::from(HASH_VERSION))] {
-        let found = number(key)?;
+        let found: u32 = parse_value(file, text, key, "number")?;
         if found != expected {
             return Err(Fault::other_format(file, found, expected));
         }
     }
-    let uuid = |key: &str| {
-        let value = value(key)?;
-        value.parse::<Uuid>().map_err(|_| damaged(format!("`{key} {value}` is not a UUID")))
-    };
-    let membership = match find("id") {
-        None => None,
-        Some(id) => {
-            let id = id.parse().map_err(|_| damaged(format!("`id {id}` is not a number")))?;
-            Some(Membership { cluster: uuid("cluster")?, id: NodeId(id) })
-        }
-    };
-    Ok((uuid("node")?, membership))
+    let mut membership = None;
+    if find_value(text, "id").is_some() {
+        let id = NodeId(parse_value(file, text, "id", "number")?);
+        membership = Some(Membership { cluster: parse_value(file, text, "cluster", "UUID")?, id });
+    }
+    Ok((parse_value(file, text, "node", "UUID")?, membership))
+}
+
+fn find_value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))
+}
+
+/// Parses the line `KEY VALUE`. `kind` names the type of the value in the error.
+fn parse_value<T: std::str::FromStr>(file: &Path, text: &str, key: &str, kind: &str) -> Result<T, Fault> {
+    let value = find_value(text, key)
+        .ok_or_else(|| Fault::damaged(file, 0, format!("line `{key} ...` is missing")))?;
+    value.parse().map_err(|_| Fault::damaged(file, 0, format!("`{key} {value}` is not a {kind}")))
 }
 
 #[cfg(test)]

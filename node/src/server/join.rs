@@ -169,11 +169,6 @@ pub(super) async fn call_members(
 ) -> Result<Joined, JoinError> {
     let reason = "the seeds belong to no cluster yet".to_owned();
     let mut no_answer = NoAnswer { cluster: SeedCluster::Absent, is_permanent: false, reason };
-    let mut record = |cluster: SeedCluster, is_permanent: bool, reason: String| {
-        if (cluster, is_permanent) >= (no_answer.cluster, no_answer.is_permanent) {
-            no_answer = NoAnswer { cluster, is_permanent, reason };
-        }
-    };
     let mut other_cluster = None;
     for address in addresses {
         let endpoint = match endpoint(address, trust) {
@@ -208,15 +203,24 @@ pub(super) async fn call_members(
                 let rejection = trust.certificate_rejection(address, &status).await;
                 let is_permanent = is_denied || rejection.is_some();
                 let reason = rejection.unwrap_or_else(|| api_error::status_text(&status));
-                record(found, is_permanent, format!("{address}: {reason}"));
+                no_answer.record(found, is_permanent, format!("{address}: {reason}"));
             }
             Err(_) => {
                 let error = format!("{address}: no response within {} s", RESPONSE_TIMEOUT.as_secs());
-                record(SeedCluster::Unknown, false, error);
+                no_answer.record(SeedCluster::Unknown, false, error);
             }
         }
     }
     Err(other_cluster.map_or(JoinError::NoAnswer(no_answer), JoinError::Rejected))
+}
+
+impl NoAnswer {
+    /// Keeps the most significant failure; of equal ones, the last.
+    fn record(&mut self, cluster: SeedCluster, is_permanent: bool, reason: String) {
+        if (cluster, is_permanent) >= (self.cluster, self.is_permanent) {
+            *self = NoAnswer { cluster, is_permanent, reason };
+        }
+    }
 }
 
 /// Returns the reason if the cluster does not contain this node any more, or if another process runs as this node.
@@ -291,7 +295,8 @@ pub(super) async fn announce(
     peers: Arc<Peers>,
     join_rejection: JoinRejection,
 ) {
-    let (mut is_logged, mut is_rejected) = (false, false);
+    let mut is_logged = false;
+    let mut is_rejected = false;
     let boot = registry.quotas().boot();
     loop {
         let result = match meta.group().leader() {
@@ -399,13 +404,12 @@ async fn check_seeds(
 /// this one was paused or cut off. Returns the reason to stop this process, because both have the same votes and log. Call it only
 /// after the map contains the address of this process.
 async fn wait_for_successor(mut maps: watch::Receiver<Arc<PlacementMap>>, member: &Node) -> String {
-    let is_replaced = |map: &Arc<PlacementMap>| {
-        map.node(member.id).is_some_and(|node| node.peer_address != member.peer_address)
-    };
-    let address_of = |map: watch::Ref<'_, Arc<PlacementMap>>| {
-        map.node(member.id).map(|node| node.peer_address.clone()).unwrap_or_default()
-    };
-    let address = maps.wait_for(is_replaced).await.ok().map(address_of);
+    let replaced =
+        maps.wait_for(|map| map.node(member.id).is_some_and(|node| node.peer_address != member.peer_address));
+    let address = replaced
+        .await
+        .ok()
+        .map(|map| map.node(member.id).map(|node| node.peer_address.clone()).unwrap_or_default());
     let Some(address) = address else {
         // The node is stopping.
         return std::future::pending().await;
@@ -477,10 +481,13 @@ mod tests {
 
     #[test]
     fn cluster_is_created_only_without_another_one() {
-        let (absent, unknown, present) = (SeedCluster::Absent, SeedCluster::Unknown, SeedCluster::Present);
+        let absent = SeedCluster::Absent;
+        let unknown = SeedCluster::Unknown;
+        let present = SeedCluster::Present;
         assert_eq!((absent.max(unknown), unknown.max(absent)), (unknown, unknown));
         assert_eq!((unknown.max(present), present.max(absent)), (present, present));
-        let (limit, long) = (Duration::from_secs(10), Duration::from_secs(600));
+        let limit = Duration::from_secs(10);
+        let long = Duration::from_secs(600);
         for (bootstrap, cluster, waited, expected) in [
             (Bootstrap::Never, absent, long, false),
             (Bootstrap::AllSeedsNew, absent, Duration::ZERO, true),

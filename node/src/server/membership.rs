@@ -9,7 +9,7 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;
-use flotilla_model::ids::{Epoch, NodeId, PartitionId};
+use flotilla_model::ids::{Epoch, PartitionId};
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
@@ -107,12 +107,9 @@ impl MembershipReconciler {
             settled.retain(|id| led_ids.contains(id));
             // A pause skips ticks.
             let checks_settled = is_asleep || tick.is_multiple_of(SETTLED_TICKS);
-            let is_due = |replica: &&Arc<Replica>| {
-                let has_staged = || !replica.published_state().replaces.borrow().staged.is_empty();
-                let needs_check = || !replica.group().is_hibernating() || self.lacks_disk_space(replica);
-                !settled.contains(&replica.id()) || (checks_settled && needs_check()) || has_staged()
-            };
-            let due: Vec<&Arc<Replica>> = led.iter().filter(is_due).collect();
+            let due =
+                led.iter().filter(|r| !settled.contains(&r.id()) || self.needs_check(r, checks_settled));
+            let due: Vec<&Arc<Replica>> = due.collect();
             if is_asleep
                 && due.is_empty()
                 && self.meta.map().collections.iter().all(|c| c.slot_move.is_none())
@@ -132,12 +129,18 @@ impl MembershipReconciler {
         }
     }
 
+    /// Whether a group that matched the map at its last check needs another one.
+    fn needs_check(&self, replica: &Replica, checks_settled: bool) -> bool {
+        checks_settled && (!replica.group().is_hibernating() || self.lacks_disk_space(replica))
+            || !replica.published_state().replaces.borrow().staged.is_empty()
+    }
+
     /// Whether another node should lead the group, because this one cannot write.
     fn lacks_disk_space(&self, replica: &Replica) -> bool {
         // The other nodes may lack disk space too. The delay keeps the leadership from circulating between them.
-        let is_settled = || self.leader_since(replica.id()).elapsed() > LEADERSHIP_TIME_MIN;
         replica.group().check_disk_space().is_err()
-            || self.registry.resources().check_disk_space().is_err() && is_settled()
+            || self.registry.resources().check_disk_space().is_err()
+                && self.leader_since(replica.id()).elapsed() > LEADERSHIP_TIME_MIN
     }
 
     /// Performs the next step for a group. Returns true if the group matches the map.
@@ -168,9 +171,8 @@ impl MembershipReconciler {
         let step = MembershipStep::decide(partition, group, &members);
         let leads_since = self.leader_since(replica.id());
         let is_up_to_date = step == MembershipStep::UpToDate && partition.change.is_none();
-        let can_return =
-            |preferred: &NodeId| *preferred != group.node() && !self.peers.contacts().is_silent(*preferred);
-        if !is_up_to_date || partition.replicas.first().is_some_and(can_return) {
+        let preferred = partition.replicas.first().filter(|node| **node != group.node());
+        if !is_up_to_date || preferred.is_some_and(|node| !self.peers.contacts().is_silent(*node)) {
             // The next step and the return of the leadership require that the other members respond.
             group.wake();
         }

@@ -37,10 +37,11 @@ pub(super) enum MembershipStep {
 impl MembershipStep {
     /// Returns the next step of a group that this node leads. `target` contains the replicas that the group should have.
     pub fn decide(target: &Partition, group: &Group, members: &Members) -> MembershipStep {
-        let lag_of = |node| group.lag_of(node);
-        let is_responsive = |node| group.is_responsive(node);
-        let observation =
-            GroupObservation { node: group.node(), lag_of: &lag_of, is_responsive: &is_responsive };
+        let observation = GroupObservation {
+            node: group.node(),
+            lag_of: &|node| group.lag_of(node),
+            is_responsive: &|node| group.is_responsive(node),
+        };
         next_step(target, members, &observation)
     }
 
@@ -98,9 +99,8 @@ impl GroupObservation<'_> {
     /// Returns how to end a joint membership: with one of its two configurations, preferably the target. The next steps then lead to
     /// the target.
     fn end_joint_membership(&self, members: &Members, target: &BTreeSet<NodeId>) -> MembershipStep {
-        let can_remain =
-            |voters: &&BTreeSet<NodeId>| voters.contains(&self.node) && self.has_majority(voters);
-        let remaining = members.configurations.iter().rev().filter(can_remain);
+        let newest_first = members.configurations.iter().rev();
+        let remaining = newest_first.filter(|v| v.contains(&self.node) && self.has_majority(v));
         match remaining.min_by_key(|voters| *voters != target) {
             Some(voters) => MembershipStep::SetVoters(voters.clone()),
             None => MembershipStep::Wait("too few voters answer to complete their change".to_owned()),
@@ -110,7 +110,8 @@ impl GroupObservation<'_> {
 
 /// Returns the next step. Pure function.
 fn next_step(target: &Partition, members: &Members, observation: &GroupObservation<'_>) -> MembershipStep {
-    let (replicas, voters) = (target.target_replicas(), members.voters());
+    let replicas = target.target_replicas();
+    let voters = members.voters();
     let target_voters: BTreeSet<NodeId> = replicas.iter().copied().collect();
     if members.is_joint() {
         return observation.end_joint_membership(members, &target_voters);
@@ -119,27 +120,22 @@ fn next_step(target: &Partition, members: &Members, observation: &GroupObservati
         **node != observation.node && voters.contains(node) && observation.obstacle(**node).is_none()
     });
     // Never remove the leader from its group: openraft would elect another leader while this node's lease is still valid.
-    let transfer = || {
-        successor.map_or_else(
-            || MembershipStep::Wait("no replica can lead".into()),
-            |successor| MembershipStep::TransferLeadership(*successor),
-        )
+    let transfer = match successor {
+        Some(successor) => MembershipStep::TransferLeadership(*successor),
+        None => MembershipStep::Wait("no replica can lead".into()),
     };
     if successor.is_some() && !target.replica_nodes().any(|node| node == observation.node) {
         // The map does not contain this node, because a move was aborted, so no caller would find this leader.
-        return transfer();
+        return transfer;
     }
     // Learners first, because they need not wait for other nodes.
     if let Some(added) = replicas.iter().chain(&target.learners).find(|node| !members.contains(**node)) {
         return MembershipStep::AddLearner(*added);
     }
-    let is_unassigned = |node: &&NodeId| !replicas.contains(node) && !target.learners.contains(node);
-    if let Some(removed) = members.learners.iter().find(is_unassigned) {
-        return if *removed == observation.node {
-            transfer()
-        } else {
-            MembershipStep::RemoveLearner(*removed)
-        };
+    if let Some(removed) =
+        members.learners.iter().find(|node| !replicas.contains(node) && !target.learners.contains(node))
+    {
+        return if *removed == observation.node { transfer } else { MembershipStep::RemoveLearner(*removed) };
     }
     if let Some(obstacle) = target_voters.difference(&voters).find_map(|node| observation.obstacle(*node)) {
         return MembershipStep::Wait(obstacle);
@@ -147,10 +143,12 @@ fn next_step(target: &Partition, members: &Members, observation: &GroupObservati
     let is_leaving = !target_voters.contains(&observation.node);
     // The successor of a leaving leader removes it.
     let next = if is_leaving { &voters | &target_voters } else { target_voters };
-    match next == voters {
-        true if is_leaving => transfer(),
-        true => MembershipStep::UpToDate,
-        false => observation.change_voters(&voters, next),
+    if next != voters {
+        observation.change_voters(&voters, next)
+    } else if is_leaving {
+        transfer
+    } else {
+        MembershipStep::UpToDate
     }
 }
 

@@ -14,7 +14,7 @@ use flotilla_meta::growth::GrowthThresholds;
 use flotilla_meta::plan::PlanInput;
 use flotilla_meta::{LeaderReport, MetaGroup, autoscale, growth, healing, replication};
 use flotilla_model::ids::{NodeId, PartitionId};
-use flotilla_model::placement::{Node, NodeKind};
+use flotilla_model::placement::NodeKind;
 use flotilla_model::tenant::ClassLimits;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
@@ -140,7 +140,8 @@ impl MetaController {
     /// Adds every node to the meta group and adjusts its voters, one step at a time. Records the voters in the map.
     async fn reconcile_meta_group(&self, state: &mut LeaderState) -> Result<(), ApiError> {
         let group = self.meta.group();
-        let (map, members) = (self.meta.map(), group.members());
+        let map = self.meta.map();
+        let members = group.members();
         state.last_heard.retain(|node, _| map.node(*node).is_some());
         for node in &map.nodes {
             if group.is_responsive(node.id) || !state.last_heard.contains_key(&node.id) {
@@ -150,10 +151,10 @@ impl MetaController {
         if !members.is_committed || map.nodes.is_empty() {
             return Ok(());
         }
-        let is_alive =
-            |node: NodeId| state.last_heard.get(&node).is_some_and(|at| at.elapsed() < self.lost_after());
         let target = self.meta.read_catalogue(|catalogue| {
-            catalogue.desired_meta_group(&members.voters(), group.node(), is_alive)
+            catalogue.desired_meta_group(&members.voters(), group.node(), |node| {
+                state.last_heard.get(&node).is_some_and(|at| at.elapsed() < self.lost_after())
+            })
         });
         match MembershipStep::decide(&target, &group, &members) {
             MembershipStep::UpToDate if target.replicas != map.meta => {
@@ -177,13 +178,13 @@ impl MetaController {
     /// Aborts moves to nodes that cannot accept the replica any more, if a later plan selects another node.
     async fn abort_impossible_moves(&self, state: &LeaderState) -> Result<(), ApiError> {
         let map = self.meta.map();
-        let is_lost = |node: NodeId| {
-            let last_heard = state.last_heard.get(&node);
-            state.evacuated.contains(&node) || last_heard.is_some_and(|at| at.elapsed() >= self.lost_after())
-        };
         let impossible = self.meta.read_catalogue(|catalogue| {
             let leaving = &catalogue.scaling.leaving | &state.evacuated;
-            replication::impossible_moves(&map, &leaving, catalogue.moves.open(), is_lost)
+            replication::impossible_moves(&map, &leaving, catalogue.moves.open(), |node| {
+                let last_heard = state.last_heard.get(&node);
+                state.evacuated.contains(&node)
+                    || last_heard.is_some_and(|at| at.elapsed() >= self.lost_after())
+            })
         });
         for id in impossible {
             self.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await?;
@@ -238,10 +239,11 @@ impl MetaController {
 
     fn partitions_without_quorum(&self, state: &LeaderState) -> BTreeSet<PartitionId> {
         let map = self.meta.map();
-        let is_alive =
-            |node: &NodeId| state.last_heard.get(node).is_none_or(|at| at.elapsed() < SILENT_SOURCE_TIMEOUT);
-        let alive = map.nodes.iter().map(|node| node.id).filter(is_alive).collect();
-        PlanInput { alive, ..PlanInput::default() }.partitions_without_quorum(&map)
+        let alive =
+            map.nodes.iter().map(|node| node.id).filter(|node| {
+                state.last_heard.get(node).is_none_or(|at| at.elapsed() < SILENT_SOURCE_TIMEOUT)
+            });
+        PlanInput { alive: alive.collect(), ..PlanInput::default() }.partitions_without_quorum(&map)
     }
 
     /// Writes the configured tenant limits to the catalogue, if there are any.
@@ -297,20 +299,20 @@ impl MetaController {
             return;
         }
         let mut report = self.meta.report();
-        let active = || map.nodes.iter().filter(|node| node.accepts_replicas());
-        let with_ordinal =
-            |node: &Node| Some(v1::ShardLoad { ordinal: node.ordinal?, ..*status.loads.get(&node.id)? });
-        report.loads = active().filter_map(with_ordinal).collect();
+        let active = map.nodes.iter().filter(|node| node.accepts_replicas());
+        report.loads = active
+            .clone()
+            .filter_map(|node| Some(v1::ShardLoad { ordinal: node.ordinal?, ..*status.loads.get(&node.id)? }))
+            .collect();
         let operator = report.operator_request();
         let metrics = operator.and_then(|request| request.metrics.as_ref());
-        let load_of = |node: &Node| match metrics {
-            Some(Metrics::Loads(all)) => all.loads.iter().find(|load| Some(load.ordinal) == node.ordinal),
-            _ => status.loads.get(&node.id),
-        };
         // The monitoring system can still have values of a node that has failed.
-        let loads = active()
+        let loads = active
             .filter(|node| status.loads.contains_key(&node.id))
-            .filter_map(load_of)
+            .filter_map(|node| match metrics {
+                Some(Metrics::Loads(all)) => all.loads.iter().find(|load| Some(load.ordinal) == node.ordinal),
+                _ => status.loads.get(&node.id),
+            })
             .map(LoadReport::from);
         let replicas = map.partitions().map(|(_, partition)| partition.replicas.len() as u64);
         let observation = ClusterObservation {

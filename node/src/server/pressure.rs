@@ -70,7 +70,8 @@ impl PressureController {
     }
 
     fn log_change(&self, before: PressureStep, now: PressureStep) {
-        let ((used, limit), step) = (self.resources.memory(), now.label());
+        let (used, limit) = self.resources.memory();
+        let step = now.label();
         if now > before {
             tracing::warn!(used, limit, step, "memory usage is high: freeing memory");
         } else if now < before {

@@ -216,8 +216,9 @@ impl Recovery {
 
 /// Accepts removed nodes, because another survivor can have removed them already.
 fn check_known(catalogue: &Catalogue, lost: &BTreeSet<NodeId>) -> Result<(), RecoveryError> {
-    let is_unknown = |node: &&NodeId| catalogue.map.node(**node).is_none() && !catalogue.is_removed(**node);
-    lost.iter().find(is_unknown).map_or(Ok(()), |node| Err(RecoveryError::UnknownNode(*node)))
+    lost.iter()
+        .find(|node| catalogue.map.node(**node).is_none() && !catalogue.is_removed(**node))
+        .map_or(Ok(()), |node| Err(RecoveryError::UnknownNode(*node)))
 }
 
 fn needs_forced_membership(log: &StoppedLog, partition: &Partition, lost: &BTreeSet<NodeId>) -> bool {
@@ -240,10 +241,11 @@ pub(super) fn read_lost_nodes(data_dir: &Path) -> Result<BTreeSet<NodeId>, Fault
         return Ok(BTreeSet::new());
     }
     let bytes = fs::read(&file).map_err(|error| Fault::io(&file, &error))?;
-    let parse = |line: &str| {
+    let text = String::from_utf8_lossy(&bytes);
+    let ids = text.lines().map(|line| {
         line.parse().map(NodeId).map_err(|_| Fault::damaged(&file, 0, format!("`{line}` is not a node id")))
-    };
-    String::from_utf8_lossy(&bytes).lines().map(parse).collect()
+    });
+    ids.collect()
 }
 
 /// Removes the lost nodes from the catalogue as soon as the meta group has a leader. Has no effect if they are already removed.

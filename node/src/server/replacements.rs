@@ -55,9 +55,9 @@ fn next_action(
     }
     let staged = summary.staged.iter().map(|(id, _, sequence)| (*id, *sequence));
     // If the router failed before this partition received the first step, the replacement must be closed as well.
-    let is_staged = |id: ReplacementId| summary.staged.iter().any(|(staged, ..)| *staged == id);
-    let not_begun = map.open.iter().filter(|open| has_slots && !is_staged(open.id)).map(|open| (open.id, 0));
-    ReplacementAction::Wait(staged.chain(not_begun).collect())
+    let not_begun = map.open.iter().filter(|open| has_slots && staged.clone().all(|(id, _)| id != open.id));
+    let not_begun = not_begun.map(|open| (open.id, 0));
+    ReplacementAction::Wait(staged.clone().chain(not_begun).collect())
 }
 
 /// Finishes abandoned replacements: see the module.
@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn only_a_newer_map_cancels_replacements() {
-        let (a, b) = ((1, 1), (1, 2));
+        let a = (1, 1);
+        let b = (1, 2);
         let summary = ReplacementSummary {
             generation: 3,
             staged: vec![(a, Epoch(7), 4), (b, Epoch(9), 2)],

@@ -158,10 +158,11 @@ impl RollbackRecovery {
         loop {
             self.ask_others(&mut answers, &mut newest).await;
             let generation = self.guard().next_generation();
-            let begin = |marks: &mut StoredMarks| {
-                *marks = StoredMarks { generation, is_recovering: true, ..marks.clone() }
-            };
-            if self.is_complete(&answers, &newest) && self.store(begin).await {
+            if self.is_complete(&answers, &newest)
+                && self
+                    .store(|marks| *marks = StoredMarks { generation, is_recovering: true, ..marks.clone() })
+                    .await
+            {
                 self.guard().set_generation(generation);
                 match self
                     .guard()

@@ -113,7 +113,8 @@ impl SlotMovers {
             let progress = entry.mover.progress();
             let is_late = entry.last_report_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
             if progress.id != 0 && progress != entry.last_reported && is_late {
-                (entry.last_reported, entry.last_report_at) = (progress.clone(), Some(clock::now()));
+                entry.last_reported = progress.clone();
+                entry.last_report_at = Some(clock::now());
                 due.push(progress);
             }
         }

@@ -39,9 +39,9 @@ impl NodeQuotas {
     /// `answered` is whether the node answered this survey.
     fn usable_bytes_max(&self, tenant: &str, share: u64, answered: bool) -> u64 {
         // Without a quota, the node may use its equal share of the limit.
-        let quota = |quotas: &BTreeMap<String, u64>| quotas.get(tenant).copied().unwrap_or(share);
-        let confirmed = self.confirmed.as_ref().map(quota);
-        let unconfirmed = (!answered && !self.unconfirmed.is_empty()).then(|| quota(&self.unconfirmed));
+        let confirmed = self.confirmed.as_ref().map(|quotas| *quotas.get(tenant).unwrap_or(&share));
+        let unconfirmed = (!answered && !self.unconfirmed.is_empty())
+            .then(|| *self.unconfirmed.get(tenant).unwrap_or(&share));
         confirmed.max(unconfirmed).unwrap_or(0).saturating_sub(self.accepted(tenant))
     }
 }
@@ -49,14 +49,14 @@ impl NodeQuotas {
 impl TenantQuotas {
     pub fn next_messages(&self) -> BTreeMap<NodeId, peer::StatusRequest> {
         let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
-        let to_wire =
-            |(tenant, max): (&String, &u64)| peer::TenantQuota { tenant: tenant.clone(), accepted_max: *max };
-        let to_message = |quotas: &NodeQuotas| peer::StatusRequest {
-            boot: quotas.boot,
-            quotas: quotas.unconfirmed.iter().map(to_wire).collect(),
-            nodes,
-        };
-        self.nodes.iter().map(|(node, quotas)| (*node, to_message(quotas))).collect()
+        let messages = self.nodes.iter().map(|(node, quotas)| {
+            let unconfirmed = quotas
+                .unconfirmed
+                .iter()
+                .map(|(tenant, max)| peer::TenantQuota { tenant: tenant.clone(), accepted_max: *max });
+            (*node, peer::StatusRequest { boot: quotas.boot, quotas: unconfirmed.collect(), nodes })
+        });
+        messages.collect()
     }
 
     /// Processes a survey: reachable nodes (`reachable`), answers of nodes (`reports`) and the stored bytes of each
@@ -68,8 +68,11 @@ impl TenantQuotas {
         reports: &BTreeMap<NodeId, AcceptedWrites>,
         bytes: &BTreeMap<PartitionId, u64>,
     ) -> bool {
-        let is_shard = |node: &NodeId| map.node(*node).is_some_and(|node| node.role == NodeKind::Shard);
-        let reachable: BTreeSet<NodeId> = reachable.iter().copied().filter(is_shard).collect();
+        let reachable: BTreeSet<NodeId> = reachable
+            .iter()
+            .copied()
+            .filter(|node| map.node(*node).is_some_and(|node| node.role == NodeKind::Shard))
+            .collect();
         let reports: BTreeMap<NodeId, &AcceptedWrites> = reports
             .iter()
             .filter(|(node, _)| reachable.contains(node))
@@ -95,7 +98,8 @@ impl TenantQuotas {
             let in_flight = writes.fold(0, |sum: u64, writes| sum.saturating_add(writes.in_flight));
             let remaining = max.saturating_sub(stored).saturating_sub(in_flight);
             let fair_share = remaining / reports.len().max(1) as u64;
-            let (mut usable_sum, mut missing_sum) = (0, 0);
+            let mut usable_sum = 0;
+            let mut missing_sum = 0;
             for (node, quotas) in &self.nodes {
                 let usable = quotas.usable_bytes_max(tenant, max / shares, reports.contains_key(node));
                 usable_sum += usable;
@@ -125,7 +129,8 @@ pub(super) fn storage_by_tenant<'a>(
         let Some(tenancy) = &collection.tenancy else { continue };
         let collection_bytes: u64 = collection.partitions.iter().filter_map(|p| bytes.get(&p.id)).sum();
         let (sum, max) = stored.entry(&tenancy.tenant).or_default();
-        (*sum, *max) = (sum.saturating_add(collection_bytes), tenancy.limits.max_storage_bytes);
+        *sum = sum.saturating_add(collection_bytes);
+        *max = tenancy.limits.max_storage_bytes;
     }
     stored
 }
@@ -201,7 +206,9 @@ mod tests {
     #[test]
     fn tenant_writes_stay_within_the_storage_limit() {
         for seed in 0..200_u64 {
-            let (map, mut quotas, mut sum) = (map(), TenantQuotas::default(), 0);
+            let map = map();
+            let mut quotas = TenantQuotas::default();
+            let mut sum = 0;
             let mut nodes: BTreeMap<NodeId, QuotaTestNode> = (1..=3)
                 .map(|id| (NodeId(id), QuotaTestNode { boot: id, ..QuotaTestNode::default() }))
                 .collect();
@@ -233,7 +240,9 @@ mod tests {
 
     #[test]
     fn restarted_node_gets_its_quotas_at_once() {
-        let (map, mut quotas, reachable) = (map(), TenantQuotas::default(), [NodeId(1)].into());
+        let map = map();
+        let mut quotas = TenantQuotas::default();
+        let reachable = [NodeId(1)].into();
         let reports = |boot| [(NodeId(1), AcceptedWrites { boot, writes: vec![] })].into();
         assert!(quotas.apply_survey(&map, &reachable, &reports(7), &BTreeMap::new()));
         assert_eq!(quotas.next_messages()[&NodeId(1)].quotas[0].accepted_max, LIMIT);

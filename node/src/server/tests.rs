@@ -61,10 +61,13 @@ impl TestNode {
         let wait_for_stop = |mut stopped: watch::Receiver<bool>| async move {
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
-        let (peer_routes, routes) = (node.guarded_peer_routes(), node.guarded_routes());
+        let peer_routes = node.guarded_peer_routes();
+        let routes = node.guarded_routes();
         let ports = Ports::new(PortLimits::default()).unwrap();
-        let (peer_port, router_port) = (ports.port(PortKind::PEERS), ports.port(PortKind::ROUTERS));
-        let (one, other) = (wait_for_stop(stopped.clone()), wait_for_stop(stopped));
+        let peer_port = ports.port(PortKind::PEERS);
+        let router_port = ports.port(PortKind::ROUTERS);
+        let one = wait_for_stop(stopped.clone());
+        let other = wait_for_stop(stopped);
         let serving = vec![
             task::spawn(async move { peer_port.listen(peers, peer_routes.into_axum_router(), one).await }),
             task::spawn(async move { router_port.listen(data, routes.into_axum_router(), other).await }),
@@ -252,7 +255,8 @@ async fn last_running_node_stops_without_successors() {
         cluster.members[*follower].end().await;
     }
     let last = &cluster.members[leader].node;
-    let (replicas, meta) = (last.registry.serving(), last.meta.group());
+    let replicas = last.registry.serving();
+    let meta = last.meta.group();
     let has_successor = || {
         let mut ids = followers.iter().map(|follower| cluster.members[*follower].node.id());
         ids.any(|id| meta.is_responsive(id) || replicas[0].group().is_responsive(id))
@@ -287,7 +291,8 @@ async fn replica_is_deleted_only_after_its_group_removed_it() {
     let (leader, followers) = cluster.roles(&[0, 1, 2]).await;
     let token = cluster.write(leader, 1).await;
     let member = &cluster.members[followers[0]];
-    let (registry, node_id) = (&member.node.registry, member.node.id());
+    let registry = &member.node.registry;
+    let node_id = member.node.id();
     let mut map = (*member.node.meta.map()).clone();
     map.collections[0].partitions[0].replicas.retain(|node| *node != node_id);
     registry.reconcile(&map, true).await;
@@ -295,15 +300,16 @@ async fn replica_is_deleted_only_after_its_group_removed_it() {
     let target = cluster.target_with(v1::Consistency::Any, 0, token);
     assert_eq!(member.count(target, TIMEOUT).await.unwrap().count, 1);
 
-    let (collection, partition) = (map.collections[0].id, map.collections[0].partitions[0].id);
+    let collection = map.collections[0].id;
+    let partition = map.collections[0].partitions[0].id;
     let kind = MoveKind::Replica { partition, add: None, remove: Some(node_id) };
     let removal = PlannedMove { collection, kind, bytes: 0, reason: String::new() };
     let queued = async {
         loop {
             for meta in cluster.members.iter().map(|member| &member.node.meta) {
                 // The cluster would add the replica again to a node that is not draining.
-                let (epoch, moves) = (meta.map().epoch, vec![removal.clone()]);
-                let drain = Change::Drain { node: node_id, epoch, moves };
+                let epoch = meta.map().epoch;
+                let drain = Change::Drain { node: node_id, epoch, moves: vec![removal.clone()] };
                 if meta.group().is_leader() && meta.change(drain).await.is_ok() {
                     return;
                 }
@@ -424,7 +430,8 @@ async fn member_finds_its_cluster_behind_an_address_of_another_one() {
 async fn second_process_of_a_member_is_rejected() {
     let (first, seed) = TestNode::start(Vec::new()).await;
     let (second, _) = TestNode::start(vec![seed.clone()]).await;
-    let (id, boot) = (second.node.id(), second.node.registry.quotas().boot());
+    let id = second.node.id();
+    let boot = second.node.registry.quotas().boot();
     let member = second.node.map().node(id).unwrap().clone();
     let mut moved = member.clone();
     moved.peer_address = "127.0.0.1:1".to_owned();

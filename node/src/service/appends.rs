@@ -86,8 +86,8 @@ async fn append_to(groups: Arc<RaftGroups>, append: peer::Append) -> peer::Appen
         Ok(body) => peer::AppendAnswer { ticket, body, ..Default::default() },
         Err(error) => {
             let status = Status::from(error);
-            let (code, refused) = (status.code().into(), status.message().to_owned());
-            peer::AppendAnswer { ticket, code, refused, ..Default::default() }
+            let refused = status.message().to_owned();
+            peer::AppendAnswer { ticket, code: status.code().into(), refused, ..Default::default() }
         }
     }
 }

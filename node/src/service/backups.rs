@@ -131,10 +131,10 @@ impl BackupService {
         }
         check_max("schema.aliases", "aliases", ALIASES_MAX, schema.aliases.len())?;
         let name = spec.name.clone();
-        let set = |alias: &String| AliasChange::Set { alias: alias.clone(), collection: name.clone() };
         // Validates the names.
         for alias in &schema.aliases {
-            alias_changes_from_wire(vec![alias_change_to_wire(set(alias))])?;
+            let change = AliasChange::Set { alias: alias.clone(), collection: name.clone() };
+            alias_changes_from_wire(vec![alias_change_to_wire(change)])?;
         }
         let owner = schema.tenancy.map(tenancy_from_wire).transpose()?;
         let restored = RestoredCollection {
@@ -184,10 +184,10 @@ impl backups_server::Backups for BackupService {
             if let Some(columns) = self.columns_of_unused(target.as_ref()) {
                 return Ok((0, None, columns));
             }
-            let (replica, owned) = self.shard.target(target, timeout).await?;
-            let terms = ReadTerms { at: 0, fresh: linearizable(timeout), owned: &owned };
+            let (replica, ownership) = self.shard.target(target, timeout).await?;
+            let read_terms = ReadTerms { at: 0, fresh: linearizable(timeout), ownership: &ownership };
             let (log_index, history) =
-                self.registry.cuts().pin(cut, &replica, terms, Duration::from_millis(pause_ms)).await?;
+                self.registry.cuts().pin(cut, &replica, read_terms, Duration::from_millis(pause_ms)).await?;
             // If the specification is newer than the caller's map, the second phase fails.
             Ok((log_index, Some(history), columns_to_wire(&replica.spec().vector_slots)))
         })
@@ -237,8 +237,10 @@ impl backups_server::Backups for BackupService {
         let map = self.meta.map();
         let voters: BTreeMap<u64, &[NodeId]> =
             map.partitions().map(|(_, partition)| (partition.id.0, partition.replicas.as_slice())).collect();
-        let end = |id: u64| Some((id, replicas.get(&id)?.group().last_index_among(voters.get(&id)?)?));
-        let log_indexes = request.into_inner().partitions.into_iter().filter_map(end).collect();
+        let ids = request.into_inner().partitions.into_iter();
+        let log_indexes = ids
+            .filter_map(|id| Some((id, replicas.get(&id)?.group().last_index_among(voters.get(&id)?)?)))
+            .collect();
         Ok(Response::new(shard::LogEndsResponse { node: self.registry.node().0, log_indexes }))
     }
 
@@ -252,9 +254,9 @@ impl backups_server::Backups for BackupService {
             if log_index == 0 && self.columns_of_unused(target.as_ref()).is_some() {
                 return Ok(true);
             }
-            let (replica, owned) = self.shard.target(target, timeout).await?;
-            let terms = ReadTerms { at: 0, fresh: linearizable(timeout), owned: &owned };
-            self.registry.cuts().confirm(cut, &replica, terms, log_index).await
+            let (replica, ownership) = self.shard.target(target, timeout).await?;
+            let read_terms = ReadTerms { at: 0, fresh: linearizable(timeout), ownership: &ownership };
+            self.registry.cuts().confirm(cut, &replica, read_terms, log_index).await
         })
         .await?;
         Ok(Response::new(shard::ConfirmResponse { is_unchanged }))
@@ -266,9 +268,10 @@ impl backups_server::Backups for BackupService {
     ) -> Result<Response<v1::KeepCutResponse>, Status> {
         let v1::KeepCutRequest { node, cut, release } = request.into_inner();
         self.check_node(node)?;
-        match release {
-            true => self.registry.cuts().release(cut),
-            false => self.registry.cuts().renew(cut)?,
+        if release {
+            self.registry.cuts().release(cut);
+        } else {
+            self.registry.cuts().renew(cut)?;
         }
         Ok(Response::new(v1::KeepCutResponse {}))
     }
@@ -277,7 +280,8 @@ impl backups_server::Backups for BackupService {
         &self,
         request: Request<v1::DescribeCutRequest>,
     ) -> Result<Response<v1::PartitionContent>, Status> {
-        let (timeout, request) = (time_left(&request), request.into_inner());
+        let timeout = time_left(&request);
+        let request = request.into_inner();
         Ok(Response::new(content_to_wire(
             self.read_or_repair(request.partition, timeout, self.export(&request)).await?.content(),
         )))
@@ -291,20 +295,23 @@ impl backups_server::Backups for BackupService {
         let v1::ReadCutRequest { content, blob, offset, bytes } = request.into_inner();
         let content = content.ok_or_else(|| Violation::new("content", "is missing")).map_err(invalid)?;
         check_max("bytes", "bytes", READ_BYTES_MAX, bytes as usize).map_err(invalid)?;
-        let (cuts, kind) = (self.registry.cuts(), export_kind(&content));
+        let cuts = self.registry.cuts();
+        let kind = export_kind(&content);
         let data = self
             .read_or_repair(content.partition, timeout, async {
                 let export = self.export(&content).await?;
                 cuts.compute(kind, move || export.read(blob as usize, offset, bytes as usize)).await
             })
             .await?;
-        let outside =
-            || Violation::new("offset", format!("blob {blob} has no {bytes} bytes at offset {offset}"));
-        Ok(Response::new(v1::ReadCutResponse { data: data.ok_or_else(outside).map_err(invalid)?.into() }))
+        let data = data.ok_or_else(|| {
+            Violation::new("offset", format!("blob {blob} has no {bytes} bytes at offset {offset}"))
+        });
+        Ok(Response::new(v1::ReadCutResponse { data: data.map_err(invalid)?.into() }))
     }
 
     async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::StageResponse>, Status> {
-        let (timeout, request) = (time_left(&request), request.into_inner());
+        let timeout = time_left(&request);
+        let request = request.into_inner();
         let id = StagedId {
             collection: collection_id(&request.collection_id).map_err(invalid)?,
             ordinal: request.ordinal,

@@ -22,7 +22,7 @@ pub async fn collect(
 ) -> Result<Vec<v1::ReplicaDigest>, ApiError> {
     let mut comparison =
         replica.compare_digests(deep, timeout.saturating_sub(RESPONSE_MARGIN.min(timeout / 4))).await?;
-    let to_wire = |(node, digest): (flotilla_model::ids::NodeId, Result<String, String>)| {
+    let digests = comparison.digests.into_iter().map(|(node, digest)| {
         let (digest, error) =
             digest.map_or_else(|error| (String::new(), error), |digest| (digest, String::new()));
         let partition = replica.id().0;
@@ -37,8 +37,8 @@ pub async fn collect(
             repairs,
             is_damaged,
         }
-    };
-    Ok(comparison.digests.into_iter().map(to_wire).collect())
+    });
+    Ok(digests.collect())
 }
 
 /// Returns the digest of this node's replica. The caller has already checked the cluster and the node id of the request.

@@ -25,17 +25,16 @@ fn text_stats_request_from_wire(
 
 /// Converts term statistics, which were computed from the view at `log_index`.
 fn text_stats_to_wire(stats: TextStats, log_index: u64) -> shard::TextStatsResponse {
-    let term_to_wire = |(word, records): (String, u64)| shard::ExpandedTerm { word, records };
-    let list_to_wire = |(words, cut): (Vec<(String, u64)>, bool)| shard::ExpandedTerms {
-        words: words.into_iter().map(term_to_wire).collect(),
+    let expansions = stats.expansions.into_iter().map(|(words, cut)| shard::ExpandedTerms {
+        words: words.into_iter().map(|(word, records)| shard::ExpandedTerm { word, records }).collect(),
         truncated: cut,
-    };
+    });
     shard::TextStatsResponse {
         log_index,
         records: stats.totals.records,
         words: stats.totals.words,
         containing: stats.totals.containing,
-        expansions: stats.expansions.into_iter().map(list_to_wire).collect(),
+        expansions: expansions.collect(),
     }
 }
 
@@ -67,12 +66,12 @@ pub(super) fn text_from_wire(
 pub(super) async fn term_stats(
     replica: &Replica,
     request: shard::TextStatsRequest,
-    terms: ReadTerms<'_>,
+    read_terms: ReadTerms<'_>,
 ) -> Result<shard::TextStatsResponse, ApiError> {
     let spec = replica.spec();
     if request.vector.is_empty() {
         let (stats, log_index) =
-            replica.term_weights(text_stats_request_from_wire(request, &spec)?, terms).await?;
+            replica.term_weights(text_stats_request_from_wire(request, &spec)?, read_terms).await?;
         return Ok(text_stats_to_wire(stats, log_index));
     }
     let (name, vector) = spec.vector(&request.vector)?;
@@ -81,7 +80,7 @@ pub(super) async fn term_stats(
         &Vector::Sparse(request.indices.iter().map(|index| (*index, 1.0)).collect()),
     )?;
     let (stats, log_index) =
-        replica.sparse_stats(spec.column_name(name).to_owned(), request.indices, terms).await?;
+        replica.sparse_stats(spec.column_name(name).to_owned(), request.indices, read_terms).await?;
     Ok(shard::TextStatsResponse {
         log_index,
         records: stats.records,

@@ -87,9 +87,6 @@ impl CollectionDefaults {
 
     /// Sets the missing index, quantization and target recall of vectors.
     fn fill_vectors(&self, vectors: &mut std::collections::BTreeMap<String, v1::VectorParams>) {
-        let is_list = |vector: &v1::VectorParams| {
-            matches!(vector.kind(), v1::VectorKind::Sparse | v1::VectorKind::Multi)
-        };
         for vector in vectors.values_mut().filter(|vector| !is_list(vector)) {
             if vector.index() == v1::IndexKind::Unspecified && vector.hnsw.is_none() {
                 match (self.index.hnsw(), self.index) {
@@ -126,6 +123,10 @@ impl CollectionDefaults {
             }
         }
     }
+}
+
+fn is_list(vector: &v1::VectorParams) -> bool {
+    matches!(vector.kind(), v1::VectorKind::Sparse | v1::VectorKind::Multi)
 }
 
 /// Returns the configured number of partitions, or else one per shard node: each search asks every partition, so more than that would
@@ -251,7 +252,8 @@ impl meta_server::Meta for MetaService {
             || request.reset_target_recall.iter().any(String::is_empty);
         let target_recall = self.defaults.target_recall.filter(|_| !has_common_target);
         CollectionDefaults { target_recall, ..self.defaults }.fill_vectors(&mut request.add_vectors);
-        let (name, change) = (request.name.clone(), collection_change_from_wire(request).map_err(invalid)?);
+        let name = request.name.clone();
+        let change = collection_change_from_wire(request).map_err(invalid)?;
         let placement = with_timeout(timeout, async {
             let placement = self.meta.update(name, change).await?;
             self.registry.wait_for_epoch(placement.epoch, timeout).await?;
@@ -399,7 +401,8 @@ mod tests {
             defaults.fill(&mut spec, shard_nodes);
             spec.partitions
         };
-        let (defaults, spec) = (CollectionDefaults::default(), v1::CollectionSpec::default());
+        let defaults = CollectionDefaults::default();
+        let spec = v1::CollectionSpec::default();
         assert_eq!([0, 1, 3, 1_000].map(|nodes| partitions(defaults, &spec, nodes)), [1, 1, 3, 256]);
         assert_eq!(partitions(CollectionDefaults { partitions: 7, ..defaults }, &spec, 3), 7);
         assert_eq!(partitions(defaults, &v1::CollectionSpec { partitions: 5, ..spec.clone() }, 3), 5);

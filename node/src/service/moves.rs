@@ -15,7 +15,7 @@ use flotilla_meta::plan::{Goal, Plan, PlanInput};
 use flotilla_meta::{MetaGroup, plan};
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
+use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::Strategy;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
@@ -98,7 +98,8 @@ impl MovePlanner {
                 )
             }
         };
-        let (names, rate) = (collection_names(&map), self.rate());
+        let names = collection_names(&map);
+        let rate = self.rate();
         let moves: Vec<v1::Move> =
             moves.iter().map(|planned_move| planned_to_wire(planned_move, &names, rate)).collect();
         Ok(v1::PlanResponse {
@@ -279,8 +280,9 @@ impl MovePlanner {
     ) -> Result<Vec<u64>, ApiError> {
         self.queue(|| {
             let map = self.meta.map();
-            let not_found = || ApiError::NotFound("collection", collection.to_string());
-            let placement = map.collection_by_id(collection).ok_or_else(not_found)?;
+            let placement = map
+                .collection_by_id(collection)
+                .ok_or_else(|| ApiError::NotFound("collection", collection.to_string()))?;
             let moves = slot_moves(&self.after_open_moves(placement), plan_input);
             let is_balanced = moves.is_empty();
             let change = Change::QueueMoves { epoch: map.epoch, moves };
@@ -292,7 +294,8 @@ impl MovePlanner {
     /// Returns all recorded moves.
     pub async fn moves(&self) -> Result<v1::MovesResponse, ApiError> {
         self.meta.read_fence().await?;
-        let (map, rate) = (self.meta.map(), self.rate());
+        let map = self.meta.map();
+        let rate = self.rate();
         let names = collection_names(&map);
         Ok(self.meta.read_catalogue(|catalogue| v1::MovesResponse {
             moves: catalogue.moves.all().map(|m| move_to_wire(m, &names, rate)).collect(),
@@ -324,10 +327,11 @@ impl MovePlanner {
 
     /// Queues the rebuild of a failed replica, unless another move of its partition is open.
     pub async fn rebuild(&self, partition: PartitionId, node: NodeId) -> Result<(), ApiError> {
-        let is_of_partition =
-            |m: &&Move| matches!(m.planned.kind, MoveKind::Replica { partition: p, .. } if p == partition);
-        let open_move: Option<Move> =
-            self.meta.read_catalogue(|catalogue| catalogue.moves.open().find(is_of_partition).cloned());
+        let open_move: Option<Move> = self.meta.read_catalogue(|catalogue| {
+            let mut open = catalogue.moves.open();
+            open.find(|m| matches!(m.planned.kind, MoveKind::Replica { partition: p, .. } if p == partition))
+                .cloned()
+        });
         if let Some(open_move) = open_move {
             let is_adding =
                 matches!(open_move.planned.kind, MoveKind::Replica { add: Some(add), .. } if add == node);
@@ -340,8 +344,9 @@ impl MovePlanner {
             self.meta.change(Change::EndMove { id: open_move.id, failure }).await?;
         }
         let map = self.meta.map();
-        let is_voter = |p: &Partition| p.replicas.contains(&node);
-        let can_spare = map.partition(partition).is_some_and(|(_, p)| p.replicas.len() >= 3 || !is_voter(p));
+        let can_spare = map
+            .partition(partition)
+            .is_some_and(|(_, p)| p.replicas.len() >= 3 || !p.replicas.contains(&node));
         if !can_spare {
             return Err(ApiError::Unavailable(format!(
                 "partition {partition} has fewer than 3 replicas: add a replica before you rebuild this one"
@@ -374,7 +379,8 @@ fn epoch_after_abort(requested: u64, outcome: &Outcome) -> u64 {
 }
 
 fn check_growth(placement: &CollectionPlacement, partitions: u32) -> Result<(), ApiError> {
-    let (current, max) = (placement.partitions.len() as u32, flotilla_model::limits::PARTITIONS_MAX);
+    let current = placement.partitions.len() as u32;
+    let max = flotilla_model::limits::PARTITIONS_MAX;
     if partitions < current || partitions > max {
         return Err(Violation::range("grow.partitions", current, max, partitions).into());
     }
@@ -406,17 +412,15 @@ fn with_partitions(placement: &CollectionPlacement, partitions: u32) -> Collecti
 /// Returns the slot moves that balance a collection: one for each pair of partitions.
 fn slot_moves(placement: &CollectionPlacement, plan_input: &PlanInput) -> Vec<PlannedMove> {
     let moves = plan::slot_moves(placement);
-    let owned_slots =
-        |ordinal: u16| placement.slots.iter().filter(|owner| **owner == ordinal).count().max(1) as u64;
-    let planned = |(from, to, slots): (u16, u16, Vec<u16>)| {
+    let moves = moves.into_iter().map(|(from, to, slots)| {
         let source = placement.partitions.get(usize::from(from)).map_or(PartitionId(0), |p| p.id);
         let target = placement.partitions.get(usize::from(to)).map_or(PartitionId(0), |p| p.id);
-        let bytes =
-            plan_input.bytes.get(&source).copied().unwrap_or(0) * slots.len() as u64 / owned_slots(from);
+        let owned_slots = placement.slots.iter().filter(|owner| **owner == from).count().max(1) as u64;
+        let bytes = plan_input.bytes.get(&source).copied().unwrap_or(0) * slots.len() as u64 / owned_slots;
         let kind = MoveKind::Slots { from: source, to: target, slots };
         PlannedMove { collection: placement.id, kind, bytes, reason: "grow".to_owned() }
-    };
-    moves.into_iter().map(planned).collect()
+    });
+    moves.collect()
 }
 
 /// Returns the names of all collections. There can be thousands of them and of moves, so a search for each move would take long.

@@ -1,6 +1,7 @@
 //! Collects the status of all nodes, for plans, for the start of moves, and for the recommended number of nodes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{fs, memory};
@@ -12,6 +13,7 @@ use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;
 
+use crate::partition::Replica;
 use crate::partition::registry::Registry;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,19 +58,19 @@ pub async fn collect(
     peers: &Peers,
     requests: &BTreeMap<NodeId, peer::StatusRequest>,
 ) -> CollectedStatus {
-    let request_for = |node: NodeId| requests.get(&node).cloned().unwrap_or_default();
     let plan_input =
         PlanInput { alive: meta.reachable_nodes().into_iter().collect(), ..PlanInput::default() };
     let mut status = CollectedStatus { plan_input, ..CollectedStatus::default() };
     let others: Vec<NodeId> =
         status.plan_input.alive.iter().copied().filter(|node| *node != peers.node()).collect();
     let mut responses: Vec<peer::StatusResponse> = futures::stream::iter(others)
-        .map(|node| request_status(peers, node, request_for(node)))
+        .map(|node| request_status(peers, node, requests.get(&node).cloned().unwrap_or_default()))
         .buffer_unordered(CONCURRENT_REQUESTS_MAX)
         .filter_map(|response| async { response })
         .collect()
         .await;
-    responses.push(own_status(registry, meta, peers, &request_for(peers.node())));
+    let own_request = requests.get(&peers.node()).cloned().unwrap_or_default();
+    responses.push(own_status(registry, meta, peers, &own_request));
     for response in responses {
         status.add(response);
     }
@@ -93,16 +95,17 @@ impl CollectedStatus {
                 continue;
             }
             self.requests.insert((id, node), replica.requests);
-            let keep_max = |values: &mut BTreeMap<PartitionId, u64>, value: u64| {
-                let current = values.entry(id).or_default();
-                *current = (*current).max(value);
-            };
-            keep_max(&mut self.plan_input.bytes, replica.disk_bytes.max(replica.memory_bytes));
-            keep_max(&mut self.stored_bytes, replica.stored_bytes);
-            keep_max(&mut self.records, replica.records);
-            keep_max(&mut self.waiting_vectors, replica.waiting_vectors);
+            keep_max(&mut self.plan_input.bytes, id, replica.disk_bytes.max(replica.memory_bytes));
+            keep_max(&mut self.stored_bytes, id, replica.stored_bytes);
+            keep_max(&mut self.records, id, replica.records);
+            keep_max(&mut self.waiting_vectors, id, replica.waiting_vectors);
         }
     }
+}
+
+fn keep_max(values: &mut BTreeMap<PartitionId, u64>, id: PartitionId, value: u64) {
+    let current = values.entry(id).or_default();
+    *current = (*current).max(value);
 }
 
 /// The caller sets the ordinal.
@@ -140,22 +143,7 @@ pub fn own_status(
 ) -> peer::StatusResponse {
     registry.quotas().apply_limits(request);
     let (boot, tenants) = registry.quotas().accepted_writes();
-    let status = |replica: &std::sync::Arc<crate::partition::Replica>| {
-        let status = replica.status();
-        peer::ReplicaStatus {
-            partition: replica.id().0,
-            is_leader: replica.group().is_leader(),
-            applied: replica.group().applied(),
-            disk_bytes: status.disk_bytes,
-            memory_bytes: status.memory_bytes,
-            records: status.records,
-            quarantined: String::new(),
-            waiting_vectors: status.waiting_vectors,
-            stored_bytes: status.stored_bytes,
-            requests: replica.requests(),
-        }
-    };
-    let mut replicas: Vec<peer::ReplicaStatus> = registry.serving().iter().map(status).collect();
+    let mut replicas: Vec<peer::ReplicaStatus> = registry.serving().iter().map(replica_status).collect();
     replicas.extend(registry.quarantined().into_iter().map(|(partition, quarantined)| peer::ReplicaStatus {
         partition: partition.0,
         quarantined,
@@ -179,6 +167,22 @@ pub fn own_status(
         boot,
         tenants,
         cluster: peers.cluster().to_string(),
+    }
+}
+
+fn replica_status(replica: &Arc<Replica>) -> peer::ReplicaStatus {
+    let status = replica.status();
+    peer::ReplicaStatus {
+        partition: replica.id().0,
+        is_leader: replica.group().is_leader(),
+        applied: replica.group().applied(),
+        disk_bytes: status.disk_bytes,
+        memory_bytes: status.memory_bytes,
+        records: status.records,
+        quarantined: String::new(),
+        waiting_vectors: status.waiting_vectors,
+        stored_bytes: status.stored_bytes,
+        requests: replica.requests(),
     }
 }
 
@@ -206,10 +210,12 @@ pub fn leaderships(registry: &Registry, meta: &MetaGroup, peers: &Peers) -> shar
         // The leaders still count the entries that this node has acknowledged before.
         replicas_behind.insert(peers.node(), registry.serving().len().max(1) as u64);
     }
-    let to_wire = |(node, replicas_behind): (NodeId, u64)| shard::Follower { node: node.0, replicas_behind };
     shard::NodeResponse {
         leads,
-        followers: replicas_behind.into_iter().map(to_wire).collect(),
+        followers: replicas_behind
+            .into_iter()
+            .map(|(node, replicas_behind)| shard::Follower { node: node.0, replicas_behind })
+            .collect(),
         cluster: peers.cluster().to_string(),
         node: peers.node().0,
         unreachable: peers.contacts().unanswered().into_iter().map(|node| node.0).collect(),

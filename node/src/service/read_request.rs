@@ -55,16 +55,17 @@ pub(super) fn search_with_cache_key(
     request: shard::SearchRequest,
     replica: &Replica,
 ) -> Result<(Arc<PartitionSearch>, CacheKey), Violation> {
-    let (spec, encoded_bytes) = (replica.spec(), request.encoded_len());
+    let spec = replica.spec();
+    let encoded_bytes = request.encoded_len();
     let search = Arc::new(search_from_wire(request, &spec)?);
     Ok((search.clone(), CacheKey::new(replica.id(), search, encoded_bytes, spec)))
 }
 
 pub(super) fn keys_from_wire(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> {
-    let convert = |(n, key): (usize, v1::Key)| {
+    let keys = keys.into_iter().enumerate().map(|(n, key)| {
         key_from_wire("", Some(key)).map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
-    };
-    keys.into_iter().enumerate().map(convert).collect()
+    });
+    keys.collect()
 }
 
 pub(super) fn compiled(
@@ -143,12 +144,12 @@ fn grouping_from_wire(
     let by = GroupBy::new(field, spec)?;
     let size = group_size(size, limit)? as usize;
     check_max("groups", "values", limit as usize, only.len())?;
-    let key = |value: v1::Value| {
+    let keys = only.into_iter().map(|value| {
         let value = value_from_wire("groups", value)?;
         by.key(&value)
             .ok_or_else(|| Violation::new("groups", format!("{} cannot be a group", value.type_name())))
-    };
-    let only = only.into_iter().map(key).collect::<Result<BTreeSet<_>, Violation>>()?;
+    });
+    let only = keys.collect::<Result<BTreeSet<_>, Violation>>()?;
     Ok(Grouping { by, size, only: (!only.is_empty()).then_some(only) })
 }
 

@@ -32,7 +32,7 @@ fn unavailable(reason: String) -> Response {
 
 /// Adds the first hop to the services of a data port: calls for other nodes go to their peer ports.
 pub fn sending(routes: Routes, peers: Arc<Peers>) -> Routes {
-    let relay = move |request: Request, next: Next| {
+    let layer = from_fn(move |request: Request, next: Next| {
         let other =
             destination(&request).filter(|node| *node != peers.node()).map(|node| (node, peers.relay(node)));
         async move {
@@ -46,14 +46,14 @@ pub fn sending(routes: Routes, peers: Arc<Peers>) -> Routes {
                 Some((_, Err(error))) => unavailable(error.to_string()),
             }
         }
-    };
-    Routes::from(routes.into_axum_router().layer(from_fn(relay)))
+    });
+    Routes::from(routes.into_axum_router().layer(layer))
 }
 
 /// Adds the second hop to the services of the peer port of `node`. `relayed` serves the calls, and must check the caller.
 pub fn receiving(routes: Routes, node: NodeId, relayed: Routes) -> Routes {
     let relayed = relayed.into_axum_router();
-    let relay = move |request: Request, next: Next| {
+    let layer = from_fn(move |request: Request, next: Next| {
         let target = destination(&request).map(|destination| (destination, relayed.clone()));
         async move {
             match target {
@@ -66,6 +66,6 @@ pub fn receiving(routes: Routes, node: NodeId, relayed: Routes) -> Routes {
                 Some((destination, _)) => unavailable(format!("this is node {node}, not node {destination}")),
             }
         }
-    };
-    Routes::from(routes.into_axum_router().layer(from_fn(relay)))
+    });
+    Routes::from(routes.into_axum_router().layer(layer))
 }

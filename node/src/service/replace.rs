@@ -19,7 +19,7 @@ use crate::partition::{Ownership, RecordBatch, Replica};
 /// Performs a step of a replacement in this partition, which this node leads.
 pub(super) async fn step(
     replica: &Replica,
-    owned: &Ownership,
+    ownership: &Ownership,
     epoch: Epoch,
     request: Option<RequestId>,
     step: shard::ReplaceStep,
@@ -29,17 +29,17 @@ pub(super) async fn step(
     match step.step.ok_or_else(|| Violation::new("replace.step", "is missing"))? {
         Step::Begin(filter) => {
             let (generation, log_index) =
-                replica.replace_begin(id, epoch, filter_from_wire(filter)?, owned).await?;
+                replica.replace_begin(id, epoch, filter_from_wire(filter)?, ownership).await?;
             Ok(shard::WriteResponse { log_index, generation, ..Default::default() })
         }
         Step::Stage(shard::ReplacePart { sequence, records }) => {
             let records = RecordBatch::from_wire(&records, None)?;
-            let (affected, log_index) = replica.replace_stage(id, sequence, &records, owned).await?;
+            let (affected, log_index) = replica.replace_stage(id, sequence, &records, ownership).await?;
             Ok(shard::WriteResponse { affected, log_index, ..Default::default() })
         }
         Step::Settle(shard::ReplaceSettle { is_retry }) => {
-            let generation = owned.replaces.generation;
-            match replica.replace_settle(id, owned).await? {
+            let generation = ownership.replaces.generation;
+            match replica.replace_settle(id, ownership).await? {
                 Some(applied) => Ok(shard::WriteResponse {
                     affected: applied.written,
                     inserted: applied.inserted,
@@ -49,7 +49,7 @@ pub(super) async fn step(
                     ..Default::default()
                 }),
                 // The partition is newer than the replacement. It got its records from others, which report them.
-                None if is_retry && owned.replaces.committed_by_id(id).is_some() => {
+                None if is_retry && ownership.replaces.committed_by_id(id).is_some() => {
                     let (_, log_index) = replica.log_positions();
                     Ok(shard::WriteResponse { log_index, generation, ..Default::default() })
                 }
@@ -90,12 +90,10 @@ pub(super) fn outcome_to_wire(
     epoch: Epoch,
     committed: Option<CommittedReplacement>,
 ) -> shard::ReplaceResponse {
-    let id =
-        |committed: CommittedReplacement| v1::RequestId { client: committed.id.0, serial: committed.id.1 };
     shard::ReplaceResponse {
         epoch: epoch.0,
         generation: committed.map_or(0, |committed| committed.generation),
-        id: committed.map(id),
+        id: committed.map(|committed| v1::RequestId { client: committed.id.0, serial: committed.id.1 }),
         content_hash: committed.map_or(0, |committed| committed.content_hash),
     }
 }

@@ -7,7 +7,7 @@ use flotilla_meta::catalogue::scaling;
 use flotilla_model::Violation;
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::NODES_MAX;
-use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
+use flotilla_model::placement::{NodeKind, NodeState, PlacementMap};
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
@@ -37,7 +37,8 @@ pub async fn operate(meta: &MetaGroup, request: v1::OperateRequest) -> Result<v1
 /// Returns the current status. Only the leader of the meta group can do this.
 pub async fn status(meta: &MetaGroup) -> Result<v1::StatusResponse, ApiError> {
     meta.read_fence().await?;
-    let (map, alive) = (meta.map(), meta.reachable_nodes());
+    let map = meta.map();
+    let alive = meta.reachable_nodes();
     let target = meta.read_catalogue(|catalogue| catalogue.scaling.target);
     let reachable =
         map.nodes.iter().filter(|node| node.accepts_replicas() && alive.contains(&node.id)).count();
@@ -65,14 +66,15 @@ pub async fn status(meta: &MetaGroup) -> Result<v1::StatusResponse, ApiError> {
 }
 
 fn leaving(map: &PlacementMap) -> Vec<v1::LeavingNode> {
-    let is_leaving = |node: &&Node| node.role == NodeKind::Shard && node.state == NodeState::Draining;
-    let to_wire = |node: &Node| v1::LeavingNode {
+    let leaving =
+        map.nodes.iter().filter(|node| node.role == NodeKind::Shard && node.state == NodeState::Draining);
+    let leaving = leaving.map(|node| v1::LeavingNode {
         node: node.id.0,
         ordinal: node.ordinal,
         replicas: voting(map, node.id),
         released: scaling::is_released(map, node),
-    };
-    map.nodes.iter().filter(is_leaving).map(to_wire).collect()
+    });
+    leaving.collect()
 }
 
 fn voting(map: &PlacementMap, node: NodeId) -> u64 {

@@ -19,17 +19,20 @@ pub(super) fn search_result_to_wire(
     explain: bool,
 ) -> shard::SearchResponse {
     let result = &found.answer;
-    let group = |group: &Group| shard::PartialGroup {
-        value: Some(value_to_wire(&group.value)),
-        hits: group.hits.iter().map(hit_to_wire).collect(),
-    };
     shard::SearchResponse {
         hits: result.hits.iter().map(hit_to_wire).collect(),
         log_index: found.view.at,
         plan: explain.then(|| plan_to_wire(partition, &result.plan, found.cache_duration)),
-        groups: result.groups.iter().map(group).collect(),
+        groups: result.groups.iter().map(group_to_wire).collect(),
         groups_truncated: result.is_cut,
         records,
+    }
+}
+
+fn group_to_wire(group: &Group) -> shard::PartialGroup {
+    shard::PartialGroup {
+        value: Some(value_to_wire(&group.value)),
+        hits: group.hits.iter().map(hit_to_wire).collect(),
     }
 }
 
@@ -38,7 +41,6 @@ fn hit_to_wire(hit: &PartialHit) -> shard::PartialHit {
 }
 
 fn plan_to_wire(partition: PartitionId, plan: &PlanReport, cached: Option<Duration>) -> v1::PartitionPlan {
-    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     v1::PartitionPlan {
         partition: partition.0,
         plan: plan.step_names(),
@@ -48,7 +50,8 @@ fn plan_to_wire(partition: PartitionId, plan: &PlanReport, cached: Option<Durati
         matches: plan.matches,
         visited: plan.visited,
         micros: if cached.is_some() { 0 } else { plan.micros },
-        waited_micros: cached.map_or(plan.waited_micros, micros),
+        waited_micros: cached
+            .map_or(plan.waited_micros, |time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         rounds: plan.rounds,
         ef: u32::try_from(plan.ef()).unwrap_or(u32::MAX),
         cached: cached.is_some(),

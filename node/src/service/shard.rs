@@ -104,8 +104,10 @@ impl ShardService {
         epoch: Epoch,
         timeout: Duration,
     ) -> Result<(), ApiError> {
-        let epoch_of = |map: &PlacementMap| map.collection_by_id(collection).map(|placement| placement.epoch);
-        let is_reached = |map: &Arc<PlacementMap>| map.epoch >= epoch || epoch_of(map) >= Some(epoch);
+        let is_reached = |map: &Arc<PlacementMap>| {
+            map.epoch >= epoch
+                || map.collection_by_id(collection).map(|placement| placement.epoch) >= Some(epoch)
+        };
         // Usually the map is new enough, and there is nothing to wait for.
         if is_reached(&self.meta.map()) {
             return Ok(());
@@ -149,21 +151,21 @@ impl ShardService {
         });
         match (replica, placement) {
             (Some(replica), Some(placement)) if is_current && replica.collection() == collection => {
-                let mut owned = replica.ownership();
-                if owned.epoch != placement.epoch {
+                let mut ownership = replica.ownership();
+                if ownership.epoch != placement.epoch {
                     // This node receives the map before its replicas follow it.
                     if *replica.spec() != placement.spec {
                         self.registry.wait_for_epoch(placement.epoch, map_timeout).await?;
                     }
                     replica.apply_placement(placement);
-                    owned = replica.ownership();
+                    ownership = replica.ownership();
                 }
                 // The replica can have applied a newer placement than `map` contains. Other partitions may still answer this
                 // request with the caller's placement.
-                if owned.epoch.0 > target.epoch {
+                if ownership.epoch.0 > target.epoch {
                     return Err(self.stale_epoch(collection, target.epoch));
                 }
-                Ok((replica, owned))
+                Ok((replica, ownership))
             }
             // The placement is current, but it refers to another node, which had this node's address before.
             (None, Some(_)) if is_current => {
@@ -215,15 +217,10 @@ fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result
 
 fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::UnknownFieldsResponse {
     let UnknownFields { has_records, fields } = unknown;
-    let to_wire = |(field, similar): (String, Option<String>)| shard::UnknownField {
-        field,
-        similar: similar.unwrap_or_default(),
-    };
-    shard::UnknownFieldsResponse {
-        log_index,
-        has_records,
-        unknown: fields.into_iter().map(to_wire).collect(),
-    }
+    let unknown = fields
+        .into_iter()
+        .map(|(field, similar)| shard::UnknownField { field, similar: similar.unwrap_or_default() });
+    shard::UnknownFieldsResponse { log_index, has_records, unknown: unknown.collect() }
 }
 
 #[tonic::async_trait]
@@ -240,12 +237,12 @@ impl shard_server::Shard for ShardService {
         let epoch = Epoch(target.as_ref().map_or(0, |target| target.epoch));
         let timer = self.start_timer("write", target.as_ref());
         let response = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
+            let (replica, ownership) = self.target(target, timeout).await?;
             if let Some(Command::Replace(step)) = command {
-                return replace::step(&replica, &owned, epoch, request, step).await;
+                return replace::step(&replica, &ownership, epoch, request, step).await;
             }
             let (write, positions) = write_from_wire(command, checked)?.into_write();
-            Ok(written_to_wire(replica.write(request, write, &owned).await?, &positions))
+            Ok(written_to_wire(replica.write(request, write, &ownership).await?, &positions))
         })
         .await?;
         timer.record();
@@ -261,12 +258,13 @@ impl shard_server::Shard for ShardService {
         let target = request.target.take();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
-        let (view, output) = (request.view, SearchOutput::of(&request).map_err(invalid)?);
+        let view = request.view;
+        let output = SearchOutput::of(&request).map_err(invalid)?;
         let response = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
+            let (replica, ownership) = self.target(target, timeout).await?;
             let (search, key) = search_with_cache_key(request, &replica)?;
-            let found =
-                replica.search(search, Some(key), ReadTerms { at: view, fresh, owned: &owned }).await?;
+            let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
+            let found = replica.search(search, Some(key), read_terms).await?;
             output.response(&replica, &found).await
         })
         .await?;
@@ -286,10 +284,10 @@ impl shard_server::Shard for ShardService {
         let outputs: Vec<SearchOutput> =
             searches.iter().map(SearchOutput::of).collect::<Result<_, _>>().map_err(invalid)?;
         let responses = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
+            let (replica, ownership) = self.target(target, timeout).await?;
             let searches = searches.into_iter().map(|request| search_with_cache_key(request, &replica));
-            let terms = ReadTerms { at: view, fresh, owned: &owned };
-            let results = replica.search_batch(searches.collect::<Result<_, _>>()?, terms).await?;
+            let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
+            let results = replica.search_batch(searches.collect::<Result<_, _>>()?, read_terms).await?;
             let mut responses = Vec::with_capacity(results.len());
             for (output, found) in outputs.into_iter().zip(&results) {
                 responses.push(output.response(&replica, found).await?);
@@ -307,12 +305,13 @@ impl shard_server::Shard for ShardService {
     ) -> Result<Response<shard::TextStatsResponse>, Status> {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
-        let (target, view) = (request.target.take(), request.view);
+        let target = request.target.take();
+        let view = request.view;
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let response = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
-            term_stats(&replica, request, ReadTerms { at: view, fresh, owned: &owned }).await
+            let (replica, ownership) = self.target(target, timeout).await?;
+            term_stats(&replica, request, ReadTerms { at: view, fresh, ownership: &ownership }).await
         })
         .await?;
         timer.record();
@@ -326,9 +325,10 @@ impl shard_server::Shard for ShardService {
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let (records, log_index) = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
+            let (replica, ownership) = self.target(target, timeout).await?;
             let parts = parts_from_wire(with_payload, &fields, with_vectors)?;
-            replica.get(keys_from_wire(keys)?, parts, ReadTerms { at: view, fresh, owned: &owned }).await
+            let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
+            replica.get(keys_from_wire(keys)?, parts, read_terms).await
         })
         .await?;
         timer.record();
@@ -341,8 +341,11 @@ impl shard_server::Shard for ShardService {
     ) -> Result<Response<shard::ScanResponse>, Status> {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
-        let (target, filter) = (request.target.take(), request.filter.take());
-        let (limit, view, keep) = (request.limit, request.view, request.keep);
+        let target = request.target.take();
+        let filter = request.filter.take();
+        let limit = request.limit;
+        let view = request.view;
+        let keep = request.keep;
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         if limit == 0 || limit > LIMIT_MAX {
@@ -352,12 +355,12 @@ impl shard_server::Shard for ShardService {
             parts_from_wire(request.with_payload, &request.fields, request.with_vectors).map_err(invalid)?;
         let then_by_count = request.then_by.len() as u32;
         let page = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
+            let (replica, ownership) = self.target(target, timeout).await?;
             let spec = replica.spec();
             let filter = compiled(filter, &spec)?;
             let start = start_from_wire(request, &spec)?;
             let scan = ScanQuery { filter, start, limit: limit as usize, parts, keep_view: keep };
-            replica.scan(scan, ReadTerms { at: view, fresh, owned: &owned }).await
+            replica.scan(scan, ReadTerms { at: view, fresh, ownership: &ownership }).await
         })
         .await?;
         timer.record();
@@ -379,9 +382,9 @@ impl shard_server::Shard for ShardService {
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let (count, log_index) = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
-            let terms = ReadTerms { at: 0, fresh, owned: &owned };
-            replica.count(compiled(filter, &replica.spec())?, terms).await
+            let (replica, ownership) = self.target(target, timeout).await?;
+            let read_terms = ReadTerms { at: 0, fresh, ownership: &ownership };
+            replica.count(compiled(filter, &replica.spec())?, read_terms).await
         })
         .await?;
         timer.record();
@@ -398,8 +401,8 @@ impl shard_server::Shard for ShardService {
         fields.iter().try_for_each(|path| check_path("fields", path)).map_err(invalid)?;
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let (unknown, log_index) = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
-            replica.unknown_fields(fields, ReadTerms { at: 0, fresh, owned: &owned }).await
+            let (replica, ownership) = self.target(target, timeout).await?;
+            replica.unknown_fields(fields, ReadTerms { at: 0, fresh, ownership: &ownership }).await
         })
         .await?;
         Ok(Response::new(unknown_fields_to_wire(unknown, log_index)))
@@ -414,11 +417,11 @@ impl shard_server::Shard for ShardService {
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let timer = self.start_timer("read", target.as_ref());
         let (counted, log_index) = with_timeout(timeout, async {
-            let (replica, owned) = self.target(target, timeout).await?;
+            let (replica, ownership) = self.target(target, timeout).await?;
             let spec = replica.spec();
             let aggregations = aggregations_from_wire(aggregations, &spec)?;
             let query = AggregateQuery { aggregations, filter: compiled(filter, &spec)? };
-            replica.aggregate(query, ReadTerms { at: view, fresh, owned: &owned }).await
+            replica.aggregate(query, ReadTerms { at: view, fresh, ownership: &ownership }).await
         })
         .await?;
         timer.record();

@@ -51,8 +51,8 @@ impl KeySample {
 
     /// Returns the keys that divide the sample into `parts` equal parts.
     fn split_keys(&self, parts: usize) -> Vec<Key> {
-        let key_at = |n: usize| self.keys.get(n * self.keys.len() / parts).cloned();
-        let mut keys: Vec<Key> = (1..parts).filter_map(key_at).collect();
+        let mut keys: Vec<Key> =
+            (1..parts).filter_map(|n| self.keys.get(n * self.keys.len() / parts).cloned()).collect();
         keys.dedup();
         keys
     }
@@ -68,15 +68,12 @@ fn ranges_per_partition(
     let mut range_counts: BTreeMap<usize, usize> = BTreeMap::new();
     placement.slots.iter().for_each(|owner| *range_counts.entry(usize::from(*owner)).or_default() += 1);
     for _ in placement.slots.len()..ranges {
-        let bytes = |ordinal: usize| {
-            let id = placement.partitions.get(ordinal).map(|partition| partition.id);
-            id.and_then(|id| plan_input.bytes.get(&id)).copied().unwrap_or(0).max(1)
-        };
-        let bytes_per_range =
-            |(ordinal, range_count): &(&usize, &mut usize)| bytes(**ordinal) as f64 / **range_count as f64;
-        let largest =
-            range_counts.iter_mut().max_by(|a, b| bytes_per_range(a).total_cmp(&bytes_per_range(b)));
-        if let Some((_, range_count)) = largest {
+        let sizes = range_counts.iter_mut().map(|(ordinal, range_count)| {
+            let id = placement.partitions.get(*ordinal).map(|partition| partition.id);
+            let bytes = id.and_then(|id| plan_input.bytes.get(&id)).copied().unwrap_or(0).max(1);
+            (bytes as f64 / *range_count as f64, range_count)
+        });
+        if let Some((_, range_count)) = sizes.max_by(|(a, _), (b, _)| a.total_cmp(b)) {
             *range_count += 1;
         }
     }
@@ -136,7 +133,8 @@ async fn sample_remote(
     node: flotilla_model::ids::NodeId,
 ) -> Result<KeySample, ApiError> {
     let mut client = peers.shard(node)?;
-    let (mut sample, mut after) = (KeySample::default(), None);
+    let mut sample = KeySample::default();
+    let mut after = None;
     loop {
         let target = shard::Target {
             collection_id: placement.id.to_string(),
@@ -150,8 +148,8 @@ async fn sample_remote(
         let page = shard::ScanRequest { target: Some(target), limit: LIMIT_MAX, after, ..Default::default() };
         let mut request = tonic::Request::new(page);
         request.set_timeout(PAGE_TIMEOUT);
-        let to_error = |status: tonic::Status| ApiError::Unavailable(status.message().to_owned());
-        let page = client.scan(request).await.map_err(to_error)?.into_inner();
+        let page = client.scan(request).await;
+        let page = page.map_err(|status| ApiError::Unavailable(status.message().to_owned()))?.into_inner();
         let mut last = None;
         for record in page.records {
             let key = decode_key("record.key", &record)?;

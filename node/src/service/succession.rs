@@ -14,13 +14,8 @@ pub async fn retire_former_nodes(
     new: &Node,
     timeout: std::time::Duration,
 ) -> Result<(), ApiError> {
-    let is_replaced = |former: &&Node| {
-        let has_same_place = former.peer_address == new.peer_address
-            || former.ordinal.is_some() && former.ordinal == new.ordinal;
-        former.uuid != new.uuid && has_same_place
-    };
     let map = meta.read_map(timeout).await?;
-    for former in map.nodes.iter().filter(is_replaced) {
+    for former in map.nodes.iter().filter(|former| is_replaced_by(former, new)) {
         if former.state != NodeState::Draining {
             let epoch = meta.read_epoch().await?;
             meta.submit(Change::Drain { node: former.id, epoch, moves: Vec::new() }, timeout).await?;
@@ -34,4 +29,10 @@ pub async fn retire_former_nodes(
         }
     }
     Ok(())
+}
+
+fn is_replaced_by(former: &Node, new: &Node) -> bool {
+    let has_same_place =
+        former.peer_address == new.peer_address || former.ordinal.is_some() && former.ordinal == new.ordinal;
+    former.uuid != new.uuid && has_same_place
 }

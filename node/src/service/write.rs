@@ -117,7 +117,7 @@ pub(super) fn write_from_wire(
 
 /// Converts the result of a write. `positions` contains the positions of its items in the original request.
 pub(super) fn written_to_wire(result: WriteResult, positions: &[u32]) -> shard::WriteResponse {
-    let conflict = |(index, record): (u32, RejectedRecord)| {
+    let conflicts = result.refused.into_iter().map(|(index, record)| {
         let RejectedRecord { key, version, reason, .. } = record;
         let position = positions.get(index as usize).copied().unwrap_or_default();
         v1::Conflict {
@@ -126,12 +126,12 @@ pub(super) fn written_to_wire(result: WriteResult, positions: &[u32]) -> shard::
             reason,
             index: position,
         }
-    };
+    });
     shard::WriteResponse {
         affected: result.affected,
         inserted: result.inserted,
         log_index: result.log_index,
-        conflicts: result.refused.into_iter().map(conflict).collect(),
+        conflicts: conflicts.collect(),
         conflicts_omitted: result.unlisted,
         ..Default::default()
     }

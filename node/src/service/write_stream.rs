@@ -61,7 +61,8 @@ impl writes_server::Writes for WriteStreamService {
         request: Request<Streaming<shard::WriteBatch>>,
     ) -> Result<Response<Self::ApplyStream>, Status> {
         let (results, outgoing) = mpsc::channel(BUFFERED_RESULTS_MAX);
-        let (shard, shutdown) = (self.shard.clone(), self.meta.streams_ended());
+        let shard = self.shard.clone();
+        let shutdown = self.meta.streams_ended();
         task::spawn(async move {
             if let Err(status) = serve(shard, request.into_inner(), &results, shutdown).await {
                 // The router may have disconnected.
@@ -84,7 +85,8 @@ async fn serve(
     let mut handles: HashMap<u64, AbortHandle> = HashMap::new();
     // Results that are not sent yet.
     let mut finished: Vec<shard::WriteResult> = Vec::new();
-    let (mut has_ended, mut is_stopping) = (false, false);
+    let mut has_ended = false;
+    let mut is_stopping = false;
     loop {
         let is_ending = has_ended || is_stopping;
         if is_ending && running.is_empty() && finished.is_empty() {
@@ -152,12 +154,12 @@ fn refused(ticket: u64, status: &Status) -> shard::WriteResult {
 /// Removes the oldest results, up to the size limit of a message.
 fn next_message(finished: &mut Vec<shard::WriteResult>) -> shard::WriteResults {
     let mut bytes = 0;
-    let fits = |result: &&shard::WriteResult| {
+    let fitting = finished.iter().take_while(|result| {
         let fits = bytes < RESULTS_BYTES_MAX;
         bytes += result.encoded_len();
         fits
-    };
-    let count = finished.iter().take_while(fits).count();
+    });
+    let count = fitting.count();
     shard::WriteResults { results: finished.drain(..count).collect() }
 }
 

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn finished_build_updates_rate() {
-        let (build_rate, progress) = (BuildRate::default(), Progress::new());
+        let build_rate = BuildRate::default();
+        let progress = Progress::new();
         drop(build_rate.begin(&progress));
         assert_eq!(build_rate.estimate(1, 0, clock::now()), (None, None), "the build added no vectors");
         let timer = build_rate.begin(&progress);

@@ -129,8 +129,8 @@ impl WorkerState {
             let mut is_complete = check.faults().next().is_none();
             while !is_complete && !has_caller_left() {
                 clock::sleep(REPAIR_POLL_INTERVAL).await;
-                let repair = move |state: &WorkerState| Ok((state.continue_repair(&mut check)?, check));
-                (is_complete, check) = self.run_check(repair).await?;
+                (is_complete, check) =
+                    self.run_check(move |state| Ok((state.continue_repair(&mut check)?, check))).await?;
             }
             if has_caller_left() {
                 return Err(Fault::Cancelled);

@@ -267,8 +267,9 @@ impl WorkerState {
 
     /// Rewrites one segment. If it has done so, the next pass starts immediately.
     async fn rewrite(self: &Arc<WorkerState>, goal: ReclaimGoal) -> Result<ReclaimOutcome, Fault> {
-        let reclaim = move |state: &WorkerState| state.store.reclaim(goal, &state.reclaim.progress);
-        let outcome = self.step(Track::Reclaiming, reclaim).await?;
+        let outcome = self
+            .step(Track::Reclaiming, move |state| state.store.reclaim(goal, &state.reclaim.progress))
+            .await?;
         if outcome == ReclaimOutcome::Rewritten {
             self.notify_progress();
             self.reclaim.wake.notify_one();

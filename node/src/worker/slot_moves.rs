@@ -130,16 +130,15 @@ pub enum MoveTask {
 pub fn next_task(map: &PlacementMap, id: PartitionId, moves: &SlotMoves) -> Option<MoveTask> {
     let (placement, _) = map.partition(id)?;
     let current = placement.slot_move.as_ref();
-    let is_over = |move_id: u64| current.is_none_or(|slot_move| slot_move.id != move_id);
     if let Some(outgoing) = moves.outgoing.as_ref().filter(|outgoing| outgoing.epoch <= map.epoch) {
-        if !is_over(outgoing.id) {
+        if current.is_some_and(|slot_move| slot_move.id == outgoing.id) {
             return Some(MoveTask::Run);
         }
         let is_committed = !placement.owned_keys(id).overlaps(&outgoing.area);
         return Some(MoveTask::End { id: outgoing.id, is_committed });
     }
     if let Some(incoming) = moves.incoming.as_ref().filter(|incoming| incoming.epoch <= map.epoch)
-        && is_over(incoming.id)
+        && current.is_none_or(|slot_move| slot_move.id != incoming.id)
     {
         let is_committed = incoming.area.is_subset(&placement.owned_keys(id));
         return Some(MoveTask::EndImport { id: incoming.id, is_committed });
@@ -264,10 +263,12 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
 
     /// Deletes the rows of an area in batches. The state machine rejects new rows in the meantime.
     async fn drop_rows(&self, moves: &SlotMoves, id: u64, area: KeySet) -> StepResult<()> {
-        let (area, rows_max) = (Arc::new(area), self.limits.rows);
+        let area = Arc::new(area);
+        let rows_max = self.limits.rows;
         let mut after = None;
         loop {
-            let (view, area) = (self.source.state(), area.clone());
+            let view = self.source.state();
+            let area = area.clone();
             let keys = rows::run_on_cpu(move || rows::next_keys(&view, &area, after, rows_max)).await?;
             let is_last = keys.len() < rows_max;
             after = keys.last().cloned();

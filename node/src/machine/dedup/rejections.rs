@@ -74,7 +74,8 @@ impl RejectionLists {
 
     /// Stores the rejected records of a request that was answered at `index`.
     pub fn insert(&mut self, request: RequestId, index: LogIndex, rejected: Option<RejectedRecords>) {
-        let (client, serial) = (request.client, request.serial);
+        let client = request.client;
+        let serial = request.serial;
         self.forget(client, serial);
         if let Some(list) = &rejected {
             self.bytes += list.bytes();

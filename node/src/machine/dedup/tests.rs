@@ -21,7 +21,8 @@ fn repeated_request_returns_first_reply() {
 #[test]
 fn other_write_with_the_same_id_is_rejected() {
     let with_hash = |content_hash: u64| RequestId { content_hash, ..id(1, 6) };
-    let (mut source, mut target) = (Dedup::default(), Dedup::default());
+    let mut source = Dedup::default();
+    let mut target = Dedup::default();
     source.record(None, with_hash(77), 10, 3);
     for part in source.export_replies(&area_of_tens(&[0])) {
         target.import_replies(5, 20, part);
@@ -74,7 +75,8 @@ fn area_of_tens(slots: &[usize]) -> KeySet {
 
 #[test]
 fn replies_move_with_their_keys() {
-    let (mut source, mut target) = (Dedup::default(), Dedup::default());
+    let mut source = Dedup::default();
+    let mut target = Dedup::default();
     source.record(None, id(1, 1), 50, 4);
     target.record(None, id(1, 1), 7, 2);
     target.record(None, id(1, 2), 8, 2);
@@ -82,7 +84,8 @@ fn replies_move_with_their_keys() {
         target.import_replies(3, 9, part.clone());
         target.import_replies(3, 9, part);
     }
-    let (own, received) = (target.window_id(&key(25)), target.window_id(&key(15)));
+    let own = target.window_id(&key(25));
+    let received = target.window_id(&key(15));
     assert_eq!((own, received), (None, Some(0)));
     assert_eq!(
         target.find_reply(received, id(1, 1)),
@@ -99,7 +102,9 @@ fn replies_move_with_their_keys() {
 
 #[test]
 fn area_with_several_origins_keeps_all_replies() {
-    let (first, mut second, mut third) = (Dedup::default(), Dedup::default(), Dedup::default());
+    let first = Dedup::default();
+    let mut second = Dedup::default();
+    let mut third = Dedup::default();
     second.record(None, id(1, 1), 5, 1);
     first.export_replies(&area_of_tens(&[1])).into_iter().for_each(|part| second.import_replies(1, 6, part));
     second.record(Some(0), id(1, 2), 7, 1);
@@ -107,7 +112,8 @@ fn area_with_several_origins_keeps_all_replies() {
         .export_replies(&area_of_tens(&[1, 2]))
         .into_iter()
         .for_each(|part| third.import_replies(2, 3, part));
-    let (a, b) = (third.window_id(&key(15)), third.window_id(&key(25)));
+    let a = third.window_id(&key(15));
+    let b = third.window_id(&key(25));
     assert!(a.is_some() && b.is_some() && a != b);
     assert!(third.find_reply(a, id(1, 2)).is_some() && third.find_reply(a, id(1, 1)).is_none());
     assert!(third.find_reply(b, id(1, 1)).is_some() && third.find_reply(b, id(1, 2)).is_none());
@@ -131,7 +137,9 @@ fn reported_count(dedup: &Dedup, request: RequestId) -> u64 {
 
 #[test]
 fn filter_requests_are_counted_where_applied() {
-    let (mut first, mut second, mut third) = (Dedup::default(), Dedup::default(), Dedup::default());
+    let mut first = Dedup::default();
+    let mut second = Dedup::default();
+    let mut third = Dedup::default();
     first.record(None, id(1, 1), 50, 4);
     first
         .export_replies(&area_of_tens(&[1, 2]))

@@ -112,6 +112,7 @@ impl PartitionMachine {
         filter: &CompiledFilter,
         admitted: &mut AdmittedItems<Key>,
     ) -> Result<(), Fault> {
+        // The view must include the earlier commands of this batch.
         self.store.publish(index - 1);
         let view = self.store.view();
         let segments: Vec<&dyn SegmentView> = view.segments().collect();

@@ -50,8 +50,8 @@ pub(super) struct CommandItem<T> {
 impl<T> CommandItem<T> {
     /// Returns the rejection of this item. `present` is the version of the existing record, if any.
     pub fn refused(&self, present: Option<LogIndex>, reason: String) -> (u32, RejectedRecord) {
-        let (key, version) = (self.key.clone(), present.unwrap_or(0));
-        (self.position, RejectedRecord { key, occurrence: self.nth, version, reason })
+        let key = self.key.clone();
+        (self.position, RejectedRecord { key, occurrence: self.nth, version: present.unwrap_or(0), reason })
     }
 
     pub fn key(&self) -> &[u8] {
@@ -62,13 +62,13 @@ impl<T> CommandItem<T> {
 /// Returns the items of a command, in order.
 fn to_items<T>(changes: impl Iterator<Item = (Vec<u8>, T)>) -> Vec<CommandItem<T>> {
     let mut seen: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
-    let item = |(position, (key, change)): (u32, (Vec<u8>, T))| {
+    let items = (0..).zip(changes).map(|(position, (key, change))| {
         let count = seen.entry(key.clone()).or_default();
         let nth = *count;
         *count += 1;
         CommandItem { position, key, nth, change }
-    };
-    (0..).zip(changes).map(item).collect()
+    });
+    items.collect()
 }
 
 impl PartitionMachine {
@@ -121,8 +121,9 @@ impl PartitionMachine {
         changes: impl Iterator<Item = (Vec<u8>, T)>,
         mut decide: impl FnMut(&mut PartitionMachine, Vec<CommandItem<T>>) -> Result<(u64, RejectedItems), Fault>,
     ) -> Result<Reply, Fault> {
-        let admitted = match self.admit(request, to_items(changes), |item: &CommandItem<T>| item.key.clone())
-        {
+        let items = to_items(changes);
+        let item_count = items.len() as u64;
+        let admitted = match self.admit(request, items, |item: &CommandItem<T>| item.key.clone()) {
             Ok(admitted) => admitted,
             Err(rejection) => return Ok(Reply::Rejected(rejection)),
         };
@@ -147,6 +148,8 @@ impl PartitionMachine {
             rejected.extend(newly_rejected);
         }
         rejected.sort_unstable_by_key(|(position, _)| *position);
+        debug_assert_eq!(affected + rejected.len() as u64, item_count, "each record is written or rejected");
+        debug_assert!(rejected.is_sorted_by(|a, b| a.0 < b.0), "a record is rejected at most once");
         Ok(Reply::PerRecord { affected, inserted, log_index, rejected, unlisted: 0 })
     }
 
@@ -171,7 +174,8 @@ impl PartitionMachine {
         request: Option<RequestId>,
         repeated_items: &[(WindowId, Vec<CommandItem<T>>)],
     ) -> Result<(u64, RejectedItems), Rejection> {
-        let (mut written, mut rejected) = (0, Vec::new());
+        let mut written = 0;
+        let mut rejected = Vec::new();
         let Some(request) = request else { return Ok((0, rejected)) };
         let dedup = self.published_state.dedup.lock();
         for (window, items) in repeated_items {

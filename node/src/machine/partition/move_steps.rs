@@ -106,7 +106,8 @@ impl PartitionMachine {
             Err(rejection) => return Ok(Err(rejection)),
         };
         let ImportBatch { id, sequence, rows, deleted_keys, replies, cursor, rejections, .. } = import;
-        (incoming.sequence, incoming.cursor) = (sequence, cursor);
+        incoming.sequence = sequence;
+        incoming.cursor = cursor;
         let deleted_keys: Vec<Key> = deleted_keys.iter().filter_map(|key| Key::from_bytes(key)).collect();
         let received = self.store.upsert(index, rows)?.affected;
         incoming.rows += received;

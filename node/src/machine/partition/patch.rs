@@ -125,9 +125,8 @@ impl PartitionMachine {
                     );
                     continue;
                 };
-                let undecodable = |_| machine.undecodable_record(index, item.key());
                 if let Some(condition) = &condition
-                    && !condition.holds(&row).map_err(undecodable)?
+                    && !condition.holds(&row).map_err(|_| machine.undecodable_record(index, item.key()))?
                 {
                     rejected.push(item.refused(version, CONDITION_FAILED.to_owned()));
                     continue;
@@ -139,7 +138,8 @@ impl PartitionMachine {
                     changed.insert(item.key().to_vec(), row);
                     continue;
                 }
-                match apply_edit(row, options.change.as_ref(), edit, &spec).map_err(undecodable)? {
+                let edited = apply_edit(row, options.change.as_ref(), edit, &spec);
+                match edited.map_err(|_| machine.undecodable_record(index, item.key()))? {
                     Ok(row) => drop(changed.insert(item.key().to_vec(), row)),
                     Err(PatchError(reason)) => rejected.push(item.refused(version, truncate_reason(reason))),
                 }
@@ -182,7 +182,8 @@ impl PartitionMachine {
             changes.push((window, rows, rejected));
         }
         let log_index = if changes.is_empty() { admitted.repeated_at } else { index };
-        let (mut affected, mut rejected) = (admitted.repeated_count.affected, stored);
+        let mut affected = admitted.repeated_count.affected;
+        let mut rejected = stored;
         for (window, rows, newly_rejected) in changes {
             let written = self.write(index, rows)?;
             affected += written.affected;
@@ -296,7 +297,8 @@ impl PartitionMachine {
         spec: &CollectionSpec,
         bytes: &mut usize,
     ) -> Result<Option<(Vec<StoredRow>, RejectedRecords)>, Fault> {
-        let (mut rows, mut rejected) = (Vec::with_capacity(keys.len()), RejectedRecords::default());
+        let mut rows = Vec::with_capacity(keys.len());
+        let mut rejected = RejectedRecords::default();
         for key in keys.iter().map(Key::to_bytes) {
             let Some((version, row)) = find_row(view, &key)? else { continue };
             match apply_edit(row, None, edit, spec).map_err(|_| self.undecodable_record(index, &key))? {
@@ -356,14 +358,14 @@ impl PartitionMachine {
     ) -> Result<Vec<RejectedRecords>, Rejection> {
         let Some(request) = request else { return Ok(Vec::new()) };
         let dedup = self.published_state.dedup.lock();
-        let rejections_of = |window: &WindowId| {
+        let rejections = repeated.iter().map(|window| {
             let rejected = dedup.find_rejected_records(*window, request);
             let RejectedRecords { listed, unlisted } =
                 rejected.ok_or(Rejection::ResultForgotten { serial: request.serial })?;
             let own = listed.iter().filter(|record| dedup.window_id(&record.key) == *window);
             Ok(RejectedRecords { listed: own.cloned().collect(), unlisted: *unlisted })
-        };
-        repeated.iter().map(rejections_of).collect()
+        });
+        rejections.collect()
     }
 }
 

@@ -21,12 +21,11 @@ impl RecordCondition {
     /// Whether the row matches. Returns an error if its payload cannot be decoded.
     pub(super) fn holds(&self, row: &StoredRow) -> Result<bool, postcard::Error> {
         let key = Key::from_bytes(&row.key).ok_or(postcard::Error::DeserializeBadEncoding)?;
-        let has_vector = |column: &str| {
+        Ok(self.filter.matches_record(&key, &row.decode()?, &|column: &str| {
             let mut slots =
                 row.vectors.iter().filter_map(|vector| self.vector_slots.get(usize::from(vector.ordinal)));
             slots.any(|slot| slot.column == column)
-        };
-        Ok(self.filter.matches_record(&key, &row.decode()?, &has_vector))
+        }))
     }
 }
 

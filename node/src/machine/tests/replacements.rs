@@ -157,7 +157,8 @@ fn staged_records_are_bounded() {
         let row = StoredRow::from_domain(&record, &spec).unwrap();
         std::iter::repeat_n(row, 10).collect::<Vec<_>>()
     };
-    let (mut index, mut parts) = (2, 0);
+    let mut index = 2;
+    let mut parts = 0;
     let full = loop {
         match replica.apply(index, stage(A, parts + 1, large())) {
             Reply::Written { .. } => parts += 1,

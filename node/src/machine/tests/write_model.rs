@@ -84,9 +84,10 @@ impl WriteModel {
                             present.is_some_and(|present| present == *version)
                         }
                     };
-                    match is_met {
-                        true => self.put(index, row),
-                        false => rejected.push((position, present.unwrap_or(0))),
+                    if is_met {
+                        self.put(index, row);
+                    } else {
+                        rejected.push((position, present.unwrap_or(0)));
                     }
                 }
                 ((rows.len() - rejected.len()) as u64, rejected)
@@ -110,19 +111,24 @@ impl WriteModel {
                     let after = present.as_ref().filter(|_| is_applicable);
                     let after = after.and_then(|(_, payload, _)| edited(payload, &patch.edit));
                     match (present, after) {
-                        (Some(present), Some(after)) => (present.0, present.1) = (index, after),
+                        (Some(present), Some(after)) => {
+                            present.0 = index;
+                            present.1 = after;
+                        }
                         _ => rejected.push((position, version)),
                     }
                 }
                 ((patches.len() - rejected.len()) as u64, rejected)
             }
             ModelCommand::PatchEqual(n, edit) => {
-                let (mut patched, mut rejected) = (0, Vec::new());
+                let mut patched = 0;
+                let mut rejected = Vec::new();
                 let matching = self.0.values_mut().filter(|(_, payload, _)| is_number(payload, *n));
                 for (version, payload, _) in matching {
                     match edited(payload, edit) {
                         Some(after) => {
-                            (*version, *payload) = (index, after);
+                            *version = index;
+                            *payload = after;
                             patched += 1;
                         }
                         None => rejected.push((0, *version)),
@@ -275,7 +281,8 @@ impl TestReplica {
         let rows = flotilla_query::scan(&segments, None, &Default::default(), usize::MAX).unwrap().0;
         let decode = |(key, segment, row): flotilla_query::PageRow| {
             let segment = segments[segment];
-            let (payload, expires_at) = (segment.payload(row).unwrap(), segment.expires_at_ms(row).unwrap());
+            let payload = segment.payload(row).unwrap();
+            let expires_at = segment.expires_at_ms(row).unwrap();
             assert_eq!(segment.stored(row).unwrap().expires_at_ms(), expires_at);
             (key, (segment.version(row), payload, expires_at))
         };
@@ -349,11 +356,13 @@ fn random_command(rng: &mut TestRandom, model: &WriteModel) -> ModelCommand {
 
 #[test]
 fn random_writes_match_model_on_all_replicas() {
-    let (mut rejections, mut retries) = (0, 0);
+    let mut rejections = 0;
+    let mut retries = 0;
     for seed in 0..10 {
         let mut rng = TestRandom::new(seed);
-        let (mut model, mut log, mut requests) =
-            (WriteModel::default(), Vec::new(), Vec::<(ModelCommand, RequestId, ModelReply)>::new());
+        let mut model = WriteModel::default();
+        let mut log = Vec::new();
+        let mut requests = Vec::<(ModelCommand, RequestId, ModelReply)>::new();
         let mut replicas = [TestReplica::new(), TestReplica::new()];
         for index in 1..=120 {
             let repeated = (rng.one_in(5) && !requests.is_empty()).then(|| rng.below(requests.len()));

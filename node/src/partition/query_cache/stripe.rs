@@ -115,7 +115,9 @@ impl CacheStripe {
 
     /// Stores a result. Evicts other results to stay within `bytes_max`.
     pub fn insert(&mut self, mut entry: CacheEntry, bytes_max: u64) {
-        let (hash, bytes, partition) = (entry.key.hash, entry.bytes, entry.key.partition);
+        let hash = entry.key.hash;
+        let bytes = entry.bytes;
+        let partition = entry.key.partition;
         self.remove(hash);
         if bytes > bytes_max {
             return;

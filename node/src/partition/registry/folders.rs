@@ -47,22 +47,17 @@ impl ReplicaFolders {
     /// Reads the existing folders from the disk.
     pub fn new(partitions: PathBuf) -> ReplicaFolders {
         let tenants = partitions.with_file_name("tenants");
-        let (mut tenant_folders, mut interrupted) = (BTreeMap::new(), BTreeSet::new());
-        let mut list = |folder: &Path| {
-            let names = fs::read_dir(folder).unwrap_or_default();
-            let with_suffix = names.iter().filter(|name| name.contains('.'));
-            interrupted.extend(with_suffix.filter_map(|name| partition_of_name(name)));
-            names.iter().filter_map(|name| partition_of_name(name)).collect::<Vec<PartitionId>>()
-        };
-        list(&partitions);
+        let mut tenant_folders = BTreeMap::new();
+        let mut interrupted = BTreeSet::new();
+        list_partitions(&partitions, &mut interrupted);
         for tenant in fs::read_dir(&tenants).unwrap_or_default() {
             let tenant_folder = tenants.join(&tenant);
-            for id in list(&tenant_folder) {
+            for id in list_partitions(&tenant_folder, &mut interrupted) {
                 tenant_folders.insert(id, tenant_folder.join(id.to_string()));
             }
         }
-        let (tenant_folders, interrupted) = (RwLock::new(tenant_folders), RwLock::new(interrupted));
-        ReplicaFolders { partitions, tenants, tenant_folders, interrupted }
+        let interrupted = RwLock::new(interrupted);
+        ReplicaFolders { partitions, tenants, tenant_folders: RwLock::new(tenant_folders), interrupted }
     }
 
     pub fn of(&self, id: PartitionId) -> PathBuf {
@@ -90,13 +85,9 @@ impl ReplicaFolders {
     /// Whether the partition has a folder. Does not list the folders, because the start calls this for thousands of partitions.
     fn is_on_disk(&self, id: PartitionId) -> bool {
         let tenant_folder = self.tenant_folders.read().get(&id).cloned();
-        let exists = |folder: &Path| {
-            let exists = |path: &Path| fs::exists(path).unwrap_or(false);
-            exists(folder) || exists(&removal_name(folder))
-        };
         self.interrupted.read().contains(&id)
-            || tenant_folder.as_deref().is_some_and(exists)
-            || exists(&self.partitions.join(id.to_string()))
+            || tenant_folder.as_deref().is_some_and(exists_under_any_name)
+            || exists_under_any_name(&self.partitions.join(id.to_string()))
     }
 
     /// Returns the partitions that have a folder here, including folders with a suffix. After a power failure, such a folder
@@ -115,11 +106,23 @@ impl ReplicaFolders {
     }
 
     fn names(&self) -> Vec<String> {
-        let names = |folder: &Path| fs::read_dir(folder).unwrap_or_default();
-        let tenants = names(&self.tenants).into_iter().map(|tenant| self.tenants.join(tenant));
+        let tenants = fs::read_dir(&self.tenants).unwrap_or_default();
+        let tenants = tenants.into_iter().map(|tenant| self.tenants.join(tenant));
         let parents = [self.partitions.clone()].into_iter().chain(tenants);
-        parents.flat_map(|folder| names(&folder)).collect()
+        parents.flat_map(|folder| fs::read_dir(&folder).unwrap_or_default()).collect()
     }
+}
+
+fn exists_under_any_name(folder: &Path) -> bool {
+    fs::exists(folder).unwrap_or(false) || fs::exists(&removal_name(folder)).unwrap_or(false)
+}
+
+/// Returns the partitions in `folder`. Adds those whose name has a suffix to `interrupted`.
+fn list_partitions(folder: &Path, interrupted: &mut BTreeSet<PartitionId>) -> Vec<PartitionId> {
+    let names = fs::read_dir(folder).unwrap_or_default();
+    let with_suffix = names.iter().filter(|name| name.contains('.'));
+    interrupted.extend(with_suffix.filter_map(|name| partition_of_name(name)));
+    names.iter().filter_map(|name| partition_of_name(name)).collect()
 }
 
 #[cfg(test)]

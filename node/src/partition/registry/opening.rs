@@ -102,8 +102,10 @@ impl Registry {
             closed.placement
         };
         let start = self.start_mode(&placement, id);
-        let (replicas, folder) = (self.replicas.clone(), self.folder_of(id));
-        let (lanes, shared) = (self.lanes.clone(), self.shared.clone());
+        let replicas = self.replicas.clone();
+        let folder = self.folder_of(id);
+        let lanes = self.lanes.clone();
+        let shared = self.shared.clone();
         let peers = shared.home.peers.clone();
         let open = task::spawn(async move {
             let spec = Arc::new(placement.spec.clone());
@@ -181,9 +183,8 @@ impl Registry {
 
     /// Opens the closed replicas with data, a few at a time.
     pub async fn open_used(&self) {
-        let open = |id: PartitionId| async move { drop(self.open_on_use(id).await) };
         futures::stream::iter(self.closed_ids(|closed| !closed.is_unused))
-            .for_each_concurrent(CONCURRENT_OPENS_MAX, open)
+            .for_each_concurrent(CONCURRENT_OPENS_MAX, |id| async move { drop(self.open_on_use(id).await) })
             .await;
     }
 
@@ -218,7 +219,8 @@ impl Registry {
             }
             replicas.insert(id, ReplicaEntry::InTransition(closed));
         }
-        let (replicas, replica) = (self.replicas.clone(), replica.clone());
+        let replicas = self.replicas.clone();
+        let replica = replica.clone();
         // The work continues if the caller is canceled.
         drop(task::spawn(async move {
             replica.stop().await;
@@ -246,10 +248,9 @@ impl Registry {
 
     fn closed_ids(&self, is_wanted: impl Fn(&ClosedReplica) -> bool) -> Vec<PartitionId> {
         let replicas = self.replicas.read();
-        let is_wanted = |entry: &ReplicaEntry| match entry {
-            ReplicaEntry::Closed(closed) => is_wanted(closed),
-            _ => false,
-        };
-        replicas.iter().filter(|(_, entry)| is_wanted(entry)).map(|(id, _)| *id).collect()
+        let wanted = replicas
+            .iter()
+            .filter(|(_, entry)| matches!(entry, ReplicaEntry::Closed(closed) if is_wanted(closed)));
+        wanted.map(|(id, _)| *id).collect()
     }
 }

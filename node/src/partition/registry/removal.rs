@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::fs;
-use flotilla_model::ids::{NodeId, PartitionId};
+use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_proto::peer;
 use flotilla_raft::GroupStart;
@@ -35,29 +35,30 @@ impl Registry {
         local_ids.extend(self.folders.on_disk());
         let mut departing = Vec::new();
         for collection in &map.collections {
-            let is_departing = |partition: &&Partition| {
-                let is_on_other_nodes = || !partition.replica_nodes().any(|node| node == self.node);
+            let partitions = collection.partitions.iter().filter(|partition| {
                 local_ids.contains(&partition.id)
-                    && (self.is_quarantined(partition.id) || is_on_other_nodes())
-            };
-            let partitions = collection.partitions.iter().filter(is_departing);
+                    && (self.is_quarantined(partition.id)
+                        || !partition.replica_nodes().any(|node| node == self.node))
+            });
             departing.extend(partitions.map(|partition| (&**collection, partition)));
         }
         let some_remain = AtomicBool::new(false);
-        let remove = |(collection, partition)| {
-            let some_remain = &some_remain;
-            async move {
-                if !self.remove_if_departed(collection, partition).await {
-                    some_remain.store(true, Ordering::Relaxed);
+        futures::stream::iter(departing)
+            .for_each_concurrent(CONCURRENT_OPENS_MAX, |(collection, partition)| {
+                let some_remain = &some_remain;
+                async move {
+                    if !self.remove_if_departed(collection, partition).await {
+                        some_remain.store(true, Ordering::Relaxed);
+                    }
                 }
-            }
-        };
-        futures::stream::iter(departing).for_each_concurrent(CONCURRENT_OPENS_MAX, remove).await;
+            })
+            .await;
         !some_remain.into_inner()
     }
 
     async fn remove_if_departed(&self, collection: &CollectionPlacement, partition: &Partition) -> bool {
-        let (id, peers) = (partition.id, &self.shared.home.peers);
+        let id = partition.id;
+        let peers = &self.shared.home.peers;
         let open = || self.open(id, collection.id, Arc::new(collection.spec.clone()), GroupStart::Join);
         // A renamed folder can be removed in any case: the leader confirmed that before the rename.
         let folder_exists = fs::exists(&self.folder_of(id)).unwrap_or(true);
@@ -101,15 +102,15 @@ impl Registry {
 
 /// Returns whether the leader of the partition's group confirms that this node is not a member; `false` if no leader answers.
 async fn is_removed_from_group(peers: &Peers, partition: &Partition) -> bool {
-    let is_removed = |node: NodeId| async move {
+    let others = partition.replica_nodes().filter(|node| *node != peers.node());
+    let requests = others.map(|node| async move {
         let mut request = Request::new(peer::LeaveRequest { to: Some(peers.recipient(node, partition.id)) });
         request.set_timeout(RESPONSE_TIMEOUT);
         let mut client = peers.raft(node).ok()?;
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.leave(request)).await.ok()?;
         Some(response.ok()?.into_inner().is_out)
-    };
-    let others = partition.replica_nodes().filter(|node| *node != peers.node());
-    let mut responses: FuturesUnordered<_> = others.map(is_removed).collect();
+    });
+    let mut responses: FuturesUnordered<_> = requests.collect();
     while let Some(response) = responses.next().await {
         // Only the leader answers.
         if let Some(is_out) = response {

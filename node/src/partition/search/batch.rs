@@ -28,11 +28,13 @@ impl Replica {
     pub async fn search_batch(
         &self,
         searches: Vec<(Arc<PartitionSearch>, CacheKey)>,
-        terms: ReadTerms<'_>,
+        read_terms: ReadTerms<'_>,
     ) -> Result<Vec<PartitionSearchResult>, ApiError> {
         let started = clock::now();
-        let (read, spec) = (self.read_view(terms).await?, self.store.spec());
-        let (mut pass, mut sources) = (Vec::new(), Vec::with_capacity(searches.len()));
+        let read = self.read_view(read_terms).await?;
+        let spec = self.store.spec();
+        let mut pass = Vec::new();
+        let mut sources = Vec::with_capacity(searches.len());
         // Equal searches only wait for a computation as long as its caller holds a handle.
         let mut waiter_handles = Vec::new();
         for (search, cache_key) in searches {
@@ -57,7 +59,7 @@ impl Replica {
         }
         // The pass must end before the batch waits for other searches, because they may wait for it.
         let passed = &self.run_pass(pass, started).await?;
-        let resolve = |(view_search, source)| async move {
+        let results = sources.into_iter().map(|(view_search, source)| async move {
             let (answer, is_cached) = match source {
                 ResultSource::Pass(position) => (passed[position].clone(), false),
                 ResultSource::Cache(result) => (result, true),
@@ -70,8 +72,8 @@ impl Replica {
                 }
             };
             Ok(self.finish_search(view_search, answer, started, is_cached))
-        };
-        try_join_all(sources.into_iter().map(resolve)).await
+        });
+        try_join_all(results).await
     }
 
     /// Runs short searches of the same view, and passes their results to the cache. Each result reports an equal share of the time.
@@ -81,7 +83,7 @@ impl Replica {
         started: Instant,
     ) -> Result<Vec<Arc<SearchResult>>, ApiError> {
         let Some(first) = pass.first().map(|(first, _)| first.clone()) else { return Ok(Vec::new()) };
-        let run = move |cancelled: &dyn Fn() -> bool| {
+        let computed = self.compute_shared(Arc::default(), true, move |cancelled| {
             let compute_start = clock::now();
             let searches: Vec<&PartitionSearch> = pass.iter().map(|(running, _)| &*running.search).collect();
             let results = first.read.with_segments(|segments| {
@@ -97,8 +99,8 @@ impl Replica {
                 result
             });
             Ok(results.collect::<Vec<_>>())
-        };
-        let results = self.compute_shared(Arc::default(), true, run).await?;
+        });
+        let results = computed.await?;
         let is_cold = results.iter().any(|result| result.plan.micros > COLD_SEARCH_MICROS);
         self.is_cold.store(is_cold, Ordering::Relaxed);
         Ok(results)
@@ -118,7 +120,8 @@ mod tests {
         upsert(&replica, 0..20).await.unwrap();
         let searches =
             [("default", 3), ("default", 5), ("default", 3), ("other", 4)].map(|(vector, limit)| {
-                let (vector, query) = (vector.to_owned(), vec![1.0, 0.0]);
+                let vector = vector.to_owned();
+                let query = vec![1.0, 0.0];
                 let search = Arc::new(PartitionSearch { vector, query, limit, ef: 10, ..Default::default() });
                 (search.clone(), CacheKey::new(replica.id(), search, 100, replica.spec()))
             });

@@ -16,7 +16,9 @@ async fn writes_wait_for_index_backlog() {
     let node = ReplicaTestNode::open_with(dir.path(), 1, options).await;
     let replica = node.replica(1).await.unwrap();
     let builds = node.permits.hold_builds().await;
-    let (mut written, mut rejection, mut tries) = (0, None, 0..1_000);
+    let mut written = 0;
+    let mut rejection = None;
+    let mut tries = 0..1_000;
     while rejection.is_none() && written < 100 * BATCH && tries.next().is_some() {
         match upsert(&replica, written..written + BATCH).await {
             Ok(_) => written += BATCH,

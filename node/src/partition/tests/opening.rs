@@ -28,7 +28,8 @@ async fn unused_partitions_have_no_files_and_no_group() {
     assert!(serving(&node).is_empty() && node.lanes.groups().is_empty());
     assert!(!dir.path().join("partitions").exists());
     let (first, second) = tokio::join!(node.replica(2), node.replica(2));
-    let (first, second) = (first.unwrap(), second.unwrap());
+    let first = first.unwrap();
+    let second = second.unwrap();
     assert!(Arc::ptr_eq(&first, &second), "concurrent requests open the replica once");
     upsert(&first, 0..10).await.unwrap();
     assert_eq!(node.registry.unused(), [1, 3].map(PartitionId));

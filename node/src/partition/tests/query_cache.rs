@@ -47,7 +47,8 @@ async fn cached_result_contains_acknowledged_writes() {
     let replica = node.replica(1).await.unwrap();
     let acked = Arc::new(AtomicU64::new(0));
     let writer = {
-        let (replica, acked) = (replica.clone(), acked.clone());
+        let replica = replica.clone();
+        let acked = acked.clone();
         tokio::spawn(async move {
             for n in 0..WRITES {
                 // Writes some keys repeatedly, so that hits change and disappear.
@@ -64,9 +65,11 @@ async fn cached_result_contains_acknowledged_writes() {
         })
     };
     let searchers = (0..SEARCH_TASKS).map(|seed| {
-        let (replica, acked) = (replica.clone(), acked.clone());
+        let replica = replica.clone();
+        let acked = acked.clone();
         tokio::spawn(async move {
-            let (mut compared, mut n) = (0, seed);
+            let mut compared = 0;
+            let mut n = seed;
             while acked.load(std::sync::atomic::Ordering::SeqCst) == 0 || compared < 100 {
                 n = (n * 7 + 3) % SEARCHES;
                 let before = acked.load(std::sync::atomic::Ordering::SeqCst);
@@ -118,7 +121,7 @@ async fn identical_searches_are_computed_once() {
         };
         let first = spawn();
         let wait_for = |misses, shared| {
-            let (cache, before) = (node.query_cache.clone(), before);
+            let cache = node.query_cache.clone();
             eventually("searches share one computation", TEST_TIMEOUT, async move || {
                 let now = cache.stats();
                 (now.misses - before.misses == misses && now.shared - before.shared >= shared).then_some(())

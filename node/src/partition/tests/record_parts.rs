@@ -92,15 +92,17 @@ async fn hits_have_the_records_of_the_searched_state() {
     let node = ReplicaTestNode::open(dir.path(), 1).await;
     let replica = node.replica(1).await.unwrap();
     fill(&replica).await;
-    let (vector, query, limit) = ("default".to_owned(), vec![0.6, 0.8], RECORDS as usize);
+    let vector = "default".to_owned();
+    let query = vec![0.6, 0.8];
+    let limit = RECORDS as usize;
     let search = PartitionSearch { vector, query, limit, exact: true, ..PartitionSearch::default() };
     let found = replica.search(Arc::new(search), None, linearizable_terms()).await.unwrap();
     let keys: Vec<Key> = found.answer.hits.iter().map(|hit| hit.key.clone()).collect();
     assert_eq!(keys.len(), limit);
-    let terms = ReadTerms { at: found.view.at, ..linearizable_terms() };
+    let read_terms = ReadTerms { at: found.view.at, ..linearizable_terms() };
     let mut expected = Vec::new();
     for parts in selections().into_iter().skip(1) {
-        let (records, _) = replica.get(keys.clone(), parts.clone(), terms).await.unwrap();
+        let (records, _) = replica.get(keys.clone(), parts.clone(), read_terms).await.unwrap();
         expected.push((parts, records));
     }
 

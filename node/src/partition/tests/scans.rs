@@ -18,11 +18,11 @@ async fn scan_continues_in_the_state_before_a_replacement() {
     let node = ReplicaTestNode::open(dir.path(), 1).await;
     let replica = node.replica(1).await.unwrap();
     upsert(&replica, 0..10).await.unwrap();
-    let scan = async |after: Option<u64>, at: LogIndex, owned: &Ownership| {
+    let scan = async |after: Option<u64>, at: LogIndex, ownership: &Ownership| {
         let start = ScanStart::Key(KeyRange::after(after.map(Key::Number)));
         let parts = RecordParts::default();
         let query = ScanQuery { filter: None, start, limit: 6, parts, keep_view: true };
-        replica.scan(query, ReadTerms { at, fresh: FRESH, owned }).await.unwrap()
+        replica.scan(query, ReadTerms { at, fresh: FRESH, ownership }).await.unwrap()
     };
     let first = scan(None, 0, &all_keys()).await;
     assert_eq!((first.records.len(), first.has_more), (6, true));
@@ -33,18 +33,18 @@ async fn scan_continues_in_the_state_before_a_replacement() {
     replica.replace_stage(id, 1, &vec![record].into(), &all_keys()).await.unwrap();
     let committed = vec![CommittedReplacement { generation: 1, id, request: id, content_hash: 0 }];
     let replaces = Arc::new(Replacements { generation: 1, committed, open: Vec::new() });
-    let owned = Ownership { epoch: Epoch(2), replaces, ..all_keys() };
-    let applied = replica.replace_settle(id, &owned).await.unwrap().unwrap();
+    let ownership = Ownership { epoch: Epoch(2), replaces, ..all_keys() };
+    let applied = replica.replace_settle(id, &ownership).await.unwrap().unwrap();
     assert_eq!((applied.written, applied.removed), (1, 10));
 
-    let last = scan(Some(5), first.at, &owned).await;
+    let last = scan(Some(5), first.at, &ownership).await;
     assert_eq!((last.records.len(), last.has_more, last.at), (4, false, first.at));
-    let again = scan(Some(8), first.at, &owned).await;
+    let again = scan(Some(8), first.at, &ownership).await;
     assert_eq!((again.records.len(), again.at), (1, first.at), "the router returned a part of the page");
-    assert_eq!(scan(None, 0, &owned).await.records.len(), 1, "a new scan shows the new set");
+    assert_eq!(scan(None, 0, &ownership).await.records.len(), 1, "a new scan shows the new set");
 
     replica.drop_views(Duration::ZERO, true);
-    let newer = scan(Some(5), first.at, &owned).await;
+    let newer = scan(Some(5), first.at, &ownership).await;
     assert!(newer.at > first.at, "the log index reports the newer state");
     assert_eq!(newer.records.len(), 1);
     drop(replica);

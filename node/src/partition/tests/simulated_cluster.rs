@@ -65,7 +65,8 @@ struct OpenPartition {
 impl SimulatedPartition {
     fn new(id: u64, spec: &CollectionSpec, map: &PlacementMap) -> SimulatedPartition {
         let folder = tempfile::tempdir().unwrap();
-        let (spec, map, ownership) = (Arc::new(spec.clone()), map.clone(), OwnershipState::default());
+        let spec = Arc::new(spec.clone());
+        let map = map.clone();
         let mut partition = SimulatedPartition {
             id: PartitionId(id),
             spec,
@@ -73,7 +74,7 @@ impl SimulatedPartition {
             log: vec![],
             running: None,
             map,
-            ownership,
+            ownership: OwnershipState::default(),
         };
         partition.open();
         partition
@@ -83,7 +84,9 @@ impl SimulatedPartition {
         self.running = None;
         let options = Options { seal_rows: 25, graph_rows_min: 1_000, fan_in: 2, ..Options::default() };
         let (store, restored) = Store::open(self.folder.path(), self.spec.clone(), options).unwrap();
-        let (store, signals, from) = (Arc::new(store), WorkerSignals::default(), restored.applied);
+        let store = Arc::new(store);
+        let signals = WorkerSignals::default();
+        let from = restored.applied;
         let machine = PartitionMachine::new(COLLECTION, store.clone(), restored, signals.clone()).unwrap();
         self.running = Some(OpenPartition { machine, store, signals });
         for index in from + 1..=self.log.len() as u64 {
@@ -133,8 +136,8 @@ impl SimulatedPartition {
             self.map = newest.clone();
         }
         let placement = &self.map.collections[0];
-        let owned = Ownership::of(placement, self.id);
-        if placement.epoch > caller.epoch { Err(owned.stale()) } else { Ok(owned) }
+        let ownership = Ownership::of(placement, self.id);
+        if placement.epoch > caller.epoch { Err(ownership.stale()) } else { Ok(ownership) }
     }
 }
 
@@ -157,9 +160,10 @@ pub fn key(number: u64) -> Key {
 
 impl SimulatedCluster {
     pub fn new(seed: u64, is_range: bool) -> Arc<SimulatedCluster> {
-        let strategy = match is_range {
-            true => Slots::Range { splits: vec![key(20), key(50), key(80), key(30), key(60)] },
-            false => Slots::ConsistentHash,
+        let strategy = if is_range {
+            Slots::Range { splits: vec![key(20), key(50), key(80), key(30), key(60)] }
+        } else {
+            Slots::ConsistentHash
         };
         let strategy = match strategy {
             Slots::Range { mut splits } => {
@@ -236,7 +240,8 @@ impl SimulatedCluster {
         if chosen.is_empty() {
             chosen = vec![slots.iter().position(|owner| *owner == from).unwrap() as u16];
         }
-        let (from, to) = (PartitionId(u64::from(from) + 1), PartitionId(to + 1));
+        let from = PartitionId(u64::from(from) + 1);
+        let to = PartitionId(to + 1);
         self.change(|placement| placement.slot_move = Some(SlotMove { id, from, to, slots: chosen }));
     }
 
@@ -290,12 +295,13 @@ impl SimulatedCluster {
 
     /// Reads all records at one epoch with every kind of read. Returns early if a partition rejects the epoch as stale.
     fn read(&self) {
-        let (caller, newest) = (self.router_map(), self.map.lock().clone());
+        let caller = self.router_map();
+        let newest = self.map.lock().clone();
         let mut results = ReadResults::default();
         for index in 0..3 {
             let partition = &mut self.partitions.lock()[index];
-            let Ok(owned) = partition.owned(&caller, &newest) else { return };
-            if results.read(partition, &owned).is_none() {
+            let Ok(ownership) = partition.owned(&caller, &newest) else { return };
+            if results.read(partition, &ownership).is_none() {
                 return;
             }
         }
@@ -377,9 +383,9 @@ struct ReadResults {
 }
 
 impl ReadResults {
-    fn read(&mut self, partition: &mut SimulatedPartition, owned: &Ownership) -> Option<()> {
+    fn read(&mut self, partition: &mut SimulatedPartition, ownership: &Ownership) -> Option<()> {
         let view = partition.view();
-        let ownership_filter = partition.ownership.ownership_filter(&view, owned).ok()?;
+        let ownership_filter = partition.ownership.ownership_filter(&view, ownership).ok()?;
         let spec = partition.spec.clone();
         let filter = Filter::Range("n".into(), Bounds { lt: Some(Value::Int(500)), ..Bounds::default() });
         let filter = CompiledFilter::new(&filter, &spec).unwrap();
@@ -392,7 +398,8 @@ impl ReadResults {
             }
             self.counted += flotilla_query::count(segments, None)?;
             self.filtered += flotilla_query::count(segments, Some(&filter))?;
-            let (vector, query) = ("v".to_owned(), vec![0.0, 1.0]);
+            let vector = "v".to_owned();
+            let query = vec![0.0, 1.0];
             let search =
                 PartitionSearch { vector, query, limit: 1_000, exact: true, ..PartitionSearch::default() };
             let found = flotilla_query::search(segments, &spec, &search, &|| false)?.hits.into_iter();
@@ -400,8 +407,9 @@ impl ReadResults {
             Ok(())
         };
         KeyMask::apply(ownership_filter.as_deref(), &segments, read).unwrap();
-        let keys: Vec<Key> = (0..KEYS).map(key).filter(|key| owned.area.contains(&key.to_bytes())).collect();
-        let hidden = owned.hidden_keys(&view, &keys).ok()?;
+        let keys: Vec<Key> =
+            (0..KEYS).map(key).filter(|key| ownership.area.contains(&key.to_bytes())).collect();
+        let hidden = ownership.hidden_keys(&view, &keys).ok()?;
         let exists = |key: &Key| !hidden.contains(key) && view.find(key).unwrap().is_some();
         self.got.extend(keys.into_iter().filter(exists));
         Some(())

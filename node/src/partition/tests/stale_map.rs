@@ -34,7 +34,8 @@ async fn tenant_determines_the_folder_after_an_interrupted_removal() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("partitions/1.dropped")).unwrap();
     let node = ReplicaTestNode::empty(dir.path(), worker::Options::default());
-    let (class, isolation) = (TenantClass::Default, Isolation::Storage);
+    let class = TenantClass::Default;
+    let isolation = Isolation::Storage;
     let tenancy = Tenancy { tenant: "acme".into(), class, isolation, limits: class.limits(), is_full: false };
     let mut map = placement(1);
     map.collections[0].tenancy = Some(tenancy);

@@ -39,10 +39,10 @@ impl RequestRates {
         self.counts = counts;
         if seconds > 0.0 {
             let share = (seconds / RATE_SMOOTHING.as_secs_f64()).min(1.0);
-            let smooth = |(id, added): (PartitionId, u64)| {
+            let smoothed = added.into_iter().map(|(id, added)| {
                 (id, self.rates.get(&id).unwrap_or(&0.0) * (1.0 - share) + added as f64 / seconds * share)
-            };
-            self.rates = added.into_iter().map(smooth).collect();
+            });
+            self.rates = smoothed.collect();
         }
         self.rates.clone()
     }

@@ -57,9 +57,6 @@ fn raise_to(counter: &IntCounterVec, cache: &str, count: u64) {
 impl ResourceMetrics {
     /// Creates the collector; `None` if a metric name is invalid.
     pub fn new(registry: Arc<Registry>, lanes: Arc<Lanes>) -> Option<ResourceMetrics> {
-        let options = |name: &str, help: &str| Opts::new(format!("flotilla_{name}"), help);
-        let gauge = |name, help| IntGauge::with_opts(options(name, help)).ok();
-        let counter = |name, help| IntCounterVec::new(options(name, help), &["cache"]).ok();
         let help = "Memory in bytes by collection and purpose, without mapped files; an empty collection is the node itself";
         Some(ResourceMetrics {
             registry,
@@ -91,9 +88,12 @@ impl ResourceMetrics {
                 "disk_reserve_bytes",
                 "Free disk space in bytes below which writes are rejected",
             )?,
-            hits: counter("cache_hits_total", "Cache hits")?,
-            shared: counter("cache_shared_total", "Answers shared with an identical concurrent request")?,
-            misses: counter("cache_misses_total", "Cache misses")?,
+            hits: cache_counter("cache_hits_total", "Cache hits")?,
+            shared: cache_counter(
+                "cache_shared_total",
+                "Answers shared with an identical concurrent request",
+            )?,
+            misses: cache_counter("cache_misses_total", "Cache misses")?,
             cached: GaugeVec::new(options("cache_bytes", "Size of the cache in bytes"), &["cache"]).ok()?,
         })
     }
@@ -156,7 +156,8 @@ impl ResourceMetrics {
 
     fn read_usage(&self) {
         let resources = self.registry.resources();
-        let ((used, limit), disk) = (resources.memory(), resources.disk());
+        let (used, limit) = resources.memory();
+        let disk = resources.disk();
         self.pressure.set(resources.pressure());
         self.pressure_step.set(resources.pressure_step() as i64);
         self.usage.set(bytes(used));
@@ -182,4 +183,16 @@ impl ResourceMetrics {
         raise_to(&self.misses, VECTOR_CACHE, stats.misses);
         self.cached.with_label_values(&[VECTOR_CACHE]).set(stats.bytes as f64);
     }
+}
+
+fn options(name: &str, help: &str) -> Opts {
+    Opts::new(format!("flotilla_{name}"), help)
+}
+
+fn gauge(name: &str, help: &str) -> Option<IntGauge> {
+    IntGauge::with_opts(options(name, help)).ok()
+}
+
+fn cache_counter(name: &str, help: &str) -> Option<IntCounterVec> {
+    IntCounterVec::new(options(name, help), &["cache"]).ok()
 }

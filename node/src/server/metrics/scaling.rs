@@ -29,7 +29,6 @@ pub fn policy_failures() -> Option<IntCounter> {
 impl ScalingMetrics {
     /// Creates the collector; `None` if a metric name is invalid.
     pub fn new(meta: Arc<MetaGroup>, policy_failures: Option<IntCounter>) -> Option<ScalingMetrics> {
-        let options = |name: &str, help: &str| Opts::new(format!("flotilla_{name}"), help);
         let help = "Recommended number of shard nodes, by reason; exported by the leader of the meta group";
         let desired = IntGaugeVec::new(options("desired_shard_nodes", help), &["reason"]).ok()?;
         let help = "Minimum number of shard nodes without data loss, counted by ordinals";
@@ -58,4 +57,8 @@ impl ScalingMetrics {
         self.is_safe.set(scaling::is_scale_in_safe(&map).into());
         self.all().into_iter().flat_map(Collector::collect).collect()
     }
+}
+
+fn options(name: &str, help: &str) -> Opts {
+    Opts::new(format!("flotilla_{name}"), help)
 }

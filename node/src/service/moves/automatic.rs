@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_meta::catalogue::Change;
-use flotilla_meta::catalogue::moves::{Move, MoveKind, PlannedMove};
+use flotilla_meta::catalogue::moves::{MoveKind, PlannedMove};
 use flotilla_meta::plan::{Goal, PlanInput};
 use flotilla_meta::replication::{BALANCE_REASON, HEAL_REASON};
 use flotilla_meta::{plan, replication};
@@ -82,10 +82,12 @@ impl MovePlanner {
 
     /// Returns the partitions with queued or running moves of replicas.
     fn partitions_with_open_moves(&self) -> BTreeSet<PartitionId> {
-        let partition = |m: &Move| match m.planned.kind {
-            MoveKind::Replica { partition, .. } => Some(partition),
-            MoveKind::Slots { .. } => None,
-        };
-        self.meta.read_catalogue(|catalogue| catalogue.moves.open().filter_map(partition).collect())
+        self.meta.read_catalogue(|catalogue| {
+            let partitions = catalogue.moves.open().filter_map(|m| match m.planned.kind {
+                MoveKind::Replica { partition, .. } => Some(partition),
+                MoveKind::Slots { .. } => None,
+            });
+            partitions.collect()
+        })
     }
 }

@@ -47,7 +47,9 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
 
     async fn attempt(&self, placement: &CollectionPlacement, epoch: Epoch) -> Result<(), AttemptError> {
         let Some(slot_move) = &placement.slot_move else { return Ok(()) };
-        let (id, to, area) = (slot_move.id, slot_move.to, placement.moving_keys());
+        let id = slot_move.id;
+        let to = slot_move.to;
+        let area = placement.moving_keys();
         let begin =
             MoveStep::Begin { id, to, area: area.clone(), epoch, touched_max: self.limits.touched_max };
         let fence = flatten_step_result(self.source.step(begin).await)?;
@@ -117,13 +119,16 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
         let limits = self.mover.limits;
         loop {
             self.check_move()?;
-            let (view, area, start) = (self.mover.source.state(), self.area.clone(), after.take());
+            let view = self.mover.source.state();
+            let area = self.area.clone();
+            let start = after.take();
             let batch =
                 rows::run_on_cpu(move || rows::next_rows(&view, &area, start, limits.rows, limits.bytes))
                     .await?;
             scanned += batch.scanned;
             let cursor = batch.after.clone().map_or(ImportCursor::Tail(start_index), ImportCursor::Copy);
-            let (count, is_last) = (batch.rows.len() as u64, batch.after.is_none());
+            let count = batch.rows.len() as u64;
+            let is_last = batch.after.is_none();
             self.mover.context.wait_for_rate_limit(batch.rows.iter().map(StoredRow::size).sum()).await;
             self.import(ImportBatch { rows: batch.rows, cursor, ..ImportBatch::default() }).await?;
             let share = scanned as f64 / batch.live.max(1) as f64;
@@ -172,12 +177,14 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
     async fn send_round(&mut self, sent_index: LogIndex) -> Result<LogIndex, AttemptError> {
         // Get the view first: the published state then contains all keys touched up to its log index.
         let view = self.mover.source.state();
-        let (upto, limits) = (view.at, self.mover.limits);
+        let upto = view.at;
+        let limits = self.mover.limits;
         let mut after: Option<Vec<u8>> = None;
         loop {
             let keys = self.touched(sent_index, upto, after.take());
             let is_last = keys.len() < limits.rows;
-            let (state, batch_keys) = (view.clone(), keys.clone());
+            let state = view.clone();
+            let batch_keys = keys.clone();
             let (rows, deleted_keys, examined) =
                 rows::run_on_cpu(move || rows::rows_of_keys(&state, &batch_keys, limits.bytes)).await?;
             let is_last = is_last && examined == keys.len();

@@ -100,7 +100,9 @@ type CurrentRows = (Vec<StoredRow>, Vec<Vec<u8>>, usize);
 
 /// Returns the current rows of these keys, and the keys without a row. Stops at approximately `bytes_max` bytes.
 pub(super) fn rows_of_keys(view: &View, keys: &[Vec<u8>], bytes_max: usize) -> Result<CurrentRows, Fault> {
-    let (mut rows, mut missing, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut missing = Vec::new();
+    let mut bytes = 0;
     for (index, key) in keys.iter().enumerate() {
         if bytes >= bytes_max {
             return Ok((rows, missing, index));

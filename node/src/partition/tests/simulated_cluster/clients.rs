@@ -63,7 +63,8 @@ impl SimulatedCluster {
 
     /// Deletes expired records at one partition, like the worker of its leader.
     pub(super) fn expire(&self) {
-        let (index, now_ms) = (self.random_below(3) as usize, self.random_below(1_000));
+        let index = self.random_below(3) as usize;
+        let now_ms = self.random_below(1_000);
         let partition = &mut self.partitions.lock()[index];
         let Some(body) = expiry::expiry_command(&partition.running().store, now_ms, 4).unwrap() else {
             return;
@@ -148,12 +149,12 @@ impl SimulatedCluster {
                 Some(expect) => WriteOperation::UpsertIf(vec![expect; records.len()], records.into()),
             }
         };
-        let Ok(owned) = partition.owned(caller, &newest) else { return false };
-        if let Some(step) = pending_import_end(&partition.published_state().moves(), &owned) {
+        let Ok(ownership) = partition.owned(caller, &newest) else { return false };
+        if let Some(step) = pending_import_end(&partition.published_state().moves(), &ownership) {
             partition.propose(None, Operation::Move(step));
         }
         let moves = partition.published_state().moves();
-        let Ok(body) = admit(&partition.spec, &moves, &owned, write) else { return false };
+        let Ok(body) = admit(&partition.spec, &moves, &ownership, write) else { return false };
         match partition.propose(Some(pending.request), body) {
             Reply::Written { affected, .. } => {
                 self.update_model(pending, &is_owned, affected, &[]);
@@ -182,9 +183,10 @@ impl SimulatedCluster {
                 continue;
             }
             let present = model.contains_key(key).then_some(1);
-            match pending.expect.is_none_or(|expect| expect.holds(present)) {
-                true => drop(model.insert(key.clone(), *n)),
-                false => drop(pending.rejected.insert(key.clone())),
+            if pending.expect.is_none_or(|expect| expect.holds(present)) {
+                model.insert(key.clone(), *n);
+            } else {
+                pending.rejected.insert(key.clone());
             }
         }
         let total = pending.records.iter().filter(|(key, _)| is_owned(key)).count();
