@@ -2,7 +2,6 @@
 //! results.
 
 use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values};
-use flotilla_model::placement::Partition;
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire};
@@ -58,21 +57,21 @@ async fn attempt(
     aggregations: &[NamedAggregation],
 ) -> Result<v1::AggregateResponse, CallError> {
     let partitions = &context.placement.partitions;
-    let call_partition = |partition: &Partition| -> BoxFuture<'_, Result<PartitionResponse<_>, CallError>> {
-        context.call("aggregate", partition.id, |mut shard, call| {
-            let message = call.request(shard::AggregateRequest {
-                target: call.target(),
-                filter: request.filter.clone(),
-                aggregations: request.aggregations.clone(),
-                view: 0,
-            });
-            async move { shard.aggregate(message).await }
-        })
-    };
-    let results = context.gather(partitions.iter().map(call_partition).collect()).await?;
+    let calls =
+        partitions.iter().map(|partition| -> BoxFuture<'_, Result<PartitionResponse<_>, CallError>> {
+            context.call("aggregate", partition.id, |mut shard, call| {
+                let message = call.request(shard::AggregateRequest {
+                    target: call.target(),
+                    filter: request.filter.clone(),
+                    aggregations: request.aggregations.clone(),
+                    view: 0,
+                });
+                async move { shard.aggregate(message).await }
+            })
+        });
+    let results = context.gather(calls.collect()).await?;
     let mut coverage = CoverageBuilder::default();
     let mut merged = PartialResult::new(aggregations);
-    let invalid_result = |error| Status::from(ApiError::Internal(format!("{error}")));
     let mut slice = TimeSlice::start();
     for (partition, result) in partitions.iter().zip(results) {
         slice.yield_if_over().await;
@@ -89,6 +88,10 @@ async fn attempt(
     response.coverage =
         Some(v1::Coverage { warnings, ..context.router.finish_coverage("aggregate", coverage)? });
     Ok(response)
+}
+
+fn invalid_result(error: impl std::fmt::Display) -> Status {
+    Status::from(ApiError::Internal(format!("{error}")))
 }
 
 /// Describes the values of each field that are not part of its metrics.

@@ -48,9 +48,10 @@ pub(crate) async fn search_batch(
         let group: Vec<(usize, v1::SearchRequest)> = searches.by_ref().take(SEARCHES_PER_TASK).collect();
         let responses = run_searches(router.clone(), scope.clone(), group, deadline);
         // A new task would not belong to the trace of the call.
-        groups.push(match flotilla_trace::is_traced() {
-            true => Box::pin(responses),
-            false => Box::pin(run_on_task(responses)),
+        groups.push(if flotilla_trace::is_traced() {
+            Box::pin(responses)
+        } else {
+            Box::pin(run_on_task(responses))
         });
     }
     let responses: Vec<Vec<passed::SearchResponse>> =

@@ -30,23 +30,27 @@ pub(super) struct HighlightOptions {
 
 impl HighlightOptions {
     pub(super) fn new(request: &v1::Highlight) -> Result<HighlightOptions, Violation> {
-        let bounded = |name: &str, value: u32, default: u32, max: u32| match value {
-            0 => Ok(default as usize),
-            value if value <= max => Ok(value as usize),
-            value => Err(Violation::range(format!("highlight.{name}"), 1, max, value)),
-        };
-        let mark = |name: &str, text: &Option<String>, default: &str| {
-            let text = text.clone().unwrap_or_else(|| default.to_owned());
-            check_max(&format!("highlight.{name}"), "bytes", HIGHLIGHT_MARK_BYTES_MAX, text.len())?;
-            Ok::<_, Violation>(text)
-        };
         Ok(HighlightOptions {
             fragments: bounded("fragments", request.fragments, 1, HIGHLIGHT_FRAGMENTS_MAX)?,
             length: bounded("length", request.length, HIGHLIGHT_CHARS_DEFAULT, HIGHLIGHT_CHARS_MAX)?,
-            before: mark("before", &request.before, "<em>")?,
-            after: mark("after", &request.after, "</em>")?,
+            before: mark_or_default("before", &request.before, "<em>")?,
+            after: mark_or_default("after", &request.after, "</em>")?,
         })
     }
+}
+
+fn bounded(name: &str, value: u32, default: u32, max: u32) -> Result<usize, Violation> {
+    match value {
+        0 => Ok(default as usize),
+        value if value <= max => Ok(value as usize),
+        value => Err(Violation::range(format!("highlight.{name}"), 1, max, value)),
+    }
+}
+
+fn mark_or_default(name: &str, text: &Option<String>, default: &str) -> Result<String, Violation> {
+    let text = text.clone().unwrap_or_else(|| default.to_owned());
+    check_max(&format!("highlight.{name}"), "bytes", HIGHLIGHT_MARK_BYTES_MAX, text.len())?;
+    Ok(text)
 }
 
 /// Marks the words of one query.
@@ -76,6 +80,12 @@ struct Passage {
     text: usize,
     marks: Range<usize>,
     different: u32,
+}
+
+impl Passage {
+    fn overlaps(&self, other: &Passage) -> bool {
+        self.text == other.text && self.marks.start < other.marks.end && other.marks.start < self.marks.end
+    }
 }
 
 impl Highlighter {
@@ -112,12 +122,7 @@ impl Highlighter {
             if chosen.len() >= self.options.fragments {
                 break;
             }
-            let overlaps = |other: &Passage| {
-                other.text == passage.text
-                    && other.marks.start < passage.marks.end
-                    && passage.marks.start < other.marks.end
-            };
-            if !chosen.iter().any(overlaps) {
+            if !chosen.iter().any(|other| other.overlaps(&passage)) {
                 chosen.push(passage);
             }
         }
@@ -132,10 +137,9 @@ impl Highlighter {
     fn texts(&self, payload: &std::collections::BTreeMap<String, v1::Value>) -> Vec<String> {
         let mut texts = Vec::new();
         let searched = payload.iter().filter(|(name, _)| is_on_path(name, &self.path));
-        let decoded = |(name, value): (&String, &v1::Value)| {
-            Some((name.clone(), value_from_wire("payload", value.clone()).ok()?))
-        };
-        let searched: Payload = searched.filter_map(decoded).collect();
+        let searched: Payload = searched
+            .filter_map(|(name, value)| Some((name.clone(), value_from_wire("payload", value.clone()).ok()?)))
+            .collect();
         visit_values(&searched, &self.path, &mut |value| {
             if let Value::Text(text) = value {
                 texts.push(text.clone());
@@ -205,7 +209,7 @@ impl Highlighter {
 fn only_phrases(mut marks: Vec<Mark>, words: usize) -> Vec<Mark> {
     let found: Vec<(u32, u64)> = marks.iter().map(|mark| (mark.position, mark.bits)).collect();
     let ends: Vec<u32> = phrase_ends(&found, words).collect();
-    let is_in_phrase = |mark: &Mark| {
+    marks.retain(|mark| {
         let following = ends.get(ends.partition_point(|end| *end < mark.position)..).unwrap_or_default();
         // The number of phrase words from this one to the last.
         let distances = following.iter().map(|end| (end - mark.position) as usize);
@@ -213,8 +217,7 @@ fn only_phrases(mut marks: Vec<Mark>, words: usize) -> Vec<Mark> {
             let word = (words - 1 - distance) as u32;
             mark.bits.checked_shr(word).unwrap_or(0) & 1 == 1
         })
-    };
-    marks.retain(is_in_phrase);
+    });
     marks
 }
 
@@ -238,26 +241,28 @@ fn join_overlapping(marks: Vec<Mark>) -> Vec<Mark> {
 fn collect_passages(text: usize, marks: &[Mark], length: usize, passages: &mut Vec<Passage>) {
     let mut end = 0;
     let mut counts = [0_u32; 64];
-    let mut count = |bits: u64, up: bool| {
-        for (bit, count) in counts.iter_mut().enumerate() {
-            if bits >> bit & 1 == 1 {
-                *count = if up { *count + 1 } else { count.saturating_sub(1) };
-            }
-        }
-        counts.iter().filter(|count| **count > 0).count() as u32
-    };
     for (start, first) in marks.iter().enumerate() {
-        let mut different = count(0, true);
+        let mut different = count_clauses(&mut counts, 0, true);
         while let Some(next) = marks.get(end) {
             if end > start && next.chars.end - first.chars.start > length {
                 break;
             }
-            different = count(next.bits, true);
+            different = count_clauses(&mut counts, next.bits, true);
             end += 1;
         }
         passages.push(Passage { text, marks: start..end, different });
-        count(first.bits, false);
+        count_clauses(&mut counts, first.bits, false);
     }
+}
+
+/// Counts the clauses in `bits` up or down. Returns the number of clauses that occur afterwards.
+fn count_clauses(counts: &mut [u32; 64], bits: u64, up: bool) -> u32 {
+    for (bit, count) in counts.iter_mut().enumerate() {
+        if bits >> bit & 1 == 1 {
+            *count = if up { *count + 1 } else { count.saturating_sub(1) };
+        }
+    }
+    counts.iter().filter(|count| **count > 0).count() as u32
 }
 
 /// Returns the byte offset at most `chars` characters before `anchor`, moved to the right if it would split a word.
@@ -267,8 +272,7 @@ fn expand_left(text: &str, anchor: usize, chars: usize) -> usize {
         Some((start, _)) => start,
         None => return anchor,
     };
-    let ends_in_word = |before: &str| before.chars().next_back().is_some_and(|char| !char.is_whitespace());
-    if !before.get(..start).is_some_and(ends_in_word) {
+    if !before.get(..start).is_some_and(|skipped| skipped.ends_with(|char: char| !char.is_whitespace())) {
         return start;
     }
     let rest = before.get(start..).unwrap_or_default();

@@ -112,14 +112,16 @@ fn select_expansions<'a>(
     ranked.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(b.0)));
     let terms: BTreeSet<String> = clause.terms.iter().map(|(term, _)| term.clone()).collect();
     // The default analyzer does not change a term.
-    let (matching, analyzer) = match expansion.matches_forms() {
-        true => (&mut clause.forms, analyzer),
-        false => (&mut clause.terms, Analyzer::default()),
+    let (matching, analyzer) = if expansion.matches_forms() {
+        (&mut clause.forms, analyzer)
+    } else {
+        (&mut clause.terms, Analyzer::default())
     };
-    let is_new = |word: &str| !terms.contains(&analyzer.term_of_form(word));
-    let mut new_words = ranked.into_iter().map(|(word, _)| word).filter(|word| is_new(word));
-    let with_edits = |word: &str| Some((word.to_owned(), u32::from(expansion.edits_to(word)?)));
-    matching.extend(new_words.by_ref().take(max).filter_map(with_edits));
+    let mut new_words =
+        ranked.into_iter().map(|(word, _)| word).filter(|word| !terms.contains(&analyzer.term_of_form(word)));
+    for word in new_words.by_ref().take(max) {
+        matching.extend(expansion.edits_to(word).map(|edits| (word.to_owned(), u32::from(edits))));
+    }
     cut | new_words.next().is_some()
 }
 
