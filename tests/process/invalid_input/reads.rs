@@ -151,7 +151,7 @@ fn examples() -> Vec<InvalidCase> {
         ),
         invalid("1 and 100 examples", like(vec![one()], vec![one(); 100]), &["101 examples", "100"]),
         invalid("example and vector", both, &["recommend", "cannot be combined with vector"]),
-        invalid("unknown strategy", unknown, &["recommend.strategy", "0 to 1", "2147483647"]),
+        invalid("unknown strategy", unknown, &["recommend.strategy", "0 to 3", "2147483647"]),
         invalid(
             "example without a kind",
             like(vec![one(), v1::Example { kind: None }], vec![]),
