@@ -82,7 +82,7 @@ pub enum Operation {
     /// Searches the collection.
     Source(Source),
     /// Searches only the hits of the inputs that match the filter.
-    Rescore(Source, Option<Filter>),
+    Rescore(Source, Option<Arc<Filter>>),
     /// Adds up the contributions of the inputs.
     Fuse(Fusion),
     /// Computes new scores.

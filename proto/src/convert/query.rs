@@ -223,7 +223,8 @@ impl<'a> QueryReader<'a> {
             }
             Kind::Source(source) => Operation::Source(self.source(Some(source), path, "source")?),
             Kind::Rescore(rescore) => {
-                let filter = rescore.filter.as_ref().map(|filter| self.filter(filter)).transpose();
+                let filter =
+                    rescore.filter.as_ref().map(|filter| self.filter(filter).map(Arc::new)).transpose();
                 let filter = filter.map_err(|violation| violation.with_prefix("rescore"))?;
                 Operation::Rescore(self.source(rescore.by.as_ref(), path, "rescore.by")?, filter)
             }

@@ -34,7 +34,7 @@ fn stage_filter<'a>(
     });
     conditions.extend(stage.filters[inherited..].iter().map(|filter| Filter::clone(filter)));
     match &stage.operation {
-        Operation::Rescore(_, filter) => conditions.extend(filter.clone()),
+        Operation::Rescore(_, filter) => conditions.extend(filter.as_deref().cloned()),
         Operation::Diversify(diversity) => conditions.push(Filter::HasVector(diversity.vector_name.clone())),
         Operation::Source(_) | Operation::Fuse(_) | Operation::Formula(_) => {}
     }

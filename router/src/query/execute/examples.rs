@@ -8,7 +8,7 @@ use flotilla_model::query::{Candidate, Effort, ScanOrder, VectorField};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{VectorForm, check_max};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::convert::{filter_to_wire, key_to_wire};
+use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::shard;
 use tonic::Status;
 
@@ -155,7 +155,7 @@ async fn scan_with_vector(
 ) -> Result<Vec<Candidate>, Interruption> {
     let conditions =
         [Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))];
-    scope.filters.extend(conditions.iter().map(filter_to_wire));
+    scope.filters.extend(conditions.map(Into::into));
     let records = scan::first_records(execution, &ScanOrder::default(), &scope, count).await?;
     Ok(records.into_iter().map(|record| Candidate { score: 0.0, ..record }).collect())
 }

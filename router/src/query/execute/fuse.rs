@@ -89,10 +89,7 @@ impl<'a> FusedRanking<'a> {
             let own_filters = &input.filters[self.stage.filters.len()..];
             for hits in unscored(lists, index).chunks(LIMIT_MAX as usize) {
                 let mut search = search.clone();
-                search.set_scope(
-                    RecordScope::matching(own_filters.iter().map(|filter| &**filter))
-                        .among(hits.iter().copied()),
-                );
+                search.set_scope(RecordScope::matching(own_filters).among(hits.iter().copied()));
                 search.set_limit(hits.len());
                 scored[index].extend(node_search::search(execution, &search).await?);
             }

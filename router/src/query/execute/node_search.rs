@@ -25,15 +25,15 @@ const HITS_PER_CALL_MAX: usize = 2 * LIMIT_MAX as usize;
 /// The records that a search or a scan considers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecordScope {
-    /// Conditions that all hold.
-    pub(super) filters: Vec<v1::Filter>,
+    /// Conditions that all hold. They can be large, so only the requests to the nodes contain copies.
+    pub(super) filters: Vec<Arc<Filter>>,
     /// Only these records, by partition. `None`: all records.
     keys: Option<Arc<BTreeMap<usize, Vec<v1::Key>>>>,
 }
 
 impl RecordScope {
-    pub(super) fn matching<'a>(filters: impl IntoIterator<Item = &'a Filter>) -> RecordScope {
-        RecordScope { filters: filters.into_iter().map(filter_to_wire).collect(), keys: None }
+    pub(super) fn matching(filters: &[Arc<Filter>]) -> RecordScope {
+        RecordScope { filters: filters.to_vec(), keys: None }
     }
 
     /// Restricts the scope to the records of these hits.
@@ -61,7 +61,7 @@ impl RecordScope {
     /// Returns the filter for a partition.
     pub(super) fn filter_for(&self, partition: usize) -> Option<v1::Filter> {
         use v1::filter::{Keys, Kind};
-        let mut filters = self.filters.clone();
+        let mut filters: Vec<v1::Filter> = self.filters.iter().map(|filter| filter_to_wire(filter)).collect();
         if let Some(keys) = &self.keys {
             let chunks = keys.get(&partition).into_iter().flat_map(|keys| keys.chunks(FILTER_VALUES_MAX));
             let lists =

@@ -66,14 +66,14 @@ pub(super) async fn scope_of<'a>(
         // The hits of the inputs match the filters of the stage.
         Operation::Rescore(_, filter) => {
             let lists = Box::pin(input_hits(execution, stage)).await?;
-            Ok(RecordScope::matching(filter).among(lists.iter().flatten()))
+            Ok(RecordScope::matching(filter.as_slice()).among(lists.iter().flatten()))
         }
         _ => Ok(filtered_scope(stage)),
     }
 }
 
 pub(super) fn filtered_scope(stage: &Stage) -> RecordScope {
-    RecordScope::matching(stage.filters.iter().map(|filter| &**filter))
+    RecordScope::matching(&stage.filters)
 }
 
 /// Whether the nodes can compute the hits of a source with one search.
@@ -176,10 +176,9 @@ async fn run_inputs<'a>(
             continue;
         }
         let lists = node_search::search_all(execution, &batch).await?;
-        for (hits, mut search) in lists.into_iter().zip(batch) {
+        for (hits, search) in lists.into_iter().zip(batch) {
             execution.add_stage(stage.inputs[found.len()].kind(), started, hits.len());
-            // The filters can be large, and only the fusion needs the search again.
-            search.scope = RecordScope::default();
+
             searches.push(Some(search));
             found.push(hits);
         }

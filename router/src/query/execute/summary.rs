@@ -39,7 +39,7 @@ pub(super) async fn add(
     if aggregates_hits && !requested.with_total {
         return Ok(());
     }
-    let scope = RecordScope::matching([&find_matches(execution).await?]);
+    let scope = RecordScope::matching(&[find_matches(execution).await?.into()]);
     let count = if aggregates_hits || requested.aggregations.is_empty() {
         // A node needs at least one aggregation.
         let kind = Some(v1::aggregation::Kind::Metric(v1::aggregation::Metric::Count.into()));
