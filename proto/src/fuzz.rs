@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     #[ignore = "writes the corpus anew"]
-    fn seeds_of_filter_text() {
+    fn manual_seeds_of_filter_text() {
         for (n, text) in [
             r#"power_state = "on" and cpu >= 8 and name ~ "web*""#,
             "not (a != -1.5e3 or `b c`.0 not in (1, 'x', true)) and 8 <= cpu < 64 and load between 0 and 1",
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     #[ignore = "writes the corpus anew"]
-    fn seeds() {
+    fn manual_seeds() {
         let vector = [("v".to_owned(), v1::Vector { values: vec![0.6, 0.8], ..Default::default() })];
         let [full, lists, _] = samples();
         let mut records = [record_to_wire(full), record_to_wire(lists)];

@@ -17,7 +17,7 @@ mod tests {
 
     #[test]
     #[ignore = "rewrites the corpus"]
-    fn seeds() {
+    fn manual_seeds() {
         for (name, key) in [("empty", ""), ("one", "k"), ("two", "ké"), ("long", &"key".repeat(400))] {
             store_input("scan_token", &format!("seed-key-{name}"), format!("k{key}").as_bytes());
             store_input(

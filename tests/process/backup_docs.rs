@@ -5,6 +5,7 @@ use crate::quick_start::{blocks, run_shell_blocks};
 const PAGE: &str = include_str!("../../docs/src/backup.md");
 
 #[test]
+#[ignore = "slow"]
 fn backup_walkthrough_works_as_written() {
     let (walkthrough, _) = PAGE.split_once("\n## Contents of a backup").unwrap();
     let output = run_shell_blocks(walkthrough);

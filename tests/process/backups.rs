@@ -166,6 +166,7 @@ async fn start(parent: &Path, name: &str, settings: &str) -> (Server, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn restore_has_the_same_records_in_any_shape() {
     let dir = crate::folder();
     let (server, client) = start(dir.path(), "source", "").await;
@@ -308,6 +309,7 @@ async fn backups_share_their_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn markers_restore_points_in_time() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());

@@ -104,6 +104,7 @@ async fn fill(client: &Api) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn node_with_lost_folder_never_creates_a_second_cluster() {
     let release = Release::new();
     // All folders are new. The other nodes wait for the first one.
@@ -163,6 +164,7 @@ async fn node_with_lost_folder_never_creates_a_second_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn all_nodes_can_change_their_addresses_at_once() {
     let mut release = Release::new();
     let mut shards = [0, 1, 2].map(|index| release.start_shard(index));
@@ -192,6 +194,7 @@ async fn all_nodes_can_change_their_addresses_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn node_with_lost_folder_joins_again_with_the_same_command() {
     let release = Release { has_ordinals: false, ..Release::new() };
     let [mut first, mut second, mut third] = [0, 1, 2].map(|index| release.start_shard(index));
@@ -256,6 +259,7 @@ async fn router_follows_no_cluster_if_its_nodes_belong_to_different_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn second_cluster_is_not_ready_once_the_other_nodes_return() {
     let release = Release { has_ordinals: false, ..Release::new() };
     let mut shards = [0, 1, 2].map(|index| release.start_shard(index));
@@ -292,6 +296,7 @@ async fn second_cluster_is_not_ready_once_the_other_nodes_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn router_does_not_use_the_map_of_a_restarted_node_without_a_quorum() {
     let release = Release::new();
     let mut shards = [0, 1, 2].map(|index| release.start_shard(index));

@@ -45,6 +45,7 @@ fn send_and_leave(server: &Server, path: &str, body: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 #[cfg(target_os = "linux")]
 fn long_requests_end_with_their_timeout_or_their_client() {
     let dir = crate::folder();

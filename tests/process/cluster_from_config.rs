@@ -75,6 +75,7 @@ fn address_in(line: &str) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_config_file_starts_a_cluster() {
     let config = SharedConfig::new();
     // The other shard nodes wait for the first one.

@@ -75,6 +75,7 @@ fn index_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn graph_reaches_the_target_recall_despite_offsets() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), dir.path(), &[]).unwrap();
@@ -86,6 +87,7 @@ async fn graph_reaches_the_target_recall_despite_offsets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clusters_survive_a_crash_and_a_damaged_file() {
     let dir = crate::folder();
     let settings = dir.path().join("flotilla.yaml");

@@ -52,6 +52,7 @@ fn help_lists_every_command_with_examples() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn demo_shows_all_steps() {
     let output = run_ok(&["demo", "--rows", "2000"]);
     let lower = output.to_lowercase();

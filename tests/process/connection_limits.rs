@@ -271,6 +271,7 @@ fn start_attack(attack: &str, server: &Server) -> JoinSet<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn server_stays_available_under_attack() {
     let dir = crate::folder();
     let args = ["--config", &write_settings(dir.path(), &short_timeouts(CONNECTIONS_MAX))];
@@ -325,6 +326,7 @@ async fn server_stays_available_under_attack() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn ten_thousand_idle_connections_use_little_memory() {
     let dir = crate::folder();
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap();

@@ -49,6 +49,7 @@ async fn check(client: &Api, collection: &str, is_live: impl Fn(u64) -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn equal_vectors_do_not_hide_other_records() {
     let dir = crate::folder();
     let settings = dir.path().join("flotilla.yaml");

@@ -15,6 +15,7 @@ const GROUPS: &str = "groups";
 const KILLS: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn history_is_consistent_across_kills() {
     let seed = Seed::for_test("history::");
     let dir = crate::folder();

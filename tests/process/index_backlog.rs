@@ -21,6 +21,7 @@ const QUERIES: u64 = 40;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn slow_indexing_throttles_import() {
     let dir = crate::folder();
     let settings = dir.path().join("flotilla.yaml");

@@ -35,6 +35,7 @@ const WRITE_MS: std::ops::Range<u64> = 60..900;
 const RECOVERY_MS: std::ops::Range<u64> = 5..400;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn acknowledged_writes_survive_kills() {
     let seed = Seed::for_test("kill9::");
     let kills = std::env::var("FLOTILLA_TEST_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(20);
@@ -81,6 +82,7 @@ async fn acknowledged_writes_survive_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn adding_partitions_survives_kills() {
     let seed = Seed::for_test("kill9::adding");
     let kills = std::env::var("FLOTILLA_TEST_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(8);

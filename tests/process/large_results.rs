@@ -67,6 +67,7 @@ fn aggregation_over_lists_stops_at_its_memory_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batches_of_nested_payloads_are_written_and_merged() {
     let dir = crate::folder();
     let (server, rest) = start(&dir);

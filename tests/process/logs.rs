@@ -64,6 +64,7 @@ async fn fill(client: &Api) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn slow_queries_are_logged_with_filter_and_plan() {
     let dir = crate::folder();
     let server = start(dir.path(), "log:\n  format: json\n  slow_ms: 1\n");

@@ -75,6 +75,7 @@ fn write(path: &Path, compression: Compression) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn types_and_compressions_of_other_programs_are_read() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();

@@ -94,6 +94,7 @@ async fn wait_until_reclaimed(data: &Path, live_bytes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn dead_data_of_an_earlier_process_is_reclaimed() {
     let dir = crate::folder();
     let data = dir.path().join("data");
@@ -149,6 +150,7 @@ async fn dropped_vector_is_reclaimed_without_further_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn deletes_free_a_full_disk() {
     let disk = match Disk::new(96) {
         Ok(disk) => disk,
@@ -244,6 +246,7 @@ async fn backup_of_an_emptied_collection_contains_no_payloads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn all_replicas_reclaim_and_compact() {
     let _lock = crate::cluster::lock_cluster().await;
     let options = ClusterOptions { settings: SETTINGS, ..ClusterOptions::with_members(3, 0, 1) };

@@ -66,6 +66,7 @@ async fn long_errors_fit_into_the_trailers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn failures_of_nodes_are_explained() {
     let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
@@ -200,6 +201,7 @@ async fn failures_of_nodes_are_explained() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn removed_node_stops_with_one_sentence() {
     let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(2, 0, 1)).await.unwrap();
@@ -220,6 +222,7 @@ async fn removed_node_stops_with_one_sentence() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn running_read_replica_stops_after_its_removal() {
     let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 1, 1)).await.unwrap();

@@ -267,6 +267,7 @@ async fn interrupted_replacement_has_no_effect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn replacements_and_growth_do_not_block_each_other() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
@@ -305,6 +306,7 @@ async fn replacements_and_growth_do_not_block_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn scan_pages_show_one_state_despite_writes() {
     let dir = crate::folder();
     let data = dir.path().join("data");
@@ -365,6 +367,7 @@ fn first_page() -> v1::ScanRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn scan_pages_show_the_set_before_a_replacement() {
     let dir = crate::folder();
     let data = dir.path().join("data");

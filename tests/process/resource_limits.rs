@@ -107,6 +107,7 @@ async fn wait_until_writable(client: &Api, from: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn low_memory_refuses_writes_temporarily() {
     let dir = crate::folder();
     let group = MemoryGroup::new()
@@ -139,6 +140,7 @@ async fn low_memory_refuses_writes_temporarily() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn low_disk_space_refuses_writes_temporarily() {
     let disk = match Disk::new(DISK_MIB) {
         Ok(disk) => disk,
@@ -180,6 +182,7 @@ async fn low_disk_space_refuses_writes_temporarily() {
 
 /// While records are written, the memory accounting explains most of the growth of the process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn memory_accounting_matches_process_growth() {
     // `FLOTILLA_TEST_GROWTH`, or enough data to make the memory that the process releases after its start negligible.
     let growth = std::env::var("FLOTILLA_TEST_GROWTH").unwrap_or_else(|_| "20000x1024".to_owned());

@@ -115,6 +115,7 @@ pub(crate) fn copy_folder(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn restart_preserves_all_answers() {
     let dir = crate::folder();
     let settings = crate::small_settings(dir.path());
@@ -161,6 +162,7 @@ async fn restart_preserves_all_answers() {
 
 /// Graph search returns nearly the same hits as exact search, with and without a filter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn graph_search_agrees_with_exact_search() {
     let dir = crate::folder();
     let settings = crate::small_settings(dir.path());
@@ -193,6 +195,7 @@ async fn graph_search_agrees_with_exact_search() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn drain_completes_running_requests() {
     let dir = crate::folder();
     let data = dir.path().join("data");

@@ -324,6 +324,21 @@ fn product_code_does_not_panic() {
     assert_no_findings(findings, "unwrap, expect, panic and unreachable outside tests");
 }
 
+/// `.ci/run` includes the ignored tests, except those with the prefix `manual_`.
+#[test]
+fn ignored_tests_are_slow_or_manual() {
+    let mut findings = Vec::new();
+    for File { path, text, .. } in tree().rust() {
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        for pair in lines.windows(2).filter(|pair| pair[0].starts_with("#[ignore")) {
+            if (pair[0] == r#"#[ignore = "slow"]"#) == pair[1].contains("fn manual_") {
+                findings.push(format!("{path}: {}", pair[1]));
+            }
+        }
+    }
+    assert_no_findings(findings, "ignored tests must be slow, or have the prefix `manual_`");
+}
+
 /// Maximum number of external crates in the default build. Each crate increases the build time.
 const EXTERNAL_CRATES_MAX: usize = 357;
 

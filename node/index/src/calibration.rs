@@ -290,6 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn effort_reaches_target_recall() {
         // With as many clusters as rows, the vectors are spread uniformly.
         for (clusters, params) in [

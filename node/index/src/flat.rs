@@ -226,6 +226,7 @@ mod tests {
     use crate::{Bitset, conformance};
 
     #[test]
+    #[ignore = "slow"]
     fn passes_conformance_suite() {
         conformance::check_all::<FlatIndex>(&(), true);
     }

@@ -376,6 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn passes_conformance_suite() {
         conformance::check_all::<Lsh>(&LshBuildParams::default(), false);
     }

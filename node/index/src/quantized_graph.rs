@@ -216,11 +216,13 @@ mod tests {
     use crate::{AnyIndex, Bitset, RowFilter, conformance, test_vectors};
 
     #[test]
+    #[ignore = "slow"]
     fn passes_conformance_suite() {
         conformance::check_all::<QuantizedGraph>(&GraphBuildParams::default(), false);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn product_codes_pass_conformance_suite() {
         conformance::check_all::<QuantizedGraph>(
             &GraphBuildParams { quantization: Quantization::Product, ..GraphBuildParams::default() },
@@ -264,6 +266,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn codes_have_high_recall() {
         for params in coded_params() {
             let (sample, index) = build_index(params);
@@ -330,6 +333,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn rerank_count_is_respected() {
         for params in coded_params() {
             let [few, some, many] =

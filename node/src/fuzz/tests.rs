@@ -51,7 +51,7 @@ fn replay_snapshot_corpus() {
 
 #[test]
 #[ignore = "rewrites the seed files of all corpora"]
-fn seeds() {
+fn manual_seeds() {
     store_input("log_record", "seed-entry", &flotilla_log::fuzz::record_sample());
     for (n, bytes) in flotilla_log::fuzz::scripts().iter().enumerate() {
         store_input("log_recovery", &format!("seed-{n}"), bytes);

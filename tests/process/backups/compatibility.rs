@@ -46,7 +46,7 @@ async fn folders_and_backups_of_all_releases_are_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes the fixtures of a release"]
-async fn write_fixtures() {
+async fn manual_write_fixtures() {
     let dir = crate::folder();
     let target = fixtures().join(env!("CARGO_PKG_VERSION"));
     assert!(!target.exists(), "{} is written once and kept", target.display());

@@ -31,6 +31,7 @@ async fn assert_fails_clearly(mut command: Service) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn interrupted_backups_and_restores_continue() {
     let dir = crate::folder();
     let (server, client) = start(dir.path(), "data", "").await;

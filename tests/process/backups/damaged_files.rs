@@ -31,6 +31,7 @@ async fn wait_for_graph(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_indexes_are_repaired_and_damaged_records_are_reported() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());

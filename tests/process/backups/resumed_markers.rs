@@ -8,6 +8,7 @@ async fn wait_for_backups(repository: &TestRepository, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn markers_continue_after_a_restart_without_a_backup() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
@@ -39,6 +40,7 @@ async fn markers_continue_after_a_restart_without_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn older_copy_of_the_folder_gets_a_new_backup() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
@@ -67,6 +69,7 @@ async fn older_copy_of_the_folder_gets_a_new_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn collection_that_is_restored_twice_has_no_former_records() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
@@ -88,6 +91,7 @@ async fn collection_that_is_restored_twice_has_no_former_records() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn manual_backup_repairs_a_chain_with_a_missing_page() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());

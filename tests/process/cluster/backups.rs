@@ -12,6 +12,7 @@ use crate::backups::damaged_files::{damage, verify_deep};
 use crate::backups::{TestRepository, records};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn cut_keeps_the_order_of_writes_across_partitions() {
     let mut test = ClusterTest::start("cluster::backups::cut", ClusterOptions::with_members(3, 1, 1)).await;
     let dir = crate::folder();
@@ -77,6 +78,7 @@ async fn cut_keeps_the_order_of_writes_across_partitions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn schedule_runs_once_per_cluster_on_the_leader() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
@@ -114,6 +116,7 @@ async fn schedule_runs_once_per_cluster_on_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn markers_continue_when_each_node_is_killed_in_turn() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
@@ -154,6 +157,7 @@ async fn markers_continue_when_each_node_is_killed_in_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn collection_without_a_leader_does_not_stop_the_others() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
@@ -210,6 +214,7 @@ async fn collection_without_a_leader_does_not_stop_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn deep_verification_rebuilds_a_replica_with_damaged_records() {
     let options =
         ClusterOptions { settings: "storage:\n  seal_rows: 200\n", ..ClusterOptions::with_members(3, 0, 1) };

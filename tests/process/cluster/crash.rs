@@ -14,6 +14,7 @@ use super::{COLLECTION, ClusterTest, assert_duration, assert_no_failures, rounds
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_dead_node_causes_no_errors() {
     let mut test =
         ClusterTest::start("cluster::crash::one_dead", ClusterOptions::with_members(3, 1, 2)).await;
@@ -55,6 +56,7 @@ async fn wait_for_replicas(test: &ClusterTest) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leaders_fail_over_under_load() {
     let mut test = ClusterTest::start("cluster::crash::leaders", ClusterOptions::with_members(3, 0, 2)).await;
     let load = test.load().await;
@@ -75,6 +77,7 @@ async fn leaders_fail_over_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn created_collection_survives_node_crash() {
     let mut test = ClusterTest::start("cluster::crash::created", ClusterOptions::with_members(3, 0, 2)).await;
     let leader = test.cluster.leaders().await.get(&META_GROUP.0).copied();
@@ -97,6 +100,7 @@ async fn created_collection_survives_node_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn router_crash_fails_only_running_calls() {
     let mut test = ClusterTest::start("cluster::crash::router", ClusterOptions::with_members(3, 0, 2)).await;
     let load = test.load().await;
@@ -112,6 +116,7 @@ async fn router_crash_fails_only_running_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn all_nodes_killed_lose_nothing() {
     let mut test = ClusterTest::start("cluster::crash::all", ClusterOptions::with_members(3, 1, 2)).await;
     test.work.deadline = Duration::from_secs(2);

@@ -85,6 +85,7 @@ fn is_orphaned(log: &str, path: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_node_is_repaired_from_other_replicas() {
     let options = ClusterOptions { settings: SETTINGS, ..ClusterOptions::with_members(3, 0, 2) };
     let mut test = ClusterTest::start("cluster::damage::", options).await;

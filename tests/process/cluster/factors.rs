@@ -16,6 +16,7 @@ async fn write(client: &Api, name: &str, first: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn collection_has_requested_number_of_replicas() {
     let mut test = ClusterTest::start("cluster::factors::", ClusterOptions::with_members(5, 0, 1)).await;
     let client = test.cluster.client().await.unwrap();

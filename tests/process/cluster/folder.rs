@@ -13,6 +13,7 @@ use flotilla_tests::wait::eventually;
 use super::{COLLECTION, ClusterTest, PARTITIONS, PROGRESS_TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn embedded_folder_becomes_first_cluster_node() {
     let dir = crate::folder();
     let data = dir.path().join("data");

@@ -37,6 +37,7 @@ async fn replace_with_retries(api: &Api, generation: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn replacement_stays_atomic_during_node_crash() {
     let mut test = ClusterTest::start("cluster::generations::", ClusterOptions::with_members(3, 0, 2)).await;
     test.create(spec()).await;

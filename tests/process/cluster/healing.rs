@@ -62,6 +62,7 @@ fn have_replicas(partitions: &[v1::Partition], count: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn silent_nodes_lose_their_replicas() {
     let options = ClusterOptions {
         settings: "cluster: {heal_after_seconds: 4}",
@@ -90,6 +91,7 @@ async fn silent_nodes_lose_their_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn new_nodes_receive_replicas_and_the_replication_factor_changes() {
     let options = ClusterOptions { is_balanced: true, ..ClusterOptions::with_members(3, 0, 2) };
     let mut test = ClusterTest::start("cluster::healing::new_nodes", options).await;
@@ -119,6 +121,7 @@ async fn new_nodes_receive_replicas_and_the_replication_factor_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn dead_node_is_reported_everywhere() {
     let mut test =
         ClusterTest::start("cluster::healing::reported", ClusterOptions::with_members(3, 0, 1)).await;
@@ -162,6 +165,7 @@ async fn dead_node_is_reported_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn node_is_ready_only_when_the_leaders_reach_it() {
     let options = ClusterOptions { has_links: true, ..ClusterOptions::with_members(3, 0, 1) };
     let mut test = ClusterTest::start("cluster::healing::readiness", options).await;
@@ -177,6 +181,7 @@ async fn node_is_ready_only_when_the_leaders_reach_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn another_node_relays_the_calls_to_an_unreachable_leader() {
     let options = ClusterOptions { has_links: true, ..ClusterOptions::with_members(3, 0, 2) };
     let test = ClusterTest::start("cluster::healing::relay", options).await;

@@ -18,6 +18,7 @@ const LINK_ERRORS: [&str; 5] =
     ["Unavailable", "DeadlineExceeded", "Unknown", "Cancelled", "Internal: h2 protocol error"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn nodes_stay_consistent_with_faulty_links() {
     let options = ClusterOptions { has_links: true, ..ClusterOptions::with_members(3, 0, 2) };
     let mut test = ClusterTest::start("cluster::links::nodes", options).await;
@@ -60,6 +61,7 @@ async fn nodes_stay_consistent_with_faulty_links() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn routers_stay_consistent_with_faulty_links() {
     let mut test = ClusterTest::start("cluster::links::routers", ClusterOptions::with_members(3, 0, 2)).await;
     test.work.deadline = Duration::from_secs(3);

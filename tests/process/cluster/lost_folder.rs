@@ -12,6 +12,7 @@ use super::{COLLECTION, ClusterTest, assert_no_failures};
 const DEADLINE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn node_without_its_data_replaces_its_former_self() {
     let mut test = ClusterTest::start("cluster::lost_folder::", ClusterOptions::with_members(3, 0, 2)).await;
     test.one_client().await.upsert_all().await;

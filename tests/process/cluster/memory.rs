@@ -22,6 +22,7 @@ const BATCHES_MAX: u64 = 60;
 const SETTINGS: &str = "memory:\n  max_heap_mb: 1048576\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn out_of_memory_kill_loses_nothing() {
     let memory = match MemoryGroup::new() {
         Ok(memory) => memory,

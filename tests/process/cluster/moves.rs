@@ -8,6 +8,7 @@ use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use super::{COLLECTION, ClusterTest, PARTITIONS, assert_no_failures, lock_cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn replicas_move_under_load() {
     let test = ClusterTest::start("cluster::moves::replicas", ClusterOptions::with_members(4, 0, 2)).await;
     let load = test.load().await;
@@ -29,6 +30,7 @@ async fn replicas_move_under_load() {
 
 /// The replica receives its history in several appends, and is the only voter in the first ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn only_replica_returns_to_its_first_node_with_all_records() {
     const RECORDS: u64 = 3_000;
     let test = ClusterTest::start("cluster::moves::returns", ClusterOptions::with_members(3, 0, 1)).await;
@@ -56,6 +58,7 @@ async fn only_replica_returns_to_its_first_node_with_all_records() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn drain_under_load_fails_no_call() {
     let mut test = ClusterTest::start("cluster::moves::drain", ClusterOptions::with_members(4, 0, 2)).await;
     let load = test.load().await;
@@ -84,6 +87,7 @@ async fn drain_under_load_fails_no_call() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn dead_node_is_replaced_under_load() {
     let mut test = ClusterTest::start("cluster::moves::dead", ClusterOptions::with_members(4, 0, 2)).await;
     let load = test.load().await;
@@ -101,6 +105,7 @@ async fn dead_node_is_replaced_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn grow_collection_under_load() {
     let test = ClusterTest::start("cluster::moves::grow", ClusterOptions::with_members(3, 1, 2)).await;
     test.one_client().await.upsert_all().await;
@@ -126,6 +131,7 @@ async fn grow_collection_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn cluster_accepts_changes_after_the_removal_of_a_dead_node() {
     let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();

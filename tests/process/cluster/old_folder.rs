@@ -54,6 +54,7 @@ impl ClusterTest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn old_copy_and_lagging_node_elect_no_leader() {
     let mut test =
         ClusterTest::start("cluster::old_folder::lagging", ClusterOptions::with_members(3, 0, 1)).await;
@@ -78,6 +79,7 @@ async fn old_copy_and_lagging_node_elect_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_or_all_nodes_recover_from_old_copies() {
     let mut test =
         ClusterTest::start("cluster::old_folder::all", ClusterOptions::with_members(3, 0, 1)).await;
@@ -108,6 +110,7 @@ async fn one_or_all_nodes_recover_from_old_copies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn old_copy_continues_without_a_lost_node_after_a_recovery() {
     let mut test =
         ClusterTest::start("cluster::old_folder::lost", ClusterOptions::with_members(3, 0, 1)).await;

@@ -10,6 +10,7 @@ use super::{COLLECTION, ClusterTest, assert_duration};
 const PAUSE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn resumed_leader_serves_no_stale_data() {
     let test = ClusterTest::start("cluster::pause::", ClusterOptions::with_members(3, 0, 2)).await;
     let load = test.load().await;

@@ -9,6 +9,7 @@ use flotilla_tests::cluster::ClusterOptions;
 use super::{COLLECTION, ClusterTest, rounds};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn acknowledgement_before_commit_is_detected() {
     let environment = vec![("FLOTILLA_TEST_BUG", "ack-before-commit".to_owned())];
     let options = ClusterOptions { environment, ..ClusterOptions::with_members(3, 0, 2) };

@@ -31,6 +31,7 @@ fn with_disk(disk: &Disk) -> ClusterOptions {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn node_keeps_acknowledged_writes_after_power_cut() {
     let Some(disk) = disk(DISK_MIB) else { return };
     let mut test = ClusterTest::start("cluster::power::node", with_disk(&disk)).await;
@@ -45,6 +46,7 @@ async fn node_keeps_acknowledged_writes_after_power_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn all_nodes_keep_acknowledged_writes_after_power_cut() {
     let Some(disk) = disk(DISK_MIB) else { return };
     let data_folders = (0..3).map(|index| (index, disk.path().join(format!("node-{index}")))).collect();
@@ -65,6 +67,7 @@ async fn all_nodes_keep_acknowledged_writes_after_power_cut() {
 
 /// The process keeps running. It must not acknowledge writes that it cannot sync, and the other nodes must not wait for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn dead_disk_fails_no_call() {
     let Some(disk) = disk(DISK_MIB) else { return };
     let mut test = ClusterTest::start("cluster::power::dead_disk", with_disk(&disk)).await;
@@ -81,6 +84,7 @@ async fn dead_disk_fails_no_call() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn full_disk_refuses_writes_until_space_is_free() {
     let Some(disk) = disk(64) else { return };
     let test = ClusterTest::start("cluster::power::full", with_disk(&disk)).await;

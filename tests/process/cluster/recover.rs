@@ -66,6 +66,7 @@ fn assert_refused(finished: &Finished, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_of_three_nodes_continues_alone() {
     let mut test = ClusterTest::start("cluster::recover::", ClusterOptions::with_members(3, 0, 1)).await;
     write(&test, COLLECTION, 0).await;
@@ -119,6 +120,7 @@ async fn one_of_three_nodes_continues_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn newest_log_of_two_survivors_wins() {
     const EVERYWHERE: &str = "five-replicas";
     const SINGLE: &str = "one-replica";
@@ -158,6 +160,7 @@ async fn newest_log_of_two_survivors_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn survivors_without_a_log_elect_a_leader_but_never_replace_data() {
     const NO_LOG: &str = "no-log";
     const ONE_LOG: &str = "one-log";

@@ -11,6 +11,7 @@ use flotilla_tests::wait::eventually;
 use super::{COLLECTION, ClusterTest, assert_no_failures};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn replica_joins_under_load_and_serves_reads() {
     let mut test = ClusterTest::start("cluster::replica::", ClusterOptions::with_members(3, 0, 2)).await;
     let load = test.load().await;

@@ -8,6 +8,7 @@ use flotilla_tests::cluster::ClusterOptions;
 use super::{COLLECTION, ClusterTest, assert_duration, assert_no_failures};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rolling_restart_fails_no_call() {
     let first_binary = std::env::var_os("FLOTILLA_TEST_PREVIOUS").map(Into::into);
     let options = ClusterOptions { first_binary, ..ClusterOptions::with_members(3, 1, 2) };

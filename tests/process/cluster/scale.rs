@@ -45,6 +45,7 @@ async fn assert_all_records_exist(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn node_with_highest_ordinal_is_drained_first() {
     let _lock = lock_cluster().await;
     let mut cluster = cluster().await;
@@ -94,6 +95,7 @@ async fn node_with_highest_ordinal_is_drained_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn prepare_downscale_endpoint_drains_and_can_be_cancelled() {
     let _lock = lock_cluster().await;
     let cluster = cluster().await;

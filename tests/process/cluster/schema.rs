@@ -28,6 +28,7 @@ async fn keys(client: &Client, search: Search) -> Vec<Key> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn added_and_dropped_vectors_survive_crashes_and_moves() {
     let _lock = lock_cluster().await;
     let options = ClusterOptions { settings: SETTINGS, ..ClusterOptions::with_members(3, 0, 1) };

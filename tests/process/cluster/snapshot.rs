@@ -22,6 +22,7 @@ const SETTINGS: &str =
     "storage:\n  seal_rows: 200\nlog:\n  lanes: 2\n  segment_bytes: 1048576\nraft:\n  entries_kept: 20\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn node_behind_purged_log_recovers_by_snapshot() {
     let options = ClusterOptions { settings: SETTINGS, ..ClusterOptions::with_members(3, 0, 2) };
     let mut test = ClusterTest::start("cluster::snapshot::", options).await;

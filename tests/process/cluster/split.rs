@@ -54,6 +54,7 @@ async fn start(name: &'static str, network: Network) -> (ClusterTest, Workload) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leader_in_minority_acknowledges_nothing() {
     let Some(network) = network("cluster::split::leader_in_minority_acknowledges_nothing") else { return };
     let (test, load) = start("cluster::split::leader", network).await;
@@ -87,6 +88,7 @@ async fn measure_failover_to_others(test: &ClusterTest, isolated: usize) -> Dura
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_way_cuts_do_not_stop_the_cluster() {
     let Some(network) = network("cluster::split::one_way_cuts_do_not_stop_the_cluster") else { return };
     let (test, load) = start("cluster::split::one_way", network).await;
@@ -119,6 +121,7 @@ async fn one_way_cuts_do_not_stop_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn cut_between_two_nodes_keeps_cluster_available() {
     const NAME: &str = "cluster::split::cut_between_two_nodes_keeps_cluster_available";
     let Some(network) = network(NAME) else { return };

@@ -45,6 +45,7 @@ const ALL_FAULTS: &[Fault] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn random_faults_keep_history_consistent() {
     let faults = std::env::var("FLOTILLA_TEST_STORM").ok().and_then(|n| n.parse().ok()).unwrap_or(FAULTS);
     let mut test =

@@ -38,6 +38,7 @@ async fn wait_for_injection(tracer: &Tracer) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leader_with_failed_sync_steps_down() {
     let mut test = ClusterTest::start("cluster::sync::leader", ClusterOptions::with_members(3, 0, 2)).await;
     let load = test.load().await;
@@ -63,6 +64,7 @@ async fn leader_with_failed_sync_steps_down() {
 
 /// A power cut after the failed syncs discards all data that was not written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn no_write_is_acknowledged_without_a_disk() {
     let disk = match Disk::new(DISK_MIB) {
         Ok(disk) => disk,
@@ -108,6 +110,7 @@ async fn no_write_is_acknowledged_without_a_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn slow_disks_delay_writes_with_bounded_memory() {
     let mut test = ClusterTest::start("cluster::sync::slow", ClusterOptions::with_members(3, 0, 2)).await;
     let load = test.load().await;

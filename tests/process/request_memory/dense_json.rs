@@ -109,6 +109,7 @@ fn routes_with_body(description: &Value) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn densest_bodies_of_all_routes_stay_within_the_limit() {
     let dir = crate::folder();
     let (server, _) = MeasuredServer::with_collection(dir.path(), "").await;

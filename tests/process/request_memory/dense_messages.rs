@@ -178,11 +178,13 @@ async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static Serv
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn densest_messages_of_all_methods_stay_within_the_limit() {
     assert!(check_methods(flotilla_proto::DESCRIPTORS, "flotilla.v1", &FLOTILLA_LAYOUTS).await > 40);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn densest_messages_of_all_qdrant_methods_stay_within_the_limit() {
     assert!(check_methods(flotilla_qdrant::DESCRIPTORS, "qdrant", &QDRANT_LAYOUTS).await > 60);
 }

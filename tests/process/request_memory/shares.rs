@@ -73,6 +73,7 @@ fn unfinished_body(address: SocketAddr, key: &str, declared: usize, sent: usize)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn unread_responses_stay_within_the_share_of_their_key() {
     let dir = crate::folder();
     let shared = SharedServer::start(dir.path());

@@ -274,6 +274,7 @@ fn with_free_ports(script: String) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn documented_cluster_with_tls_works_as_written() {
     let _lock = crate::cluster::lock_cluster().await;
     let version = Command::new("openssl").arg("version").output().map(|output| output.stdout);

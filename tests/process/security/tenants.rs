@@ -103,6 +103,7 @@ fn refused_limit(result: Result<(), Status>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn tenants_have_separate_names_limits_and_folders() {
     let dir = crate::folder();
     let keys = dir.path().join("keys.json");
@@ -247,6 +248,7 @@ async fn tenants_have_separate_names_limits_and_folders() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn overloading_tenant_does_not_block_others() {
     let dir = crate::folder();
     let keys = dir.path().join("keys.json");
@@ -310,6 +312,7 @@ async fn overloading_tenant_does_not_block_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn request_is_admitted_once_and_charged_in_full() {
     let dir = crate::folder();
     let keys = dir.path().join("keys.json");
@@ -372,6 +375,7 @@ async fn request_is_admitted_once_and_charged_in_full() {
 const FLOOD_DURATION: Duration = Duration::from_secs(12);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn two_routers_enforce_one_request_limit() {
     /// Requests per minute. Large enough for several requests per second.
     const PER_MINUTE: u64 = 3_000;
@@ -432,6 +436,7 @@ async fn two_routers_enforce_one_request_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn storage_limit_holds_for_concurrent_writes() {
     const BYTES_MAX: u64 = 4_000_000;
     const TEXT_BYTES: usize = 2_000;

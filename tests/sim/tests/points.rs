@@ -20,6 +20,7 @@ fn sim(arguments: &[&str]) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn move_survives_power_cut_at_any_step() {
     for scenario in ["move", "slots"] {
         let (is_success, output) = sim(&["--crash-points", scenario, "--points", POINTS]);
@@ -51,6 +52,7 @@ fn crash_point_run_is_deterministic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_points_find_a_planted_bug() {
     let (is_success, output) =
         sim(&["--crash-points", "slots", "--points", POINTS_FOR_BUG, "--bug", "no-sync"]);

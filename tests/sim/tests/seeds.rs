@@ -69,6 +69,7 @@ fn sweep(from: u64, count: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn previously_failed_seeds_pass() {
     for line in FAILED_SEEDS.lines().filter(|line| !line.starts_with('#')) {
         let seed = line.split_whitespace().next().expect("a seed");
@@ -78,17 +79,20 @@ fn previously_failed_seeds_pass() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fixed_seeds_pass_and_cover_all_faults() {
     sweep(1, FIXED_SEEDS.get());
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_heals_balances_and_scales_without_losing_a_quorum() {
     sweep(SELF_RUNNING_SEEDS_START, SELF_RUNNING_SEEDS.get());
 }
 
 /// If a seed fails, add it to `found.txt`. The output contains the command that repeats it.
 #[test]
+#[ignore = "slow"]
 fn daily_seeds_pass() {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     sweep(DAILY_SEEDS_START + now.as_secs() / 86_400 * DAILY_SEEDS.long, DAILY_SEEDS.get());
@@ -131,6 +135,7 @@ fn partitions_hibernate_between_calls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_node_closes_and_reopens_idle_replicas() {
     // There are at most 16 partitions, so some of them were closed again after a request had opened them.
     assert!(
@@ -140,6 +145,7 @@ fn single_node_closes_and_reopens_idle_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_contain_consistent_cuts() {
     let reports = BACKUP_SEEDS.reports(BACKUP_SEEDS_START);
     // Each run ends with two backups, one marker and two restores. Higher numbers prove that others succeed during the faults.
@@ -167,6 +173,7 @@ fn no_value_crosses_collections_when_an_alias_switches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_bugs_are_found() {
     for (bug, error) in PLANTED.into_iter().chain(PLANTED_LONG.into_iter().filter(|_| is_long())) {
         let (is_success, output) = sim(&["--bug", bug, "--find"]);

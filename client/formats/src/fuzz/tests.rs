@@ -34,7 +34,7 @@ fn import_parquet_corpus_passes() {
 
 #[test]
 #[ignore = "rewrites the seed corpora"]
-fn write_seed_corpora() {
+fn manual_write_seed_corpora() {
     store_input(
         "import_jsonl",
         "seed-rows",

@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     #[ignore = "rewrites the corpus"]
-    fn seeds() {
+    fn manual_seeds() {
         let complete = "server:\n  bind: \"::1\"\n  port: 16000\nstorage:\n  data_dir: /var/lib/flotilla\n  sync: false\n\
                      index:\n  type: flat\n  hnsw:\n    m: 32\n";
         store_input("config", "seed-whole", complete.as_bytes());

@@ -15,6 +15,7 @@ const DIMS: usize = 64;
 const TARGET: f32 = 0.95;
 
 #[test]
+#[ignore = "slow"]
 fn passes_conformance_suite() {
     conformance::check_all::<Clusters>(&(), false);
 }

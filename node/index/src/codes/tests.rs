@@ -26,6 +26,7 @@ fn product_code_has_one_byte_per_subvector() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn product_code_distances_have_small_error() {
     for dims in [24, 67, 100, 384] {
         let sample = clustered(3, 2_000, dims, 30);
@@ -56,6 +57,7 @@ fn product_code_distances_have_small_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn codes_do_not_depend_on_thread_count() {
     let sample = clustered(4, 3_000, 100, 20);
     let one = build_codes(&sample, Distance::Cosine, 1);

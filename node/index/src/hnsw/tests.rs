@@ -10,6 +10,7 @@ fn backing(bytes: Vec<u8>) -> Backing {
 }
 
 #[test]
+#[ignore = "slow"]
 fn passes_conformance_suite() {
     conformance::check_all::<Graph>(&HnswBuildParams::default(), false);
 }

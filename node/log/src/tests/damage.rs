@@ -93,6 +93,7 @@ fn copy_crashed_log(dir: &Path) -> (PathBuf, Vec<PathBuf>) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn truncated_newest_segment_is_a_torn_tail() {
     let dir = memory_dir();
     let logs = write_crashed_log(dir.path(), false).await;
@@ -121,6 +122,7 @@ async fn truncated_older_segment_is_damage() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn flipped_bit_is_damage_or_torn_tail() {
     let dir = memory_dir();
     let logs = write_crashed_log(dir.path(), true).await;

@@ -304,6 +304,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "slow"]
     fn aggregation_matches_naive_implementation(
         rows in prop::collection::vec((prop_oneof![matching_payload(), payload()], prop::bool::weighted(0.1), 0usize..3), 0..60),
         request in requested(),
@@ -509,6 +510,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "slow"]
     fn ordered_pages_return_all_records_in_order(
         rows in prop::collection::vec((prop_oneof![matching_payload(), payload()], prop::bool::weighted(0.1), 0usize..3), 0..60),
         field in prop::sample::select(vec!["word", "whole", "float", "truth", "time", "id", "free"]),

@@ -130,6 +130,7 @@ fn queries(thousandths: std::ops::Range<usize>) -> Vec<Vec<f32>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filtered_search_has_high_recall() {
     const ROWS: u64 = 8_000;
     let mut aside: Vec<f64> = (0..ROWS).map(|n| f64::from(vector(n)[0])).collect();
@@ -165,6 +166,7 @@ fn filtered_search_has_high_recall() {
 /// The records form 6 large clusters of random vectors, which are hard for quantized codes: with 1 or 2 candidates per hit, the
 /// recall of binary and product codes is 0.2 to 0.3 lower than with 10.
 #[test]
+#[ignore = "slow"]
 fn default_search_reaches_the_target_recall_at_every_limit() {
     let queries: Vec<Vec<f32>> = (0..QUERIES).map(|n| vector(600_000 + n * 10)).collect();
     let quantizations = [Quantization::Scalar, Quantization::Binary, Quantization::Product];
@@ -246,6 +248,7 @@ fn measure_partitions(fixtures: &[RecallFixture], queries: &[Vec<f32>]) -> (f64,
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitions_share_the_candidates() {
     let queries: Vec<Vec<f32>> = (0..QUERIES * 4).map(|n| vector(600_000 + n * 10)).collect();
     let [one, four, sixteen] = [1, 4, 16].map(|partitions: u64| {
@@ -384,6 +387,7 @@ fn multi_vector_search_has_high_recall() {
 
 /// The best records are moderately similar to all vectors of the query, so the nearest vectors of each miss half of them.
 #[test]
+#[ignore = "slow"]
 fn multivectors_with_unrelated_members_reach_the_target() {
     let members =
         |n: u64| -> Vec<Vec<f32>> { (0..4).map(|i| TestRandom::new(4 * n + i).floats(8)).collect() };

@@ -355,6 +355,7 @@ fn random_command(rng: &mut TestRandom, model: &WriteModel) -> ModelCommand {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_writes_match_model_on_all_replicas() {
     let mut rejections = 0;
     let mut retries = 0;

@@ -102,16 +102,19 @@ fn slot_move_begins_after_open_replacements() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn hash_slots_move_during_writes() {
     run_seeds(false, 0, 0).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn hash_slots_move_despite_faults_and_aborts() {
     run_seeds(false, 12, 30).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn ranges_move_despite_faults_and_aborts() {
     run_seeds(true, 12, 30).await;
 }

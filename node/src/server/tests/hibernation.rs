@@ -33,6 +33,7 @@ impl TestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn idle_partition_has_no_heartbeats_and_accepts_the_next_write() {
     let cluster = TestCluster::new().await;
     let (leader, _) = cluster.roles(&[0, 1, 2]).await;

@@ -85,6 +85,7 @@ fn change(store: &Store, random: &mut SmallRng) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_and_changes_restore_the_owned_records() {
     for seed in 0..4 {
         let dir = tempfile::tempdir().unwrap();

@@ -278,6 +278,7 @@ proptest! {
     #![proptest_config(config(48))]
 
     #[test]
+    #[ignore = "slow"]
     fn index_matches_filter_definition(
         payloads in prop::collection::vec(payload(), 0..30),
         filters in prop::collection::vec(filter(), 60),
@@ -362,6 +363,7 @@ fn between(path: &str, from: impl Into<Value>, to: impl Into<Value>) -> Filter {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_rows_in_several_parts() {
     let payloads: Vec<Payload> = (0..70_000).map(record).collect();
     let (_dir, index) = write_index(&declared(), &payloads, 6 << 20);

@@ -97,6 +97,7 @@ fn payloads_beyond_shape_limit_keep_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_is_detected_without_panic() {
     let payloads = payloads(40);
     for compression in COMPRESSIONS {

@@ -37,6 +37,7 @@ proptest! {
     #![proptest_config(config(24))]
 
     #[test]
+    #[ignore = "slow"]
     fn merged_index_equals_new_index(
         payloads in prop::collection::vec(payload(), 1..30),
         run in 1_usize..12,

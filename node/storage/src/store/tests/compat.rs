@@ -89,7 +89,7 @@ fn fixture_of_earlier_version_opens() {
 
 #[test]
 #[ignore = "writes the fixture of a new format"]
-fn write_a_fixture() {
+fn manual_write_a_fixture() {
     let dir = fixture();
     assert!(!dir.exists(), "{} is written once and kept", dir.display());
     let (store, _) = Store::open(&dir, spec(), options()).unwrap();

@@ -170,6 +170,7 @@ fn recalls_with_copies(copies: u64) -> Vec<(String, f64)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_do_not_hide_other_records() {
     let expected = recalls_with_copies(0);
     // 5 %, 30 % and 90 % of all records.

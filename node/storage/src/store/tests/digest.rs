@@ -76,6 +76,7 @@ fn sums(oracle: &Oracle) -> (Digest, Digest) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn digests_do_not_depend_on_layout() {
     let mut merged = 0;
     for seed in 0..12 {

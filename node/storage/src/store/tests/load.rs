@@ -40,7 +40,7 @@ fn wide_spec() -> Arc<CollectionSpec> {
 
 #[test]
 #[ignore = "a benchmark"]
-fn import() {
+fn manual_import() {
     let total: u64 = std::env::var("FLOTILLA_LOAD").ok().and_then(|n| n.parse().ok()).unwrap_or(20_000);
     let dir = tempfile::tempdir().unwrap();
     let options = Options::default();

@@ -96,6 +96,7 @@ fn crash(name: &str, after: u64, power_cut: PowerCut, states: &[(Command, Oracle
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_cut_at_any_step_is_recovered() {
     let states = Arc::new(states());
     let sweep = |name: &'static str, power_cut: PowerCut, from: u64, step: usize| {

@@ -102,6 +102,7 @@ fn machine(index: LogIndex) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_histories_match_the_map() {
     let mut reopened = 0;
     let mut merged = 0;

@@ -199,6 +199,7 @@ fn check_nearest(
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_vector_forms_match_naive_search() {
     let spec = spec();
     spec.check().unwrap();
