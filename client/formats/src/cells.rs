@@ -90,15 +90,18 @@ mod tests {
         let mut collect = |path: &str, value: &_| found.push(format!("{path}={:?}", cell(value)));
         for_each_leaf(&fields, &|_| false, &mut collect).unwrap();
         for_each_leaf(&fields, &|path| path == "b.c", &mut collect).unwrap();
-        let (a, e) = (r#"a=Some("1")"#, "b.e=None");
-        let (inner, complete) = (r#"b.c.d=Some("[1,\"x\"]")"#, r#"b.c=Some("{\"d\":[1,\"x\"]}")"#);
+        let a = r#"a=Some("1")"#;
+        let e = "b.e=None";
+        let inner = r#"b.c.d=Some("[1,\"x\"]")"#;
+        let complete = r#"b.c=Some("{\"d\":[1,\"x\"]}")"#;
         assert_eq!(found, [a, inner, e, a, complete, e]);
         for (text, path) in
             [(r#"{"a.b": 1}"#, "a.b"), (r#"{"a": {"": 1}}"#, "a."), (r#"{"a": {"b.c": {}}}"#, "a.b.c")]
         {
             assert_eq!(for_each_leaf(&payload(text), &|_| false, &mut |_, _| {}), Err(path.to_owned()));
         }
-        let (dotted, mut found) = (payload(r#"{"a.b": 1, "c": {"d.e": 2, "f": 3}}"#), Vec::new());
+        let dotted = payload(r#"{"a.b": 1, "c": {"d.e": 2, "f": 3}}"#);
+        let mut found = Vec::new();
         let error = for_each_leaf(&dotted, &|_| false, &mut |path, _| found.push(path.to_owned()));
         assert_eq!((error, found.join(" ")), (Err("a.b".to_owned()), "a.b c.d.e c.f".to_owned()));
     }

@@ -177,7 +177,8 @@ impl<R: BufRead> CsvReader<R> {
     }
 
     fn cells(&mut self) -> anyhow::Result<Result<Vec<Cell>, CsvRowError>> {
-        let (mut cells, mut offset) = (Vec::new(), 0);
+        let mut cells = Vec::new();
+        let mut offset = 0;
         loop {
             let column = cells.len() + 1;
             if column > CELLS_MAX {
@@ -199,8 +200,9 @@ impl<R: BufRead> CsvReader<R> {
     /// Reads an unquoted cell up to the next delimiter or the end of the line.
     fn plain(&self, offset: &mut usize) -> Result<Vec<u8>, String> {
         let rest = &self.bytes[*offset..];
-        let is_end = |i: usize| rest[i] == self.delimiter || self.is_row_end(*offset + i);
-        let len = (0..rest.len()).find(|i| is_end(*i)).unwrap_or(rest.len());
+        let len = (0..rest.len())
+            .find(|&i| rest[i] == self.delimiter || self.is_row_end(*offset + i))
+            .unwrap_or(rest.len());
         *offset += len;
         if self.quoting != Some(Quoting::None) && rest[..len].contains(&QUOTE) {
             return Err(self.quote_error("contains a quote but does not start with one"));
@@ -210,7 +212,8 @@ impl<R: BufRead> CsvReader<R> {
 
     /// Reads a quoted cell, which may span several lines.
     fn quoted(&mut self, offset: &mut usize) -> anyhow::Result<Result<Vec<u8>, String>> {
-        let (mut cell, mut position) = (Vec::new(), *offset + 1);
+        let mut cell = Vec::new();
+        let mut position = *offset + 1;
         loop {
             let Some(len) = self.bytes[position..].iter().position(|byte| *byte == QUOTE) else {
                 cell.extend_from_slice(&self.bytes[position..]);
@@ -264,12 +267,11 @@ pub fn write_row<'a>(out: &mut String, delimiter: char, cells: impl IntoIterator
 }
 
 fn needs_quotes(text: &str, delimiter: char) -> bool {
-    let is_edge = |c: Option<char>| c.is_some_and(char::is_whitespace);
     text.is_empty()
         || text.contains(['"', '\n', '\r', delimiter])
         || text.starts_with('\u{feff}')
-        || is_edge(text.chars().next())
-        || is_edge(text.chars().next_back())
+        || text.starts_with(char::is_whitespace)
+        || text.ends_with(char::is_whitespace)
 }
 
 #[cfg(test)]

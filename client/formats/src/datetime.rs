@@ -10,13 +10,17 @@ const DAY: i64 = 86_400 * SECOND;
 /// Formats microseconds since 1970 in UTC, such as `2026-01-31T07:08:09Z`, with a fraction if it is not 0. Returns `None`
 /// outside the years 0 to 9999, which RFC 3339 cannot represent.
 pub fn rfc3339(micros: i64) -> Option<String> {
-    let (days, rest) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
+    let days = micros.div_euclid(DAY);
+    let rest = micros.rem_euclid(DAY);
     let (year, month, day) = date(days);
     if !(0..=9999).contains(&year) {
         return None;
     }
-    let (seconds, fraction) = (rest / SECOND, rest % SECOND);
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let seconds = rest / SECOND;
+    let fraction = rest % SECOND;
+    let hour = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     let fraction = match (fraction, fraction % 1_000) {
         (0, _) => String::new(),
         (_, 0) => format!(".{:03}", fraction / 1_000),
@@ -29,7 +33,8 @@ pub fn rfc3339(micros: i64) -> Option<String> {
 /// 0000-03-01, so that the leap day is the last day of a year.
 fn date(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
-    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+    let era = days.div_euclid(146_097);
+    let day_of_era = days.rem_euclid(146_097);
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;

@@ -22,7 +22,8 @@ fn file(name: &str, bytes: &[u8]) -> (tempfile::TempDir, std::path::PathBuf) {
 fn import(name: &str, bytes: &[u8]) {
     let (_folder, path) = file(name, bytes);
     let Ok(mut records) = crate::read::input::open_records(&path) else { return };
-    let (mut inference, mut rows) = (crate::read::field_types::FieldTypeInference::default(), 0);
+    let mut inference = crate::read::field_types::FieldTypeInference::default();
+    let mut rows = 0;
     while let Ok(Some(row)) = records.next_row() {
         rows += 1;
         if let Ok(payload) = row {

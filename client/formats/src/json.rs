@@ -100,7 +100,6 @@ const VECTOR_FORMAT: &str = "a vector is a list of numbers, a list of such lists
 
 /// Parses a vector from JSON, and sorts the pairs of a sparse vector by index. Returns the expected format as error.
 pub fn vector_from(json: &serde_json::Value) -> Result<Vector, &'static str> {
-    let index_from = |json: &serde_json::Value| json.as_u64().and_then(|number| u32::try_from(number).ok());
     let vector = match json {
         serde_json::Value::Array(list) if list.first().is_some_and(serde_json::Value::is_array) => {
             list.iter().map(numbers_from).collect::<Option<_>>().map(Vector::Multi)
@@ -121,6 +120,10 @@ pub fn vector_from(json: &serde_json::Value) -> Result<Vector, &'static str> {
         json => numbers_from(json).map(Vector::Dense),
     };
     vector.ok_or(VECTOR_FORMAT)
+}
+
+fn index_from(json: &serde_json::Value) -> Option<u32> {
+    json.as_u64().and_then(|number| u32::try_from(number).ok())
 }
 
 fn sorted_sparse(mut pairs: Vec<(u32, f32)>) -> Vector {
@@ -186,11 +189,12 @@ pub fn record_from(mut fields: Map<String, serde_json::Value>) -> Result<Record,
 
 /// Returns the value at a dotted path. Paths lead only through maps, not through lists. The name of a field can contain dots.
 pub fn field<'a>(payload: &'a Payload, path: &str) -> Option<&'a Value> {
-    let within = |(dot, _): (usize, &str)| match payload.get(path.get(..dot)?)? {
-        Value::Map(fields) => field(fields, path.get(dot + 1..)?),
-        _ => None,
-    };
-    payload.get(path).or_else(|| path.match_indices('.').find_map(within))
+    payload.get(path).or_else(|| {
+        path.match_indices('.').find_map(|(dot, _)| match payload.get(path.get(..dot)?)? {
+            Value::Map(fields) => field(fields, path.get(dot + 1..)?),
+            _ => None,
+        })
+    })
 }
 
 #[cfg(test)]

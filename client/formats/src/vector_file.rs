@@ -72,7 +72,9 @@ struct MatrixLayout {
 impl MatrixLayout {
     /// Creates a layout of little-endian rows without gaps.
     fn new(number_type: NumberType, start: u64, rows: u64, columns: u64) -> MatrixLayout {
-        let (is_big_endian, is_column_major, has_row_lengths) = (false, false, false);
+        let is_big_endian = false;
+        let is_column_major = false;
+        let has_row_lengths = false;
         MatrixLayout { number_type, is_big_endian, is_column_major, has_row_lengths, start, rows, columns }
     }
 }
@@ -103,8 +105,11 @@ pub struct Matrix {
 /// Returns an error if the file cannot be read, has an unsupported format, or is shorter than its header declares.
 pub fn open(path: &Path) -> Result<VectorFileReader<BufReader<File>>> {
     let (path, dataset) = split_dataset(path);
-    let context = || format!("reading {}", path.display());
-    let file = File::open(path).with_context(context)?;
+    open_dataset(path, dataset).with_context(|| format!("reading {}", path.display()))
+}
+
+fn open_dataset(path: &Path, dataset: Option<&str>) -> Result<VectorFileReader<BufReader<File>>> {
+    let file = File::open(path)?;
     let mut source = BufReader::with_capacity(BUFFER_BYTES, file);
     let layout = match extension(path).as_str() {
         "fvecs" => layout_with_row_lengths(&mut source, NumberType::F32),
@@ -114,10 +119,10 @@ pub fn open(path: &Path) -> Result<VectorFileReader<BufReader<File>>> {
         "u8bin" => layout_with_counts(&mut source, NumberType::U8),
         "i8bin" => layout_with_counts(&mut source, NumberType::I8),
         "ibin" => layout_with_counts(&mut source, NumberType::I32),
-        "hdf5" | "h5" => hdf5::layout(File::open(path).with_context(context)?, dataset),
+        "hdf5" | "h5" => hdf5::layout(File::open(path)?, dataset),
         _ => npy::layout(&mut source),
     };
-    layout.and_then(|layout| VectorFileReader::new(source, layout)).with_context(context)
+    VectorFileReader::new(source, layout?)
 }
 
 /// Reads a whole file as `f32` values.
@@ -126,7 +131,8 @@ pub fn open(path: &Path) -> Result<VectorFileReader<BufReader<File>>> {
 /// Returns the errors of [`open`] and read errors.
 pub fn read_f32_matrix(path: &Path) -> Result<Matrix> {
     let mut reader = open(path)?;
-    let (mut data, mut row) = (Vec::new(), Vec::new());
+    let mut data = Vec::new();
+    let mut row = Vec::new();
     while reader.next_f32(&mut row).with_context(|| format!("reading {}", path.display()))? {
         data.extend_from_slice(&row);
     }
@@ -218,7 +224,8 @@ impl<R: Read + Seek> VectorFileReader<R> {
 
     /// Reads the bytes of the next row in little-endian order. Returns false after the last one.
     fn advance(&mut self) -> Result<bool> {
-        let (row, rows) = (self.read, self.layout.rows);
+        let row = self.read;
+        let rows = self.layout.rows;
         if row == rows {
             return Ok(false);
         }
@@ -235,7 +242,8 @@ impl<R: Read + Seek> VectorFileReader<R> {
             return self.read_row_of_columns();
         }
         if self.layout.has_row_lengths {
-            let (length, columns) = (u32::from_le_bytes(read_array(&mut self.source)?), self.layout.columns);
+            let length = u32::from_le_bytes(read_array(&mut self.source)?);
+            let columns = self.layout.columns;
             ensure!(u64::from(length) == columns, "{length} values, but the first row has {columns}");
         }
         Ok(self.source.read_exact(&mut self.bytes)?)
@@ -254,7 +262,8 @@ impl<R: Read + Seek> VectorFileReader<R> {
     }
 
     fn read_block(&mut self, rows: usize) -> Result<()> {
-        let (size, row_bytes) = (self.layout.number_type.bytes(), self.bytes.len());
+        let size = self.layout.number_type.bytes();
+        let row_bytes = self.bytes.len();
         self.block.resize(rows * row_bytes, 0);
         let mut column_bytes = vec![0; rows * size];
         for column in 0..self.layout.columns {

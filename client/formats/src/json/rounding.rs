@@ -27,12 +27,12 @@ pub fn is_rounded(number: &str) -> bool {
     }
     let is_integer = number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok();
     let Some(float) = number.parse::<f64>().ok().filter(|_| !is_integer) else { return false };
-    let is_same = |text: String| parts(&text) == (integer, fraction);
     // Some programs write more digits of a float than necessary, such as 18446744073709551616 for 2^64.
     let written_places = number.split_once('.').map_or(0, |(_, fraction)| fraction.len());
     let can_have_all_digits =
         (fraction.is_empty() || written_places > MONEY_PLACES) && written_places <= FLOAT_PLACES_MAX;
-    !(is_same(float.to_string()) || can_have_all_digits && is_same(format!("{float:.written_places$}")))
+    !(parts(&float.to_string()) == (integer, fraction)
+        || can_have_all_digits && parts(&format!("{float:.written_places$}")) == (integer, fraction))
 }
 
 /// Returns the digits before the decimal point, and those after it without zeros at the end.

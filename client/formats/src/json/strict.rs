@@ -37,11 +37,10 @@ pub fn check_numbers(json: &Json, text: &[u8]) -> Result<(), String> {
         && let Some(number) = rounded_number(text)
     {
         let shown = truncate(number, SHOWN_CHARS_MAX);
-        return Err(match number.contains('.') {
-            true => format!("the decimal {shown} would be rounded; write it as text"),
-            false => {
-                format!("the integer {shown} needs more than 64 bits and would be rounded; write it as text")
-            }
+        return Err(if number.contains('.') {
+            format!("the decimal {shown} would be rounded; write it as text")
+        } else {
+            format!("the integer {shown} needs more than 64 bits and would be rounded; write it as text")
         });
     }
     Ok(())
@@ -53,7 +52,8 @@ pub fn is_number_too_large(error: &serde_json::Error) -> bool {
 }
 
 fn reason(text: &[u8], error: &serde_json::Error) -> String {
-    let (column, message) = (error.column(), error.to_string());
+    let column = error.column();
+    let message = error.to_string();
     if error.classify() == Category::Data {
         return message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message).to_owned();
     }
@@ -151,14 +151,17 @@ fn has_large_float(json: &Json) -> bool {
 
 /// Returns the first number of valid JSON that a record would contain in rounded form.
 fn rounded_number(text: &[u8]) -> Option<&str> {
-    let (mut position, mut is_string) = (0, false);
+    let mut position = 0;
+    let mut is_string = false;
     while let Some(byte) = text.get(position).copied() {
         position += match byte {
             b'\\' => 2,
             b'-' | b'0'..=b'9' if !is_string => {
                 let rest = &text[position..];
-                let is_end = |byte: &u8| !byte.is_ascii_digit() && !b"+-.eE".contains(byte);
-                let length = rest.iter().position(is_end).unwrap_or(rest.len());
+                let length = rest
+                    .iter()
+                    .position(|byte| !byte.is_ascii_digit() && !b"+-.eE".contains(byte))
+                    .unwrap_or(rest.len());
                 let number = std::str::from_utf8(&rest[..length]).ok()?;
                 if is_rounded(number) {
                     return Some(number);

@@ -124,19 +124,7 @@ pub struct CsvRecordReader {
 impl ColumnTypes {
     /// Uses the types declared by the collection.
     pub fn declared(fields: &BTreeMap<String, FieldType>) -> ColumnTypes {
-        let kind = |kind: &FieldType| match kind {
-            FieldType::Integer => ColumnType::Integer,
-            FieldType::Float => ColumnType::Float,
-            FieldType::Bool => ColumnType::Bool,
-            FieldType::Datetime => ColumnType::Datetime,
-            FieldType::Geo => ColumnType::Point,
-            FieldType::Keyword
-            | FieldType::Text
-            | FieldType::TextIn(_)
-            | FieldType::TextIgnoringAccents(_)
-            | FieldType::Uuid => ColumnType::Text,
-        };
-        let declared = fields.iter().map(|(path, field_type)| (path.clone(), kind(field_type)));
+        let declared = fields.iter().map(|(path, field_type)| (path.clone(), declared_type(field_type)));
         ColumnTypes { declared: declared.collect(), ..ColumnTypes::default() }
     }
 
@@ -218,17 +206,32 @@ impl ColumnTypes {
             );
         }
         let (marks, mark_notes) = self.decimal_marks(names, counts, delimiter)?;
-        let infer = |(count, mark): (&TypeCounts, DecimalMark)| {
+        let inferred = counts.iter().zip(marks).map(|(count, mark)| {
             let (kind, decimal) = count.kind(mark);
             InferredColumn { kind, decimal, repeats_missing_word: count.repeats_missing_word() }
-        };
-        self.inferred = counts.iter().zip(marks).map(infer).collect();
+        });
+        self.inferred = inferred.collect();
         let columns =
             names.iter().zip(counts).zip(&self.inferred).filter(|((_, count), _)| count.has_cells());
         self.found = columns.map(|((name, _), column)| (name.clone(), column.kind)).collect();
         let column_notes = self.column_notes(names, counts);
         self.notes.extend(mark_notes.into_iter().chain(column_notes));
         Ok(())
+    }
+}
+
+fn declared_type(field_type: &FieldType) -> ColumnType {
+    match field_type {
+        FieldType::Integer => ColumnType::Integer,
+        FieldType::Float => ColumnType::Float,
+        FieldType::Bool => ColumnType::Bool,
+        FieldType::Datetime => ColumnType::Datetime,
+        FieldType::Geo => ColumnType::Point,
+        FieldType::Keyword
+        | FieldType::Text
+        | FieldType::TextIn(_)
+        | FieldType::TextIgnoringAccents(_)
+        | FieldType::Uuid => ColumnType::Text,
     }
 }
 
@@ -278,7 +281,7 @@ impl CsvRecordReader {
         csv.notes = notes;
         ensure!(inferred.len() == names.len(), "the header changed during the import");
         let all_names: BTreeSet<String> = names.iter().cloned().collect();
-        let column = |(name, inferred): (String, InferredColumn)| CsvColumn {
+        let columns = names.into_iter().zip(inferred).map(|(name, inferred)| CsvColumn {
             steps: column_path(&name, |parent| all_names.contains(parent)),
             kind: match declared.get(&name) {
                 None => inferred.kind,
@@ -288,13 +291,14 @@ impl CsvRecordReader {
             decimal: inferred.decimal,
             repeats_missing_word: inferred.repeats_missing_word,
             name,
-        };
-        csv.columns = names.into_iter().zip(inferred).map(column).collect();
+        });
+        csv.columns = columns.collect();
         Ok(csv)
     }
 
     fn sample(&mut self, columns: usize, rows: usize) -> anyhow::Result<Vec<TypeCounts>> {
-        let (mut counts, mut bytes) = (vec![TypeCounts::default(); columns], 0);
+        let mut counts = vec![TypeCounts::default(); columns];
+        let mut bytes = 0;
         while self.buffered.len() < rows && bytes < SAMPLE_BYTES {
             let Some(cells) = next_cells(&mut self.rows)? else { break };
             if let Ok(cells) = &cells {
@@ -363,9 +367,9 @@ impl CsvRecordReader {
     /// Returns the columns with vectors if the file has the columns of an export. Such a file contains the keys in
     /// [`EXPORTED_KEY`].
     pub fn exported_vectors(&self) -> Vec<&str> {
-        let names = || self.columns.iter().map(|column| column.name.as_str());
-        let is_export = names().any(|name| name == EXPORTED_KEY);
-        names().filter(|name| is_export && name.starts_with(VECTOR_PREFIX)).collect()
+        let names = self.columns.iter().map(|column| column.name.as_str());
+        let is_export = names.clone().any(|name| name == EXPORTED_KEY);
+        names.filter(|name| is_export && name.starts_with(VECTOR_PREFIX)).collect()
     }
 
     /// Returns the list in a text column of an export, if the cell has exactly the form in which exports write lists of text.
@@ -435,7 +439,8 @@ impl CsvColumn {
     /// Converts a cell to a key, or returns `None` if it is a missing value. Numbers with a fraction keep their digits, and with
     /// decimal commas, `1.000` is 1000 in a column of numbers, and text elsewhere.
     fn key(&self, cell: &Cell, missing: &MissingWords) -> Option<Key> {
-        let (trimmed, is_text) = (cell.text.trim_matches(' '), self.kind == ColumnType::Text);
+        let trimmed = cell.text.trim_matches(' ');
+        let is_text = self.kind == ColumnType::Text;
         let text = if is_text { cell.text.as_str() } else { trimmed };
         if text.is_empty()
             || missing.contains(trimmed, self.decimal) && (self.repeats_missing_word || !is_text)

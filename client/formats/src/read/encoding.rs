@@ -81,7 +81,8 @@ impl Encoding {
 
     /// Determines the encoding from the bytes of a file. Reads it up to its 10,000th non-ASCII character.
     pub fn detect(mut source: impl Read) -> io::Result<Encoding> {
-        let (mut bytes, mut counts) = (Vec::new(), SequenceCounts::default());
+        let mut bytes = Vec::new();
+        let mut counts = SequenceCounts::default();
         let mut is_start = true;
         loop {
             let is_end = read_chunk(&mut source, &mut bytes)? == 0;

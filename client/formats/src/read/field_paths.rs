@@ -17,8 +17,8 @@ pub(super) fn without_final_dots(mut fields: Payload) -> Result<Payload, String>
 }
 
 fn rename_fields(fields: &mut Payload) -> Result<(), String> {
-    let is_renamed = |name: &&String| name.ends_with('.') && !field_name(name).is_empty();
-    for name in fields.keys().filter(is_renamed).cloned().collect::<Vec<String>>() {
+    let renamed = fields.keys().filter(|name| name.ends_with('.') && !field_name(name).is_empty());
+    for name in renamed.cloned().collect::<Vec<String>>() {
         let new_name = field_name(&name);
         if fields.contains_key(new_name) {
             return Err(format!(
@@ -82,7 +82,8 @@ pub fn remove_field(payload: &mut Payload, path: &str) -> bool {
         return true;
     }
     for (dot, _) in path.match_indices('.') {
-        let (name, rest) = (&path[..dot], &path[dot + 1..]);
+        let name = &path[..dot];
+        let rest = &path[dot + 1..];
         if let Some(Value::Map(fields)) = payload.get_mut(name)
             && remove_field(fields, rest)
         {

@@ -115,13 +115,10 @@ impl FieldStats {
     }
 
     fn map(&mut self, fields: &Payload) {
-        let number = |name: &str| match fields.get(name) {
-            Some(Value::Int(integer)) => Some(*integer as f64),
-            Some(Value::Float(float)) => Some(*float),
-            _ => None,
-        };
         let is_point = fields.len() == 2
-            && number("lat").zip(number("lon")).is_some_and(|(lat, lon)| Point::new(lat, lon).is_ok());
+            && number_at(fields, "lat")
+                .zip(number_at(fields, "lon"))
+                .is_some_and(|(lat, lon)| Point::new(lat, lon).is_ok());
         self.maps += 1;
         self.points += u64::from(is_point);
     }
@@ -152,6 +149,14 @@ impl FieldStats {
             n if n == self.texts => Some(FieldType::Keyword),
             _ => None,
         }
+    }
+}
+
+fn number_at(fields: &Payload, name: &str) -> Option<f64> {
+    match fields.get(name) {
+        Some(Value::Int(integer)) => Some(*integer as f64),
+        Some(Value::Float(float)) => Some(*float),
+        _ => None,
     }
 }
 

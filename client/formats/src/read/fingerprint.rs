@@ -23,7 +23,8 @@ impl Fingerprint {
     /// Computes the fingerprint of a file.
     pub fn of(path: &Path) -> anyhow::Result<Fingerprint> {
         let file = files::open(path)?;
-        let (bytes, mut head) = (file.size()?, Vec::new());
+        let bytes = file.size()?;
+        let mut head = Vec::new();
         file.take(HEAD_BYTES).read_to_end(&mut head).with_context(|| path.display().to_string())?;
         Ok(Fingerprint { bytes, head: crc32fast::hash(&head) })
     }

@@ -92,15 +92,17 @@ fn list(folder: &Path, depth: usize, entries: &mut usize, paths: &mut Vec<PathBu
 
 /// Returns the next step for a folder with only these files.
 fn advice(paths: &[PathBuf]) -> &'static str {
-    let has =
-        |extension: &str| paths.iter().any(|path| path.extension().is_some_and(|found| found == extension));
-    if has("arrow") {
+    if has_extension(paths, "arrow") {
         ", only Arrow files: write the dataset with `to_parquet()` instead of `save_to_disk()`"
-    } else if has("npy") {
+    } else if has_extension(paths, "npy") {
         ", only NumPy arrays: --vectors reads one of them"
     } else {
         " (.jsonl, .json, .csv, .tsv or .parquet, or those that --format selects)"
     }
+}
+
+fn has_extension(paths: &[PathBuf], extension: &str) -> bool {
+    paths.iter().any(|path| path.extension().is_some_and(|found| found == extension))
 }
 
 /// Returns a sort key that puts `2.parquet` before `10.parquet`.
@@ -114,22 +116,27 @@ fn with_folder_fields(folder: &Path, paths: Vec<PathBuf>) -> Vec<RecordFile> {
     let fields: Vec<Vec<(String, String)>> = paths.iter().map(|path| folder_fields(folder, path)).collect();
     let texts: BTreeSet<&String> =
         fields.iter().flatten().filter(|(_, text)| integer(text).is_none()).map(|(name, _)| name).collect();
-    let typed = |(name, text): &(String, String)| {
-        let number = integer(text).filter(|_| !texts.contains(name));
-        (name.clone(), number.map_or_else(|| Value::Text(text.clone()), Value::Int))
-    };
-    let files = paths.into_iter().zip(&fields);
-    files.map(|(path, fields)| RecordFile { path, fields: fields.iter().map(typed).collect() }).collect()
+    let files = paths.into_iter().zip(&fields).map(|(path, fields)| {
+        let typed = fields.iter().map(|(name, text)| {
+            let number = integer(text).filter(|_| !texts.contains(name));
+            (name.clone(), number.map_or_else(|| Value::Text(text.clone()), Value::Int))
+        });
+        RecordFile { path, fields: typed.collect() }
+    });
+    files.collect()
 }
 
 fn folder_fields(folder: &Path, path: &Path) -> Vec<(String, String)> {
     let subfolders = path.strip_prefix(folder).ok().and_then(Path::parent).into_iter().flatten();
-    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     subfolders
         .filter_map(|name| name.to_str()?.split_once('='))
         .filter(|(name, value)| !name.is_empty() && *value != NULL_PARTITION)
-        .map(|(name, value)| (decode(name), decode(value)))
+        .map(|(name, value)| (percent_decoded(name), percent_decoded(value)))
         .collect()
+}
+
+fn percent_decoded(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Parses an integer without leading zeros.

@@ -136,18 +136,20 @@ pub fn list_at(mut document: Json, path: &str) -> Result<Vec<Json>, String> {
 
 /// Returns whether an object has a key or a vector in the fields that the options name, so that it is a record.
 fn has_selected_values(object: &Object, options: &ReadOptions) -> bool {
-    let field = |path: &String| {
-        let (first, rest) = path.split_once('.').filter(|_| !object.contains_key(path)).unwrap_or((path, ""));
-        rest.split_terminator('.').try_fold(object.get(first)?, |json, name| json.get(name))
-    };
     match (&options.key, &options.vector_field) {
-        (Some(key), _) => field(key).and_then(json::key_from).is_some(),
+        (Some(key), _) => field_at(object, key).and_then(json::key_from).is_some(),
         // A column of vectors looks like a multi-vector.
         (None, Some(vector)) => {
-            matches!(field(vector).map(json::vector_from), Some(Ok(Vector::Dense(_) | Vector::Sparse(_))))
+            let vector = field_at(object, vector).map(json::vector_from);
+            matches!(vector, Some(Ok(Vector::Dense(_) | Vector::Sparse(_))))
         }
         (None, None) => false,
     }
+}
+
+fn field_at<'a>(object: &'a Object, path: &str) -> Option<&'a serde_json::Value> {
+    let (first, rest) = path.split_once('.').filter(|_| !object.contains_key(path)).unwrap_or((path, ""));
+    rest.split_terminator('.').try_fold(object.get(first)?, |json, name| json.get(name))
 }
 
 /// Returns the length and the path of the longest list of objects.

@@ -115,18 +115,21 @@ impl ParquetRecordReader {
         let is_edited_export = layout.is_none() && edited_export::has_its_columns(fields);
         // The special columns of an export are not fields.
         let has_special_columns = layout.is_some() || is_edited_export;
-        let has_values = |name: &str| {
-            let is_column = |field: &TypePtr| field.is_primitive() && field_name(field.name()) == name;
-            !has_special_columns && fields.iter().any(is_column)
-        };
-        let path_of = |name: &str| match check_path("name", field_name(name)) {
-            Ok(_) => column_path(field_name(name), has_values),
-            Err(_) => vec![name.to_owned()],
-        };
-        let paths = fields.iter().map(|field| (field.name().to_owned(), path_of(field.name()))).collect();
-        let int96 = match int96.is_empty() {
-            true => None,
-            false => Some(Int96Columns::new(catch_panics(|| SerializedFileReader::new(source))?, int96)),
+        let paths = fields.iter().map(|field| {
+            let name = field.name();
+            let path = match check_path("name", field_name(name)) {
+                Ok(_) => column_path(field_name(name), |parent| {
+                    !has_special_columns && has_primitive_column(fields, parent)
+                }),
+                Err(_) => vec![name.to_owned()],
+            };
+            (name.to_owned(), path)
+        });
+        let paths = paths.collect();
+        let int96 = if int96.is_empty() {
+            None
+        } else {
+            Some(Int96Columns::new(catch_panics(|| SerializedFileReader::new(source))?, int96))
         };
         Ok(ParquetRecordReader {
             paths,
@@ -154,10 +157,9 @@ impl ParquetRecordReader {
     /// Returns the next row, or `None` at the end.
     pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
         let Some(row) = self.next_fields()? else { return Ok(None) };
-        let payload = self.payload(&row).map(|payload| match self.is_edited_export {
-            true => edited_export::restored(payload),
-            false => payload,
-        });
+        let payload = self
+            .payload(&row)
+            .map(|payload| if self.is_edited_export { edited_export::restored(payload) } else { payload });
         let mut payload = payload.and_then(without_final_dots);
         if let (Some((name, value)), Ok(payload)) =
             (self.range_index.as_mut().map(RangeIndex::next_field), &mut payload)
@@ -208,22 +210,21 @@ impl ParquetRecordReader {
     fn payload(&self, row: &Fields) -> Result<Payload, String> {
         let mut payload = Payload::new();
         let layout = self.layout.as_ref();
-        let is_rest = |name: &str| layout.is_some_and(|layout| layout.payload == name);
-        let is_special = |name: &str| layout.is_some_and(|layout| layout.is_special(name));
-        let columns = || row.get_column_iter().enumerate();
-        let value_of = |index: usize, name: &str, field: &Field| {
-            let value = self.value(field, self.tree.child(index, row.len()));
-            value.map_err(|error| format!("column `{name}`: {error}; --skip-field {name} omits the column"))
-        };
-        if let Some((index, (name, field))) = columns().find(|(_, (name, _))| is_rest(name)) {
-            match value_of(index, name, field)? {
+        let rest = layout.map(|layout| &layout.payload);
+        if let Some((index, (name, field))) =
+            row.get_column_iter().enumerate().find(|(_, (name, _))| rest == Some(*name))
+        {
+            match self.column_value(row, index, name, field)? {
                 Value::Map(fields) => payload = fields,
                 Value::Null => {}
                 _ => return Err(format!("column `{name}`: not a map")),
             }
         }
-        for (index, (name, field)) in columns().filter(|(_, (name, _))| !is_rest(name) && !is_special(name)) {
-            let value = value_of(index, name, field)?;
+        for (index, (name, field)) in row.get_column_iter().enumerate() {
+            if layout.is_some_and(|layout| layout.payload == *name || layout.is_special(name)) {
+                continue;
+            }
+            let value = self.column_value(row, index, name, field)?;
             let steps = self.paths.get(name).map_or(std::slice::from_ref(name), Vec::as_slice);
             if value == Value::Null && (layout.is_some() || steps.len() > 1) {
                 continue;
@@ -237,6 +238,11 @@ impl ParquetRecordReader {
             }
         }
         Ok(payload)
+    }
+
+    fn column_value(&self, row: &Fields, index: usize, name: &str, field: &Field) -> Result<Value, String> {
+        let value = self.value(field, self.tree.child(index, row.len()));
+        value.map_err(|error| format!("column `{name}`: {error}; --skip-field {name} omits the column"))
     }
 
     /// Converts a value. `tree` contains the types of its columns.
@@ -284,6 +290,10 @@ impl ParquetRecordReader {
             (_, field) => scalar(field),
         }
     }
+}
+
+fn has_primitive_column(fields: &[TypePtr], name: &str) -> bool {
+    fields.iter().any(|field| field.is_primitive() && field_name(field.name()) == name)
 }
 
 /// Converts panics of the Parquet library into errors. It panics on some corrupt files.

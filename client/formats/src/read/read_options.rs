@@ -107,10 +107,9 @@ impl ReadOptions {
 
     /// Returns the `--skip-field` that omits the field at this path, or one of its parents.
     pub fn skipping(&self, path: &str) -> Option<&String> {
-        let is_parent = |parent: &&String| {
+        self.form.skipped_fields.iter().find(|parent| {
             path.strip_prefix(parent.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-        };
-        self.form.skipped_fields.iter().find(is_parent)
+        })
     }
 }
 

@@ -94,7 +94,9 @@ mod tests {
     use super::*;
 
     fn stream_keys(batches: &[&[i64]]) -> Vec<Key> {
-        let (mut keys, mut row, mut found) = (RowKeys::of_stream(), 0, Vec::new());
+        let mut keys = RowKeys::of_stream();
+        let mut row = 0;
+        let mut found = Vec::new();
         for batch in batches {
             let places: Vec<RowPosition> =
                 (row..).take(batch.len()).map(|row| RowPosition { row, ..RowPosition::default() }).collect();

@@ -297,7 +297,8 @@ impl ImportSource {
     /// Opens standard input and converts it to UTF-8. For CSV, also returns its start, which determines the delimiter, and the
     /// encoding if it was detected.
     fn stdin(&self) -> anyhow::Result<(Input, Vec<u8>, Option<Encoding>)> {
-        let (mut bytes, mut start) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut start = Vec::new();
         // JSON only needs the byte order mark, and may come from a slow source.
         let length = if self.format == Format::Csv { START_BYTES } else { 3 };
         let mut content = self.content()?;

@@ -85,8 +85,11 @@ impl VectorEncoding {
 
 /// Returns whether a value is a list of integers from 0 to 255. `1.0` is not an integer here.
 pub fn is_byte_list(value: &serde_json::Value) -> bool {
-    let is_byte = |item: &serde_json::Value| item.as_u64().is_some_and(|number| number <= u8::MAX.into());
     value.as_array().is_some_and(|items| !items.is_empty() && items.iter().all(is_byte))
+}
+
+fn is_byte(item: &serde_json::Value) -> bool {
+    item.as_u64().is_some_and(|number| number <= u8::MAX.into())
 }
 
 /// Converts binary data to a list of integers.

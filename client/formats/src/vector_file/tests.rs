@@ -20,7 +20,8 @@ fn header(kind: &str, shape: &str) -> String {
 
 fn floats(bytes: &[u8]) -> Result<Vec<Vec<f32>>> {
     let mut reader = VectorFileReader::npy(Cursor::new(bytes))?;
-    let (mut rows, mut row) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut row = Vec::new();
     while reader.next_f32(&mut row)? {
         rows.push(row.clone());
     }
@@ -82,7 +83,8 @@ fn fortran_order_is_transposed() {
     assert_eq!(rows, [[1.0, 10.0], [2.0, 20.0], [3.0, 30.0]]);
     assert_eq!(floats(&npy(1, &header("|u1", "(2,)"), &[7, 8])).unwrap(), [[7.0], [8.0]]);
     // More rows than a block contains. Each column contains the row numbers.
-    let (row_count, column_count) = (20_u8, 1 << 20);
+    let row_count = 20_u8;
+    let column_count = 1 << 20;
     let body = (0..row_count).collect::<Vec<u8>>().repeat(column_count);
     let bytes = npy(1, &header("|u1", &format!("({row_count}, {column_count})")), &body);
     let mut reader = VectorFileReader::npy(Cursor::new(bytes)).unwrap();
@@ -180,7 +182,8 @@ fn hdf5_datasets_are_read() {
     write(BENCHMARK);
     assert_eq!(read("a.hdf5").unwrap(), expected);
     assert_eq!(read("a.hdf5:test").unwrap(), Matrix { data: vec![1.5, -2.0], columns: 2 });
-    let (mut row, path) = (Vec::new(), folder.path().join("a.hdf5:neighbors"));
+    let mut row = Vec::new();
+    let path = folder.path().join("a.hdf5:neighbors");
     assert!(open(&path).unwrap().next_i64(&mut row).unwrap());
     assert_eq!(row, [2, 0]);
     let error = format!("{:#}", read("a.hdf5:base").unwrap_err());

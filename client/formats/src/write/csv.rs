@@ -123,14 +123,15 @@ impl FieldPaths {
 
     /// Returns the fields with values of several types, or with both values and subfields. Their column has only one type.
     pub fn mixed_fields(&self) -> impl Iterator<Item = &String> {
-        let has_subfields = |path: &str| {
-            let prefix = format!("{path}.");
-            self.paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix))
-        };
         self.types
             .iter()
-            .filter(move |(path, (_, is_mixed))| *is_mixed || has_subfields(path))
+            .filter(move |(path, (_, is_mixed))| *is_mixed || self.has_subfields(path))
             .map(|(path, _)| path)
+    }
+
+    fn has_subfields(&self, path: &str) -> bool {
+        let prefix = format!("{path}.");
+        self.paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix))
     }
 
     /// Returns an error that lists the values that CSV cannot contain.
@@ -221,7 +222,8 @@ pub struct CsvExporter {
 impl CsvExporter {
     /// Creates a CSV file and writes the header.
     pub fn begin(mut out: ExportOutput, columns: Columns, delimiter: char) -> anyhow::Result<CsvExporter> {
-        let (mut row, names) = (String::new(), columns.names().collect::<Vec<String>>());
+        let mut row = String::new();
+        let names = columns.names().collect::<Vec<String>>();
         write_row(&mut row, delimiter, names.iter().map(|name| Some(name.as_str())));
         out.write_all(row.as_bytes())?;
         Ok(CsvExporter { out, columns, delimiter, row })
@@ -230,9 +232,8 @@ impl CsvExporter {
     /// Writes one row. Fails if the columns cannot represent the record.
     pub fn write(&mut self, record: &Record) -> anyhow::Result<()> {
         let fields = if self.columns.is_all { self.all(record)? } else { self.named(record) };
-        let vector =
-            |name: &String| record.vectors.get(name).map(|vector| json::vector_to(vector).to_string());
-        let vectors = self.columns.vectors.iter().map(vector);
+        let vectors = self.columns.vectors.iter().map(|name| record.vectors.get(name));
+        let vectors = vectors.map(|vector| Some(json::vector_to(vector?).to_string()));
         let cells: Vec<Option<String>> =
             [Some(record.key.to_string())].into_iter().chain(fields).chain(vectors).collect();
         self.row.clear();
@@ -254,16 +255,17 @@ impl CsvExporter {
             record.key
         );
         let paths = &self.columns.fields;
-        let (mut cells, mut unknown_field) = (vec![None; paths.len()], None);
-        let column_index = |path: &str| paths.binary_search_by(|field| field.as_str().cmp(path)).ok();
-        let each = &mut |path: &str, value: &Value| match column_index(path) {
+        let mut cells = vec![None; paths.len()];
+        let mut unknown_field = None;
+        let each = &mut |path: &str, value: &Value| match column_index(paths, path) {
             Some(index) => cells[index] = cell(value),
             // Other records have subfields there, so the cells of their columns stay empty.
             None if *value == Value::Null => {}
             None => unknown_field = Some(path.to_owned()),
         };
-        if let Some(path) =
-            for_each_leaf(&record.payload, &|path| column_index(path).is_some(), each).err().or(unknown_field)
+        if let Some(path) = for_each_leaf(&record.payload, &|path| column_index(paths, path).is_some(), each)
+            .err()
+            .or(unknown_field)
         {
             bail!(
                 "record `{}` has the field `{path}`, which was added during the export: export again, or \
@@ -278,6 +280,10 @@ impl CsvExporter {
     pub fn finish(self) -> anyhow::Result<u64> {
         self.out.finish()
     }
+}
+
+fn column_index(paths: &[String], path: &str) -> Option<usize> {
+    paths.binary_search_by(|field| field.as_str().cmp(path)).ok()
 }
 
 #[cfg(test)]

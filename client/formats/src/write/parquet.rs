@@ -73,24 +73,17 @@ impl ParquetExporter {
                 "--key-column: the collection has a field `{key}`; choose another name"
             );
         }
-        let mut unique_name = |name: &str| {
-            let mut name = name.to_owned();
-            while !names.insert(name.clone()) {
-                name.push('_');
-            }
-            name
-        };
         let mut layout = ExportLayout {
             collection: serde_json::to_value(spec)?,
-            key: unique_name(key_column.unwrap_or("key")),
-            payload: unique_name("payload"),
-            expires_at: unique_name("expires_at"),
+            key: unique_name(&mut names, key_column.unwrap_or("key")),
+            payload: unique_name(&mut names, "payload"),
+            expires_at: unique_name(&mut names, "expires_at"),
             vectors: Default::default(),
             has_all_values: true,
         };
         let mut vectors = Vec::new();
         for (name, vector) in spec.vectors.iter().filter(|_| includes_vectors) {
-            let column = unique_name(&format!("vector:{name}"));
+            let column = unique_name(&mut names, &format!("vector:{name}"));
             layout.vectors.insert(column.clone(), name.clone());
             let is_dense = matches!(vector.form, VectorForm::Dense(_));
             vectors.push(VectorColumn { column, name: name.clone(), is_dense });
@@ -137,23 +130,33 @@ impl ParquetExporter {
         for row in &mut rows {
             self.fields.iter().for_each(|column| column.remove_exact(&mut row.payload));
         }
-        let rest =
-            |row: &Record| (!row.payload.is_empty()).then(|| json::payload_to(&row.payload).to_string());
-        write_optional_column::<ByteArrayType>(&mut group, rows.iter().map(|row| rest(row).map(bytes)))?;
-        let expiry = |row: &Record| row.expires_at_ms.and_then(|ms| i64::try_from(ms).ok());
-        write_optional_column::<Int64Type>(&mut group, rows.iter().map(expiry))?;
+        let payloads = rows
+            .iter()
+            .map(|row| (!row.payload.is_empty()).then(|| bytes(json::payload_to(&row.payload).to_string())));
+        write_optional_column::<ByteArrayType>(&mut group, payloads)?;
+        let expiries = rows.iter().map(|row| row.expires_at_ms.and_then(|ms| i64::try_from(ms).ok()));
+        write_optional_column::<Int64Type>(&mut group, expiries)?;
         for VectorColumn { name, is_dense, .. } in &self.vectors {
             let vectors = rows.iter().map(|row| row.vectors.get(name));
             if *is_dense {
                 write_vector_column(&mut group, vectors.map(|vector| vector.and_then(Vector::dense)))?;
             } else {
-                let text = |vector| bytes(json::vector_to(vector).to_string());
-                write_optional_column::<ByteArrayType>(&mut group, vectors.map(|vector| vector.map(text)))?;
+                let texts = vectors.map(|vector| Some(bytes(json::vector_to(vector?).to_string())));
+                write_optional_column::<ByteArrayType>(&mut group, texts)?;
             }
         }
         group.close()?;
         Ok(())
     }
+}
+
+/// Appends underscores until the name is not in `names`, and adds it there.
+fn unique_name(names: &mut BTreeSet<String>, name: &str) -> String {
+    let mut name = name.to_owned();
+    while !names.insert(name.clone()) {
+        name.push('_');
+    }
+    name
 }
 
 fn bytes(text: String) -> ByteArray {
@@ -162,7 +165,6 @@ fn bytes(text: String) -> ByteArray {
 
 fn schema(layout: &ExportLayout, fields: &[FieldColumn], vectors: &[VectorColumn]) -> ParquetResult<TypePtr> {
     let text = Some(LogicalType::String);
-    let timestamp = |unit| Some(LogicalType::Timestamp { is_adjusted_to_u_t_c: true, unit });
     let mut columns =
         vec![primitive_column_type(&layout.key, Repetition::REQUIRED, Physical::BYTE_ARRAY, text)?];
     for field in fields {
@@ -186,10 +188,7 @@ fn schema(layout: &ExportLayout, fields: &[FieldColumn], vectors: &[VectorColumn
             primitive_column_type(&field.path, Repetition::OPTIONAL, physical, logical)?
         });
     }
-    let json = |name: &str| {
-        primitive_column_type(name, Repetition::OPTIONAL, Physical::BYTE_ARRAY, Some(LogicalType::Json))
-    };
-    columns.push(json(&layout.payload)?);
+    columns.push(json_column_type(&layout.payload)?);
     let expires_at = timestamp(TimeUnit::MILLIS);
     columns.push(primitive_column_type(
         &layout.expires_at,
@@ -199,9 +198,21 @@ fn schema(layout: &ExportLayout, fields: &[FieldColumn], vectors: &[VectorColumn
     )?);
     for VectorColumn { column, is_dense, .. } in vectors {
         let component = primitive_column_type("element", Repetition::REQUIRED, Physical::FLOAT, None)?;
-        columns.push(if *is_dense { list_column_type(column, component)? } else { json(column)? });
+        columns.push(if *is_dense {
+            list_column_type(column, component)?
+        } else {
+            json_column_type(column)?
+        });
     }
     Ok(Arc::new(Type::group_type_builder("records").with_fields(columns).build()?))
+}
+
+fn json_column_type(name: &str) -> ParquetResult<TypePtr> {
+    primitive_column_type(name, Repetition::OPTIONAL, Physical::BYTE_ARRAY, Some(LogicalType::Json))
+}
+
+fn timestamp(unit: TimeUnit) -> Option<LogicalType> {
+    Some(LogicalType::Timestamp { is_adjusted_to_u_t_c: true, unit })
 }
 
 fn primitive_column_type(
@@ -216,12 +227,18 @@ fn primitive_column_type(
 
 /// Builds the type of a list, in the three-level structure that Parquet requires.
 fn list_column_type(name: &str, element: TypePtr) -> ParquetResult<TypePtr> {
-    let group = |name: &str, repetition, logical, inner| {
-        let builder = Type::group_type_builder(name).with_repetition(repetition);
-        Ok(Arc::new(builder.with_logical_type(logical).with_fields(vec![inner]).build()?))
-    };
-    let repeated = group("list", Repetition::REPEATED, None, element)?;
-    group(name, Repetition::OPTIONAL, Some(LogicalType::List), repeated)
+    let repeated = group_type("list", Repetition::REPEATED, None, element)?;
+    group_type(name, Repetition::OPTIONAL, Some(LogicalType::List), repeated)
+}
+
+fn group_type(
+    name: &str,
+    repetition: Repetition,
+    logical: Option<LogicalType>,
+    inner: TypePtr,
+) -> ParquetResult<TypePtr> {
+    let builder = Type::group_type_builder(name).with_repetition(repetition);
+    Ok(Arc::new(builder.with_logical_type(logical).with_fields(vec![inner]).build()?))
 }
 
 type RowGroupWriter<'a> = SerializedRowGroupWriter<'a, ExportOutput>;
@@ -242,7 +259,8 @@ fn write_optional_column<T: DataType>(
     group: &mut RowGroupWriter<'_>,
     cells: impl Iterator<Item = Option<T::T>>,
 ) -> anyhow::Result<()> {
-    let (mut values, mut defined) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut defined = Vec::new();
     for cell in cells {
         defined.push(i16::from(cell.is_some()));
         values.extend(cell);
@@ -256,7 +274,9 @@ fn write_vector_column<'a>(
     group: &mut RowGroupWriter<'_>,
     vectors: impl Iterator<Item = Option<&'a [f32]>>,
 ) -> anyhow::Result<()> {
-    let (mut values, mut defined, mut repeated) = (Vec::new(), Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut defined = Vec::new();
+    let mut repeated = Vec::new();
     for vector in vectors {
         match vector {
             None => defined.push(0),

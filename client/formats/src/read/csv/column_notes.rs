@@ -14,8 +14,12 @@ impl ColumnTypes {
     pub(super) fn column_notes(&self, names: &[String], counts: &[TypeCounts]) -> Vec<String> {
         let columns = names.iter().zip(counts).zip(&self.inferred);
         let undeclared = columns.filter(|((name, _), _)| !self.declared.contains_key(*name));
-        let note = |((name, count), column): ((&String, &TypeCounts), &InferredColumn)| {
-            match column.kind {
+        undeclared.filter_map(|((name, count), column)| column_note(name, count, column)).collect()
+    }
+}
+
+fn column_note(name: &str, count: &TypeCounts, column: &InferredColumn) -> Option<String> {
+    match column.kind {
                 ColumnType::Text => text_note(name, count, column.decimal),
                 ColumnType::Float => count.padded_number(column.decimal).map(|number| {
                     let value = number.trim_end_matches('0').trim_end_matches(['.', ',']);
@@ -33,9 +37,6 @@ impl ColumnTypes {
                 }),
                 _ => None,
             }
-        };
-        undeclared.filter_map(note).collect()
-    }
 }
 
 /// Returns the reason why a column is text, if it looks like numbers or dates.
@@ -55,21 +56,18 @@ fn text_note(name: &str, count: &TypeCounts, decimal: DecimalMark) -> Option<Str
     let notation = format!(
         "write numbers as {number}, dates as 2026-01-31 or 31.01.2026, and times as 2026-01-31 19:00"
     );
-    // Years and months are datetimes only in declared fields.
-    let is_period = |text: &str| datetime_micros(&text.into()).is_some();
     let declaration = format!("for dates, first create the collection with `--field '{name}:datetime'`");
     if let Some(example) = count.unsupported_example() {
-        let has_notation = |mark: DecimalMark| example.contains(',') && mark.normalized(example).is_some();
         let has_grouping_points = example.contains('.') && DecimalMark::Comma.normalized(example).is_some();
         let advice: &str = match decimal {
             _ if is_period(example) => &declaration,
             _ if example.contains(['€', '$', '£', '¥']) => "remove the currency sign",
             _ if example.contains('%') => "remove the percent sign",
             _ if example.ends_with('-') => "write the minus sign before the number",
-            DecimalMark::Point if has_notation(DecimalMark::GroupedPoint) => {
+            DecimalMark::Point if has_comma_notation(example, DecimalMark::GroupedPoint) => {
                 "set `--decimal .` if the comma separates thousands, or `--decimal ,` if it is a decimal comma"
             }
-            DecimalMark::Point if has_notation(DecimalMark::Comma) => {
+            DecimalMark::Point if has_comma_notation(example, DecimalMark::Comma) => {
                 "if this is a decimal comma, set `--decimal ,`"
             }
             DecimalMark::Point if has_grouping_points => {
@@ -102,6 +100,15 @@ fn text_note(name: &str, count: &TypeCounts, decimal: DecimalMark) -> Option<Str
     Some(format!(
         "column `{name}` is text, because of `{example}`; {fitting} of {cells} values are {kind}; {advice}"
     ))
+}
+
+fn has_comma_notation(text: &str, mark: DecimalMark) -> bool {
+    text.contains(',') && mark.normalized(text).is_some()
+}
+
+/// Also accepts years and months, which are datetimes only in declared fields.
+fn is_period(text: &str) -> bool {
+    datetime_micros(&text.into()).is_some()
 }
 
 #[cfg(test)]

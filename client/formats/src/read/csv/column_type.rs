@@ -24,8 +24,8 @@ impl MissingWords {
     /// Returns whether the text of a cell, without spaces around it, is a missing value. Numbers are compared by value: the word
     /// `-999` also matches `-999.0`.
     pub fn contains(&self, text: &str, decimal: DecimalMark) -> bool {
-        let matches = |word: &str| word == text || is_same_number(word, text, decimal);
-        MISSING_WORDS.contains(&text) || self.0.iter().any(|word| matches(word.trim_matches(' ')))
+        let mut words = self.0.iter().map(|word| word.trim_matches(' '));
+        MISSING_WORDS.contains(&text) || words.any(|word| word == text || is_same_number(word, text, decimal))
     }
 }
 
@@ -39,8 +39,11 @@ fn is_same_number(a: &str, b: &str, decimal: DecimalMark) -> bool {
     if let (Some(a), Some(b)) = (parse_integer(&a), parse_integer(&b)) {
         return a == b;
     }
-    let float = |text: &str| text.parse().ok().filter(|x: &f64| x.is_finite());
-    float(&a).is_some_and(|a| float(&b) == Some(a))
+    parse_finite(&a).is_some_and(|a| parse_finite(&b) == Some(a))
+}
+
+fn parse_finite(text: &str) -> Option<f64> {
+    text.parse().ok().filter(|x: &f64| x.is_finite())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,8 +105,7 @@ impl ColumnType {
 
     fn number(self, text: &str, decimal: DecimalMark) -> Result<Value, &'static str> {
         let number = decimal.normalized(text).unwrap_or_default();
-        let float = || number.parse().ok().filter(|x: &f64| x.is_finite());
-        if has_leading_zeros(&number) && float().is_some() {
+        if has_leading_zeros(&number) && parse_finite(&number).is_some() {
             return Err(
                 "has leading zeros, which a number cannot keep; use a field of type keyword, or remove the zeros",
             );
@@ -117,7 +119,7 @@ impl ColumnType {
                 && text.contains(',')
                 && mark.normalized(text).is_some_and(|number| number.parse::<f64>().is_ok())
         };
-        match (self, float()) {
+        match (self, parse_finite(&number)) {
             (_, None) if has_notation(DecimalMark::GroupedPoint) => Err(
                 "has a comma; set --decimal . if it separates thousands, or --decimal , if it is a decimal comma",
             ),
@@ -160,8 +162,8 @@ fn parse_points(text: &str) -> Option<Value> {
 
 /// Parses a JSON list. Returns `None` for other text, and an error if the list contains a number that would be rounded.
 fn parse_list(text: &str) -> Result<Option<Vec<Value>>, &'static str> {
-    let parse = || serde_json::from_str::<Vec<serde_json::Value>>(text).ok();
-    let Some(items) = text.starts_with('[').then(parse).flatten() else { return Ok(None) };
+    let parsed = text.starts_with('[').then(|| serde_json::from_str(text));
+    let Some(Ok(items)) = parsed else { return Ok(None) };
     let items = serde_json::Value::Array(items);
     json::check_numbers(&items, text.as_bytes())
         .map_err(|_| "contains a number with more digits than a float keeps; write it as text")?;

@@ -26,18 +26,14 @@ impl ColumnTypes {
             let marks = names.iter().zip(counts).map(|(name, count)| column_mark(name, count, decimal));
             return Ok((marks.collect(), Vec::new()));
         }
-        let has_numbers = |name: &str| {
-            matches!(self.declared.get(name), None | Some(ColumnType::Integer | ColumnType::Float))
-        };
-        let has_evidence = |is_certain: fn(&TypeCounts) -> bool| {
-            names.iter().zip(counts).any(|(name, count)| has_numbers(name) && is_certain(count))
-        };
-        let has_comma = has_evidence(TypeCounts::has_decimal_comma);
-        let has_point = has_evidence(TypeCounts::has_decimal_point);
+        let numeric = names.iter().zip(counts).filter(|(name, _)| self.may_have_numbers(name));
+        let has_comma = numeric.clone().any(|(_, count)| count.has_decimal_comma());
+        let has_point = numeric.clone().any(|(_, count)| count.has_decimal_point());
         let file_mark = if has_comma { DecimalMark::Comma } else { DecimalMark::Point };
-        let (mut marks, mut notes) = (Vec::with_capacity(counts.len()), Vec::new());
+        let mut marks = Vec::with_capacity(counts.len());
+        let mut notes = Vec::new();
         for (name, count) in names.iter().zip(counts) {
-            let is_ambiguous = has_numbers(name) && !count.has_decimal_comma();
+            let is_ambiguous = self.may_have_numbers(name) && !count.has_decimal_comma();
             let Some(number) = count.ambiguous_number().filter(|_| is_ambiguous) else {
                 // Exports and most other programs write decimal points between tabs.
                 let has_tabs = delimiter == b'\t' && count.has_decimal_point();
@@ -45,8 +41,8 @@ impl ColumnTypes {
                 marks.push(mark);
                 continue;
             };
-            let (point, comma) =
-                (number.parse::<f64>()?.to_string(), with_decimal_point(number).unwrap_or_default());
+            let point = number.parse::<f64>()?.to_string();
+            let comma = with_decimal_point(number).unwrap_or_default();
             let mark = match (has_comma, has_point) {
                 _ if delimiter == b'\t' => DecimalMark::Point,
                 (true, false) => DecimalMark::Comma,
@@ -76,6 +72,10 @@ impl ColumnTypes {
             marks.push(mark);
         }
         Ok((marks, notes))
+    }
+
+    fn may_have_numbers(&self, name: &str) -> bool {
+        matches!(self.declared.get(name), None | Some(ColumnType::Integer | ColumnType::Float))
     }
 }
 

@@ -31,41 +31,44 @@ pub fn detect_delimiter(start: &[u8], default: u8) -> anyhow::Result<u8> {
     if let Some(delimiter) = separator_line(start) {
         return Ok(delimiter);
     }
-    let candidate = |delimiter: u8| {
-        let widths = widths(start, delimiter);
-        let columns = widths.first().copied().filter(|columns| *columns > 1)?;
-        let rows = widths.iter().filter(|width| **width == columns).count();
-        let plausibility = match delimiter {
-            b',' if has_commas_in_names(start) => 1,
-            // The file name ends with `.tsv`.
-            b'\t' if default == delimiter => 3,
-            _ => 2,
-        };
-        Some(Candidate { weight: plausibility * rows, rows, columns, delimiter })
-    };
-    let mut candidates: Vec<Candidate> = DELIMITERS.into_iter().filter_map(candidate).collect();
+    let mut candidates: Vec<Candidate> =
+        DELIMITERS.into_iter().filter_map(|delimiter| candidate(start, delimiter, default)).collect();
     candidates.sort_unstable();
     let Some(best) = candidates.pop() else {
         // A title above the column names has a single cell.
-        let has_title = |delimiter: &u8| match widths(start, *delimiter).as_slice() {
-            [_, columns, rows @ ..] => {
-                *columns > 2 && !rows.is_empty() && rows.iter().all(|width| width == columns)
-            }
-            _ => false,
-        };
-        return Ok(DELIMITERS.into_iter().find(has_title).unwrap_or(default));
+        let below_title =
+            DELIMITERS.into_iter().find(|delimiter| match widths(start, *delimiter).as_slice() {
+                [_, columns, rows @ ..] => {
+                    *columns > 2 && !rows.is_empty() && rows.iter().all(|width| width == columns)
+                }
+                _ => false,
+            });
+        return Ok(below_title.unwrap_or(default));
     };
     // Many commas can also be decimal commas.
-    let is_equal = |other: &&Candidate| {
+    let tied = candidates.iter().find(|other| {
         (other.weight, other.rows) == (best.weight, best.rows)
             && (other.columns == best.columns || best.delimiter == b',')
-    };
-    if let Some(other) = candidates.iter().find(is_equal) {
+    });
+    if let Some(other) = tied {
         let mut delimiters = [best.delimiter, other.delimiter];
         delimiters.sort_unstable();
         bail!("the delimiter can be {}; set --delimiter", delimiters.map(delimiter_name).join(" or "));
     }
     Ok(best.delimiter)
+}
+
+fn candidate(start: &[u8], delimiter: u8, default: u8) -> Option<Candidate> {
+    let widths = widths(start, delimiter);
+    let columns = widths.first().copied().filter(|columns| *columns > 1)?;
+    let rows = widths.iter().filter(|width| **width == columns).count();
+    let plausibility = match delimiter {
+        b',' if has_commas_in_names(start) => 1,
+        // The file name ends with `.tsv`.
+        b'\t' if default == delimiter => 3,
+        _ => 2,
+    };
+    Some(Candidate { weight: plausibility * rows, rows, columns, delimiter })
 }
 
 /// Returns the number of cells of the first rows.
@@ -89,11 +92,10 @@ fn widths(start: &[u8], delimiter: u8) -> Vec<usize> {
 fn has_commas_in_names(start: &[u8]) -> bool {
     let mut lines = start.split(|byte| *byte == b'\n');
     let header = lines.find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
-    let is_in_name = |index: usize| {
+    (0..header.len()).filter(|index| header[*index] == b',').all(|index| {
         let neighbors = (header.get(index.wrapping_sub(1)), header.get(index + 1));
         matches!(neighbors, (_, Some(b' ')) | (Some(b'0'..=b'9'), Some(b'0'..=b'9')))
-    };
-    (0..header.len()).filter(|index| header[*index] == b',').all(is_in_name)
+    })
 }
 
 /// Returns the delimiter that the first line of a file sets for Excel, as in `sep=;`.
@@ -117,13 +119,12 @@ pub fn delimiter_name(delimiter: u8) -> String {
 /// Returns the delimiter between `part` and the rest of a column name, if the name probably consists of several names. Commas are
 /// common within a name.
 pub fn delimiter_beside(part: &str, name: &str) -> Option<u8> {
-    let divides = |delimiter: &u8| {
+    DELIMITERS.into_iter().find(|delimiter| {
         let delimiter = char::from(*delimiter);
         delimiter != ','
             && name.contains(delimiter)
             && name.split(delimiter).any(|other| other.trim() == part)
-    };
-    DELIMITERS.into_iter().find(divides)
+    })
 }
 
 #[cfg(test)]

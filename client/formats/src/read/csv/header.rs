@@ -25,7 +25,8 @@ pub fn header(reader: &mut CsvReader<Input>) -> anyhow::Result<(Vec<String>, Vec
         !cells.iter().any(|cell| !cell.is_quoted && cell.text.contains('\r')),
         "the lines end with CR instead of LF; convert them, for example with tr '\\r' '\\n'"
     );
-    let (mut names, mut notes) = (Vec::with_capacity(cells.len()), Vec::new());
+    let mut names = Vec::with_capacity(cells.len());
+    let mut notes = Vec::new();
     for cell in &cells {
         let title = cell.text.trim();
         let name = field_name(title);

@@ -50,7 +50,8 @@ fn without_groups(text: &str, decimal: char, group_mark: char) -> Option<Cow<'_,
     let (integer, fraction) =
         text.split_once(decimal).map_or((text, None), |(integer, rest)| (integer, Some(rest)));
     let digits = integer.strip_prefix(['-', '+']).unwrap_or(integer);
-    let (first, has_groups) = (digits.split(group_mark).next()?, digits.contains(group_mark));
+    let first = digits.split(group_mark).next()?;
+    let has_groups = digits.contains(group_mark);
     let is_valid = (is_digits(first) || digits.is_empty() && fraction.is_some())
         && digits.split(group_mark).skip(1).all(|group| group.len() == 3 && is_digits(group))
         && (!has_groups || first.len() <= 3 && !first.starts_with('0'))
@@ -87,7 +88,6 @@ fn is_digits(text: &str) -> bool {
 
 /// Returns whether a text consists of groups of three digits, and at most one other group at each end.
 fn is_grouped_number(number: &str) -> bool {
-    let is_mark = |c: char| ".,'’\u{a0}\u{202f} ".contains(c);
     let groups: Vec<&str> = number.split(is_mark).collect();
     let marks: Vec<char> = number.chars().filter(|c| is_mark(*c)).collect();
     let ([first, inner @ .., last], [other_marks @ .., last_mark]) = (groups.as_slice(), marks.as_slice())
@@ -99,6 +99,10 @@ fn is_grouped_number(number: &str) -> bool {
         && (*first == "0" || !first.starts_with('0'))
         && inner.iter().all(|group| group.len() == 3)
         && (has_fraction || last.len() == 3)
+}
+
+fn is_mark(c: char) -> bool {
+    ".,'’\u{a0}\u{202f} ".contains(c)
 }
 
 /// Returns whether a text starts with a date such as `1/31/2026`, `31-01-2026`, `1.2.2026` or `2026/1/31`.
@@ -117,7 +121,6 @@ fn is_other_date(text: &str) -> bool {
                 _ => false,
             };
             let has_last_year = last.len() == 4 || last.len() == 2 && has_short_year;
-            let is_up_to = |part: &str, max: u8| part.parse().is_ok_and(|number: u8| number <= max);
             // `2026.1.3` is usually a version.
             let has_first_year = first.len() == 4
                 && is_up_to(second, 12)
@@ -126,6 +129,10 @@ fn is_other_date(text: &str) -> bool {
             (has_first_year || first.len() <= 2 && second.len() <= 2 && has_last_year)
                 && parts.iter().all(|part| is_digits(part))
         })
+}
+
+fn is_up_to(part: &str, max: u8) -> bool {
+    part.parse().is_ok_and(|number: u8| number <= max)
 }
 
 /// Returns whether a text is a month such as `2026-01`.
@@ -144,14 +151,18 @@ fn has_month_name(text: &str) -> bool {
     let (Some(first), Some(second), Some(year)) = (parts.next(), parts.next(), parts.next()) else {
         return false;
     };
-    let is_day = |part: &str| part.len() <= 2 && is_digits(part);
-    let is_name = |part: &str| {
-        let start: String = part.chars().take(3).flat_map(char::to_lowercase).collect();
-        MONTHS.contains(&start.as_str())
-    };
     is_digits(year)
         && matches!(year.len(), 2 | 4)
-        && (is_day(first) && is_name(second) || is_day(second) && is_name(first))
+        && (is_day(first) && is_month_name(second) || is_day(second) && is_month_name(first))
+}
+
+fn is_day(part: &str) -> bool {
+    part.len() <= 2 && is_digits(part)
+}
+
+fn is_month_name(part: &str) -> bool {
+    let start: String = part.chars().take(3).flat_map(char::to_lowercase).collect();
+    MONTHS.contains(&start.as_str())
 }
 
 #[cfg(test)]

@@ -416,7 +416,8 @@ fn keys(text: &str) -> Vec<Option<Key>> {
 
 #[test]
 fn keys_equal_the_value_of_their_field() {
-    let (one, na) = (Some(Key::from(1)), Some(Key::from("NA")));
+    let one = Some(Key::from(1));
+    let na = Some(Key::from("NA"));
     assert_eq!(keys("id ; v\n  1; 10\n 2 ;5\n"), [one.clone(), Some(2.into())]);
     assert_eq!(
         keys("id\n-0\n1.0\n1.50\n+3.00\n"),

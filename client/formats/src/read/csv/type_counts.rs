@@ -103,7 +103,8 @@ impl TypeCounts {
             self.long_decimal = Some(truncate(text, SHOWN_CHARS_MAX));
         }
         let number = DecimalMark::GroupedPoint.normalized(text).unwrap_or_default();
-        let (is_integer, is_float) = (is_canonical_integer(&number), has_decimal_form(&number));
+        let is_integer = is_canonical_integer(&number);
+        let is_float = has_decimal_form(&number);
         let is_comma_number = self.add_comma_number(text, is_float);
         if is_float && !is_comma_number {
             self.point_example.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
@@ -135,7 +136,8 @@ impl TypeCounts {
     /// decimal point.
     fn add_comma_number(&mut self, text: &str, is_float: bool) -> bool {
         let Some(number) = with_decimal_point(text) else { return false };
-        let (is_comma_integer, is_comma_float) = (is_canonical_integer(&number), has_decimal_form(&number));
+        let is_comma_integer = is_canonical_integer(&number);
+        let is_comma_float = has_decimal_form(&number);
         let is_number = is_comma_integer || is_comma_float;
         self.comma_integers += u64::from(is_comma_integer);
         self.comma_floats += u64::from(is_comma_float);
@@ -151,7 +153,6 @@ impl TypeCounts {
 
     /// Remembers the cells that notes contain.
     fn add_examples(&mut self, text: &str, is_point_number: bool, is_comma_number: bool) {
-        let example = || truncate(text, SHOWN_CHARS_MAX);
         if is_point_number {
             self.point_fractions.add(text, '.');
         }
@@ -161,11 +162,11 @@ impl TypeCounts {
         if is_point_number || is_comma_number {
             self.numbers += 1;
         } else {
-            self.not_number.get_or_insert_with(example);
+            self.not_number.get_or_insert_with(|| truncate(text, SHOWN_CHARS_MAX));
             self.has_codes |= is_code(text);
         }
         if self.not_datetime.is_none() && datetime_text_micros(text).is_none() {
-            self.not_datetime = Some(example());
+            self.not_datetime = Some(truncate(text, SHOWN_CHARS_MAX));
         }
     }
 
@@ -343,13 +344,12 @@ fn is_canonical_integer(text: &str) -> bool {
 /// Codes such as `1E3` are text: programs write an exponent after a fraction or with a sign, as in `1.5e7` and `1e+20`.
 fn has_decimal_form(text: &str) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let is_allowed = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-');
     let is_phone_number = text.starts_with('+')
         && digits.split_once('.').is_some_and(|(code, rest)| code != "0" && rest.len() > PLUS_FRACTION_MAX);
     digits.trim_start_matches('.').starts_with(|c: char| c.is_ascii_digit())
         && !has_leading_zeros(digits)
         && !is_phone_number
         && (digits.contains('.') || digits.contains(['e', 'E']) && digits.contains(['+', '-']))
-        && digits.chars().all(is_allowed)
+        && digits.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-'))
         && text.parse::<f64>().is_ok_and(f64::is_finite)
 }

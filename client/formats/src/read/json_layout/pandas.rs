@@ -35,11 +35,10 @@ pub fn recognize(object: &Object) -> Option<Layout> {
 /// Returns whether an object has named columns with rows that count from 0, as `to_json()` writes by default.
 pub fn is_default(object: &Object) -> bool {
     let Some(Json::Object(first)) = object.values().next() else { return false };
-    let has_same_rows = |column: &Json| column.as_object().is_some_and(|rows| rows.keys().eq(first.keys()));
     !first.is_empty()
         && (0..first.len()).all(|row| first.contains_key(&row.to_string()))
         && object.keys().any(|name| integer(name).is_none())
-        && object.values().all(has_same_rows)
+        && object.values().all(|column| column.as_object().is_some_and(|rows| rows.keys().eq(first.keys())))
 }
 
 /// Returns whether all names of an object are integers.

@@ -33,15 +33,10 @@ pub fn from_chroma(mut result: Object, vector_name: &str) -> Result<Vec<Json>, S
     if ids.iter().any(Json::is_array) {
         return Err("`ids` contains lists, as in the result of query(); save the result of get()".to_owned());
     }
-    let mut column = |name: &str| match result.remove(name) {
-        None | Some(Json::Null) => Ok(Vec::new().into_iter()),
-        Some(Json::Array(values)) if values.len() == ids.len() => Ok(values.into_iter()),
-        Some(_) => Err(format!("`{name}` must be a list with a value for each of the {} ids", ids.len())),
-    };
-    let mut embeddings = column("embeddings")?;
-    let mut metadatas = column("metadatas")?;
-    let mut documents = column("documents")?;
-    let mut uris = column("uris")?;
+    let mut embeddings = take_column(&mut result, "embeddings", ids.len())?;
+    let mut metadatas = take_column(&mut result, "metadatas", ids.len())?;
+    let mut documents = take_column(&mut result, "documents", ids.len())?;
+    let mut uris = take_column(&mut result, "uris", ids.len())?;
     let mut records = Vec::with_capacity(ids.len());
     for id in ids {
         let mut payload =
@@ -57,6 +52,14 @@ pub fn from_chroma(mut result: Object, vector_name: &str) -> Result<Vec<Json>, S
         records.push(record(id, payload, vectors.into_iter().collect()));
     }
     Ok(records)
+}
+
+fn take_column(result: &mut Object, name: &str, rows: usize) -> Result<std::vec::IntoIter<Json>, String> {
+    match result.remove(name) {
+        None | Some(Json::Null) => Ok(Vec::new().into_iter()),
+        Some(Json::Array(values)) if values.len() == rows => Ok(values.into_iter()),
+        Some(_) => Err(format!("`{name}` must be a list with a value for each of the {rows} ids")),
+    }
 }
 
 /// Adds a value that is not null. If the metadata has the same name, the field gets underscores at its end.
@@ -88,8 +91,9 @@ pub fn is_point_with_payload(object: &Object, options: &ReadOptions) -> anyhow::
 
 /// Returns whether an object is a response of Qdrant with points.
 pub fn is_qdrant_response(object: &Object) -> bool {
-    let are_points = |items: &[Json]| items.iter().all(|item| item.as_object().is_some_and(is_point));
-    has_only(object, &RESPONSE_NAMES) && point_list(object).is_some_and(|(_, items)| are_points(items))
+    has_only(object, &RESPONSE_NAMES)
+        && point_list(object)
+            .is_some_and(|(_, items)| items.iter().all(|item| item.as_object().is_some_and(is_point)))
 }
 
 fn is_point(object: &Object) -> bool {

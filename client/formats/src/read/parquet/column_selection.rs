@@ -27,7 +27,6 @@ pub(super) struct ColumnSelection {
 impl ColumnSelection {
     /// Selects all columns that the options do not skip.
     pub fn new(file: &SchemaDescriptor, options: &ReadOptions) -> anyhow::Result<ColumnSelection> {
-        let is_read = |root: &Type| options.skipping(field_name(root.name())).is_none();
         let mut conversions = Vec::new();
         let mut int96 = Vec::new();
         let mut skipped = Vec::new();
@@ -42,25 +41,29 @@ impl ColumnSelection {
             } else {
                 conversion(column, &path, options)?
             };
-            if is_read(file.get_column_root(index)) {
+            if is_read(file.get_column_root(index), options) {
                 conversions.push(conversion);
             }
         }
-        let fields = file.root_schema().get_fields().iter().filter(|root| is_read(root)).cloned().collect();
+        let fields =
+            file.root_schema().get_fields().iter().filter(|root| is_read(root, options)).cloned().collect();
         let schema = Type::group_type_builder(file.name()).with_fields(fields).build()?;
         let tree = ColumnTree::new(&schema, &mut conversions.into_iter());
         Ok(ColumnSelection { schema, tree, int96, skipped })
     }
 }
 
+fn is_read(root: &Type, options: &ReadOptions) -> bool {
+    options.skipping(field_name(root.name())).is_none()
+}
+
 /// Returns the dotted path that options use for a column.
 fn field_path(column: &ColumnDescriptor) -> String {
-    let is_name =
-        |depth: usize, name: &str| depth == 0 || column.max_rep_level() == 0 || !LIST_LEVELS.contains(&name);
     let parts = column.path().parts().iter().enumerate();
-    let names: Vec<&str> =
-        parts.filter(|(depth, name)| is_name(*depth, name)).map(|(_, name)| field_name(name)).collect();
-    names.join(".")
+    let is_in_list = column.max_rep_level() != 0;
+    let names =
+        parts.filter(|(depth, name)| *depth == 0 || !is_in_list || !LIST_LEVELS.contains(&name.as_str()));
+    names.map(|(_, name)| field_name(name)).collect::<Vec<_>>().join(".")
 }
 
 /// Returns the conversion of a column at this path, or an error if records cannot store its values.

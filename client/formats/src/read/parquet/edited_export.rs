@@ -17,9 +17,8 @@ const PAYLOAD: &str = "payload";
 
 /// Returns whether a file has the columns of an export: first the keys, and later the payload or a vector.
 pub fn has_its_columns(columns: &[Arc<Type>]) -> bool {
-    let is_special =
-        |column: &Arc<Type>| column.name() == PAYLOAD || column.name().starts_with(VECTOR_PREFIX);
-    columns.first().is_some_and(|column| column.name() == EXPORTED_KEY) && columns.iter().any(is_special)
+    columns.first().is_some_and(|column| column.name() == EXPORTED_KEY)
+        && columns.iter().any(|column| column.name() == PAYLOAD || column.name().starts_with(VECTOR_PREFIX))
 }
 
 /// Replaces the field `payload` by its fields, parses geo points, and removes null values, which exports write for missing fields.

@@ -50,7 +50,8 @@ impl ExportLayout {
     /// Builds the record of a row from its payload and its special columns.
     pub fn record(&self, row: &Row, payload: Payload) -> Result<Record, String> {
         let mut key = None;
-        let (mut vectors, mut expires_at_ms) = (BTreeMap::new(), None);
+        let mut vectors = BTreeMap::new();
+        let mut expires_at_ms = None;
         for (name, field) in row.get_column_iter().filter(|(_, field)| **field != Field::Null) {
             match (self.vectors.get(name), field) {
                 (Some(vector_name), field) => {
@@ -73,8 +74,9 @@ impl ExportLayout {
 fn vector_from(field: &Field) -> Result<Vector, String> {
     match field {
         Field::ListInternal(list) => {
-            let component = |item: &Field| if let Field::Float(x) = item { Some(*x) } else { None };
-            let components = list.elements().iter().map(component).collect::<Option<_>>();
+            let floats =
+                list.elements().iter().map(|item| if let Field::Float(x) = item { Some(*x) } else { None });
+            let components = floats.collect::<Option<_>>();
             components.map(Vector::Dense).ok_or_else(|| "not a list of floats".to_owned())
         }
         Field::Str(text) => {

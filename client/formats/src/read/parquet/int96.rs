@@ -40,8 +40,10 @@ struct Int96Column {
 impl<R: ChunkReader + 'static> Int96Columns<R> {
     /// Reads the columns with these indexes.
     pub(super) fn new(file: SerializedFileReader<R>, indexes: Vec<usize>) -> Int96Columns<R> {
-        let column = |index| Int96Column { index, reader: None, values: Vec::new(), next: Cell::new(0) };
-        let columns = indexes.into_iter().map(column).collect();
+        let columns = indexes
+            .into_iter()
+            .map(|index| Int96Column { index, reader: None, values: Vec::new(), next: Cell::new(0) })
+            .collect();
         Int96Columns { file, group: 0, records_left: 0, columns }
     }
 
@@ -80,7 +82,8 @@ impl Int96Column {
         self.values.clear();
         self.next.set(0);
         if let Some(reader) = &mut self.reader {
-            let (mut defined, mut repeated) = (Vec::new(), Vec::new());
+            let mut defined = Vec::new();
+            let mut repeated = Vec::new();
             reader.read_records(1, Some(&mut defined), Some(&mut repeated), &mut self.values)?;
         }
         Ok(())

@@ -86,8 +86,11 @@ pub fn uuid(bytes: &[u8]) -> Result<Value, String> {
 /// Formats a time of day, such as `07:08:09` or `07:08:09.123456`.
 pub fn time_of_day(nanos: Option<u64>) -> Result<Value, String> {
     let nanos = nanos.filter(|nanos| *nanos < DAY_NANOS).ok_or("a time of day outside 0 to 24 hours")?;
-    let (seconds, fraction) = (nanos / SECOND_NANOS, nanos % SECOND_NANOS);
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let seconds = nanos / SECOND_NANOS;
+    let fraction = nanos % SECOND_NANOS;
+    let hour = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     let fraction = if fraction == 0 { String::new() } else { format!(".{fraction:09}") };
     Ok(Value::Text(format!("{hour:02}:{minute:02}:{second:02}{}", fraction.trim_end_matches('0'))))
 }

@@ -144,11 +144,11 @@ impl FieldColumn {
             return Ok(None);
         };
         let items = if self.is_list() { items(&value) } else { std::slice::from_ref(&value) };
-        let convert = |item: &Value| match item {
+        let elements = items.iter().map(|item| match item {
             Value::Null => Some(None),
             item => self.element.convert(item).map(Some),
-        };
-        match items.iter().map(convert).collect() {
+        });
+        match elements.collect() {
             Some(elements) => Ok(Some(elements)),
             None => anyhow::bail!(
                 "the field `{}` got a value of another type during the export: export again",
@@ -168,10 +168,8 @@ impl FieldColumn {
     fn remove_at(&self, fields: &mut Payload, path: &str) -> bool {
         let (name, rest) = path.split_once('.').unwrap_or((path, ""));
         // The cell can come from a name with a dot, which an import must not add a second time.
-        let has_dotted_name = |fields: &Payload| {
-            fields.keys().any(|other| other.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
-        };
-        if !rest.is_empty() && has_dotted_name(fields) {
+        let mut suffixes = fields.keys().filter_map(|other| other.strip_prefix(name));
+        if !rest.is_empty() && suffixes.any(|suffix| suffix.starts_with('.')) {
             return false;
         }
         let is_removed = match fields.get_mut(name) {
