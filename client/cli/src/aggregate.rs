@@ -210,10 +210,10 @@ impl AggregateArgs {
             self.limit.get_or_insert(LIMIT_MAX);
         }
         ensure!(self.by.len() <= LEVELS_MAX, "--by: at most {LEVELS_MAX} groupings, got {}", self.by.len());
-        let has_empty_groups =
-            |by: &Grouping| matches!(by.kind, GroupingKind::Every(_) | GroupingKind::Date(_));
+        let has_steps =
+            self.by.iter().any(|by| matches!(by.kind, GroupingKind::Every(_) | GroupingKind::Date(_)));
         ensure!(
-            !self.with_empty || self.by.iter().any(has_empty_groups),
+            !self.with_empty || has_steps,
             "--with-empty requires a --by with every=N or a date such as FIELD:month"
         );
         ensure!(
@@ -284,14 +284,17 @@ impl AggregateArgs {
                 .fold(request, |request, (name, aggregation)| request.with(&name, aggregation));
         };
         let group = self.grouping(outer, &metrics);
-        let select = |group| self.having.iter().fold(group, |group, condition| condition.apply(group));
         request.with(
             GROUPS_NAME,
             match inner.first() {
-                Some(inner) => group.with(GROUPS_NAME, select(self.grouping(inner, &metrics))),
-                None => select(group),
+                Some(inner) => group.with(GROUPS_NAME, self.with_conditions(self.grouping(inner, &metrics))),
+                None => self.with_conditions(group),
             },
         )
+    }
+
+    fn with_conditions(&self, group: Aggregation) -> Aggregation {
+        self.having.iter().fold(group, |group, condition| condition.apply(group))
     }
 
     /// Returns the metrics to show, including those that order and select groups.
@@ -314,9 +317,9 @@ impl AggregateArgs {
         metrics
     }
 
-    fn grouping(&self, by: &Grouping, metrics: &[(String, Aggregation)]) -> Aggregation {
-        let field = by.field.as_str();
-        let group = match by.kind {
+    fn grouping(&self, grouping: &Grouping, metrics: &[(String, Aggregation)]) -> Aggregation {
+        let field = grouping.field.as_str();
+        let group = match grouping.kind {
             GroupingKind::Values => Aggregation::terms(field).size(self.limit()),
             GroupingKind::Prefix(chars) => Aggregation::terms(field).size(self.limit()).prefix(chars),
             GroupingKind::Every(step) => self.with_empty_buckets(Aggregation::histogram(field, step)),
@@ -389,7 +392,6 @@ impl AggregateArgs {
 
 impl MetricArgs {
     fn all(&self) -> Vec<(String, Aggregation)> {
-        let default_percentiles = |field: &str| Aggregation::percentiles(field, &[]);
         type Make<'a> = &'a dyn Fn(&str) -> Aggregation;
         let kinds: [(&str, &[String], Make<'_>); 7] = [
             ("sum", &self.sum, &Aggregation::sum),
@@ -397,13 +399,14 @@ impl MetricArgs {
             ("min", &self.min, &Aggregation::min),
             ("max", &self.max, &Aggregation::max),
             ("stats", &self.stats, &Aggregation::stats),
-            ("percentiles", &self.percentiles, &default_percentiles),
+            ("percentiles", &self.percentiles, &|field| Aggregation::percentiles(field, &[])),
             ("distinct", &self.distinct, &Aggregation::cardinality),
         ];
-        let metrics_of_kind = |(kind, fields, build): (&str, &[String], Make<'_>)| {
-            fields.iter().map(|field| (format!("{kind}({field})"), build(field))).collect::<Vec<_>>()
-        };
-        kinds.into_iter().flat_map(metrics_of_kind).collect()
+        let mut metrics = Vec::new();
+        for (kind, fields, build) in kinds {
+            metrics.extend(fields.iter().map(|field| (format!("{kind}({field})"), build(field))));
+        }
+        metrics
     }
 }
 
@@ -464,7 +467,8 @@ mod tests {
         };
         let inner = buckets(vec![bucket("on", 2, metric(1.25)), bucket("off", 1, metric(3.0))]);
         let outer = buckets(vec![bucket("a", 14, [(GROUPS_NAME.to_owned(), inner)].into())]);
-        let (mut rows, mut omitted) = (Vec::new(), [OmittedRecords::default(); LEVELS_MAX]);
+        let mut rows = Vec::new();
+        let mut omitted = [OmittedRecords::default(); LEVELS_MAX];
         flatten(&outer, 25, 2, &mut Vec::new(), &mut rows, &mut omitted);
         let heads: Vec<Vec<String>> =
             rows.iter().map(|row| row.0.iter().map(ResultCell::table_text).collect()).collect();

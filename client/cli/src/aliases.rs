@@ -70,7 +70,8 @@ impl AliasesArgs {
                     output::print(common.output, &text, &json!(aliases))
                 }
                 AliasesCommand::Set { alias, collection, common } => {
-                    let (text, json) = (format!("{alias} -> {collection}"), json!({&alias: &collection}));
+                    let text = format!("{alias} -> {collection}");
+                    let json = json!({&alias: &collection});
                     common
                         .target
                         .client()

@@ -302,7 +302,8 @@ async fn list(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
     for Collection { spec, replicas, .. } in collections {
         let vectors: Vec<String> =
             spec.vectors.iter().map(|(name, v)| format!("{name}:{}", format_dims(v))).collect();
-        let (partitions, fields) = (spec.partitions.to_string(), spec.fields.len().to_string());
+        let partitions = spec.partitions.to_string();
+        let fields = spec.fields.len().to_string();
         table.row([spec.name, partitions, replicas.to_string(), vectors.join(" "), fields]);
     }
     Ok(std::io::stdout().lock().write_all(table.render().as_bytes())?)
@@ -441,7 +442,7 @@ fn document(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) -> 
 }
 
 fn spec_json(spec: &CollectionSpec, replicas: u32) -> serde_json::Value {
-    let vector = |(name, vector): (&String, &VectorSpec)| {
+    let vectors = spec.vectors.iter().map(|(name, vector)| {
         let index = match vector.index {
             IndexKind::Flat => json!({"type": "flat"}),
             IndexKind::Lsh(lsh) => json!({"type": "lsh", "coarse": lsh.coarse, "fine": lsh.fine}),
@@ -457,7 +458,7 @@ fn spec_json(spec: &CollectionSpec, replicas: u32) -> serde_json::Value {
             "target_recall": spec.target_recalls.get(name).map(|target| vector_status::share_json((*target).into())),
         });
         (name.clone(), json)
-    };
+    });
     let fields = spec.fields.iter().map(|(path, kind)| (path.clone(), json!(kind.name())));
     let (strategy, delimiter) = match spec.strategy {
         Strategy::ConsistentHash => ("consistent_hash", None),
@@ -471,7 +472,7 @@ fn spec_json(spec: &CollectionSpec, replicas: u32) -> serde_json::Value {
         "strategy": strategy,
         "shard_delimiter": delimiter,
         "strict": spec.strict,
-        "vectors": spec.vectors.iter().map(vector).collect::<serde_json::Map<_, _>>(),
+        "vectors": vectors.collect::<serde_json::Map<_, _>>(),
         "fields": fields.collect::<serde_json::Map<_, _>>(),
     })
 }

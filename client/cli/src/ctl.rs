@@ -159,7 +159,6 @@ impl CtlArgs {
     }
 
     async fn execute(&self, client: &Client) -> anyhow::Result<()> {
-        let plan = |goal| v1::PlanRequest { goal: Some(goal) };
         match self.action {
             CtlCommand::Nodes => nodes::run(client, self.output).await?,
             CtlCommand::Health(args) => args.run(client, self.output).await?,
@@ -177,24 +176,24 @@ impl CtlArgs {
                 }
             }
             CtlCommand::Rebalance { options } => {
-                self.plan(client, plan(Goal::Rebalance(v1::Rebalance {})), options).await?
+                self.plan(client, plan_request(Goal::Rebalance(v1::Rebalance {})), options).await?
             }
             CtlCommand::Drain { node, options } => {
-                self.plan(client, plan(Goal::Drain(node)), options).await?
+                self.plan(client, plan_request(Goal::Drain(node)), options).await?
             }
             CtlCommand::Remove { node } => {
-                client.apply(plan(Goal::Remove(node)), 0).await?;
+                client.apply(plan_request(Goal::Remove(node)), 0).await?;
                 eprintln!("removed node {node} from the cluster");
                 self.confirm(json!({"removed": node}));
             }
             CtlCommand::Replace { node, by, options } => {
                 let replace = v1::Replace { node, new_node: by.unwrap_or(0) };
-                self.plan(client, plan(Goal::Replace(replace)), options).await?;
+                self.plan(client, plan_request(Goal::Replace(replace)), options).await?;
             }
             CtlCommand::Recover(_) => anyhow::bail!("only the program `flotilla` can recover a data folder"),
             CtlCommand::Move { partition, from, into, options } => {
                 let replica_move = v1::MoveReplica { partition, from, to: into };
-                self.plan(client, plan(Goal::MoveReplica(replica_move)), options).await?;
+                self.plan(client, plan_request(Goal::MoveReplica(replica_move)), options).await?;
             }
             CtlCommand::Status => scale::status(client, self.output).await?,
             CtlCommand::Scale(args) => args.run(client, self.output).await?,
@@ -260,6 +259,10 @@ impl CtlArgs {
     }
 }
 
+fn plan_request(goal: Goal) -> v1::PlanRequest {
+    v1::PlanRequest { goal: Some(goal) }
+}
+
 /// Describes the result of `--wait`.
 fn completion_text(moves: usize) -> String {
     match moves {
@@ -284,7 +287,8 @@ fn join_with_commas<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) ->
 }
 
 fn partitions_table(map: &PlacementMap) -> String {
-    let (left, right) = (Align::Left, Align::Right);
+    let left = Align::Left;
+    let right = Align::Right;
     let mut table = Table::new(&[
         ("partition", right, 10),
         ("collection", left, 30),
@@ -297,10 +301,9 @@ fn partitions_table(map: &PlacementMap) -> String {
         let ordinal = collection.partitions.iter().position(|p| p.id == partition.id);
         let slots = collection.slots.iter().filter(|owner| Some(usize::from(**owner)) == ordinal).count();
         let change = partition.change.map_or_else(String::new, |change| {
-            let signed_node = |sign: &str, node: Option<flotilla_model::ids::NodeId>| {
-                node.map(|node| format!("{sign}{node}")).unwrap_or_default()
-            };
-            format!("{}{}", signed_node("+", change.add), signed_node("-", change.remove))
+            let added = change.add.map(|node| format!("+{node}"));
+            let removed = change.remove.map(|node| format!("-{node}"));
+            added.into_iter().chain(removed).collect()
         });
         table.row([
             partition.id.to_string(),
@@ -315,22 +318,23 @@ fn partitions_table(map: &PlacementMap) -> String {
 }
 
 fn partitions_json(map: &PlacementMap) -> serde_json::Value {
-    let partition = |(collection, partition): (
-        &flotilla_model::placement::CollectionPlacement,
-        &flotilla_model::placement::Partition,
-    )| {
-        let ids = |nodes: &[flotilla_model::ids::NodeId]| nodes.iter().map(|n| n.0).collect::<Vec<u64>>();
+    let partitions = map.partitions().map(|(collection, partition)| {
         json!({
             "partition": partition.id.0, "collection": collection.spec.name,
-            "replicas": ids(&partition.replicas), "learners": ids(&partition.learners),
+            "replicas": node_ids(&partition.replicas), "learners": node_ids(&partition.learners),
         })
-    };
-    json!({"epoch": map.epoch.0, "partitions": map.partitions().map(partition).collect::<Vec<_>>()})
+    });
+    json!({"epoch": map.epoch.0, "partitions": partitions.collect::<Vec<_>>()})
+}
+
+fn node_ids(nodes: &[flotilla_model::ids::NodeId]) -> Vec<u64> {
+    nodes.iter().map(|n| n.0).collect()
 }
 
 /// Formats moves as a table, one row each.
 pub fn moves_table(moves: &[v1::Move]) -> String {
-    let (left, right) = (Align::Left, Align::Right);
+    let left = Align::Left;
+    let right = Align::Right;
     let mut table = Table::new(&[
         ("move", right, 8),
         ("collection", left, 24),
@@ -367,12 +371,13 @@ pub fn moves_table(moves: &[v1::Move]) -> String {
 }
 
 fn moves_json(moves: &[v1::Move]) -> serde_json::Value {
-    let move_json = |m: &v1::Move| {
-        json!({
-            "move": m.id, "collection": m.collection, "partition": m.partition, "add": m.add, "remove": m.remove,
-            "slots": m.slots.len(), "to_partition": m.to_partition, "bytes": m.bytes, "seconds": m.seconds,
-            "state": state_name(m.state()), "progress": m.progress, "reason": m.reason, "note": m.note,
-        })
-    };
     moves.iter().map(move_json).collect()
+}
+
+fn move_json(m: &v1::Move) -> serde_json::Value {
+    json!({
+        "move": m.id, "collection": m.collection, "partition": m.partition, "add": m.add, "remove": m.remove,
+        "slots": m.slots.len(), "to_partition": m.to_partition, "bytes": m.bytes, "seconds": m.seconds,
+        "state": state_name(m.state()), "progress": m.progress, "reason": m.reason, "note": m.note,
+    })
 }

@@ -202,14 +202,14 @@ impl ExportArgs {
             }
         };
         let mut written = 0_u64;
-        let write = |records: Vec<Record>| {
+        let pages = self.pages(client, self.record_parts(), &mut notes, |records| {
             written += records.len() as u64;
             if let Some(progress) = &progress {
                 progress.set(written);
             }
             writer.write(records)
-        };
-        let missing = self.pages(client, self.record_parts(), &mut notes, write).await?;
+        });
+        let missing = pages.await?;
         let bytes = writer.finish()?;
         if let Some(progress) = progress {
             progress.finish();
@@ -266,8 +266,10 @@ impl ExportArgs {
             return Columns::named(key_column, &field_arg::all(&self.field_lists), &vectors);
         }
         let mut field_paths = FieldPaths::default();
-        let add_fields = |records: Vec<Record>| records.iter().try_for_each(|record| field_paths.add(record));
-        self.pages(client, RecordParts::PAYLOAD, notes, add_fields).await?;
+        self.pages(client, RecordParts::PAYLOAD, notes, |records| {
+            records.iter().try_for_each(|record| field_paths.add(record))
+        })
+        .await?;
         field_paths.check()?;
         for path in field_paths.mixed_fields() {
             eprintln!(
@@ -289,13 +291,13 @@ impl ExportArgs {
         if columns.is_empty() {
             return Ok(columns);
         }
-        let widen = |records: Vec<Record>| {
+        self.pages(client, RecordParts::PAYLOAD, notes, |records| {
             for record in &records {
                 columns.iter_mut().for_each(|column| column.widen(&record.payload));
             }
             Ok(())
-        };
-        self.pages(client, RecordParts::PAYLOAD, notes, widen).await?;
+        })
+        .await?;
         for column in columns.iter().filter(|column| column.has_other_types()) {
             eprintln!(
                 "the column `{}` is JSON, because the declared type cannot contain all its values",
@@ -314,7 +316,8 @@ impl ExportArgs {
         notes: &mut PrintedNotes,
         mut write: impl FnMut(Vec<Record>) -> anyhow::Result<()>,
     ) -> anyhow::Result<usize> {
-        let (mut after, mut attempts) = (String::new(), 0);
+        let mut after = String::new();
+        let mut attempts = 0;
         // After a reconnection, a missing partition may answer again, but its earlier records remain missing.
         let mut missing = BTreeMap::new();
         // With selected fields, the server warns about names that no record has.

@@ -24,12 +24,12 @@ pub fn parse(argument: &str) -> Result<String, String> {
 /// Splits an argument at the first `separator`. The name of a field in backquotes can contain it.
 pub fn split_once(argument: &str, separator: char) -> Option<(&str, &str)> {
     let mut is_quoted = false;
-    let is_separator = |c: char| {
+    let unquoted = argument.find(|c| {
         is_quoted ^= c == '`';
         c == separator && !is_quoted
-    };
+    });
     // A name can also contain a single backquote.
-    let end = argument.find(is_separator).or_else(|| argument.find(separator))?;
+    let end = unquoted.or_else(|| argument.find(separator))?;
     Some((argument.get(..end)?, argument.get(end + separator.len_utf8()..)?))
 }
 
@@ -40,20 +40,21 @@ pub fn split_once(argument: &str, separator: char) -> Option<(&str, &str)> {
 pub fn list(argument: &str) -> Result<FieldList, String> {
     let has_pairs = argument.matches('`').count().is_multiple_of(2);
     let mut is_quoted = false;
-    let is_separator = |c: char| {
+    let parts = argument.split(|c| {
         is_quoted ^= has_pairs && c == '`';
         c == ',' && !is_quoted
-    };
-    let field = |part: &str| {
-        if part.starts_with(' ') && !part.contains('`') {
-            return Err(format!(
-                "`{part}` starts with a space; write fields as a,b, and a name with a comma in backquotes: '`{}`'",
-                argument.trim()
-            ));
-        }
-        parse(part)
-    };
-    argument.split(is_separator).map(field).collect::<Result<_, _>>().map(FieldList)
+    });
+    parts.map(|part| parse_list_item(part, argument)).collect::<Result<_, _>>().map(FieldList)
+}
+
+fn parse_list_item(part: &str, argument: &str) -> Result<String, String> {
+    if part.starts_with(' ') && !part.contains('`') {
+        return Err(format!(
+            "`{part}` starts with a space; write fields as a,b, and a name with a comma in backquotes: '`{}`'",
+            argument.trim()
+        ));
+    }
+    parse(part)
 }
 
 /// Returns the fields of a repeated argument.
@@ -64,7 +65,8 @@ pub fn all(lists: &[FieldList]) -> Vec<String> {
 /// Removes the backquotes around the names of a path: `` `a b`.c `` is `a b.c`. Two backquotes within a quoted name are one.
 /// Returns the text unchanged if a backquote has no counterpart.
 fn unquoted(argument: &str) -> String {
-    let (mut path, mut rest) = (String::new(), argument.trim());
+    let mut path = String::new();
+    let mut rest = argument.trim();
     if !rest.contains('`') {
         return argument.to_owned();
     }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use flotilla_client::{Client, ErrorKind};
 use flotilla_proto::v1::plan_request::Goal;
-use flotilla_proto::v1::{AddPartitions, Move, PlanRequest};
+use flotilla_proto::v1::{AddPartitions, PlanRequest};
 use serde_json::json;
 
 use crate::collection_name::CollectionName;
@@ -98,7 +98,9 @@ impl GrowArgs {
     async fn print_plan(&self, client: &Client) -> anyhow::Result<()> {
         let plan = client.plan(self.goal()).await?;
         let slots: usize = plan.moves.iter().map(|m| m.slots.len()).sum();
-        let (moves, bytes, seconds) = (plan.moves.len(), plan.bytes, plan.seconds);
+        let moves = plan.moves.len();
+        let bytes = plan.bytes;
+        let seconds = plan.seconds;
         let warnings: String = plan.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
         let document = json!({
             "moves": moves, "slots": slots, "bytes": bytes, "seconds": seconds, "warnings": plan.warnings,
@@ -110,9 +112,9 @@ impl GrowArgs {
 
     /// Returns the queued and running slot moves of the collection.
     async fn open_moves(&self, client: &Client) -> anyhow::Result<Vec<u64>> {
-        let is_ours = |m: &&Move| m.collection == self.collection.get() && !m.slots.is_empty();
-        let moves = client.moves().await?.moves;
-        Ok(moves.iter().filter(is_ours).filter(|m| moves::is_open(m)).map(|m| m.id).collect())
+        let mut moves = client.moves().await?.moves;
+        moves.retain(|m| m.collection == self.collection.get() && !m.slots.is_empty() && moves::is_open(m));
+        Ok(moves.iter().map(|m| m.id).collect())
     }
 
     /// Plans and queues the moves. Retries if the placement map changes in between.

@@ -290,7 +290,8 @@ impl ImportArgs {
         let PreparedImport { mut batches, spec, total, name, .. } = prepared;
         let merges = self.mode == ModeArg::Merge;
         // Merged records keep their vectors.
-        let (without_vector, has_vectors) = (batches.without_vector(), !merges && !spec.vectors.is_empty());
+        let without_vector = batches.without_vector();
+        let has_vectors = !merges && !spec.vectors.is_empty();
         let without_vector = || if has_vectors { without_vector.load(Ordering::Relaxed) } else { 0 };
         if let Some(filter) = &self.replacement.replace {
             let started = Instant::now();
@@ -303,17 +304,17 @@ impl ImportArgs {
         batches.skip(skipped).with_context(|| name.clone())?;
         let rejects = self.rejects(resume.as_ref())?;
         let progress = Progress::new("rows read", total);
-        let (mode, ttl) = (self.mode.into(), self.ttl.unwrap_or_default());
         let sink = ImportSink::new(client, spec, progress, rejects)
             .resuming(resume)
-            .in_mode(mode, ttl)
+            .in_mode(self.mode.into(), self.ttl.unwrap_or_default())
             .merging(merges);
         let sink = Arc::new(sink);
         let started = Instant::now();
         let outcome = send::send_all(batches, Arc::clone(&sink), self.workers as usize).await;
         let written = sink.close()?;
-        let progress_note = || format!("stopped after {} acknowledged records", written.records);
-        outcome.context(name).with_context(progress_note)?;
+        outcome
+            .context(name)
+            .with_context(|| format!("stopped after {} acknowledged records", written.records))?;
         written.print(without_vector(), started.elapsed().as_secs_f64())?;
         let ImportSummary { records, inserted, rejected, skipped, conflicts } = written;
         if self.create && self.run.resume.is_none() && records > inserted {

@@ -101,8 +101,10 @@ impl KeysArgs {
                 let mut table = Table::new(&columns.map(|(name, max_width)| (name, Align::Left, max_width)));
                 let now = unix_seconds();
                 let rows: Vec<[String; 5]> = keys.keys.iter().map(|row| cells(row, now)).collect();
-                let to_json = |[id, name, grants, tenant, state]: &[String; 5]| json!({"id": id, "name": name, "grants": grants, "tenant": tenant, "state": state});
-                let document = rows.iter().map(to_json).collect();
+                let documents = rows.iter().map(|[id, name, grants, tenant, state]| {
+json!({"id": id, "name": name, "grants": grants, "tenant": tenant, "state": state})
+});
+                let document = documents.collect();
                 rows.into_iter().for_each(|row| table.row(row));
                 output::print(output, table.render().trim_end_matches('\n'), &document)
             }
@@ -118,11 +120,7 @@ impl KeysArgs {
 }
 
 fn cells(row: &KeyRow, now: u64) -> [String; 5] {
-    let grant = |grant: &GrantRow| match &grant.collections {
-        Some(names) => format!("{}:{}", grant.role, names.join(",")),
-        None => grant.role.clone(),
-    };
-    let grants = row.grants.iter().map(grant).collect::<Vec<_>>().join(" ");
+    let grants = row.grants.iter().map(format_grant).collect::<Vec<_>>().join(" ");
     let state = match row.expires {
         _ if row.revoked => "revoked".to_owned(),
         Some(expires) if expires <= now => "expired".to_owned(),
@@ -130,4 +128,11 @@ fn cells(row: &KeyRow, now: u64) -> [String; 5] {
         None => "active".to_owned(),
     };
     [row.id.clone(), row.name.clone(), grants, row.tenant.clone().unwrap_or_default(), state]
+}
+
+fn format_grant(grant: &GrantRow) -> String {
+    match &grant.collections {
+        Some(names) => format!("{}:{}", grant.role, names.join(",")),
+        None => grant.role.clone(),
+    }
 }

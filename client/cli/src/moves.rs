@@ -25,9 +25,9 @@ pub(crate) async fn wait(client: &Client, ids: &[u64], report: impl Fn(u64)) -> 
         match client.moves().await {
             Ok(response) => {
                 unavailable_since = None;
-                let awaited = || response.moves.iter().filter(|m| ids.contains(&m.id));
-                failures.extend(awaited().filter_map(|m| Some((m.id, failure(m)?))));
-                let open = awaited().filter(|m| is_open(m)).count();
+                let awaited = response.moves.iter().filter(|m| ids.contains(&m.id));
+                failures.extend(awaited.clone().filter_map(|m| Some((m.id, failure(m)?))));
+                let open = awaited.filter(|m| is_open(m)).count();
                 report((ids.len() - open) as u64);
                 if open == 0 {
                     return check_failures(failures.into_values().collect());
@@ -102,7 +102,8 @@ mod tests {
             let moves = states.iter().map(|state| move_in_state(*state)).collect();
             MovesResponse { moves, paused, ..Default::default() }
         };
-        let (queued, running) = (MoveState::Queued, MoveState::Running);
+        let queued = MoveState::Queued;
+        let running = MoveState::Running;
         check_not_paused(&response(false, &[queued])).unwrap();
         // Moves that have started continue.
         check_not_paused(&response(true, &[queued, running])).unwrap();

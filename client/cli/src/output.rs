@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, Write as _};
 
 use clap::{Args, ValueEnum};
 use flotilla_model::record::{Record, Value};
-use flotilla_proto::v1::{Coverage, MissingPartition, PartitionPlan, TextPlan};
+use flotilla_proto::v1::{Coverage, PartitionPlan, TextPlan};
 use serde_json::json;
 
 use crate::cells::{cell, value_at};
@@ -152,11 +152,9 @@ pub fn warning_lines(coverage: &Coverage) -> String {
 
 /// Lists the partitions that did not respond and why, or returns `None` if all did.
 pub fn format_missing_partitions(coverage: &Coverage) -> Option<String> {
-    let describe = |missing: &MissingPartition| {
-        format!("partition {} is missing: {}", missing.partition, missing.reason)
-    };
-    (!coverage.missing.is_empty())
-        .then(|| coverage.missing.iter().map(describe).collect::<Vec<_>>().join("; "))
+    let reasons =
+        coverage.missing.iter().map(|m| format!("partition {} is missing: {}", m.partition, m.reason));
+    (!coverage.missing.is_empty()).then(|| reasons.collect::<Vec<_>>().join("; "))
 }
 
 /// Converts the coverage to JSON.
@@ -216,30 +214,34 @@ pub fn plans_table(plans: &[PartitionPlan]) -> String {
     let mut columns = vec![("partition", right, 20), ("plan", Align::Left, 60)];
     columns.extend(counts.map(|name| (name, right, 12)));
     let mut table = Table::new(&columns);
-    let ms = |micros: u64| format!("{:.3}", micros as f64 / 1e3);
     for plan in plans {
         let matches = plan.matches.map_or("–".to_owned(), |matches| matches.to_string());
         let ef = u64::from(plan.ef);
         let counts = [plan.segments, plan.rounds, ef, plan.visited, plan.distances, plan.unindexed];
         let counts = counts.map(|count| count.to_string());
         let cached = if plan.cached { "yes" } else { "no" };
-        let rest = [matches, ms(plan.waited_micros), ms(plan.micros), cached.to_owned()];
+        let rest = [matches, format_ms(plan.waited_micros), format_ms(plan.micros), cached.to_owned()];
         table.row([plan.partition.to_string(), plan.plan.clone()].into_iter().chain(counts).chain(rest));
     }
     table.render()
 }
 
+fn format_ms(micros: u64) -> String {
+    format!("{:.3}", micros as f64 / 1e3)
+}
+
 /// Converts the execution statistics to JSON.
 pub fn plans_json(plans: &[PartitionPlan]) -> serde_json::Value {
-    let plan = |plan: &PartitionPlan| {
-        json!({
-            "partition": plan.partition, "plan": plan.plan, "segments": plan.segments, "rounds": plan.rounds,
-            "ef": plan.ef,            "visited": plan.visited, "distances": plan.distances, "unindexed": plan.unindexed,
-            "matches": plan.matches, "waited_ms": plan.waited_micros as f64 / 1e3,
-            "ms": plan.micros as f64 / 1e3, "cached": plan.cached,
-        })
-    };
-    plans.iter().map(plan).collect()
+    plans.iter().map(plan_json).collect()
+}
+
+fn plan_json(plan: &PartitionPlan) -> serde_json::Value {
+    json!({
+        "partition": plan.partition, "plan": plan.plan, "segments": plan.segments, "rounds": plan.rounds,
+        "ef": plan.ef, "visited": plan.visited, "distances": plan.distances, "unindexed": plan.unindexed,
+        "matches": plan.matches, "waited_ms": plan.waited_micros as f64 / 1e3,
+        "ms": plan.micros as f64 / 1e3, "cached": plan.cached,
+    })
 }
 
 /// Formats the word weights of a text query.
@@ -263,12 +265,14 @@ pub fn words_table(plan: &TextPlan) -> String {
 
 /// Converts the word weights to JSON.
 pub fn words_json(plan: &TextPlan) -> serde_json::Value {
-    let word = |word: &flotilla_proto::v1::TextWord| json!({"word": word.word, "matching_words": word.matching_words, "records": word.records, "weight": word.weight});
+    let words = plan.words.iter().map(|word| {
+        json!({"word": word.word, "matching_words": word.matching_words, "records": word.records, "weight": word.weight})
+    });
     json!({
         "records": plan.records,
         "mean_length": plan.mean_length,
         "truncated": plan.truncated,
-        "words": plan.words.iter().map(word).collect::<Vec<_>>(),
+        "words": words.collect::<Vec<_>>(),
     })
 }
 

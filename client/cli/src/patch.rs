@@ -55,13 +55,15 @@ pub struct PatchArgs {
 fn assignment(argument: &str) -> Result<(String, Value), String> {
     let (path, text) = field_arg::split_once(argument, '=').ok_or("must be PATH=JSON")?;
     let path = field_arg::parse(path.trim())?;
-    let json::UniqueNames(value) =
-        serde_json::from_str(text).map_err(|error| match json::is_number_too_large(&error) {
-            true => format!("the value of `{path}`: {}", json::NUMBER_TOO_LARGE),
-            false => {
-                format!("the value of `{path}` is not JSON; quote text like this: '{path}=\"some text\"' ({error})")
-            }
-        })?;
+    let json::UniqueNames(value) = serde_json::from_str(text).map_err(|error| {
+        if json::is_number_too_large(&error) {
+            format!("the value of `{path}`: {}", json::NUMBER_TOO_LARGE)
+        } else {
+            format!(
+                "the value of `{path}` is not JSON; quote text like this: '{path}=\"some text\"' ({error})"
+            )
+        }
+    })?;
     json::check_numbers(&value, text.as_bytes())?;
     Ok((path, json::value_from(value)))
 }
@@ -112,11 +114,11 @@ impl PatchArgs {
                 client.with_options(options).patch_filter(collection, filter, edit).await?
             }
             None => {
-                let patch_record = |key| {
+                let patches = self.records.keys().map(|key| {
                     let patch = Patch { edit: edit.clone(), ..Patch::new(key) };
                     Patch { if_version: self.if_version, ..patch }
-                };
-                client.patch(collection, self.records.keys().map(patch_record).collect()).await?
+                });
+                client.patch(collection, patches.collect()).await?
             }
         };
         let warnings = result.warnings.iter().filter(|warning| !printed_warnings.contains(warning));

@@ -38,9 +38,10 @@ impl Progress {
     /// Starts a progress display; `total` is `None` if the number of items is unknown.
     pub fn new(label: &str, total: impl Into<Option<u64>>) -> Progress {
         let is_terminal = std::io::stderr().is_terminal();
-        let (target, interval) = match is_terminal {
-            true => (ProgressDrawTarget::stderr_with_hz(5), REDRAW_INTERVAL),
-            false => (ProgressDrawTarget::hidden(), LINE_INTERVAL),
+        let (target, interval) = if is_terminal {
+            (ProgressDrawTarget::stderr_with_hz(5), REDRAW_INTERVAL)
+        } else {
+            (ProgressDrawTarget::hidden(), LINE_INTERVAL)
         };
         let bar = ProgressBar::with_draw_target(total.into(), target);
         Progress::with_bar(label, bar, is_terminal, interval)
@@ -118,7 +119,8 @@ impl Progress {
         if !self.throttle.is_due(elapsed, self.interval) {
             return;
         }
-        let (done, total) = (self.bar.position(), self.bar.length());
+        let done = self.bar.position();
+        let total = self.bar.length();
         let rate = done as f64 / elapsed.as_secs_f64().max(1e-9);
         let numbers = match (self.noun, total) {
             (Some(noun), Some(total)) => format_items(done, total, rate, noun),

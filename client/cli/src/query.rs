@@ -190,7 +190,9 @@ impl QueryArgs {
     async fn stream(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<QuerySummary> {
         let fields = self.columns(client).await?;
         let mut summary = QuerySummary { rows: 0, coverage: Coverage::default(), notes: Vec::new() };
-        let (mut has_next, mut has_changed, mut omitted) = (false, false, None);
+        let mut has_next = false;
+        let mut has_changed = false;
+        let mut omitted = None;
         let has_default_columns = self.output == QueryFormat::Csv && self.field_lists.is_empty();
         if self.output == QueryFormat::Csv {
             let names = ["key"].into_iter().chain(fields.iter().map(String::as_str));
@@ -205,7 +207,8 @@ impl QueryArgs {
                     omitted = field_without_column(record, &fields);
                 }
             }
-            (has_next, has_changed) = (page.next.is_some(), page.state_changed);
+            has_next = page.next.is_some();
+            has_changed = page.state_changed;
             summary.rows += page.records.len() as u64;
             // Only the first page contains warnings.
             let warnings = std::mem::take(&mut summary.coverage.warnings);
@@ -230,10 +233,8 @@ impl QueryArgs {
     }
 
     fn line(&self, record: &Record, fields: &[String]) -> String {
-        let field_value =
-            |path: &String| value_at(&record.payload, path).filter(|value| *value != Value::Null);
         if self.output == QueryFormat::Csv {
-            let cells = fields.iter().map(|path| field_value(path).as_ref().and_then(cell));
+            let cells = fields.iter().map(|path| field_value(record, path).as_ref().and_then(cell));
             return csv_line([Some(record.key.to_string())].into_iter().chain(cells));
         }
         if fields.is_empty() {
@@ -241,7 +242,7 @@ impl QueryArgs {
         }
         let mut line = json!({"key": json::key_to(&record.key)});
         for path in fields {
-            if let Some(value) = field_value(path) {
+            if let Some(value) = field_value(record, path) {
                 line[path.as_str()] = json::value_to(&value);
             }
         }
@@ -274,8 +275,13 @@ impl QueryArgs {
     }
 }
 
+fn field_value(record: &Record, path: &str) -> Option<Value> {
+    value_at(&record.payload, path).filter(|value| *value != Value::Null)
+}
+
 fn csv_line(cells: impl Iterator<Item = Option<String>>) -> String {
-    let (cells, mut line) = (cells.collect::<Vec<Option<String>>>(), String::new());
+    let cells: Vec<Option<String>> = cells.collect();
+    let mut line = String::new();
     write_row(&mut line, ',', cells.iter().map(Option::as_deref));
     line
 }
@@ -287,20 +293,20 @@ fn limit_note(has_next: bool) -> Option<String> {
 
 /// Returns a field of the record that is in none of the columns.
 fn field_without_column(record: &Record, columns: &[String]) -> Option<String> {
-    let has_column = |path: &str| {
-        let is_within = |column: &String| column.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'));
-        columns.iter().any(|column| column == path || is_within(column))
-    };
-    let is_column = |path: &str| columns.iter().any(|column| column == path);
     let mut omitted = None;
     let each = &mut |path: &str, value: &Value| {
-        if omitted.is_none() && *value != Value::Null && !has_column(path) {
+        if omitted.is_none() && *value != Value::Null && !has_column(columns, path) {
             omitted = Some(path.to_owned());
         }
     };
     // A name with a dot has the same column as a path.
-    let _ = for_each_leaf(&record.payload, &is_column, each);
+    let _ = for_each_leaf(&record.payload, &|path| columns.iter().any(|column| column == path), each);
     omitted
+}
+
+fn has_column(columns: &[String], path: &str) -> bool {
+    let mut suffixes = columns.iter().filter_map(|column| column.strip_prefix(path));
+    suffixes.any(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 #[cfg(test)]

@@ -66,14 +66,13 @@ impl ReadArgs {
                 PreferenceArg::Nearest => ReadPreference::Nearest,
             });
         }
-        let bounded = |lag_ms| Consistency::Bounded(Duration::from_millis(lag_ms));
         match (self.consistency, self.max_lag_ms) {
             (Some(ConsistencyArg::Linearizable), _) => options.consistency(Consistency::Linearizable),
             (Some(ConsistencyArg::Any), _) => options.consistency(Consistency::Any),
-            (Some(ConsistencyArg::Bounded), lag_ms) => {
-                options.consistency(bounded(lag_ms.unwrap_or(LAG_MS_DEFAULT)))
+            (Some(ConsistencyArg::Bounded), lag_ms) | (None, lag_ms @ Some(_)) => {
+                let lag = Duration::from_millis(lag_ms.unwrap_or(LAG_MS_DEFAULT));
+                options.consistency(Consistency::Bounded(lag))
             }
-            (None, Some(lag_ms)) => options.consistency(bounded(lag_ms)),
             (None, None) => options,
         }
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail, ensure};
 use clap::{ArgGroup, Args, ValueEnum};
 use flotilla_client::{
-    Client, Fusion, Get, Group, Highlight, Hit, RecommendQuery, RecordParts, Search, SearchResult, TextQuery,
+    Client, Fusion, Get, Highlight, Hit, RecommendQuery, RecordParts, Search, SearchResult, TextQuery,
 };
 use flotilla_formats::vector_file;
 use flotilla_model::filter::Filter;
@@ -238,11 +238,11 @@ impl SearchArgs {
         let args: SearchArgs = crate::tests::parsed(arguments)?;
         let query = args.build_query(client).await?;
         let result = client.search(&args.collection, args.request(query)).await?;
-        let line = |hit: &Hit| {
+        let lines = result.hits.iter().map(|hit| {
             let highlights = hit.highlights.iter().map(|fragment| format!(" | {fragment}"));
             format!("{} | {:.4}{}", json::key_to(&hit.record.key), hit.score, highlights.collect::<String>())
-        };
-        Ok(result.hits.iter().map(line).collect())
+        });
+        Ok(lines.collect())
     }
 
     /// Builds the vector, text or hybrid query.
@@ -294,21 +294,16 @@ impl SearchArgs {
 
     fn table(&self, result: &SearchResult, millis: f64) -> String {
         let coverage = output::format_coverage(&result.coverage);
-        let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
-        let table = |hits: &[Hit]| {
-            let rows = hits.iter().map(|hit| (&hit.record, Some(hit.score)));
-            format!("{}{}", output::records_table(rows, &fields), format_highlights(hits))
-        };
         let mut text = match &self.group_by {
             None => {
                 let hits = output::counted(result.hits.len() as u64, "hit");
-                format!("{}\n{hits} in {millis:.1} ms, {coverage}\n", table(&result.hits))
+                format!("{}\n{hits} in {millis:.1} ms, {coverage}\n", self.hits_table(&result.hits))
             }
             Some(field) => {
-                let group = |group: &Group| {
-                    format!("{field} = {}\n{}\n", json::value_to(&group.value), table(&group.hits))
-                };
-                let tables: String = result.groups.iter().map(group).collect();
+                let tables = result.groups.iter().map(|group| {
+                    format!("{field} = {}\n{}\n", json::value_to(&group.value), self.hits_table(&group.hits))
+                });
+                let tables: String = tables.collect();
                 let groups = output::counted(result.groups.len() as u64, "group");
                 format!("{tables}{groups} in {millis:.1} ms, {coverage}\n")
             }
@@ -336,30 +331,26 @@ impl SearchArgs {
         text
     }
 
+    fn hits_table(&self, hits: &[Hit]) -> String {
+        let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
+        let rows = hits.iter().map(|hit| (&hit.record, Some(hit.score)));
+        format!("{}{}", output::records_table(rows, &fields), format_highlights(hits))
+    }
+
     fn document(&self, result: &SearchResult, millis: f64) -> serde_json::Value {
-        let hit = |hit: &Hit| {
-            let mut json = json!({"key": json::key_to(&hit.record.key), "score": hit.score});
-            if self.with_payload || !self.fields.is_empty() {
-                json["payload"] = json::payload_to(&hit.record.payload);
-            }
-            if !hit.highlights.is_empty() {
-                json["highlights"] = hit.highlights.clone().into();
-            }
-            json
-        };
         let mut document = json!({
             "coverage": output::coverage_json(&result.coverage),
             "ms": (millis * 1e3).round() / 1e3,
         });
         if self.group_by.is_some() {
-            let group = |group: &Group| {
-                let hits: Vec<_> = group.hits.iter().map(hit).collect();
+            let groups = result.groups.iter().map(|group| {
+                let hits: Vec<_> = group.hits.iter().map(|hit| self.hit_json(hit)).collect();
                 json!({"value": json::value_to(&group.value), "hits": hits})
-            };
-            document["groups"] = result.groups.iter().map(group).collect();
+            });
+            document["groups"] = groups.collect();
             document["groups_truncated"] = result.groups_truncated.into();
         } else {
-            document["hits"] = result.hits.iter().map(hit).collect();
+            document["hits"] = result.hits.iter().map(|hit| self.hit_json(hit)).collect();
         }
         if let Some(total) = result.total {
             document["total"] = total.into();
@@ -376,6 +367,17 @@ impl SearchArgs {
             }
         }
         document
+    }
+
+    fn hit_json(&self, hit: &Hit) -> serde_json::Value {
+        let mut json = json!({"key": json::key_to(&hit.record.key), "score": hit.score});
+        if self.with_payload || !self.fields.is_empty() {
+            json["payload"] = json::payload_to(&hit.record.payload);
+        }
+        if !hit.highlights.is_empty() {
+            json["highlights"] = hit.highlights.clone().into();
+        }
+        json
     }
 }
 
@@ -409,9 +411,10 @@ impl SearchQueryArgs {
         if self.positive.is_empty() {
             return Ok(Search::new(self.vector(client, collection, name).await?));
         }
-        let key = |word: &String| Key::from(word.as_str());
-        let query = self.positive.iter().map(key).fold(RecommendQuery::new(), RecommendQuery::positive);
-        Ok(Search::recommend(self.negative.iter().map(key).fold(query, RecommendQuery::negative)))
+        let positive = self.positive.iter().map(|word| Key::from(word.as_str()));
+        let negative = self.negative.iter().map(|word| Key::from(word.as_str()));
+        let query = positive.fold(RecommendQuery::new(), RecommendQuery::positive);
+        Ok(Search::recommend(negative.fold(query, RecommendQuery::negative)))
     }
 
     async fn vector(&self, client: &Client, collection: &str, name: &str) -> anyhow::Result<Vector> {
@@ -450,9 +453,9 @@ async fn record_vector(client: &Client, collection: &str, name: &str, key: Key) 
         ("", _) => "default",
         (name, _) => name,
     };
-    let not_found =
-        || format!("record `{key}` has no vector `{vector_name}`; it has [{}]", vector_names.join(", "));
-    record.vectors.remove(vector_name).with_context(not_found)
+    record.vectors.remove(vector_name).with_context(|| {
+        format!("record `{key}` has no vector `{vector_name}`; it has [{}]", vector_names.join(", "))
+    })
 }
 
 #[cfg(test)]

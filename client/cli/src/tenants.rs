@@ -53,7 +53,8 @@ impl TenantsArgs {
 }
 
 fn table(tenants: &[TenantUsage]) -> String {
-    let (left, right) = (Align::Left, Align::Right);
+    let left = Align::Left;
+    let right = Align::Right;
     let mut table = Table::new(&[
         ("tenant", left, 63),
         ("class", left, 12),
@@ -79,21 +80,22 @@ fn table(tenants: &[TenantUsage]) -> String {
 }
 
 fn document(tenants: &[TenantUsage]) -> serde_json::Value {
-    let to_json = |usage: &TenantUsage| {
-        let limits = usage.limits.unwrap_or_default();
-        json!({
-            "tenant": usage.tenant, "class": usage.class, "collections": usage.collections,
-            "records": usage.records, "vectors": usage.vectors, "storage_bytes": usage.storage_bytes,
-            "requests_last_minute": usage.requests_last_minute,
-            "limits": {
-                "max_collections": limits.max_collections,
-                "max_vectors_per_collection": limits.max_vectors_per_collection,
-                "max_storage_bytes": limits.max_storage_bytes,
-                "max_requests_per_minute": limits.max_requests_per_minute,
-            },
-        })
-    };
-    tenants.iter().map(to_json).collect()
+    tenants.iter().map(usage_json).collect()
+}
+
+fn usage_json(usage: &TenantUsage) -> serde_json::Value {
+    let limits = usage.limits.unwrap_or_default();
+    json!({
+        "tenant": usage.tenant, "class": usage.class, "collections": usage.collections,
+        "records": usage.records, "vectors": usage.vectors, "storage_bytes": usage.storage_bytes,
+        "requests_last_minute": usage.requests_last_minute,
+        "limits": {
+            "max_collections": limits.max_collections,
+            "max_vectors_per_collection": limits.max_vectors_per_collection,
+            "max_storage_bytes": limits.max_storage_bytes,
+            "max_requests_per_minute": limits.max_requests_per_minute,
+        },
+    })
 }
 
 #[cfg(test)]

@@ -74,31 +74,30 @@ impl VerifyArgs {
 
 /// Compares each replica with the majority of its partition. Without a majority, all replicas count as different.
 fn digest_matches(response: &VerifyResponse) -> Vec<(&ReplicaDigest, DigestMatch)> {
-    let digest_match = |replica: &ReplicaDigest| {
-        if !replica.error.is_empty() {
-            return DigestMatch::Unknown;
-        }
-        let responding = || {
-            response
-                .replicas
-                .iter()
-                .filter(|other| other.partition == replica.partition && other.error.is_empty())
-        };
-        let equal_count = responding().filter(|other| other.digest == replica.digest).count();
-        if equal_count * 2 > responding().count() { DigestMatch::Equal } else { DigestMatch::Differs }
-    };
-    response.replicas.iter().map(|replica| (replica, digest_match(replica))).collect()
+    response.replicas.iter().map(|replica| (replica, digest_match(response, replica))).collect()
+}
+
+fn digest_match(response: &VerifyResponse, replica: &ReplicaDigest) -> DigestMatch {
+    if !replica.error.is_empty() {
+        return DigestMatch::Unknown;
+    }
+    let responding = response
+        .replicas
+        .iter()
+        .filter(|other| other.partition == replica.partition && other.error.is_empty());
+    let equal_count = responding.clone().filter(|other| other.digest == replica.digest).count();
+    if equal_count * 2 > responding.count() { DigestMatch::Equal } else { DigestMatch::Differs }
 }
 
 /// Describes the problem, or returns `None` if all replicas are equal.
 fn describe_problem(responses: &[VerifyResponse]) -> Option<String> {
-    let count = |wanted: DigestMatch| {
+    let [differing, unknown] = [DigestMatch::Differs, DigestMatch::Unknown].map(|wanted| {
         responses.iter().flat_map(digest_matches).filter(|(_, digest_match)| *digest_match == wanted).count()
-    };
+    });
     let damaged = replicas(responses).filter(|replica| replica.is_damaged).count();
     let counts = [
-        (count(DigestMatch::Differs), "differ"),
-        (count(DigestMatch::Unknown).saturating_sub(damaged), "did not respond"),
+        (differing, "differ"),
+        (unknown.saturating_sub(damaged), "did not respond"),
         (damaged, DAMAGE_ADVICE),
     ];
     let mut problems = counts.into_iter().filter(|(count, _)| *count > 0);
@@ -130,7 +129,8 @@ fn damage_report(responses: &[VerifyResponse]) -> String {
 }
 
 fn table(responses: &[VerifyResponse]) -> String {
-    let (left, right) = (Align::Left, Align::Right);
+    let left = Align::Left;
+    let right = Align::Right;
     let mut table = Table::new(&[
         ("collection", left, 40),
         ("partition", right, 20),
@@ -159,29 +159,32 @@ fn table(responses: &[VerifyResponse]) -> String {
 }
 
 fn document(responses: &[VerifyResponse]) -> serde_json::Value {
-    let row = |(collection, (replica, digest_match)): (&str, (&ReplicaDigest, DigestMatch))| {
-        let equal = match digest_match {
-            DigestMatch::Equal => json!(true),
-            DigestMatch::Differs => json!(false),
-            DigestMatch::Unknown => json!(null),
-        };
-        let error = (!replica.error.is_empty()).then_some(&replica.error);
-        json!({
-            "collection": collection, "partition": replica.partition, "node": replica.node,
-            "log_index": replica.log_index, "digest": replica.digest, "equal": equal, "error": error,
-            "repairs": replica.repairs, "is_damaged": replica.is_damaged,
-        })
-    };
     let rows = responses.iter().flat_map(|response| {
-        digest_matches(response).into_iter().map(|compared| (response.collection.as_str(), compared))
+        digest_matches(response)
+            .into_iter()
+            .map(|(replica, found)| replica_json(&response.collection, replica, found))
     });
     let is_equal = responses.iter().flat_map(digest_matches).all(|(_, found)| found == DigestMatch::Equal);
-    let mut document = json!({"equal": is_equal, "replicas": rows.map(row).collect::<Vec<_>>()});
+    let mut document = json!({"equal": is_equal, "replicas": rows.collect::<Vec<_>>()});
     for response in responses.iter().filter(|response| response.duplicate_key_count > 0) {
         document["duplicate_keys"][&response.collection] =
             json!({"count": response.duplicate_key_count, "listed": response.duplicate_keys});
     }
     document
+}
+
+fn replica_json(collection: &str, replica: &ReplicaDigest, digest_match: DigestMatch) -> serde_json::Value {
+    let equal = match digest_match {
+        DigestMatch::Equal => json!(true),
+        DigestMatch::Differs => json!(false),
+        DigestMatch::Unknown => json!(null),
+    };
+    let error = (!replica.error.is_empty()).then_some(&replica.error);
+    json!({
+        "collection": collection, "partition": replica.partition, "node": replica.node,
+        "log_index": replica.log_index, "digest": replica.digest, "equal": equal, "error": error,
+        "repairs": replica.repairs, "is_damaged": replica.is_damaged,
+    })
 }
 
 #[cfg(test)]

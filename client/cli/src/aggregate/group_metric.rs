@@ -128,19 +128,19 @@ impl FromStr for Having {
 
     fn from_str(word: &str) -> anyhow::Result<Having> {
         // A field name can contain an operator, a number cannot. So the last operator is the right one.
-        let is_operator = |c: char| matches!(c, '<' | '>' | '=');
-        let expected =
-            || format!("`{word}`: expected a condition such as 'sum:price > 1000' or 'count >= 10'");
-        let end = word.rfind(is_operator).with_context(expected)?;
-        let (head, value) = (&word[..=end], word[end + 1..].trim());
-        let metric = head.trim_end_matches(is_operator);
+        const OPERATORS: [char; 3] = ['<', '>', '='];
+        let expected = format!("`{word}`: expected a condition such as 'sum:price > 1000' or 'count >= 10'");
+        let Some(end) = word.rfind(OPERATORS) else { bail!(expected) };
+        let head = &word[..=end];
+        let value = word[end + 1..].trim();
+        let metric = head.trim_end_matches(OPERATORS);
         let integer = value.parse().map(Value::Int).or_else(|_| value.parse().map(Value::unsigned));
         let value = match (integer, value.parse::<f64>()) {
             (Ok(integer), _) => integer,
             (_, Ok(float)) if float.is_finite() => Value::Float(float),
             _ => Value::Text(value.trim_matches(['"', '\'']).to_owned()),
         };
-        ensure!(value != Value::Text(String::new()), "{}", expected());
+        ensure!(value != Value::Text(String::new()), expected);
         let range = match &head[metric.len()..] {
             ">" => (Bound::Excluded(value), Bound::Unbounded),
             ">=" => (Bound::Included(value), Bound::Unbounded),

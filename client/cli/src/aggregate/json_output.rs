@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use flotilla_client::{AggregateResult, AggregationResult, Bucket};
-use flotilla_model::record::Value;
 use serde_json::json;
 
 use crate::{json, output};
@@ -27,11 +26,11 @@ fn results_json(results: &BTreeMap<String, AggregationResult>) -> serde_json::Va
 }
 
 fn result_json(metric: &AggregationResult) -> serde_json::Value {
-    let to_json = |value: &Option<Value>| value.as_ref().map_or(serde_json::Value::Null, json::value_to);
     match metric {
         AggregationResult::Value(value) => json::value_to(value),
         AggregationResult::Stats { count, sum, avg, min, max } => {
-            json!({"count": count, "sum": to_json(sum), "avg": to_json(avg), "min": to_json(min), "max": to_json(max)})
+            let [sum, avg, min, max] = [sum, avg, min, max].map(|value| value.as_ref().map(json::value_to));
+            json!({"count": count, "sum": sum, "avg": avg, "min": min, "max": max})
         }
         AggregationResult::Percentiles { values, relative_error } => {
             let values: Vec<_> =
@@ -42,17 +41,18 @@ fn result_json(metric: &AggregationResult) -> serde_json::Value {
             json!({"value": value, "relative_error": relative_error})
         }
         AggregationResult::Buckets { buckets, other_count, count_error_max, missing_count } => {
-            let bucket = |bucket: &Bucket| {
-                json!({
-                    "value": json::value_to(&bucket.value), "count": bucket.count,
-                    "results": results_json(&bucket.results),
-                })
-            };
-            let buckets: Vec<_> = buckets.iter().map(bucket).collect();
+            let buckets: Vec<_> = buckets.iter().map(bucket_json).collect();
             json!({
                 "buckets": buckets, "other_count": other_count, "count_error_max": count_error_max,
                 "missing_count": missing_count,
             })
         }
     }
+}
+
+fn bucket_json(bucket: &Bucket) -> serde_json::Value {
+    json!({
+        "value": json::value_to(&bucket.value), "count": bucket.count,
+        "results": results_json(&bucket.results),
+    })
 }

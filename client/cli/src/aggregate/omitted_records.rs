@@ -44,35 +44,28 @@ impl OmittedRecords {
     }
 
     /// Describes the omitted records of a grouping. `scope` is empty or limits the records to those of the outer groups.
-    pub(super) fn notes(self, by: &Grouping, scope: &str) -> Vec<String> {
-        let field = &by.field;
-        let (value, step) = match by.kind {
+    pub(super) fn notes(self, grouping: &Grouping, scope: &str) -> Vec<String> {
+        let field = &grouping.field;
+        let (value, step) = match grouping.kind {
             GroupingKind::Values | GroupingKind::Prefix(_) => ("value", None),
             GroupingKind::Every(step) => ("number", Some(step)),
             GroupingKind::Date(_) => ("datetime", None),
         };
-        let counted = |count: u64, is_repeated: bool, [singular, plural]: [&str; 2]| {
-            let unit = if is_repeated || self.is_within_overlaps { "membership" } else { "record" };
-            match count {
-                1 => format!("1 {unit}{scope} {singular}"),
-                _ => format!("{count} {unit}s{scope} {plural}"),
-            }
-        };
         let mut notes = Vec::new();
         if self.over_limit > 0 {
-            let hidden = counted(self.over_limit, self.has_overlaps, ["is", "are"]);
+            let hidden = self.counted(scope, self.over_limit, self.has_overlaps, ["is", "are"]);
             let groups = if scope.is_empty() { "groups" } else { "subgroups" };
             notes.push(format!("{hidden} in {groups} not shown; increase --limit"));
         }
         if self.missing > 0 {
-            let missing = counted(self.missing, false, ["has", "have"]);
+            let missing = self.counted(scope, self.missing, false, ["has", "have"]);
             // The server does not distinguish missing numbers from those that are too large for the step.
             let in_steps = step.map(|step| format!(" in steps of {}", format_group(&step.into())));
             let in_steps = in_steps.unwrap_or_default();
             notes.push(format!("{missing} no {value} in `{field}` to group by{in_steps}"));
         }
         if self.long_text > 0 {
-            let long = counted(self.long_text, self.has_overlaps, ["has", "have"]);
+            let long = self.counted(scope, self.long_text, self.has_overlaps, ["has", "have"]);
             notes.push(format!(
                 "{long} a text of more than {GROUP_BYTES_MAX} bytes in `{field}`, which forms no group; use --by \
                  {field}:prefix=N"
@@ -89,5 +82,13 @@ impl OmittedRecords {
             ));
         }
         notes
+    }
+
+    fn counted(self, scope: &str, count: u64, is_repeated: bool, [singular, plural]: [&str; 2]) -> String {
+        let unit = if is_repeated || self.is_within_overlaps { "membership" } else { "record" };
+        match count {
+            1 => format!("1 {unit}{scope} {singular}"),
+            _ => format!("{count} {unit}s{scope} {plural}"),
+        }
     }
 }

@@ -29,9 +29,8 @@ pub async fn with_similar_field(
 }
 
 fn similar_field(groupings: &[Grouping], fields: &BTreeMap<String, FieldType>) -> Option<String> {
-    let is_unknown =
-        |by: &&Grouping| matches!(by.kind, GroupingKind::Date(_)) && !fields.contains_key(&by.field);
-    groupings.iter().filter(is_unknown).find_map(|by| {
+    let dates = groupings.iter().filter(|by| matches!(by.kind, GroupingKind::Date(_)));
+    dates.filter(|by| !fields.contains_key(&by.field)).find_map(|by| {
         let datetimes = fields.iter().filter(|(_, kind)| **kind == FieldType::Datetime);
         let similar = most_similar(&by.field, datetimes.map(|(name, _)| name.as_str()))?;
         Some(format!("--by: the collection does not declare `{}`; did you mean `{similar}`?", by.field))

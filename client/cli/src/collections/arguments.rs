@@ -59,11 +59,12 @@ fn parse_option<T: ValueEnum>(kind: &str, word: &str) -> Result<T, String> {
 pub(super) fn parse_field(word: &str) -> Result<(String, FieldType), String> {
     let (_, last) = word.rsplit_once(':').ok_or("expected PATH:TYPE")?;
     // A type contains at most one colon, but a path may contain several.
-    let parse = |(colon, _): (usize, &str)| {
-        let (path, kind) = (word.get(..colon)?, word.get(colon + 1..)?);
+    let parsed = word.rmatch_indices(':').take(2).find_map(|(colon, _)| {
+        let path = word.get(..colon)?;
+        let kind = word.get(colon + 1..)?;
         Some((path, FieldType::from_name(kind)?))
-    };
-    let (path, kind) = word.rmatch_indices(':').take(2).find_map(parse).ok_or_else(|| {
+    });
+    let (path, kind) = parsed.ok_or_else(|| {
         let names: Vec<&str> =
             FieldType::all().map(FieldType::name).filter(|name| !name.contains('/')).collect();
         format!(

@@ -44,15 +44,13 @@ impl CompactArgs {
         let name = self.name.as_deref().or(self.collection.as_deref());
         anyhow::ensure!(name != Some(""), "the name is empty; omit it to compact all collections");
         let subject = name.map_or("all collections".to_owned(), |name| format!("collection `{name}`"));
-        let failure = || match name {
-            Some(_) => format!("cannot compact {subject} (for a deleted collection, omit the name)"),
-            None => format!("cannot compact {subject}"),
-        };
+        let hint = if name.is_some() { " (for a deleted collection, omit the name)" } else { "" };
+        let failure = format!("cannot compact {subject}{hint}");
         let client = self.target.client().await?;
         let client = client.with_options(Options { timeout: CALL_TIMEOUT, ..Options::default() });
         let started = Instant::now();
         let mut reported = started;
-        let mut progress = client.compact_collection(name, None).await.with_context(failure)?;
+        let mut progress = client.compact_collection(name, None).await.context(failure.clone())?;
         while self.wait && !progress.pending.is_empty() {
             let pending = progress.pending.join("; ");
             anyhow::ensure!(
@@ -65,7 +63,7 @@ impl CompactArgs {
                 reported = Instant::now();
             }
             tokio::time::sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
-            progress = client.compact_collection(name, Some(progress)).await.with_context(failure)?;
+            progress = client.compact_collection(name, Some(progress)).await.context(failure.clone())?;
         }
         let is_complete = progress.pending.is_empty();
         let text = if is_complete {

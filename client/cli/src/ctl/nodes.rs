@@ -30,18 +30,18 @@ pub async fn run(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
 /// Returns a warning for each node that is down while another node answers at its address.
 fn lost_node_warnings(map: &PlacementMap, report: &v1::NodesResponse) -> Vec<String> {
     let statuses = statuses(report);
-    let responds = |node: &Node| statuses.get(&node.id.0).is_some_and(|status| status.responds);
-    let down = map.nodes.iter().filter(|node| !responds(node));
-    let warning = |node: &Node| {
-        let successor = map.nodes.iter().find(|other| other.address == node.address && responds(other))?;
+    let (up, down): (Vec<&Node>, Vec<&Node>) =
+        map.nodes.iter().partition(|node| statuses.get(&node.id.0).is_some_and(|status| status.responds));
+    let warnings = down.into_iter().filter_map(|node| {
+        let successor = up.iter().find(|other| other.address == node.address)?;
         Some(format!(
             "node {successor} answers at the address of node {id}. The cluster rebuilds the replicas of node {id}, and then removes it: \
              see `flotilla ctl moves`",
             successor = successor.id,
             id = node.id,
         ))
-    };
-    down.filter_map(warning).collect()
+    });
+    warnings.collect()
 }
 
 fn leader_warning(partitions: &[u64]) -> Option<String> {
@@ -63,7 +63,8 @@ fn statuses(report: &v1::NodesResponse) -> BTreeMap<u64, &v1::NodeStatus> {
 }
 
 fn table(map: &PlacementMap, report: &v1::NodesResponse) -> String {
-    let (left, right) = (Align::Left, Align::Right);
+    let left = Align::Left;
+    let right = Align::Right;
     let mut table = Table::new(&[
         ("node", right, 8),
         ("role", left, 8),
@@ -78,7 +79,8 @@ fn table(map: &PlacementMap, report: &v1::NodesResponse) -> String {
         ("zone", left, 20),
         ("weight", right, 8),
     ]);
-    let (statuses, unknown) = (statuses(report), v1::NodeStatus::default());
+    let statuses = statuses(report);
+    let unknown = v1::NodeStatus::default();
     for node in &map.nodes {
         let status = statuses.get(&node.id.0).copied().unwrap_or(&unknown);
         table.row([
@@ -100,8 +102,9 @@ fn table(map: &PlacementMap, report: &v1::NodesResponse) -> String {
 }
 
 fn as_json(map: &PlacementMap, report: &v1::NodesResponse) -> Value {
-    let (statuses, unknown) = (statuses(report), v1::NodeStatus::default());
-    let node = |node: &Node| {
+    let statuses = statuses(report);
+    let unknown = v1::NodeStatus::default();
+    let nodes = map.nodes.iter().map(|node| {
         let status = statuses.get(&node.id.0).copied().unwrap_or(&unknown);
         json!({
             "node": node.id.0, "role": role_name(node.role), "state": state_name(node, status),
@@ -111,9 +114,9 @@ fn as_json(map: &PlacementMap, report: &v1::NodesResponse) -> Value {
             "address": node.address, "peer_address": node.peer_address, "zone": node.zone,
             "weight": node.weight, "votes": map.meta.contains(&node.id),
         })
-    };
+    });
     json!({
-        "epoch": map.epoch.0, "nodes": map.nodes.iter().map(node).collect::<Vec<_>>(),
+        "epoch": map.epoch.0, "nodes": nodes.collect::<Vec<_>>(),
         "partitions_without_leader": report.partitions_without_leader, "problems": report.problems,
     })
 }
@@ -169,7 +172,8 @@ mod tests {
 
     #[test]
     fn node_without_answer_is_down() {
-        let (active, draining) = (v1::NodeState::Active, v1::NodeState::Draining);
+        let active = v1::NodeState::Active;
+        let draining = v1::NodeState::Draining;
         let map = map_of(&[(1, "h1:1", draining), (2, "h2:1", active), (3, "h3:1", active)]);
         let nodes = vec![
             v1::NodeStatus {

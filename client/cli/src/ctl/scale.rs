@@ -54,8 +54,9 @@ pub async fn status(client: &Client, output: OutputFormat) -> anyhow::Result<()>
 /// Returns whether all nodes that leave because of the request are empty.
 fn is_done(status: &v1::StatusResponse) -> bool {
     let Some(target) = status.target else { return status.leaving.iter().all(|node| node.released) };
-    let is_requested = |node: &&v1::LeavingNode| node.ordinal.is_some_and(|ordinal| ordinal >= target);
-    status.leaving.iter().filter(is_requested).all(|node| node.released)
+    let mut requested =
+        status.leaving.iter().filter(|node| node.ordinal.is_some_and(|ordinal| ordinal >= target));
+    requested.all(|node| node.released)
 }
 
 fn print(status: &v1::StatusResponse, output: OutputFormat) {
@@ -114,14 +115,16 @@ fn table(status: &v1::StatusResponse) -> String {
 }
 
 fn as_json(status: &v1::StatusResponse) -> serde_json::Value {
-    let leaving = |node: &v1::LeavingNode| json!({"node": node.node, "ordinal": node.ordinal, "replicas": node.replicas, "released": node.released});
+    let leaving = status.leaving.iter().map(|node| {
+        json!({"node": node.node, "ordinal": node.ordinal, "replicas": node.replicas, "released": node.released})
+    });
     json!({
         "epoch": status.epoch, "shard_nodes": status.shard_nodes, "shard_nodes_responding": status.shard_nodes_responding,
         "desired_shard_nodes": status.desired_shard_nodes, "desired_reason": status.desired_reason,
         "desired_note": status.desired_note, "scale_in_blocked_by": status.scale_in_blocked_by, "shard_nodes_min": status.shard_nodes_min,
         "scale_in_safe": status.scale_in_safe, "target": status.target,
         "operator_note": status.operator_note, "healing_note": status.healing_note,
-        "leaving": status.leaving.iter().map(leaving).collect::<Vec<_>>(),
+        "leaving": leaving.collect::<Vec<_>>(),
     })
 }
 

@@ -217,7 +217,8 @@ async fn jsonl_export_round_trips() {
     for batch in records(11, 2_300).chunks(1_000) {
         client.upsert("from", batch.to_vec()).await.unwrap();
     }
-    let (file, second_file) = (dir.path().join("f.jsonl"), dir.path().join("g.jsonl"));
+    let file = dir.path().join("f.jsonl");
+    let second_file = dir.path().join("g.jsonl");
     export(&client, &file, &["--collection", "from", "--with-vectors"]).await.unwrap();
     let args = ["--collection", "back", "--records", file.to_str().unwrap(), "--whole-records"];
     import(&client, &args).await.unwrap();

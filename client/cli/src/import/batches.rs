@@ -156,11 +156,10 @@ impl Batches {
 
     /// Omits the columns of an export without a schema that contain vectors of the collection, except the selected field.
     pub fn without_vector_columns(self, spec: Option<&CollectionSpec>) -> Batches {
-        let is_vector = |column: &&str| {
+        let columns = self.records.exported_vectors().into_iter().filter(|column| {
             let name = column.strip_prefix(VECTOR_PREFIX);
             spec.zip(name).is_some_and(|(spec, name)| spec.vectors.contains_key(name))
-        };
-        let columns = self.records.exported_vectors().into_iter().filter(is_vector);
+        });
         let vector_columns: Vec<String> = columns.map(str::to_owned).collect();
         Batches { vector_columns, ..self }
     }
@@ -197,7 +196,9 @@ impl Batches {
         rows: usize,
         mut visit: impl FnMut(&Batch) -> anyhow::Result<ControlFlow<()>>,
     ) -> anyhow::Result<()> {
-        let (mut row_count, mut bytes, mut position) = (0, 0, 0);
+        let mut row_count = 0;
+        let mut bytes = 0;
+        let mut position = 0;
         while row_count < rows && bytes < AHEAD_BYTES {
             if position == self.buffered.len() {
                 let Some(batch) = self.read_batch()? else { break };
@@ -469,8 +470,8 @@ mod tests {
         assert_eq!(batches.without_vector().load(Ordering::Relaxed), 1);
         let vectors: Vec<Option<&Vector>> =
             batch.records.iter().map(|record| record.vectors.get("words")).collect();
-        let (sparse, several) =
-            (vec![(2, 1.0), (5, 0.5)].into(), vec![vec![1.0, 2.0], vec![3.0, 4.0]].into());
+        let sparse = vec![(2, 1.0), (5, 0.5)].into();
+        let several = vec![vec![1.0, 2.0], vec![3.0, 4.0]].into();
         assert_eq!(vectors, [Some(&sparse), Some(&several), None]);
         assert_eq!(batch.records[0].payload, Payload::from([("a".into(), 1.into())]));
         assert!(batch.rejects[0].reason.starts_with("field `v`: a vector is"), "{:?}", batch.rejects);

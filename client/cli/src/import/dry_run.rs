@@ -71,7 +71,8 @@ impl DryRunReport {
         let mut text =
             format!("collection `{}` {state}: {fields}\n{}", spec.name, fields_table(&spec.fields));
         for (name, vector) in &spec.vectors {
-            let (form, distance) = (vector.form, vector.distance);
+            let form = vector.form;
+            let distance = vector.distance;
             text.push_str(&format!("vector `{name}`: {} dimensions, {form:?}, {distance:?}\n", vector.dims));
         }
         for reject in &self.first {

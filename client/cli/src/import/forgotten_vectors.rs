@@ -42,17 +42,22 @@ pub fn check_fields(spec: &CollectionSpec, batch: &Batch) -> anyhow::Result<()> 
 /// Returns the name and the dimensions of a dense vector that the value could be.
 fn vector_like<'a>(spec: &'a CollectionSpec, value: &Value) -> Option<(&'a str, usize)> {
     let Value::List(items) = value else { return None };
-    let is_number = |item: &Value| matches!(item, Value::Int(_) | Value::Unsigned(_) | Value::Float(_));
-    let is_like = |dims: u32, form: VectorForm| {
-        matches!(form, VectorForm::Dense(_)) && dims as usize == items.len() && items.iter().all(is_number)
-    };
-    let (name, _) = spec.vectors.iter().find(|(_, vector)| is_like(vector.dims, vector.form))?;
+    let (name, _) = spec.vectors.iter().find(|(_, vector)| {
+        matches!(vector.form, VectorForm::Dense(_))
+            && vector.dims as usize == items.len()
+            && items.iter().all(is_number)
+    })?;
     Some((name.as_str(), items.len()))
+}
+
+fn is_number(item: &Value) -> bool {
+    matches!(item, Value::Int(_) | Value::Unsigned(_) | Value::Float(_))
 }
 
 /// Rejects an input without any vector. Reads `survey` until a record has one, or else the first rows of `batches`.
 pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
-    let (mut has_records, mut has_vector) = (false, false);
+    let mut has_records = false;
+    let mut has_vector = false;
     let mut add = |batch: &Batch| {
         has_records |= !batch.records.is_empty();
         has_vector |= batch.records.iter().any(|record| !record.vectors.is_empty());
@@ -102,9 +107,10 @@ pub fn check_export(records: &Records, has_keys: bool, has_vectors: bool) -> any
         );
         return Ok(());
     }
-    let to_options =
-        |column: &&str| vector_options(column, column.strip_prefix(VECTOR_PREFIX).unwrap_or_default());
-    let options: Vec<String> = columns.iter().map(to_options).collect();
+    let options: Vec<String> = columns
+        .iter()
+        .map(|column| vector_options(column, column.strip_prefix(VECTOR_PREFIX).unwrap_or_default()))
+        .collect();
     // One import fills one vector.
     let advice = if options.len() > 1 {
         "import the file once for each vector into a collection with all of them: set --mode merge "

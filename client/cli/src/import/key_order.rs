@@ -28,8 +28,9 @@ impl KeysInFlight {
         let hashes: Vec<u64> =
             records.iter().map(|record| xxh3_64(&record.key.canonical().to_bytes())).collect();
         let in_flight = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_conflict = |in_flight: &mut HashSet<u64>| hashes.iter().any(|hash| in_flight.contains(hash));
-        let free = self.released.wait_while(in_flight, has_conflict);
+        let free = self
+            .released
+            .wait_while(in_flight, |in_flight| hashes.iter().any(|hash| in_flight.contains(hash)));
         free.unwrap_or_else(PoisonError::into_inner).extend(&hashes);
         ReservedKeys { hashes, all: Arc::clone(self) }
     }

@@ -24,7 +24,8 @@ pub async fn patch_existing(
     batch: &mut Batch,
     waits: impl Fn(&Error) -> bool,
 ) -> Result<u64, Error> {
-    let (mut patches, mut rows) = (Vec::new(), Vec::new());
+    let mut patches = Vec::new();
+    let mut rows = Vec::new();
     for (place, record) in
         std::mem::take(&mut batch.places).into_iter().zip(std::mem::take(&mut batch.records))
     {

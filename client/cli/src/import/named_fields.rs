@@ -83,19 +83,19 @@ impl NamedFields {
 
     fn add_row(&mut self, payload: &Payload, has_vector: bool) {
         self.rows += 1;
-        let has_value = |field: &str| json::field(payload, field).is_some_and(|value| *value != Value::Null);
-        let is_found =
-            |option: &str, field: &str| has_value(field) || has_vector && option == "--vector-field";
-        self.missing.retain(|(option, field)| !is_found(option, field));
-        let known = &mut self.known;
-        let mut add = |name: &str| {
-            if known.len() < NAMES_MAX && name.len() <= NAME_BYTES_MAX && !known.contains(name) {
-                known.insert(name.to_owned());
-            }
-        };
-        payload.keys().for_each(|name| add(name));
+        self.missing.retain(|(option, field)| {
+            let has_value = json::field(payload, field).is_some_and(|value| *value != Value::Null);
+            !(has_value || has_vector && *option == "--vector-field")
+        });
+        payload.keys().for_each(|name| self.add_name(name));
         // Names with dots are paths in the options, too.
-        let _ = for_each_leaf(payload, &|_| false, &mut |path, _| add(path));
+        let _ = for_each_leaf(payload, &|_| false, &mut |path, _| self.add_name(path));
+    }
+
+    fn add_name(&mut self, name: &str) {
+        if self.known.len() < NAMES_MAX && name.len() <= NAME_BYTES_MAX && !self.known.contains(name) {
+            self.known.insert(name.to_owned());
+        }
     }
 
     /// Rejects a field without a value in any of the rows.
@@ -104,17 +104,17 @@ impl NamedFields {
     /// The option, its field, and the field that was probably meant.
     fn check(&self) -> anyhow::Result<()> {
         let Some((option, field)) = self.missing.first().filter(|_| self.rows > 0) else { return Ok(()) };
-        let others = || self.known.iter().map(String::as_str).filter(|name| name != field);
-        let several = others().find_map(|name| Some((name, delimiter_beside(field, name)?)));
-        let hint = match (several, most_similar(field, others())) {
+        let others = self.known.iter().map(String::as_str).filter(|name| name != field);
+        let several = others.clone().find_map(|name| Some((name, delimiter_beside(field, name)?)));
+        let hint = match (several, most_similar(field, others.clone())) {
             (Some((name, delimiter)), _) => format!(
                 "the column `{name}` contains this name; if it consists of several columns, set --delimiter to {}",
                 delimiter_name(delimiter)
             ),
             (None, Some(similar)) => format!("did you mean `{similar}`?"),
             (None, None) => {
-                let names: Vec<&str> = others().take(NAMES_SHOWN_MAX).collect();
-                let more = if others().nth(NAMES_SHOWN_MAX).is_some() { ", .." } else { "" };
+                let names: Vec<&str> = others.clone().take(NAMES_SHOWN_MAX).collect();
+                let more = if others.clone().nth(NAMES_SHOWN_MAX).is_some() { ", .." } else { "" };
                 format!("the rows have [{}{more}]", names.join(", "))
             }
         };

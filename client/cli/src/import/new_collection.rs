@@ -171,8 +171,8 @@ impl VectorSettings {
             VectorForm::Dense(_) => IndexKind::SERVER_DEFAULT,
             VectorForm::Sparse | VectorForm::Multi(_) => IndexKind::Flat,
         };
-        let (distance, index) =
-            (self.distance.unwrap_or(form.distance()), self.index.unwrap_or(default_index));
+        let distance = self.distance.unwrap_or(form.distance());
+        let index = self.index.unwrap_or(default_index);
         VectorSpec { dims: u32::try_from(dims).unwrap_or(u32::MAX), distance, index, form }
     }
 }
@@ -223,10 +223,7 @@ impl SchemaInference {
 pub async fn create(client: &Client, mut spec: CollectionSpec) -> anyhow::Result<CollectionSpec> {
     eprint!("{}", dry_run::fields_table(&spec.fields));
     let mut created = client.create_collection(&spec).await;
-    let is_replication = |error: &Error| {
-        error.violations().first().is_some_and(|violation| violation.field == "spec.replication_factor")
-    };
-    if spec.replication_factor > 0 && created.as_ref().is_err_and(is_replication) {
+    if spec.replication_factor > 0 && created.as_ref().is_err_and(is_replication_error) {
         eprintln!("the cluster is too small for {} replicas; using its default", spec.replication_factor);
         spec.replication_factor = 0;
         created = client.create_collection(&spec).await;
@@ -237,6 +234,10 @@ pub async fn create(client: &Client, mut spec: CollectionSpec) -> anyhow::Result
     let fields = output::counted(created.fields.len() as u64, "declared field");
     eprintln!("created collection `{}`, {fields}", created.name);
     Ok(created)
+}
+
+fn is_replication_error(error: &Error) -> bool {
+    error.violations().first().is_some_and(|violation| violation.field == "spec.replication_factor")
 }
 
 #[cfg(test)]

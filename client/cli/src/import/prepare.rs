@@ -43,16 +43,15 @@ impl ImportArgs {
         let source = source.as_ref();
         let total = rows.or(vectors);
         let open = || {
-            let no_records = || Ok(Records::empty(total.unwrap_or(0)));
-            self.batches(source.map_or_else(no_records, ImportInput::open)?, existing.as_ref())
+            let records = source.map_or_else(|| Ok(Records::empty(total.unwrap_or(0))), ImportInput::open)?;
+            self.batches(records, existing.as_ref())
         };
         let mut batches = open()?;
         if !batches.is_whole() {
             batches = batches.with_row_keys(self.row_keys(source)?);
         }
-        let vectors_name =
-            || self.vectors.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-        let name = source.map_or_else(vectors_name, ImportInput::name);
+        let vectors_name = self.vectors.as_ref().map(|path| path.display().to_string());
+        let name = source.map(ImportInput::name).or(vectors_name).unwrap_or_default();
         // Standard input can be read only once.
         let is_file = source.is_none_or(ImportInput::is_file);
         let survey = is_file.then(open).transpose()?;
@@ -163,8 +162,9 @@ impl ImportArgs {
         }
         let has_vector = !batches.is_whole() && (self.vectors.is_some() || self.vector_field.is_some());
         if !has_vector {
-            let check = |rows: &Batch| forgotten_vectors::check_fields(spec, rows).map(ControlFlow::Continue);
-            batches.read_ahead(1, check)?;
+            batches.read_ahead(1, |rows| {
+                forgotten_vectors::check_fields(spec, rows).map(ControlFlow::Continue)
+            })?;
         }
         match self.mode {
             // Existing records keep their vectors.

@@ -88,7 +88,8 @@ async fn replace(
     let name = spec.name.clone();
     let reader = tokio::task::spawn_blocking(move || -> anyhow::Result<()> {
         // Rows with the same key become one record. The check needs no more keys than half of the replaced records.
-        let (mut keys, hasher) = (HashSet::new(), RandomState::new());
+        let mut keys = HashSet::new();
+        let hasher = RandomState::new();
         while let Some(batch) = batches.next_batch()? {
             let batch = reject_invalid_records(&spec, batch);
             if let Some(reject) = batch.rejects.first() {

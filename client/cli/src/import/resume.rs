@@ -90,9 +90,9 @@ impl ImportProgress {
     pub fn open(path: &Path, import: ImportIdentity) -> anyhow::Result<ImportProgress> {
         let has_existed = files::exists(path)?;
         let earlier_rows = if has_existed { read(path, &import)? } else { (0, 0) };
-        let prefix = Prefix { end: earlier_rows.0, ..Prefix::default() };
-        let (path, prefix, saved) = (path.to_owned(), Mutex::new(prefix), Mutex::new(earlier_rows.0));
-        Ok(ImportProgress { path, import, earlier_rows, has_existed, prefix, saved })
+        let prefix = Mutex::new(Prefix { end: earlier_rows.0, ..Prefix::default() });
+        let saved = Mutex::new(earlier_rows.0);
+        Ok(ImportProgress { path: path.to_owned(), import, earlier_rows, has_existed, prefix, saved })
     }
 
     /// Creates the file if it does not exist. Must be called when the collection is ready: with an existing file, a repeated
@@ -165,7 +165,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Returns the imported and rejected rows of a progress file. Fails if it belongs to another import.
 fn read(path: &Path, import: &ImportIdentity) -> anyhow::Result<(u64, u64)> {
     let name = path.display();
-    let (file, mut bytes) = (files::open(path)?, Vec::new());
+    let file = files::open(path)?;
+    let mut bytes = Vec::new();
     ensure!(file.size()? <= STATE_BYTES_MAX, "{name} is too large for an import progress file");
     file.take(STATE_BYTES_MAX).read_to_end(&mut bytes).with_context(|| name.to_string())?;
     let state: ProgressState =
@@ -191,7 +192,9 @@ mod tests {
 
     fn import(path: &Path) -> ImportIdentity {
         let records = Some(Fingerprint::of(path).unwrap());
-        let (collection, reading, key) = ("docs".to_owned(), "jsonl".to_owned(), Some("id".to_owned()));
+        let collection = "docs".to_owned();
+        let reading = "jsonl".to_owned();
+        let key = Some("id".to_owned());
         ImportIdentity { collection, records, vectors: None, reading, key }
     }
 
@@ -207,7 +210,8 @@ mod tests {
     #[test]
     fn import_resumes_from_progress_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, path) = (dir.path().join("d.jsonl"), dir.path().join("resume"));
+        let data = dir.path().join("d.jsonl");
+        let path = dir.path().join("resume");
         std::fs::write(&data, "{}\n").unwrap();
         let resume = ImportProgress::open(&path, import(&data)).unwrap();
         assert_eq!((resume.rows(), resume.has_existed(), path.exists()), (0, false, false));
@@ -225,7 +229,8 @@ mod tests {
     #[test]
     fn progress_file_of_another_import_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, path) = (dir.path().join("d.jsonl"), dir.path().join("resume"));
+        let data = dir.path().join("d.jsonl");
+        let path = dir.path().join("resume");
         std::fs::write(&data, "{}\n").unwrap();
         let first = import(&data);
         ImportProgress::open(&path, first.clone()).unwrap().create_file().unwrap();

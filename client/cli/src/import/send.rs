@@ -171,23 +171,26 @@ impl ImportSink {
                     break;
                 }
             }
-            let (name, records, started) = (&self.spec.name, &batch.records, Instant::now());
-            let waits = |error: &Error| self.waits(error, started);
-            let written = self.client.upsert_despite_overload(name, records, self.mode, self.ttl, waits);
+            let name = &self.spec.name;
+            let records = &batch.records;
+            let started = Instant::now();
+            let written = self.client.upsert_despite_overload(name, records, self.mode, self.ttl, |error| {
+                self.waits(error, started)
+            });
             match written.await {
                 // An earlier row of the batch has the same key, so the next attempt merges these records.
                 Ok(result) if self.merges && !result.conflicts.is_empty() => {
                     self.add_written(result.inserted, result.inserted);
+                    let conflicts = result.conflicts.iter().map(|conflict| conflict.index);
                     // Rows without values do not change an existing record.
-                    let has_no_values =
-                        |index: &usize| batch.records.get(*index).is_some_and(merge::has_no_values);
-                    let (unchanged, indexes): (BTreeSet<usize>, BTreeSet<usize>) =
-                        result.conflicts.iter().map(|conflict| conflict.index).partition(has_no_values);
+                    let (unchanged, indexes): (BTreeSet<usize>, BTreeSet<usize>) = conflicts
+                        .partition(|index| batch.records.get(*index).is_some_and(merge::has_no_values));
                     self.add_written(unchanged.len() as u64, 0);
                     batch.retain(|index| indexes.contains(&index));
                 }
                 Ok(result) => {
-                    let (total, conflicts) = (batch.records.len() as u64, result.conflicts.len() as u64);
+                    let total = batch.records.len() as u64;
+                    let conflicts = result.conflicts.len() as u64;
                     self.records.fetch_add(total.saturating_sub(conflicts), Ordering::Relaxed);
                     self.inserted.fetch_add(result.inserted, Ordering::Relaxed);
                     self.conflicts.fetch_add(conflicts, Ordering::Relaxed);
@@ -206,8 +209,9 @@ impl ImportSink {
     /// Patches the existing records of a batch, so that it contains only new ones.
     async fn merge_existing(&self, batch: &mut Batch) -> anyhow::Result<()> {
         let started = Instant::now();
-        let waits = |error: &Error| self.waits(error, started);
-        match merge::patch_existing(&self.client, &self.spec, batch, waits).await {
+        let patched =
+            merge::patch_existing(&self.client, &self.spec, batch, |error| self.waits(error, started));
+        match patched.await {
             Ok(patched) => {
                 self.add_written(patched, 0);
                 self.add_rejects(batch)
@@ -259,9 +263,9 @@ pub fn reject_invalid_records(spec: &CollectionSpec, batch: Batch) -> Batch {
     let mut checked =
         Batch { rows: batch.rows, rejects: batch.rejects, whole: batch.whole, ..Batch::default() };
     // Exported records must be restored with all their values.
-    let is_checked = |(_, kind): &(&String, &FieldType)| **kind == FieldType::Datetime && !batch.whole;
-    let steps = |(path, _): (&String, _)| path.split('.').map(str::to_owned).collect();
-    let datetimes: Vec<Vec<String>> = spec.fields.iter().filter(is_checked).map(steps).collect();
+    let checked_fields = spec.fields.iter().filter(|(_, kind)| **kind == FieldType::Datetime && !batch.whole);
+    let datetimes: Vec<Vec<String>> =
+        checked_fields.map(|(path, _)| path.split('.').map(str::to_owned).collect()).collect();
     for (position, record) in batch.places.into_iter().zip(batch.records) {
         let result = spec
             .check_record("", &record)
@@ -310,7 +314,8 @@ pub fn invalid_row_error(position: RowPosition, reason: &str) -> anyhow::Error {
 }
 
 fn remove_record(batch: &mut Batch, index: usize, reason: String) -> RejectedRow {
-    let (position, record) = (batch.places.remove(index), batch.records.remove(index));
+    let position = batch.places.remove(index);
+    let record = batch.records.remove(index);
     RejectedRow { place: position, reason, content: RowContent::of(record, batch.whole) }
 }
 
@@ -342,8 +347,9 @@ pub async fn upsert(
     ttl: Duration,
 ) -> Result<UpsertResult, Error> {
     let started = Instant::now();
-    let waits = |_: &Error| started.elapsed() < OVERLOAD_TIMEOUT;
-    client.upsert_despite_overload(collection, records, mode, ttl, waits).await
+    client
+        .upsert_despite_overload(collection, records, mode, ttl, |_| started.elapsed() < OVERLOAD_TIMEOUT)
+        .await
 }
 
 /// Reads all batches and writes them with this number of workers, in the order of the rows for each key. Stops at the first error.

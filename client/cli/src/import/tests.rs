@@ -65,7 +65,8 @@ async fn csv_import_infers_types() {
 async fn rejected_rows_are_written_to_file_or_abort() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();
-    let (path, rejects) = (dir.path().join("f.jsonl"), dir.path().join("bad.jsonl"));
+    let path = dir.path().join("f.jsonl");
+    let rejects = dir.path().join("bad.jsonl");
     let fields = [("n".to_owned(), FieldType::Integer)].into();
     let spec = CollectionSpec { name: "c".into(), fields, partitions: 1, ..CollectionSpec::default() };
     client.create_collection(&spec).await.unwrap();
@@ -98,7 +99,8 @@ async fn rejected_rows_are_written_to_file_or_abort() {
 async fn interrupted_import_is_resumed() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();
-    let (path, progress_file) = (dir.path().join("f.jsonl"), dir.path().join("progress"));
+    let path = dir.path().join("f.jsonl");
+    let progress_file = dir.path().join("progress");
     let line = |i: u32| if i == 2_500 { "{\"id\":0.5}\n".to_owned() } else { format!("{{\"id\":{i}}}\n") };
     std::fs::write(&path, (0..4_000).map(line).collect::<String>()).unwrap();
     let base = [
@@ -156,7 +158,8 @@ async fn dry_run_writes_nothing() {
 async fn failed_import_leaves_no_empty_collection() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();
-    let (path, rejects) = (dir.path().join("f.jsonl"), dir.path().join("bad.jsonl"));
+    let path = dir.path().join("f.jsonl");
+    let rejects = dir.path().join("bad.jsonl");
     // The invalid row is in the third batch.
     let line = |i: u32| if i == 2_500 { "{\"id\":0.5}\n".to_owned() } else { format!("{{\"id\":{i}}}\n") };
     std::fs::write(&path, (0..3_000).map(line).collect::<String>()).unwrap();
@@ -255,7 +258,9 @@ async fn records_without_vectors_need_an_option() {
     let first = write("first.jsonl", r#"{"key": 1, "payload": {}, "vectors": {"default": [1, 2]}}"#);
     let whole = write("whole.jsonl", r#"{"key": 1, "payload": {"n": 1}}"#);
     let plain = write("plain.csv", "id,n\n1,2\n");
-    let (first, whole, plain) = (first.as_str(), whole.as_str(), plain.as_str());
+    let first = first.as_str();
+    let whole = whole.as_str();
+    let plain = plain.as_str();
     let run = async |args: &[&str]| {
         import(&client, &[&["--collection", "c", "--records"][..], args].concat()).await
     };
@@ -275,12 +280,14 @@ async fn records_without_vectors_need_an_option() {
 async fn import_of_one_vector_keeps_the_others() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();
-    let (whole, export) = (dir.path().join("whole.jsonl"), dir.path().join("export.csv"));
+    let whole = dir.path().join("whole.jsonl");
+    let export = dir.path().join("export.csv");
     std::fs::write(&whole, r#"{"key": 1, "payload": {"n": 1}, "vectors": {"a": [1, 2], "b": [3, 4]}}"#)
         .unwrap();
     std::fs::write(&export, "key,n,vector:a,vector:b\n1,5,\"[5,6]\",\"[7,8]\"\n2,6,\"[1,0]\",\"[0,1]\"\n")
         .unwrap();
-    let (whole, export) = (whole.to_str().unwrap(), export.to_str().unwrap());
+    let whole = whole.to_str().unwrap();
+    let export = export.to_str().unwrap();
     let run = async |args: &[&str]| {
         import(&client, &[&["--collection", "c", "--records"][..], args].concat()).await
     };
@@ -290,7 +297,8 @@ async fn import_of_one_vector_keeps_the_others() {
                     --vector-name b";
     assert!(error.contains(expected), "{error}");
     let of = |field, name| [export, "--key", "key", "--vector-field", field, "--vector-name", name];
-    let (a, b) = (of("vector:a", "a"), of("vector:b", "b"));
+    let a = of("vector:a", "a");
+    let b = of("vector:b", "b");
     let error = format!("{:#}", run(&a).await.unwrap_err());
     assert!(error.contains("would lose their other vectors (`b`)"), "{error}");
     assert_eq!(record(&client, 1).await.vectors["b"], vec![3.0, 4.0].into());
@@ -337,13 +345,15 @@ const DATASETS: &[u8] = include_bytes!("../../../formats/src/vector_file/tests/a
 async fn datasets_of_a_file_have_different_keys() {
     let dir = tempfile::tempdir().unwrap();
     let client = flotilla::open(dir.path().join("data")).await.unwrap();
-    let (path, progress_file) = (dir.path().join("a.hdf5"), dir.path().join("progress"));
+    let path = dir.path().join("a.hdf5");
+    let progress_file = dir.path().join("progress");
     std::fs::write(&path, DATASETS).unwrap();
     let file = path.to_str().unwrap();
     let create = ["--collection", "c", "--vectors", file, "--create", "--distance", "euclidean"];
     import(&client, &create).await.unwrap();
     assert_eq!(count(&client, "c").await, 3);
-    let (train, test) = (format!("{file}:train"), format!("{file}:test"));
+    let train = format!("{file}:train");
+    let test = format!("{file}:test");
     import(&client, &["--collection", "c", "--vectors", &train]).await.unwrap();
     assert_eq!(count(&client, "c").await, 3, "`train` is the default");
     let resume = ["--collection", "c", "--resume", progress_file.to_str().unwrap(), "--vectors"];

@@ -54,10 +54,11 @@ impl UndeclaredFields {
         }
         let mut inference = FieldTypeInference::default();
         batch.records.iter().for_each(|record| inference.add(&record.payload));
-        let is_declared = |path: &str| names_on_path(path).any(|name| spec.fields.contains_key(name));
         let mut types = inference.all_types();
         types.retain(|(path, kind)| {
-            (is_csv || *kind == FieldType::Datetime) && key != Some(path.as_str()) && !is_declared(path)
+            (is_csv || *kind == FieldType::Datetime)
+                && key != Some(path.as_str())
+                && !names_on_path(path).any(|name| spec.fields.contains_key(name))
         });
         let free = FIELDS_MAX.saturating_sub(spec.fields.len());
         let omitted = types.len().saturating_sub(free);

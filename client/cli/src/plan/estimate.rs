@@ -99,7 +99,8 @@ pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
     let limit = nodes_by_resource
         .iter()
         .fold(("replicas", replicas - 1.0), |max, resource| if resource.1 > max.1 { *resource } else { max });
-    (estimate.nodes_limited_by, estimate.nodes) = (limit.0, limit.1.max(0.0) as u64 + 1);
+    estimate.nodes_limited_by = limit.0;
+    estimate.nodes = limit.1.max(0.0) as u64 + 1;
     estimate.notes = notes(workload, &estimate);
     estimate
 }

@@ -17,7 +17,8 @@ const ABOUTS: [&str; 4] =
     ["Renew the certificates", "They certify hosts", "The certificate of a host", "Certifications"];
 
 fn record(n: u64) -> Record {
-    let (subject, about) = (SUBJECTS[(n % 5) as usize], ABOUTS[(n % 4) as usize]);
+    let subject = SUBJECTS[(n % 5) as usize];
+    let about = ABOUTS[(n % 4) as usize];
     let subject =
         if n.is_multiple_of(7) { Value::List(vec![subject.into(), "host".into()]) } else { subject.into() };
     let record = Record::new(n).field("subject", subject).field("about", about).field("n", n as i64);
