@@ -80,17 +80,16 @@ impl Operator {
     /// Returns the routes `/livez` and `/readyz`. A ready operator stays ready, so `helm upgrade --wait` waits for one rollout.
     pub fn probes(&self) -> axum::Router {
         let is_ready = self.is_ready.clone();
-        let readiness = move || {
-            std::future::ready(if is_ready.load(Ordering::Relaxed) {
-                (StatusCode::OK, "ready\n")
-            } else {
-                (
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "the rollout has not finished: see the events of the StatefulSet\n",
-                )
-            })
-        };
-        axum::Router::new().route("/livez", get(|| async { "alive\n" })).route("/readyz", get(readiness))
+        let readiness = get(move || async move {
+            if is_ready.load(Ordering::Relaxed) {
+                return (StatusCode::OK, "ready\n");
+            }
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the rollout has not finished: see the events of the StatefulSet\n",
+            )
+        });
+        axum::Router::new().route("/livez", get(|| async { "alive\n" })).route("/readyz", readiness)
     }
 
     /// Runs until it is dropped, which is safe at any time.

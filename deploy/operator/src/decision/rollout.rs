@@ -9,13 +9,13 @@ pub(super) fn propose(observation: &Observation) -> Option<Decision> {
     if observation.set.is_status_stale {
         return None;
     }
-    let candidates = || outdated_pods(observation).filter(|pod| !pod.is_terminating);
+    let candidates: Vec<_> = outdated_pods(observation).filter(|pod| !pod.is_terminating).collect();
     // The new template may be the repair, so broken pods do not wait for a healthy cluster.
-    if let Some(pod) = candidates().find(|pod| !pod.is_ready && is_dispensable(observation, pod)) {
+    if let Some(pod) = candidates.iter().find(|pod| !pod.is_ready && is_dispensable(observation, pod)) {
         let explanation = format!("restarting shard {}: it is outdated and not ready", pod.ordinal);
         return Some(Decision::act(Step::RestartPod(pod.ordinal), Reason::Restarting, explanation));
     }
-    let ordinal = candidates().map(|pod| pod.ordinal).max()?;
+    let ordinal = candidates.iter().map(|pod| pod.ordinal).max()?;
     let obstacle = unavailable_pod(observation).or_else(|| {
         let member = observation.member(ordinal)?;
         (!member.stop_blocked_by.is_empty()).then(|| member.stop_blocked_by.clone())
@@ -51,9 +51,7 @@ fn is_dispensable(observation: &Observation, pod: &ShardPod) -> bool {
 /// Describes the first pod that is not a ready and responding member.
 pub(super) fn unavailable_pod(observation: &Observation) -> Option<String> {
     let mut ordinals = 0..observation.set.replicas;
-    let is_ready =
-        |ordinal: u32| observation.pod(ordinal).is_some_and(|pod| pod.is_ready && !pod.is_terminating);
-    if let Some(ordinal) = ordinals.clone().find(|ordinal| !is_ready(*ordinal)) {
+    if let Some(ordinal) = ordinals.clone().find(|ordinal| !is_ready(observation, *ordinal)) {
         return Some(format!("shard {ordinal} is not ready"));
     }
     if observation.status().is_none() {
@@ -62,4 +60,8 @@ pub(super) fn unavailable_pod(observation: &Observation) -> Option<String> {
     let silent =
         ordinals.find(|ordinal| !observation.member(*ordinal).is_some_and(|member| member.responds))?;
     Some(format!("shard {silent} does not respond"))
+}
+
+fn is_ready(observation: &Observation, ordinal: u32) -> bool {
+    observation.pod(ordinal).is_some_and(|pod| pod.is_ready && !pod.is_terminating)
 }
