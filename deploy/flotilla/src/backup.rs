@@ -188,10 +188,10 @@ impl BackupAction {
                 let server = destination.connect(args.timeout).await?;
                 let repository = args.open("--into", location, true).await?;
                 let options = CreateOptions { collections: collection, sends_all: resend };
-                let create = async |progress: &_| {
+                let backup = with_progress("backup", async |progress| {
                     flotilla_backup::create(&server, &repository, &options, progress).await
-                };
-                let backup = with_progress("backup", create).await?;
+                })
+                .await?;
                 let text = format!(
                     "created backup {}: {}, {}, {}; sent {} in {:.1} s",
                     backup.id,
@@ -244,11 +244,12 @@ fn backup_json(backup: &BackupSummary) -> serde_json::Value {
 }
 
 fn omissions_json(omissions: &Omissions) -> serde_json::Value {
-    let to_json = |omitted: &OmittedCollection| {
-        let state_time = (omitted.state_ms != 0).then(|| time_text(omitted.state_ms));
-        json!({ "name": omitted.name, "reason": omitted.reason, "state_time": state_time })
-    };
-    omissions.0.iter().map(to_json).collect()
+    omissions.0.iter().map(omission_json).collect()
+}
+
+fn omission_json(omitted: &OmittedCollection) -> serde_json::Value {
+    let state_time = (omitted.state_ms != 0).then(|| time_text(omitted.state_ms));
+    json!({ "name": omitted.name, "reason": omitted.reason, "state_time": state_time })
 }
 
 fn warn_about_omissions(omissions: &Omissions) {
@@ -322,9 +323,11 @@ async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> 
         ("content digest", Align::Left, 32),
         ("aliases", Align::Left, 40),
     ]);
-    let (backup, mut collections) = (manifest.summary(), Vec::new());
+    let backup = manifest.summary();
+    let mut collections = Vec::new();
     for (name, collection) in backup.collections.iter().zip(&manifest.cut.collections) {
-        let ((records, digest), partitions) = (collection_totals(collection)?, collection.partitions.len());
+        let (records, digest) = collection_totals(collection)?;
+        let partitions = collection.partitions.len();
         let schema = collection.schema.clone().unwrap_or_default();
         table.row([
             name.clone(),
@@ -342,7 +345,9 @@ async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> 
             "tenant": schema.tenancy.map(|tenancy| tenancy.tenant),
         }));
     }
-    let (time, size, version) = (time_text(backup.time_ms), size_text(backup.bytes), &manifest.cut.version);
+    let time = time_text(backup.time_ms);
+    let size = size_text(backup.bytes);
+    let version = &manifest.cut.version;
     let mut text =
         format!("backup {id}: state at {time}, {size}, written by version {version}\n{}", table.render());
     if !files.is_empty() {
@@ -353,8 +358,9 @@ async fn show(source: &SourceArgs, id: Option<String>, file: Option<String>) -> 
     }
     warn_about_omissions(&backup.omitted);
     let mut document = backup_json(&backup);
-    (document["collections"], document["files"], document["version"]) =
-        (json!(collections), json!(files), json!(version));
+    document["collections"] = json!(collections);
+    document["files"] = json!(files);
+    document["version"] = json!(version);
     source.print(&text, &document)
 }
 
@@ -372,27 +378,28 @@ async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyho
     let continued = continued.map(|newest| newest.backup).filter(|backup| *backup != id);
     let scratch = is_deep.then(scratch_folder).transpose()?;
     let folder: Option<PathBuf> = scratch.as_ref().map(|folder| folder.path().to_owned());
-    let verify = async |progress: &_| {
+    let verified = with_progress("verify", async |progress| {
         let mut verified =
             flotilla_backup::verify(&repository, &timeline, &id, folder.as_deref(), progress).await?;
         if let Some(earlier) = &continued {
             let more = flotilla_backup::verify(&repository, &timeline, earlier, None, progress).await?;
-            (verified.objects, verified.markers) =
-                (verified.objects + more.objects, verified.markers + more.markers);
+            verified.objects += more.objects;
+            verified.markers += more.markers;
             verified
                 .problems
                 .extend(more.problems.iter().map(|problem| format!("after backup {earlier}: {problem}")));
         }
         anyhow::Ok(verified)
-    };
-    let verified = with_progress("verify", verify).await?;
-    let text = match verified.problems.is_empty() {
-        true => format!(
+    })
+    .await?;
+    let text = if verified.problems.is_empty() {
+        format!(
             "backup {id} is intact: {}, {}\n",
             counted(verified.objects, "object"),
             counted(verified.markers, "marker")
-        ),
-        false => verified.problems.join("\n") + "\n",
+        )
+    } else {
+        verified.problems.join("\n") + "\n"
     };
     source.print(&text, &json!({ "id": id, "objects": verified.objects, "markers": verified.markers, "problems": verified.problems }))?;
     ensure!(

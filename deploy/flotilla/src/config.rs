@@ -96,12 +96,11 @@ impl InvalidConfig {
     /// Whether `other`, the result of a later check, can be a consequence of these problems: it names one of their keys, or one of
     /// them changes the role of the process.
     fn may_cause(&self, other: &str) -> bool {
-        let is_cause = |ConfigProblem { key, .. }: &ConfigProblem| {
+        self.0.iter().any(|ConfigProblem { key, .. }| {
             let is_known = keys::find(key).is_some() || keys::is_section(key);
             let affects_role = MemberRole::KEYS.iter().any(|name| name.starts_with(key.as_str()));
             key.is_empty() || is_known && (affects_role || other.contains(key.as_str()))
-        };
-        self.0.iter().any(is_cause)
+        })
     }
 }
 
@@ -182,8 +181,7 @@ impl Settings {
     ) {
         for (variable, text) in environment {
             let location = format!("environment {variable}");
-            let is_variable = |key: &&Key| keys::variable(key.name) == variable;
-            match KEYS.iter().find(is_variable) {
+            match KEYS.iter().find(|key| keys::variable(key.name) == variable) {
                 Some(key) => self.take(key, &text, location, problems),
                 // Pods of a StatefulSet have this variable. `FLOTILLA_CLUSTER_SHARD_ID` overrides it.
                 None if variable == SHARD_ID
@@ -292,20 +290,19 @@ fn is_from_file((_, location): &(Setting, String)) -> bool {
 /// Recognizes a misspelled variable. Ignores other variables with the prefix `FLOTILLA_`: Kubernetes sets
 /// `FLOTILLA_SERVICE_HOST` and similar ones for a service of that name.
 fn suggest_variable(variable: &str) -> Option<String> {
-    let is_similar = |similar: &String| strsim::damerau_levenshtein(variable, similar) <= 2;
-    let similar = KEYS.iter().map(|key| keys::variable(key.name)).find(is_similar)?;
+    let mut known = KEYS.iter().map(|key| keys::variable(key.name));
+    let similar = known.find(|name| strsim::damerau_levenshtein(variable, name) <= 2)?;
     Some(format!("unknown variable; did you mean `{similar}`?"))
 }
 
 /// Parses the value of `key`. The error contains the allowed values and the text.
 fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
-    let invalid = || format!("must be {}{}, got {text}", key.kind.allowed_values(), unit(key));
     match key.kind {
         ValueKind::Number { min, max } => match text.parse::<u64>() {
             Ok(number) if (min..=max).contains(&number) => Ok(Setting::Number(number)),
-            _ => Err(invalid()),
+            _ => Err(invalid_value(key, text)),
         },
-        ValueKind::Flag => text.parse().map(Setting::Flag).map_err(|_| invalid()),
+        ValueKind::Flag => text.parse().map(Setting::Flag).map_err(|_| invalid_value(key, text)),
         ValueKind::Word(ref words) if words.iter().any(|word| word == text) => {
             Ok(Setting::Text(text.to_owned()))
         }
@@ -317,9 +314,13 @@ fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
         ValueKind::Path | ValueKind::Text if !text.is_empty() => Ok(Setting::Text(text.to_owned())),
         ValueKind::Shards => member::shards(text).map(Setting::Shards),
         ValueKind::Word(_) | ValueKind::Address | ValueKind::Ratio | ValueKind::Path | ValueKind::Text => {
-            Err(invalid())
+            Err(invalid_value(key, text))
         }
     }
+}
+
+fn invalid_value(key: &Key, text: &str) -> String {
+    format!("must be {}{}, got {text}", key.kind.allowed_values(), unit(key))
 }
 
 fn unit(key: &Key) -> String {

@@ -90,7 +90,6 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.log.sync = config.storage.sync;
     node.log.lanes = config.log.lanes;
     node.log.segment_bytes = config.log.segment_bytes;
-    let to_usize = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
     node.store.seal_rows = to_usize(config.storage.seal_rows);
     node.store.seal_bytes = to_usize(config.storage.seal_bytes);
     node.store.compression = config.storage.compression();
@@ -131,6 +130,10 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.autoscale = config.autoscale.options();
     node.healing.heal_after = Duration::from_secs(config.cluster.heal_after_seconds);
     node.healing.balance_after = node.healing.balance_after.filter(|_| config.cluster.auto_balance);
+}
+
+fn to_usize(n: u64) -> usize {
+    usize::try_from(n).unwrap_or(usize::MAX)
 }
 
 /// A running embedded database. [`Embedded::stop`] drains it and waits. A dropped one drains in the background.
@@ -214,12 +217,11 @@ impl Embedded {
         let stop_signal = wait_for_stop(stopping.subscribe());
         let (channel, in_process) =
             front::in_process_until(router.clone(), options.server.clone(), stop_signal);
-        let serve = |listener| {
+        let ports = listener.into_iter().chain(qdrant_listeners).map(|listener| {
             let stop_signal = wait_for_stop(stopping.subscribe());
             front::listen(listener, router.clone(), server_options.clone(), stop_signal)
-        };
-        let ports: Vec<_> = listener.into_iter().chain(qdrant_listeners).map(serve).collect();
-        let ports = tokio::spawn(try_join_all(ports));
+        });
+        let ports = tokio::spawn(try_join_all(ports.collect::<Vec<_>>()));
         let running = tokio::spawn(async move {
             ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
             in_process.await?;

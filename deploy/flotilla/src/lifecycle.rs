@@ -42,7 +42,8 @@ fn cause<E: std::error::Error + Send + Sync + 'static>(error: &anyhow::Error) ->
 }
 
 fn explain_listen_error(kind: ErrorKind, listen: SocketAddr) -> Option<String> {
-    let (port, ip) = (listen.port(), listen.ip());
+    let port = listen.port();
+    let ip = listen.ip();
     match kind {
         ErrorKind::AddrInUse => Some(format!("port {port} is in use on {ip}; choose another with --port")),
         ErrorKind::AddrNotAvailable => Some(format!("{ip} is not an address of this machine; see --bind")),

@@ -284,20 +284,19 @@ async fn serve(
     let telemetry = Telemetry::open(&config.telemetry, name)?;
     let data = bind_port(SocketAddr::new(bind, config.server.port))?;
     let peers = bind_port(member.peer_address)?;
-    let (data_address, peer_address) = (data.local_addr()?, peers.local_addr()?);
-    let advertised =
-        |port: u16| if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let data_address = data.local_addr()?;
+    let peer_address = peers.local_addr()?;
     let mut options = Options::new(folder.clone());
     embedded::configure(&mut options, &config);
     options.raft.entries_kept = config.raft.entries_kept;
-    options.address = advertised(data_address.port());
+    options.address = host_and_port(&host, data_address.port());
     tokio::pin!(stop);
     tokio::select! {
         result = add_seeds_from_router(&mut member) => result?,
         () = &mut stop => return Ok(()),
     }
     options.cluster = Some(ClusterOptions {
-        peer_address: advertised(peer_address.port()),
+        peer_address: host_and_port(&host, peer_address.port()),
         seeds: member.seeds,
         zone,
         weight: member.weight,
@@ -319,12 +318,9 @@ async fn serve(
         }
         () = &mut stop => return Ok(()),
     };
-    let (node, data) = (Arc::new(node), listen(data, data_address)?);
+    let node = Arc::new(node);
+    let data = listen(data, data_address)?;
     let (closing, closed) = watch::channel(false);
-    let wait_until_closed = |mut closed: watch::Receiver<bool>| async move {
-        // An error means that the sender was dropped, which also ends the wait.
-        let _ = closed.wait_for(|closed| *closed).await;
-    };
     let routes = node.guarded_peer_routes().into_axum_router();
     let closed_signal = wait_until_closed(closed.clone());
     let peer_server = tokio::spawn(async move { peer_port.listen(peers, routes, closed_signal).await });
@@ -333,9 +329,11 @@ async fn serve(
     let server_files = ServerFiles { routers_folder, ..config.server_files.clone() };
     let router =
         flotilla_router::Options { trust: security.trust.clone(), server_files, ..Default::default() };
-    let start_backups =
-        |schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page());
-    let backups = config.backup.schedule().map(start_backups).transpose()?;
+    let backups = config
+        .backup
+        .schedule()
+        .map(|schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page()))
+        .transpose()?;
     let config_watcher = tokio::spawn(
         watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.server.bounds())),
     );
@@ -356,7 +354,8 @@ async fn serve(
         port.set_readiness(Readiness::Ready).await;
         let role = if is_replica { "replica" } else { "node" };
         let mut out = std::io::stdout().lock();
-        let (id, path) = (node.id(), folder.display());
+        let id = node.id();
+        let path = folder.display();
         writeln!(
             out,
             "flotilla {role} {id} ready on {scheme}://{data_address}, peers on {peer_address}, data in {path}"
@@ -381,6 +380,15 @@ async fn serve(
     drop(security);
     telemetry.close().await;
     Ok(())
+}
+
+async fn wait_until_closed(mut closed: watch::Receiver<bool>) {
+    // An error means that the sender was dropped, which also ends the wait.
+    let _ = closed.wait_for(|closed| *closed).await;
+}
+
+fn host_and_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 #[cfg(test)]

@@ -33,8 +33,7 @@ The same applies to the meta group: the latest changes of collections, aliases a
 pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<()> {
     target::run(1, async {
         let lost = args.lost.iter().copied().map(NodeId).collect();
-        let context = || format!("cannot recover {}", args.data_dir.display());
-        let recovery = Recovery::prepare(&args.data_dir, &lost).await.with_context(context)?;
+        let recovery = Recovery::prepare(&args.data_dir, &lost).await.with_context(|| failure(args))?;
         if let Err(error) = confirm(recovery.plan(), args.yes, format).await {
             recovery.cancel().await;
             return Err(error);
@@ -45,10 +44,14 @@ pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<()> {
         } else {
             "Run this command on all other surviving nodes, then start all of them"
         };
-        recovery.apply().await.with_context(context)?;
+        recovery.apply().await.with_context(|| failure(args))?;
         eprintln!("node {node} is recovered. {next_step}");
         Ok(())
     })
+}
+
+fn failure(args: &RecoverArgs) -> String {
+    format!("cannot recover {}", args.data_dir.display())
 }
 
 /// Prints the report. Returns an error unless the recovery may proceed.
@@ -179,13 +182,14 @@ fn groups_table(groups: &[AffectedGroup]) -> String {
 }
 
 fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
-    let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect::<Vec<u64>>();
-    let node_json = |node: &Node| json!({"node": node.id.0, "peer_address": node.peer_address, "is_lost": plan.lost.contains(&node.id)});
-    let group_json = |group: &AffectedGroup| {
+    let nodes = plan.map.nodes.iter().map(|node| {
+        json!({"node": node.id.0, "peer_address": node.peer_address, "is_lost": plan.lost.contains(&node.id)})
+    });
+    let groups = plan.groups.iter().map(|group| {
         json!({
             "group": group.id.0,
             "collection": group.collection,
-            "survivors": ids(&group.survivors),
+            "survivors": node_ids(&group.survivors),
             "last_log_index": group.last_index,
             "damage": group.damage,
             "loses_all_records": match total_loss(plan, group) {
@@ -194,13 +198,17 @@ fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
                 TotalLoss::Certain => "yes",
             },
         })
-    };
+    });
     json!({
         "node": plan.node.0,
         "epoch": plan.map.epoch.0,
-        "nodes": plan.map.nodes.iter().map(node_json).collect::<Vec<_>>(),
-        "groups": plan.groups.iter().map(group_json).collect::<Vec<_>>(),
+        "nodes": nodes.collect::<Vec<_>>(),
+        "groups": groups.collect::<Vec<_>>(),
     })
+}
+
+fn node_ids(nodes: &BTreeSet<NodeId>) -> Vec<u64> {
+    nodes.iter().map(|node| node.0).collect()
 }
 
 #[cfg(test)]

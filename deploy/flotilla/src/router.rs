@@ -18,7 +18,6 @@ use futures::future::try_join_all;
 use prometheus::Registry;
 use tokio::net::TcpListener;
 
-use crate::config::Config;
 use crate::config::member::{self, MemberRole};
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::listen_for_qdrant;
@@ -121,20 +120,15 @@ impl RouterArgs {
             .map_err(|error| lifecycle::explain_start_error(error.into(), address, Path::new("")))?;
         let address = listener.local_addr()?;
         let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses()).await?;
-        let (limits, bounds) = (config.limits(), config.server.bounds());
-        let trust = security.trust.clone();
-        let hub = config.hub.settings();
-        let slow_query = config.log.slow_query();
-        let server_files = config.server_files.clone();
         let options = flotilla_router::Options {
             nodes,
-            limits,
-            bounds,
+            limits: config.limits(),
+            bounds: config.server.bounds(),
             memory_bytes: config.memory_limit(),
-            trust,
-            hub,
-            slow_query,
-            server_files,
+            trust: security.trust.clone(),
+            hub: config.hub.settings(),
+            slow_query: config.log.slow_query(),
+            server_files: config.server_files.clone(),
             zone: self.zone,
             ..Default::default()
         };
@@ -156,18 +150,16 @@ impl RouterArgs {
         };
         let shutdown_signal = shutdown_signal.shared();
         let configured_router = router.clone();
-        let apply_live_keys = move |config: &Config| {
-            configured_router.set_limits(config.limits(), config.server.bounds());
-            configured_router.set_slow_query(config.log.slow_query());
-        };
         let config_watcher =
-            tokio::spawn(watched.follow(reloads, security.reload_trigger(), apply_live_keys));
+            tokio::spawn(watched.follow(reloads, security.reload_trigger(), move |config| {
+                configured_router.set_limits(config.limits(), config.server.bounds());
+                configured_router.set_slow_query(config.log.slow_query());
+            }));
         let file_sender = tokio::spawn(router.clone().share_server_files());
-        let serve = |listener| {
+        let ports = std::iter::once(listener).chain(qdrant_listeners).map(|listener| {
             server::listen(listener, router.clone(), server_options.clone(), shutdown_signal.clone())
-        };
-        let ports: Vec<_> = std::iter::once(listener).chain(qdrant_listeners).map(serve).collect();
-        let server_task = tokio::spawn(try_join_all(ports));
+        });
+        let server_task = tokio::spawn(try_join_all(ports.collect::<Vec<_>>()));
         tokio::select! {
             ready = router.ready(READY_TIMEOUT) => {
                 ready.map_err(|status| anyhow::anyhow!("{}", status.message()))?;

@@ -72,7 +72,8 @@ impl Security {
     /// If a file is damaged, a required key is missing, or the other members would reject the certificate. Contains all problems.
     pub fn open(options: &Options, member: Option<&MemberIdentity>) -> anyhow::Result<Security> {
         let metrics = SecurityMetrics::new()?;
-        let (mut watched, mut problems) = (Vec::new(), ProblemList::default());
+        let mut watched = Vec::new();
+        let mut problems = ProblemList::default();
         let audit = options.audit_file.as_deref();
         let audit = audit.map(|path| AuditLog::open(path, options.audit_bytes_max, &metrics)).transpose();
         let audit = problems.record(audit.context("security.audit_file")).flatten().map(Arc::new);
@@ -124,14 +125,13 @@ fn callers(
     recorder: &AuditRecorder,
     watched: &mut Vec<Arc<dyn Reload>>,
 ) -> anyhow::Result<Option<Arc<dyn Authenticator>>> {
-    let read = |file: PathBuf| {
+    let keys = options.api_keys_file.clone().map(|file| {
         Reloaded::open("keys", vec![file], |bytes| {
             Keys::parse(bytes.first().map_or(&[], |bytes| bytes.as_slice()))
         })
-    };
+    });
     let mut problems = ProblemList::default();
-    let keys = options.api_keys_file.clone().map(read).transpose();
-    let keys = problems.record(keys.context("security.api_keys_file")).flatten();
+    let keys = problems.record(keys.transpose().context("security.api_keys_file")).flatten();
     watched.extend(keys.clone().map(|keys| keys as Arc<dyn Reload>));
     let jwt = options.jwt();
     let tokens = jwt.is_configured().then(|| TokenValidator::open(&jwt)).transpose();
@@ -156,20 +156,12 @@ fn metrics_readers(
         return Ok(None);
     }
     let mut missing = Vec::new();
-    let mut existing = |file: &Option<PathBuf>| {
-        let file = file.clone()?;
-        if file.exists() {
-            return Some(file);
-        }
-        missing.push(file.display().to_string());
-        None
-    };
     let readers = Options {
-        api_keys_file: existing(&options.api_keys_file),
+        api_keys_file: existing_file(&options.api_keys_file, &mut missing),
         jwt: Jwt {
-            hs_secret_file: existing(&options.jwt.hs_secret_file),
-            rs_public_key_file: existing(&options.jwt.rs_public_key_file),
-            es_public_key_file: existing(&options.jwt.es_public_key_file),
+            hs_secret_file: existing_file(&options.jwt.hs_secret_file, &mut missing),
+            rs_public_key_file: existing_file(&options.jwt.rs_public_key_file, &mut missing),
+            es_public_key_file: existing_file(&options.jwt.es_public_key_file, &mut missing),
             ..options.jwt.clone()
         },
         // The node checks client certificates with another authority than the public API.
@@ -187,6 +179,16 @@ fn metrics_readers(
         return Ok(None);
     }
     callers(&readers, recorder, watched)
+}
+
+/// Returns the file if it exists. Otherwise adds its path to `missing`.
+fn existing_file(file: &Option<PathBuf>, missing: &mut Vec<String>) -> Option<PathBuf> {
+    let file = file.clone()?;
+    if file.exists() {
+        return Some(file);
+    }
+    missing.push(file.display().to_string());
+    None
 }
 
 /// Returns the TLS configuration of the public API, if there is one.
@@ -241,7 +243,8 @@ fn member_tls(
     };
     let mut problems = ProblemList::default();
     let client = problems.record(TlsClient::new(&client_options).context("security.peer_tls"));
-    let (role, host) = (member.role, member.host.as_deref());
+    let role = member.role;
+    let host = member.host.as_deref();
     let requirements = MemberCertificate { own: &certificate, ca_file: &ca_file, role, host };
     // If a file is missing or damaged, the client has returned the same error.
     for problem in requirements.check().unwrap_or_default().problems {
@@ -281,8 +284,9 @@ mod tests {
 
     #[test]
     fn port_requires_credentials_and_tls() {
-        let (keys, cert, ca) =
-            ("security.api_keys_file", "security.tls.cert_file", "security.tls.client_ca_file");
+        let keys = "security.api_keys_file";
+        let cert = "security.tls.cert_file";
+        let ca = "security.tls.client_ca_file";
         for (set, is_public, is_member) in [
             (&[][..], false, false),
             (&[keys], false, false),
@@ -305,7 +309,8 @@ mod tests {
 
     #[test]
     fn unprotected_port_requires_insecure_bind() {
-        let (loopback, any_address) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0]));
+        let loopback = IpAddr::from([127, 0, 0, 1]);
+        let any_address = IpAddr::from([0, 0, 0, 0]);
         check_bind_address(loopback, false, false).unwrap();
         check_bind_address(any_address, true, false).unwrap();
         check_bind_address(any_address, false, true).unwrap();

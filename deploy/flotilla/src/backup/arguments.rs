@@ -101,7 +101,8 @@ impl DestinationArgs {
 
 /// Runs `work`, and shows its progress with the remaining time on standard error.
 pub async fn with_progress<T>(label: &str, work: impl AsyncFnOnce(&TransferProgress) -> T) -> T {
-    let (transfer, display) = (TransferProgress::default(), Progress::new(label, 0).with_noun("MB"));
+    let transfer = TransferProgress::default();
+    let display = Progress::new(label, 0).with_noun("MB");
     let show = async {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;

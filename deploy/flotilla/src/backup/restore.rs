@@ -110,7 +110,8 @@ impl RestoreArgs {
     }
 
     async fn select_point(&self, repository: &Repository) -> anyhow::Result<RestorePoint> {
-        let (timeline, at) = (Timeline::read(repository).await?, self.at.unwrap_or(u64::MAX));
+        let timeline = Timeline::read(repository).await?;
+        let at = self.at.unwrap_or(u64::MAX);
         let point = match &self.backup {
             Some(id) => timeline.backup(id)?,
             None => timeline.at(at, &self.collection)?,
@@ -147,16 +148,16 @@ impl RestoreArgs {
             replication_factor: self.replication_factor,
             scratch: scratch.as_ref().ok().map(|folder| folder.path().to_owned()),
         };
-        let restore = async |progress: &_| {
+        let restored = with_progress("restore", async |progress| {
             flotilla_backup::restore(server, repository, point, &options, progress).await
-        };
-        let restored = with_progress("restore", restore).await?;
+        })
+        .await?;
         if !self.no_wait {
             let display = OnceCell::new();
-            let report = |present, wanted| {
+            wait_for_replicas(server, &restored, |present, wanted| {
                 display.get_or_init(|| Progress::new("replicate", wanted).with_noun("replicas")).set(present)
-            };
-            wait_for_replicas(server, &restored, report).await?;
+            })
+            .await?;
             display.get().inspect(|display| display.clear());
         }
         Ok(restored)
@@ -164,7 +165,8 @@ impl RestoreArgs {
 
     /// Applies the files, and prints the result.
     fn finish(&self, point: &RestorePoint, cut: &ConsistentCut, restored: &[Restored]) -> anyhow::Result<()> {
-        let (mut text, mut collections) = (String::new(), Vec::new());
+        let mut text = String::new();
+        let mut collections = Vec::new();
         for Restored { name, records, digest, partitions, has_existed, earlier_state_ms, warnings } in
             restored
         {
@@ -175,16 +177,17 @@ impl RestoreArgs {
                 );
             }
             warnings.iter().for_each(|warning| eprintln!("warning: {name}: {warning}"));
-            text += &match has_existed {
-                true => format!(
+            text += &if *has_existed {
+                format!(
                     "skipped {name}: an earlier run has restored it; delete it first to undo later writes\n"
-                ),
-                false => format!(
+                )
+            } else {
+                format!(
                     "restored {name}: {}, {}{}\n",
                     counted(*records, "record"),
                     counted((*partitions).into(), "partition"),
                     digest.as_ref().map(|digest| format!(", digest {digest}")).unwrap_or_default()
-                ),
+                )
             };
             collections.push(json!({ "name": name, "records": records, "partitions": partitions, "digest": digest, "skipped": has_existed, "earlier_state": earlier_state }));
         }

@@ -52,15 +52,15 @@ impl ManArgs {
     /// Prints one page of the manual of `program`, or writes all pages to a folder.
     pub fn run(self, mut program: Command) -> anyhow::Result<()> {
         if let Some(dir) = &self.dir {
-            let context = || format!("--dir {}", dir.display());
-            std::fs::create_dir_all(dir).with_context(context)?;
-            return clap_mangen::generate_to(program, dir).with_context(context);
+            let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(program, dir));
+            return written.with_context(|| format!("--dir {}", dir.display()));
         }
         program.build();
         let mut command = &program;
         for word in &self.command {
-            let unknown = || format!("`{}` has no command `{word}`", command.get_name());
-            command = command.find_subcommand(word).with_context(unknown)?;
+            command = command
+                .find_subcommand(word)
+                .with_context(|| format!("`{}` has no command `{word}`", command.get_name()))?;
         }
         let mut page = Vec::new();
         Man::new(command.clone()).render(&mut page)?;

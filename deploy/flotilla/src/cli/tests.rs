@@ -14,7 +14,8 @@ const API: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/flotilla/v1"
 /// Splits an example into words like a shell. Supports spaces, single quotes and `$(...)`; `>` or `|` ends the command.
 fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
-    let (mut is_quoted, mut depth) = (false, 0);
+    let mut is_quoted = false;
+    let mut depth = 0;
     for c in line.chars() {
         match c {
             '\'' => is_quoted = !is_quoted,

@@ -102,7 +102,8 @@ pub(super) fn check<E: Iterator<Item = (String, String)>>(
     let first_shard = settings.shards().first().filter(|_| settings.get(SHARD_KEY).is_none());
     let shard_id = first_shard.map(|shard| (SHARD_KEY, "--shard-id", shard.id.to_string()));
     let (own_settings, _) = Settings::parse_valid(Some(&text), environment(), shard_id.as_slice());
-    let (role, mut found) = (MemberRole::of(&settings), ProblemList::default());
+    let role = MemberRole::of(&settings);
+    let mut found = ProblemList::default();
     let member = found.record(Member::of(&own_settings, config.server.bind));
     found.record(config.check_keys(role));
     found.record(config.check_telemetry());
@@ -134,16 +135,20 @@ pub(super) fn check<E: Iterator<Item = (String, String)>>(
 
 /// Returns the value of each key. A key without a value is null.
 fn values(settings: &Settings) -> serde_json::Value {
-    let value = |key: &Key| {
-        let set = settings.get(key.name).map(|(setting, _)| setting.to_string());
-        let text = set.unwrap_or_else(|| key.default.clone());
-        match key.kind {
-            _ if text.is_empty() => json!(null),
-            ValueKind::Number { .. } | ValueKind::Flag => text.parse().unwrap_or_default(),
-            _ => json!(text),
-        }
-    };
-    KEYS.iter().map(|key| (key.name.to_owned(), value(key))).collect::<serde_json::Map<_, _>>().into()
+    KEYS.iter()
+        .map(|key| (key.name.to_owned(), value_json(settings, key)))
+        .collect::<serde_json::Map<_, _>>()
+        .into()
+}
+
+fn value_json(settings: &Settings, key: &Key) -> serde_json::Value {
+    let set = settings.get(key.name).map(|(setting, _)| setting.to_string());
+    let text = set.unwrap_or_else(|| key.default.clone());
+    match key.kind {
+        _ if text.is_empty() => json!(null),
+        ValueKind::Number { .. } | ValueKind::Flag => text.parse().unwrap_or_default(),
+        _ => json!(text),
+    }
 }
 
 /// Returns a commented YAML file with all keys, which sets the same values again when it is loaded.
@@ -190,15 +195,18 @@ fn yaml(value: &Setting) -> String {
         Setting::Shards(_) => return format!("\"{value}\""),
         Setting::Number(_) | Setting::Flag(_) => return value.to_string(),
     };
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_');
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_'));
     let is_word = text.contains('/') || KEYS.iter().any(|key| key.default == *text);
-    if is_word && text.chars().all(is_plain) && !text.starts_with('-') {
+    if is_word && is_plain && !text.starts_with('-') {
         return text.clone();
     }
-    let escape = |c: char| match c {
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
+
+fn escape(c: char) -> String {
+    match c {
         '"' | '\\' => format!("\\{c}"),
         ' '..='~' => c.to_string(),
         c => format!("\\U{:08x}", u32::from(c)),
-    };
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+    }
 }

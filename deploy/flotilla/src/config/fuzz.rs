@@ -35,7 +35,8 @@ pub fn config(bytes: &[u8]) {
 
 /// Returns the settings in a text, or `None` if it has problems.
 fn read(text: &str) -> Option<Settings> {
-    let (mut settings, mut problems) = (Settings::default(), Vec::new());
+    let mut settings = Settings::default();
+    let mut problems = Vec::new();
     settings.take_file("f.yaml", text, &mut problems);
     assert!(
         problems.iter().all(|problem| problem.location.starts_with("f.yaml") && !problem.message.is_empty())

@@ -63,21 +63,21 @@ impl std::fmt::Display for Shard {
 /// # Errors
 /// Describes the problem, with the limit and the value.
 pub fn shards(text: &str) -> Result<Vec<Shard>, String> {
-    let shard = |text: &str| {
-        let (id, rest) = text.split_once('=').ok_or_else(|| format!("expected ID=HOST:PORT, got {text}"))?;
-        let id = id.trim().parse().map_err(|_| format!("id must be a whole number, got {id}"))?;
-        let (address, weight) = match rest.rsplit_once('*') {
-            Some((address, weight)) => (
-                address,
-                weight.trim().parse().map_err(|_| format!("weight must be a number, got {weight}"))?,
-            ),
-            None => (rest, 1.0),
-        };
-        Shard::new(id, address.trim(), weight)
-    };
-    let shards = text.split(',').map(|text| shard(text.trim())).collect::<Result<Vec<_>, _>>()?;
+    let shards = text.split(',').map(|text| parse_shard(text.trim())).collect::<Result<Vec<_>, _>>()?;
     check_unique(&shards)?;
     Ok(shards)
+}
+
+fn parse_shard(text: &str) -> Result<Shard, String> {
+    let (id, rest) = text.split_once('=').ok_or_else(|| format!("expected ID=HOST:PORT, got {text}"))?;
+    let id = id.trim().parse().map_err(|_| format!("id must be a whole number, got {id}"))?;
+    let (address, weight) = match rest.rsplit_once('*') {
+        Some((address, weight)) => {
+            (address, weight.trim().parse().map_err(|_| format!("weight must be a number, got {weight}"))?)
+        }
+        None => (rest, 1.0),
+    };
+    Shard::new(id, address.trim(), weight)
 }
 
 /// Checks the length of the list, and that all ids and addresses are unique.

@@ -122,12 +122,9 @@ impl WatchedConfig {
 
     fn take(&mut self, settings: Settings) -> bool {
         let mut is_changed = false;
-        let value_text = |settings: &Settings, name| match settings.get(name) {
-            Some((value, _)) => value.to_string(),
-            None => "the default".to_owned(),
-        };
         for key in KEYS.iter() {
-            let (old, new) = (value_text(&self.settings, key.name), value_text(&settings, key.name));
+            let old = value_text(&self.settings, key.name);
+            let new = value_text(&settings, key.name);
             match (old == new, key.is_live) {
                 (true, _) => {}
                 (false, true) => {
@@ -141,6 +138,13 @@ impl WatchedConfig {
         }
         self.settings = settings;
         is_changed
+    }
+}
+
+fn value_text(settings: &Settings, name: &str) -> String {
+    match settings.get(name) {
+        Some((value, _)) => value.to_string(),
+        None => "the default".to_owned(),
     }
 }
 

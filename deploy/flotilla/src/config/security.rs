@@ -135,7 +135,8 @@ impl Options {
     /// Returns a warning if other members may reject the certificate of this cluster member.
     pub fn certificate_warning(&self) -> Option<String> {
         let (own, ca_file) = self.peer_certificate().ok()??;
-        let (role, host) = (CertificateRole::Router, None);
+        let role = CertificateRole::Router;
+        let host = None;
         let warning = MemberCertificate { own: &own, ca_file: &ca_file, role, host }.check().ok()?.warning?;
         Some(format!("security.peer_tls.cert_file: {}: {warning}", own.cert_file.display()))
     }

@@ -17,7 +17,8 @@ impl Config {
     /// If keys contradict each other, or a key requires another one. Contains all problems.
     pub fn check_keys(&self, role: MemberRole) -> anyhow::Result<()> {
         let mut problems = ProblemList::default();
-        let (min, max) = (self.autoscale.nodes_min, self.autoscale.nodes_max);
+        let min = self.autoscale.nodes_min;
+        let max = self.autoscale.nodes_max;
         if min > max {
             problems
                 .add(format!("autoscale.nodes_min: must be at most autoscale.nodes_max ({max}), got {min}"));
@@ -60,15 +61,15 @@ impl Config {
             problems.add(format!("security.audit_file: the folder {} does not exist", folder.display()));
         }
         let options = security::Options { audit_file: None, ..self.security.clone() };
-        let member = |role| Some(MemberIdentity { role, host: host.map(str::to_owned) });
         let identities: Vec<Option<MemberIdentity>> = match role {
             // `flotilla node` and `flotilla router` also accept a file without a role.
             MemberRole::Standalone => {
-                let configured = options.configured_member().and_then(|identity| member(identity.role));
+                let configured =
+                    options.configured_member().and_then(|identity| member_identity(identity.role, host));
                 [None].into_iter().chain(configured.map(Some)).collect()
             }
-            MemberRole::Router => vec![member(CertificateRole::Router)],
-            MemberRole::Shard | MemberRole::Replica => vec![member(CertificateRole::Node)],
+            MemberRole::Router => vec![member_identity(CertificateRole::Router, host)],
+            MemberRole::Shard | MemberRole::Replica => vec![member_identity(CertificateRole::Node, host)],
         };
         target::run(1, async {
             for identity in identities {
@@ -91,7 +92,8 @@ impl Config {
 
     /// Returns the settings that a valid configuration lacks, and that flags can provide.
     pub(super) fn missing_settings(&self, member: &Member) -> Vec<String> {
-        let (bind, security) = (self.server.bind, &self.security);
+        let bind = self.server.bind;
+        let security = &self.security;
         let (is_protected, missing) = match member.kind {
             MemberRole::Standalone => (security.is_public_api_protected(), None),
             MemberRole::Router => (
@@ -110,4 +112,8 @@ impl Config {
             .then(|| format!("the address {bind} also needs credentials and TLS, or --insecure-bind"));
         missing.map(str::to_owned).into_iter().chain(unprotected).collect()
     }
+}
+
+fn member_identity(role: CertificateRole, host: Option<&str>) -> Option<MemberIdentity> {
+    Some(MemberIdentity { role, host: host.map(str::to_owned) })
 }

@@ -257,7 +257,8 @@ fn config_show_round_trips() {
 fn documented_keys_are_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src/configuration.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let (begin, end) = ("<!-- generated -->\n", "<!-- /generated -->");
+    let begin = "<!-- generated -->\n";
+    let end = "<!-- /generated -->";
     let (before, rest) = page.split_once(begin).unwrap();
     let (table, after) = rest.split_once(end).unwrap();
     let mut expected = "\n| key | default | allowed values | description |\n|---|---|---|---|\n".to_owned();

@@ -44,34 +44,34 @@ pub struct QueryResults {
 
 impl QueryResults {
     pub async fn run(client: &Client) -> anyhow::Result<QueryResults> {
-        let search = |filter, exact| client.search(COLLECTION, vector_search(filter, exact));
         let scan = Scan::new().filter(owned_and_huge()).limit(LIMIT).with(RecordParts::PAYLOAD);
         Ok(QueryResults {
-            near: timed(search(None, false)).await?,
-            near_and_large: timed(search(Some(on_and_large()), false)).await?,
+            near: timed(client.search(COLLECTION, vector_search(None, false))).await?,
+            near_and_large: timed(client.search(COLLECTION, vector_search(Some(on_and_large()), false)))
+                .await?,
             page: timed(client.scan(COLLECTION, scan)).await?,
             count: timed(client.count(COLLECTION, Some(&on_and_large()))).await?,
-            exact: [search(None, true).await?, search(Some(on_and_large()), true).await?],
+            exact: [
+                client.search(COLLECTION, vector_search(None, true)).await?,
+                client.search(COLLECTION, vector_search(Some(on_and_large()), true)).await?,
+            ],
         })
     }
 
     /// Formats queries and results as tables.
     pub fn tables(&self) -> String {
-        let (near, large) = (&self.near, &self.near_and_large);
-        let scored = |hits: &SearchResult| {
-            let rows = hits.hits.iter().take(ROWS_SHOWN).map(|hit| (&hit.record, Some(hit.score)));
-            output::records_table(rows, &FIELDS)
-        };
+        let near = &self.near;
+        let large = &self.near_and_large;
         let page = self.page.result.records.iter().take(ROWS_SHOWN).map(|record| (record, None));
         [
             title(&format!("nearest to \"{TEXT}\""), near.millis, Some(&near.result.coverage)),
-            scored(&near.result),
+            hits_table(&near.result),
             title(
                 "the same, where power_state is on and cpu >= 8",
                 large.millis,
                 Some(&large.result.coverage),
             ),
-            scored(&large.result),
+            hits_table(&large.result),
             title("a page: owner is platform and memory_mb >= 262144", self.page.millis, None),
             output::records_table(page, &FIELDS),
             title("count: power_state is on and cpu >= 8", self.count.millis, None),
@@ -90,7 +90,8 @@ impl QueryResults {
 
     /// Returns an error if the results differ.
     pub fn compare(&self, after: &QueryResults) -> anyhow::Result<()> {
-        let (before_count, after_count) = (self.count.result.count, after.count.result.count);
+        let before_count = self.count.result.count;
+        let after_count = after.count.result.count;
         ensure!(before_count == after_count, "the count was {before_count} and is {after_count}");
         ensure!(
             unversioned(&self.page.result.records) == unversioned(&after.page.result.records),
@@ -106,6 +107,11 @@ impl QueryResults {
         }
         Ok(())
     }
+}
+
+fn hits_table(hits: &SearchResult) -> String {
+    let rows = hits.hits.iter().take(ROWS_SHOWN).map(|hit| (&hit.record, Some(hit.score)));
+    output::records_table(rows, &FIELDS)
 }
 
 fn unversioned(items: &[Record]) -> Vec<(&Key, &flotilla_model::record::Payload)> {

@@ -87,7 +87,8 @@ impl DataPort {
         // Readers of metrics are not cluster members: they use the credentials of the public API, if it has any.
         let operators = security.callers.clone().or(members.clone());
         let readers = operators.clone().filter(|_| !security.metrics_open);
-        let (health, readiness) = (HealthReporter::new(), Arc::new(watch::Sender::new(Readiness::Starting)));
+        let health = HealthReporter::new();
+        let readiness = Arc::new(watch::Sender::new(Readiness::Starting));
         Ok(DataPort { page, health, readiness, members, readers, operators })
     }
 
@@ -134,34 +135,41 @@ impl DataPort {
     fn pages(&self, node: Arc<Node>) -> axum::Router {
         let page = self.page.clone();
         let readers = self.readers.clone();
-        let metrics = move |request: Request| async move {
-            if let Err(error) = check_metrics_access(readers.as_deref(), &request) {
-                return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
-            }
-            match page.render(request.headers()) {
-                Ok((kind, text)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], text),
-                Err(e) => {
-                    (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n"))
-                }
-            }
-        };
         let readiness = self.readiness.subscribe();
-        let ready = move || async move {
-            let reason = match (*readiness.borrow(), node.rejection()) {
-                (Readiness::Draining, _) => "shutting down".to_owned(),
-                (_, Some(reason)) => format!("the cluster does not accept this node: {reason}"),
-                (Readiness::Starting, None) => node.old_copy_reason().unwrap_or_else(|| STARTING.to_owned()),
-                (Readiness::Ready, None) => match node.unready_reason() {
-                    Some(reason) => reason,
-                    None => return (StatusCode::OK, "ready\n".to_owned()),
-                },
-            };
-            (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
-        };
         flotilla_port::pages::index(None)
-            .route("/metrics", get(metrics))
+            .route(
+                "/metrics",
+                get(move |request| async move { metrics(&page, readers.as_deref(), &request) }),
+            )
             .route("/livez", get(|| async { "alive\n" }))
-            .route("/readyz", get(ready))
+            .route("/readyz", get(move || async move { readiness_response(&readiness, &node) }))
+    }
+}
+
+fn readiness_response(readiness: &watch::Receiver<Readiness>, node: &Node) -> (StatusCode, String) {
+    let reason = match (*readiness.borrow(), node.rejection()) {
+        (Readiness::Draining, _) => "shutting down".to_owned(),
+        (_, Some(reason)) => format!("the cluster does not accept this node: {reason}"),
+        (Readiness::Starting, None) => node.old_copy_reason().unwrap_or_else(|| STARTING.to_owned()),
+        (Readiness::Ready, None) => match node.unready_reason() {
+            Some(reason) => reason,
+            None => return (StatusCode::OK, "ready\n".to_owned()),
+        },
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
+}
+
+fn metrics(
+    page: &MetricsPage,
+    readers: Option<&dyn Authenticator>,
+    request: &Request,
+) -> impl axum::response::IntoResponse + use<> {
+    if let Err(error) = check_metrics_access(readers, request) {
+        return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
+    }
+    match page.render(request.headers()) {
+        Ok((kind, text)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], text),
+        Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n")),
     }
 }
 

@@ -41,11 +41,8 @@ impl ScaleInPolicy {
     /// # Errors
     /// If the process does not run in a pod.
     pub fn in_cluster(name: String) -> anyhow::Result<ScaleInPolicy> {
-        let variable = |name: &str| {
-            let missing = || format!("--scale-in-policy works only in a Kubernetes pod: {name} is not set");
-            std::env::var(name).with_context(missing)
-        };
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+        let host = pod_variable("KUBERNETES_SERVICE_HOST")?;
+        let port = pod_variable("KUBERNETES_SERVICE_PORT")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         Ok(ScaleInPolicy::new(&name, format!("https://{host}:{port}"), Path::new(ACCOUNT_DIR)))
     }
@@ -56,7 +53,8 @@ impl ScaleInPolicy {
 
     /// Updates the validation while `node` leads the meta group. Runs until it is dropped.
     pub async fn follow(self, node: Arc<Node>) {
-        let (mut published, mut last_error) = (0, String::new());
+        let mut published = 0;
+        let mut last_error = String::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
             // Nodes that do not lead the meta group return an error. The minimum is 0 until the first node has registered.
@@ -67,7 +65,8 @@ impl ScaleInPolicy {
                     if published != nodes_min {
                         tracing::info!(nodes_min, "Kubernetes rejects fewer shard nodes than this");
                     }
-                    (published, last_error) = (nodes_min, String::new());
+                    published = nodes_min;
+                    last_error = String::new();
                 }
                 Err(error) => {
                     node.record_policy_failure();
@@ -114,6 +113,11 @@ impl ScaleInPolicy {
         let client = TlsClient::new(&TlsClientOptions { ca_file, own: None, expected_role: None })?;
         Ok(Endpoint::from_shared(self.server.clone())?.connect_with_connector_lazy(client))
     }
+}
+
+fn pod_variable(name: &str) -> anyhow::Result<String> {
+    std::env::var(name)
+        .with_context(|| format!("--scale-in-policy works only in a Kubernetes pod: {name} is not set"))
 }
 
 /// The chart defines the variables `wanted` and `present`: the new and the former number of pods.

@@ -34,7 +34,9 @@ impl CertificateFolder {
     /// Checks a configuration with this certificate and this key.
     fn check(&self, cert: &str, key: &str, settings: &str, shard_id: Option<&str>) -> Result<String, String> {
         let path = |name: &str| self.dir.path().join(name).display().to_string();
-        let (cert, key, ca) = (path(&format!("{cert}.pem")), path(&format!("{key}.key")), path("ca.pem"));
+        let cert = path(&format!("{cert}.pem"));
+        let key = path(&format!("{key}.key"));
+        let ca = path("ca.pem");
         let text = format!(
             "security: {{peer_tls: {{cert_file: {cert}, key_file: {key}, ca_file: {ca}}}}}\n{settings}"
         );
@@ -75,7 +77,8 @@ fn check_rejects_certificates_that_members_cannot_use() {
 
 #[test]
 fn certificate_of_a_separate_authority_is_a_note() {
-    let (folder, other) = (CertificateFolder::new(), CertificateFolder::new());
+    let folder = CertificateFolder::new();
+    let other = CertificateFolder::new();
     folder.sign("router", &[], "flotilla://router");
     let valid = folder.check("router", "router", "", None).unwrap();
     assert!(!valid.contains("no authority"), "{valid}");
