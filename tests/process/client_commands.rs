@@ -167,7 +167,7 @@ fn client_commands_share_address_names_and_json_output() {
 }
 
 #[test]
-fn completions_and_manual_pages_cover_all_commands() {
+fn completions_and_man_pages_cover_all_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run_with("", &["completions", shell]);
         assert!(script.contains("aggregate") && script.contains("having"), "{shell}");

@@ -328,15 +328,20 @@ fn product_code_does_not_panic() {
 #[test]
 fn ignored_tests_are_slow_or_manual() {
     let mut findings = Vec::new();
-    for File { path, text, .. } in tree().rust() {
+    for File { path, text, .. } in tree().rust().filter(|file| !is_this_test(file)) {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
-        for pair in lines.windows(2).filter(|pair| pair[0].starts_with("#[ignore")) {
-            if (pair[0] == r#"#[ignore = "slow"]"#) == pair[1].contains("fn manual_") {
+        for pair in lines.windows(2) {
+            let is_manual = pair[0].starts_with("#[ignore") && pair[0] != r#"#[ignore = "slow"]"#;
+            let is_skipped = pair[1].contains("fn ") && pair[1].contains("manual_");
+            if is_manual != is_skipped {
                 findings.push(format!("{path}: {}", pair[1]));
             }
         }
     }
-    assert_no_findings(findings, "ignored tests must be slow, or have the prefix `manual_`");
+    assert_no_findings(
+        findings,
+        "the names of ignored tests that are not slow, and no others, contain `manual_`",
+    );
 }
 
 /// Maximum number of external crates in the default build. Each crate increases the build time.

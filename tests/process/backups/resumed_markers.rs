@@ -92,7 +92,7 @@ async fn collection_that_is_restored_twice_has_no_former_records() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn manual_backup_repairs_a_chain_with_a_missing_page() {
+async fn requested_backup_repairs_a_chain_with_a_missing_page() {
     let dir = crate::folder();
     let repository = TestRepository::in_folder(dir.path());
     let (server, client) = start(dir.path(), "source", &continuous(&repository)).await;

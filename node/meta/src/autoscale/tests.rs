@@ -235,7 +235,7 @@ fn scale_in_requires_spare_capacity_and_no_blocker() {
 }
 
 #[test]
-fn manual_changes_are_adopted_and_gaps_reset_history() {
+fn changes_by_hand_are_adopted_and_gaps_reset_history() {
     let mut autoscaler = Autoscaler::new(Options::default());
     assert_eq!(autoscaler.observe(&steady(3, 0.5)).nodes, 3);
     assert_eq!(autoscaler.observe(&steady(6, 0.5)).nodes, 6);
