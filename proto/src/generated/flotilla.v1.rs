@@ -2691,7 +2691,7 @@ pub struct SearchResponse {
     /// with group_by: by the score of the best hit, then by its key, then by value
     #[prost(message, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<Group>,
-    /// a partition stopped early: there may be more groups, or more hits in a group
+    /// the search stopped early: there may be more groups, or more hits in a group
     #[prost(bool, tag = "5")]
     pub groups_truncated: bool,
     /// with explain and text: statistics of the words
@@ -2706,8 +2706,8 @@ pub struct SearchResponse {
     /// with with_total: the number of all matches
     #[prost(uint64, optional, tag = "8")]
     pub total: ::core::option::Option<u64>,
-    /// The total and the aggregations cover only the best 10,000 records of a stage with a score threshold, a sparse vector, or words
-    /// with a prefix or edits.
+    /// The total and the aggregations may lack matches, because a stage with a score threshold, a sparse vector, or words with a prefix
+    /// or edits has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
     #[prost(bool, tag = "9")]
     pub matches_truncated: bool,
     /// with explain: each stage, followed by its inputs
@@ -3052,7 +3052,7 @@ pub struct RankFusion {
     /// absent: 60
     #[prost(uint32, optional, tag = "1")]
     pub k: ::core::option::Option<u32>,
-    /// one for each input, 0 or more; empty: 1 for all
+    /// one for each input, 0 to 1,000,000; empty: 1 for all
     #[prost(float, repeated, tag = "2")]
     pub weights: ::prost::alloc::vec::Vec<f32>,
 }
@@ -3919,7 +3919,8 @@ pub mod payload_change {
 }
 /// Applies the same change to all records that match a filter. A partition changes up to 10,000 records with 64 MiB at once. It
 /// changes more in steps, and reads can see the state between them. If such a call fails, the finished steps remain. A retry
-/// changes all records that match then, and counts only these.
+/// changes all records that match then, and counts only these. Give such a patch no request id, or a `client` of its own: it fails
+/// with ABORTED once the partition has received 256 later requests of the same client.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PatchMatching {
     /// selects the records to change
