@@ -206,7 +206,8 @@ async fn replicas_honor_the_requested_consistency() {
         let status = follower.count(cluster.target_with(Linearizable, 0, 0), TIMEOUT).await.unwrap_err();
         let leader_id = cluster.members[leader].node.id().0;
         assert_eq!(retry_action(&status), RetryAction::TryNode(Some(leader_id)), "{status:?}");
-        let timeout = Duration::from_millis(300);
+        // The node answers after 95 % of the timeout. The rest must be enough on a busy machine.
+        let timeout = Duration::from_secs(4);
         let status = follower.count(cluster.target_with(Any, 0, token + 1_000), timeout).await.unwrap_err();
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
         let (lag, entries) = follower.node.registry.serving()[0].lag_stats();
