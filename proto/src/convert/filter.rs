@@ -2,7 +2,7 @@
 
 use flotilla_model::Violation;
 use flotilla_model::filter::{Bounds, Filter, text};
-use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX};
+use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VALUES_MAX};
 use flotilla_model::schema::check_max;
 
 use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
@@ -71,6 +71,8 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
             Filter::Element { field: e.field, index: e.index, filter }
         }
         Some(Kind::WithinPolygon(p)) => {
+            // The limit for corners is checked later. A request with many empty rings must not be copied before.
+            check_max("filter.within_polygon", "holes", FILTER_VALUES_MAX, p.holes.len())?;
             let rings = [p.exterior.unwrap_or_default()]
                 .into_iter()
                 .chain(p.holes)
