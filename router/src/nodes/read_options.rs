@@ -91,11 +91,6 @@ impl ReadOptions {
         ReadOptions { consistency: Consistency::Any, allows_partial: true, ..ReadOptions::default() }
     }
 
-    /// Returns the same options, but requires all partitions.
-    pub fn require_all_partitions(&self) -> ReadOptions {
-        ReadOptions { allows_partial: false, ..self.clone() }
-    }
-
     /// Whether only the leader can answer.
     pub fn is_linearizable(&self) -> bool {
         self.consistency == Consistency::Linearizable

@@ -1,11 +1,14 @@
 //! Calendar intervals for date histograms: days, weeks, months, quarters and years of the proleptic Gregorian calendar, for all
-//! 64-bit microsecond timestamps. The conversion between days and dates follows Howard Hinnant, "chrono-compatible low-level date
-//! algorithms" (2013).
+//! 64-bit microsecond timestamps.
+
+use time::{Date, Duration, OffsetDateTime};
 
 use super::Zone;
 
 /// Microseconds per day.
 const MICROS_PER_DAY: i64 = 86_400_000_000;
+/// The calendar repeats after 400 years, including the days of the week.
+const DAYS_PER_CYCLE: i64 = 146_097;
 
 /// A calendar unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,53 +74,32 @@ impl DateIntervals {
 fn first_day_of_unit(unit: Unit, day: i64) -> i64 {
     match unit {
         Unit::Day => day,
-        // 1970-01-01 was a Thursday.
-        Unit::Week => day - (day + 3).rem_euclid(7),
-        Unit::Month | Unit::Quarter | Unit::Year => {
-            let (year, month) = year_month(day);
-            let month = match unit {
-                Unit::Quarter => (month - 1) / 3 * 3 + 1,
-                Unit::Year => 1,
-                _ => month,
-            };
-            first_day_of_month(year, month)
+        Unit::Week => day - i64::from(date_in_cycle(day).weekday().number_days_from_monday()),
+        Unit::Month => day - i64::from(date_in_cycle(day).day() - 1),
+        Unit::Quarter => {
+            let earlier_months = (u8::from(date_in_cycle(day).month()) - 1) % 3;
+            let month = first_day_of_unit(Unit::Month, day);
+            (0..earlier_months).fold(month, |month, _| first_day_of_unit(Unit::Month, month - 1))
         }
+        Unit::Year => day - i64::from(date_in_cycle(day).ordinal() - 1),
     }
 }
 
 /// Returns the first day after the unit that starts on `day`.
 fn first_day_after(unit: Unit, day: i64) -> i64 {
-    let months = match unit {
-        Unit::Day => return day + 1,
-        Unit::Week => return day + 7,
-        Unit::Month => 1,
-        Unit::Quarter => 3,
-        Unit::Year => 12,
+    let days_max = match unit {
+        Unit::Day => 1,
+        Unit::Week => 7,
+        Unit::Month => 31,
+        Unit::Quarter => 92,
+        Unit::Year => 366,
     };
-    let (year, month) = year_month(day);
-    let month = month - 1 + months;
-    first_day_of_month(year + month / 12, month % 12 + 1)
+    first_day_of_unit(unit, day + days_max)
 }
 
-/// Returns the year and the month (1 to 12) of a day.
-fn year_month(day: i64) -> (i64, i64) {
-    let shifted = day + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    (year_of_era + era * 400 + i64::from(month <= 2), month)
-}
-
-fn first_day_of_month(year: i64, month: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let shifted_month = if month > 2 { month - 3 } else { month + 9 };
-    let day_of_year = (153 * shifted_month + 2) / 5;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
+/// Returns the date of a day, moved by whole cycles into the years 1970 to 2369. A `Date` cannot represent all timestamps.
+fn date_in_cycle(day: i64) -> Date {
+    OffsetDateTime::UNIX_EPOCH.date() + Duration::days(day.rem_euclid(DAYS_PER_CYCLE))
 }
 
 #[cfg(test)]
@@ -229,7 +211,6 @@ mod tests {
         #[test]
         fn months_match_the_calendar(day in -1_000_000i64..1_000_000) {
             let date = time::Date::from_julian_day(i32::try_from(day + 2_440_588).unwrap()).unwrap();
-            prop_assert_eq!(year_month(day), (i64::from(date.year()), i64::from(u8::from(date.month()))));
             let first = date.replace_day(1).unwrap();
             prop_assert_eq!(first_day_of_unit(Unit::Month, day), i64::from(first.to_julian_day()) - 2_440_588);
         }
