@@ -17,6 +17,7 @@ use crate::target::{self, Target};
 use crate::{field_arg, filter_arg, output};
 
 mod csv_output;
+pub(crate) mod facets;
 mod group_metric;
 mod json_output;
 mod omitted_records;
@@ -66,6 +67,16 @@ pub struct AggregateArgs {
     /// Only records that match this filter, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
+    #[command(flatten)]
+    aggregations: AggregationArgs,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    output: AggregateFormat,
+}
+
+/// The groups and metrics to compute.
+#[derive(Args, Debug, Default)]
+struct AggregationArgs {
     /// Group by this field; can be used twice
     #[arg(long, value_name = "GROUPING")]
     by: Vec<Grouping>,
@@ -94,9 +105,6 @@ pub struct AggregateArgs {
     /// Count distinct values exactly, up to 1,000,000, instead of estimating counts above 4,096
     #[arg(long)]
     exact_distinct: bool,
-    /// Output format
-    #[arg(long, value_enum, default_value = "table")]
-    output: AggregateFormat,
 }
 
 /// Output format
@@ -111,7 +119,7 @@ enum AggregateFormat {
 }
 
 /// The metrics. Each option can be repeated for several fields.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 struct MetricArgs {
     /// Sum of a field
     #[arg(long, value_name = "FIELD", value_parser = field_arg::parse)]
@@ -201,44 +209,36 @@ impl AggregateArgs {
         target::run(0, self.aggregate())
     }
 
-    fn limit(&self) -> u32 {
-        self.limit.unwrap_or(TERMINAL_LIMIT)
-    }
-
     async fn aggregate(mut self) -> anyhow::Result<()> {
         if output::is_redirected() {
-            self.limit.get_or_insert(LIMIT_MAX);
+            self.aggregations.limit.get_or_insert(LIMIT_MAX);
         }
-        ensure!(self.by.len() <= LEVELS_MAX, "--by: at most {LEVELS_MAX} groupings, got {}", self.by.len());
-        let has_steps =
-            self.by.iter().any(|by| matches!(by.kind, GroupingKind::Every(_) | GroupingKind::Date(_)));
-        ensure!(
-            !self.with_empty || has_steps,
-            "--with-empty requires a --by with every=N or a date such as FIELD:month"
-        );
-        ensure!(
-            self.time_zone.is_none() || self.by.iter().any(|by| matches!(by.kind, GroupingKind::Date(_))),
-            "--time-zone requires a --by with a date such as FIELD:month"
-        );
+        let aggregations = &self.aggregations;
+        aggregations.check()?;
         let client = self.read.client(&self.target).await?;
         let started = Instant::now();
         let result = match client.aggregate(&self.collection, self.request()).await {
             Ok(result) => result,
-            Err(error) => return Err(with_similar_field(&client, &self.collection, &self.by, error).await),
+            Err(error) => {
+                return Err(with_similar_field(&client, &self.collection, &aggregations.by, error).await);
+            }
         };
         let ms = (started.elapsed().as_secs_f64() * 1e6).round() / 1e3;
         read_args::print_missing(&result.coverage);
         if self.output == AggregateFormat::Json
-            && result.results.values().any(|groups| self.omits_groups(groups))
+            && result.results.values().any(|groups| aggregations.omits_groups(groups))
         {
-            eprintln!("the result has more than {} groups, and omits the others; see --limit", self.limit());
+            eprintln!(
+                "the result has more than {} groups, and omits the others; see --limit",
+                aggregations.limit()
+            );
         }
         let mut out = std::io::stdout().lock();
         match self.output {
             AggregateFormat::Json => writeln!(out, "{}", document(&result, ms))?,
             AggregateFormat::Table => out.write_all(self.table(&result, ms).as_bytes())?,
             AggregateFormat::Csv => {
-                let rows = self.rows(&result);
+                let rows = aggregations.rows(&result);
                 out.write_all(csv_output::document(&rows.columns, &rows.cells).as_bytes())?;
                 rows.notes
                     .into_iter()
@@ -247,14 +247,6 @@ impl AggregateArgs {
             }
         }
         Ok(())
-    }
-
-    /// Returns whether the limit has removed groups or subgroups.
-    fn omits_groups(&self, result: &AggregationResult) -> bool {
-        let AggregationResult::Buckets { buckets, other_count, .. } = result else { return false };
-        let mut inner = buckets.iter().flat_map(|bucket| bucket.results.values());
-        *other_count > 0 && buckets.len() >= self.limit() as usize
-            || inner.any(|groups| self.omits_groups(groups))
     }
 
     /// Returns the table without the timing line, for golden scripts.
@@ -271,26 +263,62 @@ impl AggregateArgs {
     }
 
     fn request(&self) -> Aggregate {
-        let mut request = Aggregate::new();
-        if let Some(filter) = &self.filter {
-            request = request.filter(filter.clone());
-        }
-        let metrics = self.metrics();
+        let request = self.filter.iter().cloned().fold(Aggregate::new(), Aggregate::filter);
+        let aggregations = self.aggregations.by_name().into_iter();
+        aggregations.fold(request, |request, (name, aggregation)| request.with(&name, aggregation))
+    }
+
+    fn table(&self, result: &AggregateResult, ms: f64) -> String {
+        let rows = self.aggregations.rows(result);
+        let mut text = self.aggregations.table(&rows);
+        let coverage = output::format_coverage(&result.coverage);
+        text.push_str(&format!("  {} records match; {coverage}; {ms} ms\n", result.count));
+        rows.notes.iter().for_each(|note| text.push_str(&format!("  {note}\n")));
+        text
+    }
+}
+
+impl AggregationArgs {
+    fn limit(&self) -> u32 {
+        self.limit.unwrap_or(TERMINAL_LIMIT)
+    }
+
+    fn check(&self) -> anyhow::Result<()> {
+        ensure!(self.by.len() <= LEVELS_MAX, "--by: at most {LEVELS_MAX} groupings, got {}", self.by.len());
+        let has_steps =
+            self.by.iter().any(|by| matches!(by.kind, GroupingKind::Every(_) | GroupingKind::Date(_)));
+        ensure!(
+            !self.with_empty || has_steps,
+            "--with-empty requires a --by with every=N or a date such as FIELD:month"
+        );
+        ensure!(
+            self.time_zone.is_none() || self.by.iter().any(|by| matches!(by.kind, GroupingKind::Date(_))),
+            "--time-zone requires a --by with a date such as FIELD:month"
+        );
+        Ok(())
+    }
+
+    /// Returns whether the limit has removed groups or subgroups.
+    fn omits_groups(&self, result: &AggregationResult) -> bool {
+        let AggregationResult::Buckets { buckets, other_count, .. } = result else { return false };
+        let mut inner = buckets.iter().flat_map(|bucket| bucket.results.values());
+        *other_count > 0 && buckets.len() >= self.limit() as usize
+            || inner.any(|groups| self.omits_groups(groups))
+    }
+
+    /// Returns the aggregations of the request.
+    fn by_name(&self) -> Vec<(String, Aggregation)> {
+        let mut metrics = self.metrics();
         let Some((outer, inner)) = self.by.split_first() else {
-            let count = ("records".to_owned(), Aggregation::count(""));
-            return metrics
-                .into_iter()
-                .chain([count])
-                .fold(request, |request, (name, aggregation)| request.with(&name, aggregation));
+            metrics.push(("records".to_owned(), Aggregation::count("")));
+            return metrics;
         };
         let group = self.grouping(outer, &metrics);
-        request.with(
-            GROUPS_NAME,
-            match inner.first() {
-                Some(inner) => group.with(GROUPS_NAME, self.with_conditions(self.grouping(inner, &metrics))),
-                None => self.with_conditions(group),
-            },
-        )
+        let group = match inner.first() {
+            Some(inner) => group.with(GROUPS_NAME, self.with_conditions(self.grouping(inner, &metrics))),
+            None => self.with_conditions(group),
+        };
+        vec![(GROUPS_NAME.to_owned(), group)]
     }
 
     fn with_conditions(&self, group: Aggregation) -> Aggregation {
@@ -373,8 +401,7 @@ impl AggregateArgs {
         ResultRows { columns: groupings.chain(["records".to_owned()]).chain(names).collect(), cells, notes }
     }
 
-    fn table(&self, result: &AggregateResult, ms: f64) -> String {
-        let rows = self.rows(result);
+    fn table(&self, rows: &ResultRows) -> String {
         let alignments = self.by.iter().map(|_| Align::Left).chain(std::iter::repeat(Align::Right));
         let columns =
             rows.columns.iter().zip(alignments).map(|(name, align)| (name.as_str(), align, CELL_WIDTH));
@@ -382,11 +409,7 @@ impl AggregateArgs {
         for cells in &rows.cells {
             table.row(cells.iter().map(ResultCell::table_text));
         }
-        let mut text = table.render();
-        let coverage = output::format_coverage(&result.coverage);
-        text.push_str(&format!("  {} records match; {coverage}; {ms} ms\n", result.count));
-        rows.notes.iter().for_each(|note| text.push_str(&format!("  {note}\n")));
-        text
+        table.render()
     }
 }
 
@@ -502,7 +525,8 @@ mod tests {
             missing_count: 3,
         };
         let results = [(GROUPS_NAME.to_owned(), groups)].into();
-        let rows = args.rows(&AggregateResult { count: 7, results, coverage: Default::default() });
+        let rows =
+            args.aggregations.rows(&AggregateResult { count: 7, results, coverage: Default::default() });
         let expected = "shop,records,avg(x),distinct(y)\n\"a, \"\"b\"\"\",2,0.123456789,5000\n\"\",2,,5000\n";
         assert_eq!(csv_output::document(&rows.columns, &rows.cells), expected);
         assert_eq!(rows.notes, ["3 records have no value in `shop` to group by"]);

@@ -15,6 +15,7 @@ use flotilla_model::record::{Key, Vector};
 use flotilla_proto::v1;
 use serde_json::json;
 
+use crate::aggregate::facets::FacetArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
 use crate::target::{self, Target};
@@ -32,6 +33,8 @@ use crate::{field_arg, filter_arg, json};
   flotilla search --collection docs --positive 42 --positive 57 --negative 99
   flotilla search --collection docs --key 42 --group-by author --group-size 2 --limit 5
   flotilla search --collection docs --text 'disk full' --text-field subject
+  flotilla search --collection docs --text 'disk full' --text-field subject --facet author --facet created:month
+  flotilla search --collection docs --key 42 --highlight 'disk full' --text-field subject
   flotilla search --collection docs --text 'upload fail' --text-field subject --prefix --fuzzy 1 --text-operator all
   flotilla search --collection docs --key 42 --text 'disk full' --text-field subject --fusion weighted
 
@@ -102,6 +105,8 @@ pub struct SearchArgs {
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: OutputFormat,
+    #[command(flatten)]
+    facets: FacetArgs,
 }
 
 /// The query: a vector, examples, words, or a vector and words.
@@ -142,9 +147,11 @@ struct SearchQueryArgs {
 
 /// Options of the full-text query.
 #[derive(Args, Debug)]
+#[group(skip)]
+#[command(group(ArgGroup::new("any_words").multiple(true).args(["text", "highlight"])))]
 struct TextQueryArgs {
-    /// Text field to search
-    #[arg(long, value_name = "FIELD", requires = "text", value_parser = field_arg::parse)]
+    /// Text field to search or to highlight
+    #[arg(long, value_name = "FIELD", requires = "any_words", value_parser = field_arg::parse)]
     text_field: Option<String>,
     /// Match records with any or with all of the words
     #[arg(long, value_enum, default_value = "any", requires = "text", conflicts_with = "phrase")]
@@ -167,8 +174,11 @@ struct TextQueryArgs {
     /// Weight of the text score with --fusion weighted [default: 1]
     #[arg(long, value_name = "WEIGHT", requires = "fusion")]
     text_weight: Option<f32>,
+    /// Words to highlight in --text-field, with any kind of search [default: those of --text]
+    #[arg(long, value_name = "WORDS", allow_hyphen_values = true, requires = "text_field")]
+    highlight: Option<String>,
     /// Maximum number of highlighted fragments per hit; 0 disables them
-    #[arg(long, value_name = "N", default_value_t = 1, requires = "text", value_parser = clap::value_parser!(u32).range(0..=100))]
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "any_words", value_parser = clap::value_parser!(u32).range(0..=100))]
     highlights: u32,
 }
 
@@ -193,6 +203,18 @@ impl TextQueryArgs {
         let query = if self.text_operator == TextOperatorArg::All { query.all() } else { query };
         let query = if self.phrase { query.phrase() } else { query };
         Ok(if self.prefix { query.prefix_last() } else { query })
+    }
+
+    fn with_highlight(&self, search: Search) -> Search {
+        if self.highlights == 0 {
+            return search;
+        }
+        let highlight = Highlight::new().fragments(self.highlights).marks("[", "]");
+        match (&self.text_field, &self.highlight) {
+            (Some(field), Some(words)) => search.highlight(highlight.text(TextQuery::new(field, words))),
+            (Some(_), None) => search.highlight(highlight),
+            (None, _) => search,
+        }
     }
 
     fn fusion(&self) -> anyhow::Result<Fusion> {
@@ -250,17 +272,14 @@ impl SearchArgs {
         let vector_search = self.query.search(client, &self.collection, &self.vector_name);
         let Some(text) = &self.query.text else { return vector_search.await };
         let text = self.words.query(text)?;
-        let search = if self.query.has_vector() {
-            vector_search.await?.with_text(text, self.words.fusion()?)
-        } else {
-            ensure!(
-                self.words.fusion.is_none(),
-                "--fusion combines --text with a vector: also set --vector, --vector-file, --key or --positive"
-            );
-            Search::text(text)
-        };
-        let highlight = Highlight::new().fragments(self.words.highlights).marks("[", "]");
-        Ok(if self.words.highlights > 0 { search.highlight(highlight) } else { search })
+        if self.query.has_vector() {
+            return Ok(vector_search.await?.with_text(text, self.words.fusion()?));
+        }
+        ensure!(
+            self.words.fusion.is_none(),
+            "--fusion combines --text with a vector: also set --vector, --vector-file, --key or --positive"
+        );
+        Ok(Search::text(text))
     }
 
     fn request(&self, query: Search) -> Search {
@@ -288,7 +307,7 @@ impl SearchArgs {
         let request = if self.exact { request.exact() } else { request };
         let request = if self.with_payload { request.with_payload() } else { request };
         let request = if self.total { request.with_total() } else { request };
-        let request = request.fields(&self.fields);
+        let request = self.words.with_highlight(self.facets.add_to(request.fields(&self.fields)));
         if self.explain { request.explain() } else { request }
     }
 
@@ -319,6 +338,7 @@ impl SearchArgs {
             let bound = if result.matches_truncated { "at least " } else { "" };
             text.push_str(&format!("{bound}{} in total\n", output::counted(total, "matching record")));
         }
+        text.push_str(&self.facets.format(result));
         if self.explain {
             if result.stages.len() > 1 {
                 text.push_str(&format!("\n{}", format_stages(&result.stages)));
@@ -355,6 +375,9 @@ impl SearchArgs {
         if let Some(total) = result.total {
             document["total"] = total.into();
             document["matches_truncated"] = result.matches_truncated.into();
+        }
+        if !result.results.is_empty() {
+            document["results"] = FacetArgs::json(result);
         }
         if self.explain {
             let stages = result.stages.iter();

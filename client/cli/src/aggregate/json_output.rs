@@ -17,7 +17,7 @@ pub fn document(result: &AggregateResult, ms: f64) -> serde_json::Value {
     })
 }
 
-fn results_json(results: &BTreeMap<String, AggregationResult>) -> serde_json::Value {
+pub(super) fn results_json(results: &BTreeMap<String, AggregationResult>) -> serde_json::Value {
     results
         .iter()
         .map(|(name, metric)| (name.clone(), result_json(metric)))

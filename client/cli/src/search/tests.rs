@@ -131,6 +131,35 @@ async fn omitted_words_cause_a_warning() {
     client.close().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn facets_and_highlights_accompany_any_search() {
+    let folder = tempfile::tempdir().unwrap();
+    let client = flotilla::open(folder.path()).await.unwrap();
+    fill(&client, "docs", 2).await.unwrap();
+    let output = async |line: &str| {
+        let words = format!("--collection docs --limit 1 {line}");
+        let args: SearchArgs =
+            crate::tests::parsed(&words.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap();
+        let search = args.request(args.build_query(&client).await.unwrap());
+        let result = client.search("docs", search).await.unwrap();
+        args.table(&result, 0.0).split_whitespace().collect::<Vec<_>>().join(" ")
+    };
+    // The word is in the records 1, 6, ..., 116, except the deleted ones 36 and 91.
+    let facets =
+        output("--text upload --text-field subject --facet n:every=100 --facet n --facet-limit 1 --max n")
+            .await;
+    assert!(
+        facets.contains("22 matching records in total n records max(n) 0 18 96 100 4 116 n "),
+        "{facets}"
+    );
+    assert!(facets.ends_with("21 records are in groups not shown; increase --facet-limit"), "{facets}");
+    let metrics = output("--text upload --text-field subject --min n").await;
+    assert!(metrics.ends_with("records min(n) 22 1"), "{metrics}");
+    let highlighted = output("--key 6 --highlight failed --text-field subject").await;
+    assert!(highlighted.contains("6: Upload [failed]: disk full"), "{highlighted}");
+    client.close().await.unwrap();
+}
+
 #[derive(clap::Parser)]
 struct Line {
     #[command(flatten)]
