@@ -142,7 +142,7 @@ async fn facets_and_highlights_accompany_any_search() {
             crate::tests::parsed(&words.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap();
         let search = args.request(args.build_query(&client).await.unwrap());
         let result = client.search("docs", search).await.unwrap();
-        args.table(&result, 0.0).split_whitespace().collect::<Vec<_>>().join(" ")
+        args.table(&result, 0.0).replace('─', "").split_whitespace().collect::<Vec<_>>().join(" ")
     };
     // The word is in the records 1, 6, ..., 116, except the deleted ones 36 and 91.
     let facets =
