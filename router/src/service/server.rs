@@ -1,4 +1,4 @@
-//! The router's port: gRPC with health and reflection, and the HTTP pages `/`, `/metrics`, `/livez` and `/readyz`.
+//! The router's port: gRPC with health and reflection, the same calls with JSON, and the pages `/`, `/metrics`, `/livez` and `/readyz`.
 //!
 //! The router is ready when it has a placement map, a node answered recently, and at least one partition has a quorum; gRPC health
 //! reports the same. Liveness does not depend on other processes.
@@ -28,9 +28,9 @@ use flotilla_proto::v1::cluster_server::ClusterServer;
 use flotilla_proto::v1::collections_server::CollectionsServer;
 use flotilla_security::tls::TlsServer;
 use futures::future::BoxFuture;
-use futures::{FutureExt as _, Stream};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::transport::server::Connected;
@@ -68,6 +68,8 @@ pub struct Options {
     pub metrics_open: bool,
     /// A further API on the same port. Default: none.
     pub http_api: Option<Arc<dyn HttpApi>>,
+    /// The origins of the web pages that may call the API with JSON, or `*`. Default: none.
+    pub cors_origins: Vec<String>,
 }
 
 impl Default for Options {
@@ -79,6 +81,7 @@ impl Default for Options {
             tls: None,
             metrics_open: false,
             http_api: None,
+            cors_origins: Vec::new(),
         }
     }
 }
@@ -110,6 +113,20 @@ pub fn listen(
     let port = router.ports.port(PortKind::CLIENTS).with_tls(options.tls.clone());
     let serving = move |routes, stop| async move { port.listen(listener, routes, stop).await }.boxed();
     serve_and_drain(router, options, Box::pin(shutdown), Box::new(serving))
+}
+
+/// Like [`listen`], for a Unix socket.
+///
+/// # Errors
+/// If the server cannot be set up.
+pub fn listen_unix(
+    listener: UnixListener,
+    router: Arc<Router>,
+    options: Options,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    let incoming = flotilla_port::incoming(move |cx| listener.poll_accept(cx));
+    serve(incoming.map(|(connection, _)| Ok(connection)), router, options, shutdown)
 }
 
 /// Serves the connections of `incoming` until `shutdown` completes, then drains.
@@ -249,7 +266,8 @@ fn routes(
         .route_service("/grpc.reflection.v1alpha.ServerReflection/{*rest}", reflection_alpha)
         .fallback(unimplemented)
         .layer(gate);
-    let routes = pages(router, options).merge(calls);
+    let json_calls = flotilla_http::routes(calls.clone(), &options.cors_origins);
+    let routes = pages(router, options).merge(json_calls).merge(calls);
     Ok(match &options.http_api {
         Some(http_api) => routes.merge(http_api.routes(api, options.authenticator.clone())),
         None => routes,

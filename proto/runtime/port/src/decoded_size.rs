@@ -22,7 +22,7 @@ pub const CATALOGUE_CHANGE_COPIES: usize = 8;
 /// Number of further forms of the values of a patch on their way to the state machine.
 pub const PATCH_COPIES: usize = 5;
 /// The decoder rejects deeper messages.
-const DEPTH_MAX: usize = 100;
+pub const DEPTH_MAX: usize = 100;
 /// Records up to this size are not examined. The densest one takes about 3 MiB, and the server decodes one at a time.
 const SMALL_RECORD_BYTES: usize = 16 << 10;
 /// Capacity of the smallest list, and of a node of a `BTreeMap`.

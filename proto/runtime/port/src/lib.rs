@@ -26,6 +26,7 @@ mod body;
 pub mod budget;
 mod connection_state;
 pub mod decoded_size;
+pub mod json_error;
 mod limits;
 pub mod messages;
 pub mod pages;
@@ -66,6 +67,7 @@ use tonic::transport::server::Connected;
 use tower::ServiceExt as _;
 
 use crate::accepted::Accepted;
+pub use crate::accepted::incoming;
 use crate::body::{InFlight, RequestBody, RequestRemainder, ResponseBody};
 use crate::budget::{MemoryBudget, RequestAccount};
 use crate::connection_state::{ConnectionState, TrackedIo};
@@ -80,8 +82,6 @@ const OVERFLOW_MAX: usize = 64;
 const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry delay for clients of such a connection.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Pause after a failed accept.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Range of the interval between two checks of all connections.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -308,21 +308,8 @@ impl PortServer {
         shutdown: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let incoming = futures::stream::unfold(listener, |listener| async move {
-                loop {
-                    match listener.accept().await {
-                        Ok((stream, from)) => return Some(((Some(from.ip()), stream), listener)),
-                        Err(error) => {
-                            // The client closed the connection early, or the process has no free file descriptor. Neither ends
-                            // the port.
-                            tracing::debug!(%error, "accepting a connection failed");
-                            if !is_client_error(&error) {
-                                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                            }
-                        }
-                    }
-                }
-            });
+            let incoming =
+                incoming(move |cx| listener.poll_accept(cx)).map(|(stream, from)| (Some(from.ip()), stream));
             let open = |stream| Accepted::open(stream, self.tls.clone());
             self.accept_connections(incoming, open, routes, shutdown).await;
         })
@@ -375,15 +362,6 @@ impl PortServer {
             connections.wait_or_check(&self.port).await;
         }
     }
-}
-
-/// Returns whether accepting failed because of the single connection, not because of the process.
-fn is_client_error(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, Interrupted, TimedOut, WouldBlock};
-    matches!(
-        error.kind(),
-        BrokenPipe | ConnectionAborted | ConnectionReset | Interrupted | TimedOut | WouldBlock
-    )
 }
 
 /// The open connections of a port.
@@ -484,7 +462,8 @@ async fn serve_connection<IO, F>(
         let is_call = is_grpc_call(request.headers());
         let uri = request.uri().clone();
         let is_probe = !is_call && pages::is_probe(uri.path());
-        let in_flight = is_call.then(|| InFlight::new(&port.in_flight));
+        let is_json_call = uri.path().starts_with(json_error::API_PREFIX);
+        let in_flight = (is_call || is_json_call).then(|| InFlight::new(&port.in_flight));
         let account = RequestAccount::new(port.shared.budget.clone(), limits.connection_timeout);
         hop.instrument_response(async move {
             let error = if lacks_tls {
@@ -509,7 +488,10 @@ async fn serve_connection<IO, F>(
                 limit_trailers(response.headers_mut());
             }
             if !is_call {
-                response = pages::plain_error(&response).unwrap_or(response);
+                if let Some(error) = tonic::Status::from_header_map(response.headers()) {
+                    response =
+                        if is_json_call { json_error::response(&error) } else { pages::plain_error(&error) };
+                }
                 is_error = response.status().as_u16() >= 400;
             }
             if is_error {

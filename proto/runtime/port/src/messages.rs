@@ -17,9 +17,14 @@ use crate::decoded_size::{MethodLayout, ServiceLayouts};
 use crate::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
 
 /// Size of the prefix of a message: the compression flag and the length.
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 /// Maximum size of a message for a method without a layout. These are the methods for health and reflection.
 const UNKNOWN_MESSAGE_BYTES_MAX: usize = 16 << 10;
+
+/// An extension of a request that another API has translated to gRPC. Each part of its body is a whole message, and that API applies
+/// the timeouts.
+#[derive(Clone, Copy, Debug)]
+pub struct Translated;
 
 /// Assigns a gRPC call to its owner and adds the checks to its body. The service receives any refusal as an error of the body.
 pub fn check_messages(
@@ -36,6 +41,7 @@ pub fn check_messages(
                 receiver: BodyReceiver::new(body),
                 method: layouts.method(head.uri.path()),
                 compression,
+                is_translated: head.extensions.get::<Translated>().is_some(),
                 unread: Bytes::new(),
                 next_part: None,
                 is_finished: false,
@@ -54,6 +60,7 @@ struct MessageReader {
     receiver: BodyReceiver,
     method: Option<MethodLayout>,
     compression: Option<Compression>,
+    is_translated: bool,
     /// The rest of the last part of the body.
     unread: Bytes,
     /// A checked message whose prefix the service has already received.
@@ -82,7 +89,7 @@ impl MessageReader {
             drop(RequestAccount::take_request_memory());
         }
         while self.unread.is_empty() {
-            let part = if self.is_stream() {
+            let part = if self.is_stream() || self.is_translated {
                 self.receiver.first_part().await
             } else {
                 self.receiver.next_part().await

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 const INDEX: &str = concat!(
     r#"{"title":"Flotilla, a distributed database for records and vectors","flotilla_version":""#,
     env!("CARGO_PKG_VERSION"),
-    r#"","docs":"docs/src/SUMMARY.md in the source code; the API uses gRPC: see docs/src/clients.md; REST: see docs/src/qdrant.md""#,
+    r#"","docs":"docs/src/SUMMARY.md in the source code; HTTP API: see /v1/openapi.json; gRPC: see docs/src/clients.md; Qdrant API: see docs/src/qdrant.md""#,
 );
 const NOT_FOUND: &str = "not found: the pages are /, /livez, /readyz and /metrics, and gRPC calls need the content type \
                          application/grpc";
@@ -48,9 +48,8 @@ pub(crate) fn explain_unimplemented(headers: &mut HeaderMap, uri: &Uri) {
     }
 }
 
-/// Returns the HTTP response for a request that is not a gRPC call, if `response` contains a gRPC error.
-pub(crate) fn plain_error(response: &Response<Body>) -> Option<Response<Body>> {
-    let error = Status::from_header_map(response.headers())?;
+/// Returns the HTTP response for a request that is not a call.
+pub(crate) fn plain_error(error: &Status) -> Response<Body> {
     let (code, text) = match error.code() {
         Code::InvalidArgument => (StatusCode::BAD_REQUEST, error.message()),
         Code::Unauthenticated => (StatusCode::UNAUTHORIZED, error.message()),
@@ -63,5 +62,5 @@ pub(crate) fn plain_error(response: &Response<Body>) -> Option<Response<Body>> {
     if code == StatusCode::TOO_MANY_REQUESTS {
         page.headers_mut().insert(RETRY_AFTER, crate::RETRY_AFTER.as_secs().into());
     }
-    Some(page)
+    page
 }

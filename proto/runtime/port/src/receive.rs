@@ -57,12 +57,15 @@ impl BodyReceiver {
     }
 
     /// Waits for the start of the next message of a stream. Only the idle timeout of the port applies.
-    pub(crate) async fn first_part(&mut self) -> Result<Option<Bytes>, Status> {
+    ///
+    /// # Errors
+    /// The error of the connection.
+    pub async fn first_part(&mut self) -> Result<Option<Bytes>, Status> {
         poll_fn(|cx| self.poll_part(cx)).await
     }
 
     /// Stops the timeout, because a message is complete.
-    pub(crate) fn finish_message(&mut self) {
+    pub fn finish_message(&mut self) {
         self.timer = None;
     }
 
@@ -112,6 +115,7 @@ impl ReservedBuffer {
     }
 
     /// Returns the number of bytes that the buffer can still take.
+    #[inline]
     pub fn room(&self) -> usize {
         self.len_max.saturating_sub(self.bytes.len())
     }
@@ -120,16 +124,33 @@ impl ReservedBuffer {
     ///
     /// # Errors
     /// As [`Reservation::grow`].
+    #[inline]
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
         let len = self.bytes.len() + bytes.len();
         if len > self.memory.bytes() {
-            let preferred = (FAST_GROWTH_FACTOR * len).min(FAST_GROWTH_BYTES_MAX).max(2 * len);
-            let capacity = preferred.min(self.len_max).max(len);
-            self.memory.grow(capacity - self.memory.bytes())?;
-            self.bytes.reserve_exact(capacity - self.bytes.len());
+            self.grow(len)?;
         }
         self.bytes.extend_from_slice(bytes);
         Ok(())
+    }
+
+    fn grow(&mut self, len: usize) -> Result<(), ApiError> {
+        let preferred = (FAST_GROWTH_FACTOR * len).min(FAST_GROWTH_BYTES_MAX).max(2 * len);
+        let capacity = preferred.min(self.len_max).max(len);
+        self.memory.grow(capacity - self.memory.bytes())?;
+        self.bytes.reserve_exact(capacity - self.bytes.len());
+        Ok(())
+    }
+
+    /// Releases the spare capacity and the reservation. For a part of a response, which the port reserves itself.
+    pub fn into_response_part(self) -> Bytes {
+        self.bytes.into_boxed_slice().into()
+    }
+}
+
+impl AsMut<[u8]> for ReservedBuffer {
+    fn as_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes
     }
 }
 

@@ -35,8 +35,8 @@ use tracing::field::Empty;
 
 /// The target of all spans of this crate.
 pub const TARGET: &str = "flotilla::hop";
-/// Path prefix of the public services. Only their calls can start a new trace.
-const PUBLIC_PREFIX: &str = "/flotilla.v1.";
+/// Path prefixes of the public services, with gRPC and with JSON. Only their calls can start a new trace.
+const PUBLIC_PREFIXES: [&str; 2] = ["/flotilla.v1.", "/v1/"];
 
 /// Returns whether the current context belongs to a trace.
 pub fn is_traced() -> bool {
@@ -82,7 +82,7 @@ impl Hop {
     pub fn incoming<B>(request: &Request<B>, port: &'static str, may_start: bool) -> Hop {
         let path = request.uri().path();
         let parent = header::extract(request.headers());
-        if parent.is_none() && !(may_start && path.starts_with(PUBLIC_PREFIX)) {
+        if parent.is_none() && !(may_start && PUBLIC_PREFIXES.iter().any(|prefix| path.starts_with(prefix))) {
             return Hop::none();
         }
         let context = parent.map(|parent| Context::new().with_remote_span_context(parent));
@@ -137,7 +137,8 @@ fn record_status<B, E>(span: &Span, outcome: &Result<Response<B>, E>) {
     let code = match outcome {
         Ok(response) => match response.headers().get("grpc-status") {
             Some(status) => Code::from_bytes(status.as_bytes()),
-            None => Code::Ok,
+            // An error in JSON has its code in an extension.
+            None => response.extensions().get().copied().unwrap_or(Code::Ok),
         },
         Err(_) => Code::Unavailable,
     };
