@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{backup, config, demo, node, operator, recover, router, up};
+use crate::{backup, config, demo, node, open, operator, recover, router, up};
 
 mod reference;
 
@@ -36,6 +36,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Runs the whole database on one data folder until Ctrl-C
     Up(up::UpArgs),
+    /// Shares a private server for a data folder among the programs of one user, without a port
+    Open(open::OpenArgs),
     /// Runs a shard node of a cluster until Ctrl-C
     Node(node::NodeArgs),
     /// Runs a read replica: a node of a cluster that serves reads and does not vote
@@ -75,6 +77,7 @@ impl Cli {
         match self.command.unwrap_or_else(|| Command::Demo(demo::DemoArgs::default())) {
             Command::Demo(args) => args.run(),
             Command::Up(args) => args.run(),
+            Command::Open(args) => args.run(),
             Command::Node(args) => args.run(false),
             Command::Replica(args) => args.run(true),
             Command::Router(args) => args.run(),

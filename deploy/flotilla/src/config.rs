@@ -313,10 +313,19 @@ fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
         ValueKind::Address if text == "localhost" => Ok(Setting::Text(Ipv4Addr::LOCALHOST.to_string())),
         ValueKind::Path | ValueKind::Text if !text.is_empty() => Ok(Setting::Text(text.to_owned())),
         ValueKind::Shards => member::shards(text).map(Setting::Shards),
-        ValueKind::Word(_) | ValueKind::Address | ValueKind::Ratio | ValueKind::Path | ValueKind::Text => {
-            Err(invalid_value(key, text))
+        ValueKind::Origins if text.split(',').map(str::trim).all(is_origin) => {
+            Ok(Setting::Text(text.to_owned()))
         }
+        _ => Err(invalid_value(key, text)),
     }
+}
+
+/// Whether a browser can send this origin. Any other text would silently match no page.
+fn is_origin(text: &str) -> bool {
+    let Some((scheme, host)) = text.split_once("://") else { return text == "*" };
+    [scheme, host].iter().all(|part| {
+        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c))
+    })
 }
 
 fn invalid_value(key: &Key, text: &str) -> String {

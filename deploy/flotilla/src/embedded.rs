@@ -15,7 +15,7 @@ use flotilla_router::nodes::node_channel::NodeChannel;
 use flotilla_router::{Router, server as front};
 use flotilla_trace::MetricsPage;
 use futures::future::try_join_all;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -32,6 +32,8 @@ pub struct Options {
     pub listen: Option<SocketAddr>,
     /// Further addresses with the same APIs, for clients of Qdrant.
     pub qdrant_listen: Vec<SocketAddr>,
+    /// A socket that only the same user can reach. Its callers need no credentials.
+    pub private_socket: Option<UnixListener>,
     /// Settings of the router.
     pub router: flotilla_router::Options,
     /// Settings of the server port.
@@ -51,6 +53,7 @@ impl Options {
             node: flotilla_node::server::Options::new(data_dir),
             listen: None,
             qdrant_listen: Vec::new(),
+            private_socket: None,
             router: flotilla_router::Options::default(),
             server: front::Options::default(),
             security: None,
@@ -67,7 +70,7 @@ impl Options {
         let mut options = Options::new(data_dir.to_owned());
         options.listen = Some(SocketAddr::new(config.server.bind, config.server.port));
         options.qdrant_listen = config.qdrant_addresses();
-        options.server.http_api = Some(config.qdrant_api());
+        options.server = config.server_options();
         configure(&mut options.node, config);
         options.router.limits = config.limits();
         options.router.bounds = config.server.bounds();
@@ -221,7 +224,11 @@ impl Embedded {
             let stop_signal = wait_for_stop(stopping.subscribe());
             front::listen(listener, router.clone(), server_options.clone(), stop_signal)
         });
-        let ports = tokio::spawn(try_join_all(ports.collect::<Vec<_>>()));
+        let private_port = options.private_socket.map(|listener| {
+            let stop_signal = Box::pin(wait_for_stop(stopping.subscribe()));
+            front::listen_unix(listener, router.clone(), options.server, stop_signal)
+        });
+        let ports = tokio::spawn(try_join_all(ports.chain(private_port).collect::<Vec<_>>()));
         let running = tokio::spawn(async move {
             ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
             in_process.await?;

@@ -41,6 +41,7 @@ pub mod demo;
 pub mod embedded;
 mod lifecycle;
 pub mod node;
+mod open;
 mod operator;
 pub mod process;
 mod recover;

@@ -1,7 +1,8 @@
-//! The start and the stop of a server process: advice for failed starts, and the signals that end it.
+//! The start and the stop of a server process: advice for failed starts, reports to systemd, and the signals that end it.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
+use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -18,7 +19,30 @@ pub fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
+        notify_systemd("STOPPING=1");
     })
+}
+
+/// Prints the line that shows that the server accepts calls, and reports this to systemd.
+pub fn announce_ready(line: &str) -> std::io::Result<()> {
+    writeln!(std::io::stdout(), "{line}")?;
+    notify_systemd("READY=1");
+    Ok(())
+}
+
+/// Sends a state as in sd_notify(3), if the process runs as a service of the type `notify`.
+fn notify_systemd(state: &str) {
+    let Ok(socket) = std::env::var("NOTIFY_SOCKET") else { return };
+    let address = match socket.strip_prefix('@') {
+        #[cfg(target_os = "linux")]
+        Some(name) => <UnixAddress as std::os::linux::net::SocketAddrExt>::from_abstract_name(name),
+        _ => UnixAddress::from_pathname(&socket),
+    };
+    if let Err(error) =
+        address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address))
+    {
+        tracing::warn!(%error, socket, "could not notify systemd");
+    }
 }
 
 pub(crate) fn explain_start_error(error: anyhow::Error, listen: SocketAddr, folder: &Path) -> anyhow::Error {

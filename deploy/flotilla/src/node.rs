@@ -10,7 +10,6 @@ mod joining;
 mod port;
 mod scale_in;
 
-use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -353,15 +352,11 @@ async fn serve(
     if is_ready {
         port.set_readiness(Readiness::Ready).await;
         let role = if is_replica { "replica" } else { "node" };
-        let mut out = std::io::stdout().lock();
         let id = node.id();
         let path = folder.display();
-        writeln!(
-            out,
+        lifecycle::announce_ready(&format!(
             "flotilla {role} {id} ready on {scheme}://{data_address}, peers on {peer_address}, data in {path}"
-        )?;
-        out.flush()?;
-        drop(out);
+        ))?;
         tokio::select! {
             () = &mut stop => {}
             replaced = node.wait_replaced() => return Err(stop_rejected(&node, replaced).await),

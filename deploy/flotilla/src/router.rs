@@ -3,7 +3,6 @@
 //! Standard output contains exactly one line, printed when a node has sent the placement map:
 //! `flotilla router ready on http://127.0.0.1:15010`.
 
-use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -136,11 +135,8 @@ impl RouterArgs {
         security.register(&registry)?;
         telemetry.register(&registry)?;
         let router = Router::start(options, None, registry)?;
-        let mut server_options = server::Options {
-            lame_duck: Duration::from_secs(self.lame_duck),
-            http_api: Some(config.qdrant_api()),
-            ..server::Options::default()
-        };
+        let mut server_options =
+            server::Options { lame_duck: Duration::from_secs(self.lame_duck), ..config.server_options() };
         security.guard(&mut server_options);
         let scheme = security::scheme(security.public_tls.as_ref());
         tokio::pin!(stop);
@@ -163,10 +159,7 @@ impl RouterArgs {
         tokio::select! {
             ready = router.ready(READY_TIMEOUT) => {
                 ready.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
-                let mut out = std::io::stdout().lock();
-                writeln!(out, "flotilla router ready on {scheme}://{address}")?;
-                out.flush()?;
-                drop(out);
+                lifecycle::announce_ready(&format!("flotilla router ready on {scheme}://{address}"))?;
                 stop.await;
             }
             () = &mut stop => {}

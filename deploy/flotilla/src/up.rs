@@ -5,7 +5,6 @@
 //! `flotilla ready on http://127.0.0.1:15002, data in DIR`. Logs are written to standard error. The first SIGINT or SIGTERM
 //! drains and flushes, with exit code 0. An error at the start prints one line, with exit code 1.
 
-use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +15,7 @@ use flotilla_cli::target;
 use crate::config::member;
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
-use crate::lifecycle::{explain_start_error, stop_signal};
+use crate::lifecycle::{announce_ready, explain_start_error, stop_signal};
 use crate::node::NodeArgs;
 use crate::router::RouterArgs;
 use crate::security::{self, Security};
@@ -106,7 +105,7 @@ async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
     };
     let address = running.address().unwrap_or(listen);
     let config_watcher = tokio::spawn(watched.follow(reloads, reload_trigger, running.config_updater()));
-    announce(&format!("{scheme}://{address}"), &folder)?;
+    announce_ready(&format!("flotilla ready on {scheme}://{address}, data in {}", folder.display()))?;
     stop.await;
     tracing::info!("stopping");
     config_watcher.abort();
@@ -116,12 +115,6 @@ async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
 /// Starts the database. Converts common errors to messages that name the solution.
 pub async fn start(options: Options, listen: SocketAddr, folder: &Path) -> anyhow::Result<Embedded> {
     Embedded::start(options).await.map_err(|error| explain_start_error(error, listen, folder))
-}
-
-fn announce(url: &str, folder: &Path) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "flotilla ready on {url}, data in {}", folder.display())?;
-    out.flush()
 }
 
 #[cfg(test)]

@@ -79,11 +79,21 @@ fn setting(key: &Key, value: &Yaml) -> Result<Option<Setting>, String> {
     let text = match value {
         Yaml::Null => return Ok(None),
         Yaml::List(list) if key.kind == ValueKind::Shards => return shards(list).map(Some),
+        Yaml::List(list) if key.kind == ValueKind::Origins && list.is_empty() => return Ok(None),
+        Yaml::List(list) if key.kind == ValueKind::Origins => &with_commas(list)?,
         Yaml::Literal(text) => text,
         Yaml::Text(text) if !matches!(key.kind, ValueKind::Number { .. }) => text,
         other => return Err(format!("expected {}, got {other}", key.kind.allowed_values())),
     };
     setting_from_text(key, text).map(Some)
+}
+
+fn with_commas(list: &[Yaml]) -> Result<String, String> {
+    let texts = list.iter().map(|entry| match entry {
+        Yaml::Literal(text) | Yaml::Text(text) => Ok(text.as_str()),
+        other => Err(format!("expected a text, got {other}")),
+    });
+    Ok(texts.collect::<Result<Vec<_>, _>>()?.join(","))
 }
 
 /// Parses the entries of `cluster.shards`.

@@ -94,6 +94,8 @@ pub enum ValueKind {
     Text,
     /// The shards of a cluster.
     Shards,
+    /// Origins of web pages, with commas between them.
+    Origins,
 }
 
 impl ValueKind {
@@ -115,6 +117,7 @@ impl ValueKind {
             (_, Some("ip")) => ValueKind::Address,
             (_, Some("path")) => ValueKind::Path,
             (_, Some("shards")) => ValueKind::Shards,
+            (_, Some("origins")) => ValueKind::Origins,
             _ => ValueKind::Text,
         }
     }
@@ -129,6 +132,9 @@ impl ValueKind {
             ValueKind::Ratio => "0 to 1".to_owned(),
             ValueKind::Path => "a path".to_owned(),
             ValueKind::Text => "a text".to_owned(),
+            ValueKind::Origins => {
+                "a list of origins such as http://localhost:5173, without a path, or *".to_owned()
+            }
             ValueKind::Shards => {
                 "a list of {id, address, weight}, or ID=HOST:PORT*WEIGHT with commas between".to_owned()
             }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use flotilla_model::schema::{Hnsw, IndexKind, Lsh, Quantization};
 use flotilla_qdrant::QdrantApi;
-use flotilla_router::ServerFiles;
 use flotilla_router::request::admission::Limits;
+use flotilla_router::{ServerFiles, server};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -94,10 +94,15 @@ impl Config {
         flotilla_node::resources::Options { memory_bytes, ..Default::default() }.memory_limit()
     }
 
-    /// Returns the APIs of Qdrant, for the ports of a router.
-    pub fn qdrant_api(&self) -> Arc<QdrantApi> {
+    /// Returns the settings for the ports of a router, without their security.
+    pub fn server_options(&self) -> server::Options {
         let body_bytes_max = usize::try_from(self.qdrant.body_bytes_max).unwrap_or(usize::MAX);
-        Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max }))
+        let origins = self.server.cors_origins.iter().flat_map(|origins| origins.split(','));
+        server::Options {
+            http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max }))),
+            cors_origins: origins.map(|origin| origin.trim().to_ascii_lowercase()).collect(),
+            ..server::Options::default()
+        }
     }
 
     /// Returns the addresses of the further ports that are enabled.

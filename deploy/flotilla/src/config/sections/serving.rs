@@ -42,6 +42,9 @@ pub struct Server {
     /// router. Running calls continue. 0 disables this.
     #[schemars(range(max = 86_400_000), extend("unit" = "ms", "live" = true))]
     pub max_connection_age_ms: u64,
+    /// Web pages that may call the HTTP API from a browser. Without keys, each of them has full access.
+    #[schemars(extend("format" = "origins"))]
+    pub cors_origins: Option<String>,
     /// Limits on requests.
     pub thread_pool: ThreadPool,
 }
