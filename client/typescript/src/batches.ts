@@ -1,0 +1,128 @@
+// Splits an input of any length into requests, and relates errors and conflicts to the rows of the input.
+
+import { describe, FlotillaError, invalid, type WriteProgress } from "./error.js";
+import type { Conflict, Coverage, PartitionIndex } from "./generated/messages.js";
+import { encode, RawJson } from "./json.js";
+import type { Items } from "./methods.js";
+import { mergeTokens } from "./session.js";
+import type { WriteResult } from "./types.js";
+
+const BATCH_ROWS_MAX = 1_000;
+/** A batch ends with the row that reaches this size, far below the limit of a message. */
+const BATCH_CHARS = 4 << 20;
+
+type Argument = "records" | "patches" | "keys";
+
+export interface Batch {
+  /** Index of the first row in the input. */
+  start: number;
+  rows: RawJson[];
+}
+
+/** Also rejects a string, which is an iterable of characters. */
+export function checkItems(name: string, items: unknown): void {
+  if (typeof items !== "object" || !items || !(Symbol.iterator in items || Symbol.asyncIterator in items)) {
+    throw invalid(name, `must be an array or another iterable, got ${describe(items)}`);
+  }
+}
+
+/** Encodes each row at once, so the source may reuse its buffers. */
+export async function* batches(name: Argument, items: Items<unknown>): AsyncGenerator<Batch> {
+  checkItems(name, items);
+  let batch: Batch = { start: 0, rows: [] };
+  let chars = 0;
+  for await (const item of items) {
+    const row = batch.start + batch.rows.length;
+    const text = encode(packVectors(item), [name, row]);
+    batch.rows.push(new RawJson(text));
+    chars += text.length;
+    if (batch.rows.length === BATCH_ROWS_MAX || chars >= BATCH_CHARS) {
+      yield batch;
+      batch = { start: row + 1, rows: [] };
+      chars = 0;
+    }
+  }
+  if (batch.rows.length > 0) {
+    yield batch;
+  }
+}
+
+/** On Node.js, converts each Float32Array to base64, which is shorter and faster than decimal numbers. */
+function packVectors(row: unknown): unknown {
+  const vectors = (row as { vectors?: object } | undefined)?.vectors;
+  if (typeof Buffer === "undefined" || describe(vectors) !== "Object") {
+    return row;
+  }
+  const entries = Object.entries(vectors!).map(([name, vector]) => {
+    // For NaN, the encoder of lists reports the row and the position.
+    if (vector instanceof Float32Array && vector.every(Number.isFinite)) {
+      const bytes = Buffer.from(vector.buffer, vector.byteOffset, vector.byteLength);
+      return [name, new RawJson(`"${bytes.toString("base64")}"`)];
+    }
+    return [name, vector];
+  });
+  return { ...row!, vectors: Object.fromEntries(entries) };
+}
+
+/** Throws the error of a batch, with the row in the input instead of the row in the batch. */
+export function rethrowAtRow(error: unknown, batch: Batch): never {
+  if (error instanceof FlotillaError && error.field && error.row !== undefined) {
+    const inBatch = `[${error.row}]`;
+    const inInput = `[${batch.start + error.row}]`;
+    error.field = error.field.replace(inBatch, inInput);
+    setMessage(error, error.message.replace(inBatch, inInput));
+  }
+  throw error;
+}
+
+/** Sends the batches one after the other, so that the written rows are always the start of the input. */
+export async function writeBatches(
+  name: Argument,
+  items: Items<unknown>,
+  write: (rows: RawJson[]) => Promise<{ coverage?: Coverage; conflicts?: Conflict[] }>,
+  onProgress?: (rows: number) => void,
+): Promise<WriteResult> {
+  const progress: WriteProgress = { written: 0, uncertain: 0, conflicts: [] };
+  let tokens: PartitionIndex[] = [];
+  try {
+    for await (const batch of batches(name, items)) {
+      const { coverage, conflicts = [] } = await write(batch.rows).catch((error) => {
+        progress.uncertain = error?.mayBeApplied === false ? 0 : batch.rows.length;
+        rethrowAtRow(error, batch);
+      });
+      progress.written += batch.rows.length;
+      progress.conflicts.push(
+        ...conflicts.map((conflict) => ({ ...conflict, index: batch.start + conflict.index })),
+      );
+      tokens = mergeTokens([...tokens, ...(coverage?.indexes ?? [])]);
+      onProgress?.(progress.written);
+    }
+  } catch (cause) {
+    const error =
+      cause instanceof FlotillaError ? cause : new FlotillaError("cancelled", `${name}: ${cause}`, { cause });
+    error.progress = progress;
+    error.mayBeApplied = progress.written + progress.uncertain > 0;
+    setMessage(error, `${error.message} (${describeProgress(name, progress)})`);
+    throw error;
+  }
+  return { conflicts: progress.conflicts, tokens };
+}
+
+function describeProgress(name: Argument, { written, uncertain, conflicts }: WriteProgress): string {
+  const verb = { records: "written", patches: "applied", keys: "deleted" }[name];
+  const parts = [];
+  if (written > 0) {
+    const exception = conflicts.length > 0 ? `, except for ${conflicts.length} with a conflict` : "";
+    parts.push(`${name} 0 to ${written - 1} were ${verb}${exception}`);
+  }
+  if (uncertain > 0) {
+    parts.push(`${name} ${written} to ${written + uncertain - 1} may have been ${verb}`);
+  }
+  return parts.join("; ") || `no ${name} were ${verb}`;
+}
+
+/** Node.js prints the stack of an uncaught error, which contains a copy of the message. */
+function setMessage(error: Error, message: string): void {
+  error.stack = error.stack?.replace(error.message, () => message);
+  error.message = message;
+}

@@ -1,0 +1,263 @@
+// Typed access to the records of one collection.
+
+import { batches, checkItems, rethrowAtRow, writeBatches } from "./batches.js";
+import type { Dispatcher } from "./dispatcher.js";
+import { FlotillaError } from "./error.js";
+import type * as v1 from "./generated/messages.js";
+import type { Items, ResponseOf, UnaryMethod } from "./methods.js";
+import { type CallOptions, checkObject, splitOptions } from "./options.js";
+import type {
+  AggregateResult,
+  DeleteResult,
+  NewRecord,
+  Page,
+  Patch,
+  PatchMatching,
+  PatchResult,
+  Payload,
+  Read,
+  SearchResult,
+  Selected,
+  StoredRecord,
+  UpsertOptions,
+  UpsertResult,
+} from "./types.js";
+
+/**
+ * A collection or an alias. All methods reject with a {@link FlotillaError}.
+ *
+ * @typeParam P - The type of the payloads. Only the compiler checks it; the server checks declared fields.
+ */
+export class Collection<P extends object = Payload> {
+  readonly #dispatcher: Dispatcher;
+  readonly name: string;
+
+  /** @internal */
+  constructor(dispatcher: Dispatcher, name: string) {
+    this.#dispatcher = dispatcher;
+    this.name = name;
+  }
+
+  /** Returns the schema, the size and the progress of the indexes. */
+  async info(options: CallOptions = {}): Promise<v1.GetCollectionResponse> {
+    return this.#call("collections/get", options);
+  }
+
+  /** Adds and drops fields and vectors, and changes search defaults. Keeps everything else. */
+  async update(
+    change: Omit<v1.UpdateCollectionRequest, "name"> & CallOptions,
+  ): Promise<v1.UpdateCollectionResponse> {
+    return this.#call("collections/update", change);
+  }
+
+  /** Starts to remove deleted data from disk. Repeat it with the `log_indexes` until `pending` is empty. */
+  async compact(
+    options: Omit<v1.CompactCollectionRequest, "name"> & CallOptions = {},
+  ): Promise<v1.CompactCollectionResponse> {
+    return this.#call("collections/compact", options);
+  }
+
+  /**
+   * Inserts or replaces any number of records, in batches of up to 1,000. The timeout applies to each batch.
+   *
+   * @throws {@link FlotillaError} with the invalid `row`, and with the written records in `progress`.
+   */
+  async upsert(records: Items<NewRecord<P>>, options: UpsertOptions = {}): Promise<UpsertResult> {
+    const { onProgress, ...rest } = options;
+    const counts = { upserted: 0, inserted: 0 };
+    const write = async (rows: unknown[]) => {
+      const response = await this.#call("records/upsert", rest, { records: rows });
+      counts.upserted += Number(response.upserted);
+      counts.inserted += Number(response.inserted);
+      return response;
+    };
+    const result = await writeBatches("records", records, write, onProgress);
+    return { ...counts, ...result };
+  }
+
+  /** Changes parts of any number of records, in batches like `upsert`. A missing record is a conflict. */
+  async patch(
+    patches: Items<Patch<P>>,
+    options: Omit<v1.PatchList, "patches"> & CallOptions = {},
+  ): Promise<PatchResult> {
+    const [fields, callOptions] = splitOptions(options);
+    let patched = 0;
+    const result = await writeBatches("patches", patches, async (rows) => {
+      const response = await this.#call("records/patch", callOptions, {
+        patches: { ...fields, patches: rows },
+      });
+      patched += Number(response.patched);
+      return response;
+    });
+    return { patched, ...result };
+  }
+
+  /** Changes all records that match. A partition changes more than 10,000 records in several steps. */
+  async patchMatching(filter: v1.Filter, change: PatchMatching<P>): Promise<v1.PatchResponse> {
+    const [fields, callOptions] = splitOptions(change);
+    return this.#call("records/patch", callOptions, { matching: { ...fields, filter } });
+  }
+
+  /** Deletes any number of records by key, in batches like `upsert`, or all records that match a filter. */
+  async delete(
+    target: Items<v1.KeyInput> | { filter: v1.Filter },
+    options: CallOptions = {},
+  ): Promise<DeleteResult> {
+    if (isFilterTarget(target)) {
+      const response = await this.#call("records/delete", options, target);
+      return { deleted: Number(response.deleted), tokens: response.coverage?.indexes ?? [] };
+    }
+    let deleted = 0;
+    const { tokens } = await writeBatches("keys", target, async (keys) => {
+      const response = await this.#call("records/delete", options, { keys });
+      deleted += Number(response.deleted);
+      return response;
+    });
+    return { deleted, tokens };
+  }
+
+  /**
+   * Atomically replaces all records that match `filter` by `records`, which must match it too. Readers see
+   * either the old or the new set. If `records` throws or a record is invalid, the old set remains.
+   */
+  async replace(
+    filter: v1.Filter,
+    records: Items<NewRecord<P>>,
+    options: CallOptions = {},
+  ): Promise<v1.ReplaceResponse> {
+    checkItems("records", records);
+    const collection = this.name;
+    async function* messages() {
+      yield { collection, filter };
+      for await (const batch of batches("records", records)) {
+        yield { records: batch.rows };
+      }
+    }
+    return this.#dispatcher.call("records/replace", messages(), options);
+  }
+
+  /** Returns the records that exist, in the order of the keys. Reads up to 1,000 keys with each request. */
+  async get<F extends string = string>(
+    keys: Items<v1.KeyInput>,
+    options: Read<v1.GetRequest, F> & CallOptions = {},
+  ): Promise<StoredRecord<Selected<P, F>>[]> {
+    const records = [];
+    for await (const batch of batches("keys", keys)) {
+      const call = this.#call("records/get", withPayload(options), { keys: batch.rows });
+      const response = await call.catch((error) => rethrowAtRow(error, batch));
+      records.push(...response.records);
+    }
+    return records as StoredRecord<Selected<P, F>>[];
+  }
+
+  /**
+   * Yields the records that match, by key or by `order_by`. `limit` is their total number; default: all.
+   *
+   * @throws {@link FlotillaError} with the code `aborted` if the server has lost the state of the scan.
+   */
+  async *scan<F extends string = string>(
+    request: Read<v1.ScanRequest, F> & CallOptions = {},
+  ): AsyncGenerator<StoredRecord<Selected<P, F>>, void> {
+    const [fields, options] = splitOptions(withPayload(request));
+    const pages = this.#dispatcher.stream(
+      "records/scan_stream",
+      { ...fields, collection: this.name },
+      options,
+    );
+    for await (const page of pages) {
+      if (page.state_changed) {
+        throw new FlotillaError(
+          "aborted",
+          "the state of the scan is lost, so records could be missing: scan again",
+        );
+      }
+      yield* page.records as StoredRecord<Selected<P, F>>[];
+    }
+  }
+
+  /**
+   * Yields pages of `limit` records, by default 100. Each page is a request with retries. Pass the `next` of
+   * a page to continue later, and check `state_changed` if all pages must show the same state.
+   */
+  async *pages<F extends string = string>(
+    request: Read<v1.ScanRequest, F> & CallOptions = {},
+  ): AsyncGenerator<Page<Selected<P, F>>, void> {
+    let next = request.next;
+    do {
+      const page = await this.#call("records/scan", { ...withPayload(request), next });
+      next = page.next;
+      yield page as Page<Selected<P, F>>;
+    } while (next);
+  }
+
+  /** Counts the records that match, or all records. */
+  async count(
+    filter?: v1.Filter,
+    options: Pick<v1.CountRequest, "read"> & CallOptions = {},
+  ): Promise<number> {
+    const response = await this.#call("records/count", options, { filter });
+    return Number(response.count);
+  }
+
+  /** Computes metrics and groups. `results` has the names of `aggregations`. */
+  async aggregate<N extends string>(
+    aggregations: Record<N, v1.Aggregation>,
+    options: Pick<v1.AggregateRequest, "filter" | "read"> & CallOptions = {},
+  ): Promise<AggregateResult<N>> {
+    return (await this.#call("records/aggregate", options, { aggregations })) as AggregateResult<N>;
+  }
+
+  /** Searches by `vector`, by `text`, by both with `fusion`, or by the examples of `recommend`. */
+  async search<F extends string = string>(
+    request: Read<v1.SearchRequest, F> & CallOptions,
+  ): Promise<SearchResult<Selected<P, F>>> {
+    return searchResult(await this.#call("search/search", withPayload(request)));
+  }
+
+  /** Runs up to 1,000 searches in one request, and returns the results in the same order. */
+  async searchBatch<F extends string = string>(
+    requests: readonly Read<v1.SearchRequest, F>[],
+    options: CallOptions = {},
+  ): Promise<SearchResult<Selected<P, F>>[]> {
+    checkItems("requests", requests);
+    const searches = requests.map((request) => ({ ...withPayload(request), collection: this.name }));
+    const { responses } = await this.#dispatcher.call("search/search_batch", { searches }, options);
+    return responses.map((response) => searchResult(response));
+  }
+
+  /** Runs a tree of stages that find, fuse, rescore and diversify hits. */
+  async query<F extends string = string>(
+    request: Read<v1.QueryRequest, F> & CallOptions,
+  ): Promise<SearchResult<Selected<P, F>>> {
+    return searchResult(await this.#call("search/query", withPayload(request)));
+  }
+
+  /** Sends a request with the name of this collection, the request fields among `options`, and `more`. */
+  #call<M extends UnaryMethod, O extends CallOptions>(
+    method: M,
+    options: O,
+    more: object = {},
+  ): Promise<ResponseOf<M>> {
+    const [fields, callOptions] = splitOptions(options);
+    const nameField = method.startsWith("collections/") ? "name" : "collection";
+    return this.#dispatcher.call(method, { ...more, ...fields, [nameField]: this.name }, callOptions);
+  }
+}
+
+function isFilterTarget(target: unknown): target is { filter: v1.Filter } {
+  // Arrays and streams inherit a method with this name.
+  return Object.hasOwn(Object(target), "filter");
+}
+
+function withPayload<R extends { fields?: readonly string[] }>(request: R): R {
+  checkObject("request", request);
+  return { with_payload: !request.fields, ...request };
+}
+
+function searchResult<P>(response: v1.SearchResponse): SearchResult<P> {
+  // JSON contains an infinite score as text.
+  for (const hit of [response, ...response.groups].flatMap(({ hits }) => hits)) {
+    hit.score = Number(hit.score);
+  }
+  return response as SearchResult<P>;
+}

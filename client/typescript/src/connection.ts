@@ -1,0 +1,285 @@
+// Sends encoded calls to the hosts, with timeouts, failover and retries.
+
+import { aborted, FlotillaError, fromResponse, fromWire, invalid, NOT_SENT } from "./error.js";
+import { Host } from "./hosts.js";
+import { parse } from "./json.js";
+import type { ReadPreference } from "./options.js";
+import type { HttpResponse, Transport } from "./transport.js";
+
+const BACKOFF_MS_MIN = 20;
+const BACKOFF_MS_MAX = 1_000;
+/** The client waits this much longer than the server, because the server's error contains the reason. */
+const TIMEOUT_GRACE_MS = 100;
+/** These tenant limits stay exceeded until data is deleted. */
+const SIZE_LIMITS = ["max_collections", "max_vectors_per_collection", "max_storage_bytes"];
+
+export interface Call {
+  method: string;
+  /** The JSON of a message, or the lines of a stream. */
+  body: string | AsyncIterable<string>;
+  preference: ReadPreference;
+  /** Infinity for no timeout. */
+  timeoutMs: number;
+  /** Present if the call is idempotent. */
+  attemptTimeoutMs?: number;
+  isResponseStream: boolean;
+  signal?: AbortSignal;
+}
+
+export class Connection {
+  readonly #hosts: Host[];
+  readonly #transport: Transport;
+  readonly #headers: Record<string, string>;
+  readonly #running = new Set<AbortController>();
+  #closeReason?: string;
+
+  constructor(hosts: Host[], transport: Transport, apiKey?: string) {
+    if (apiKey !== undefined && !/^[!-~]+$/.test(apiKey)) {
+      throw invalid("apiKey", "must be ASCII text without spaces and line breaks, and not empty");
+    }
+    this.#hosts = hosts;
+    this.#transport = transport;
+    this.#headers = apiKey === undefined ? {} : { authorization: `Bearer ${apiKey}` };
+  }
+
+  /** Yields the messages of the response. Never retries after the first one. */
+  async *send(call: Call): AsyncGenerator<unknown> {
+    const deadline = performance.now() + call.timeoutMs;
+    let backoffMs = BACKOFF_MS_MIN;
+    const failures: Failures = { mayBeApplied: false };
+    try {
+      for (;;) {
+        const error = yield* this.#tryHosts(call, deadline, failures);
+        if (!error) {
+          return;
+        }
+        const delayMs = retryDelayMs(call, error, backoffMs);
+        if (performance.now() + delayMs >= deadline) {
+          throw error;
+        }
+        await this.#sleep(delayMs, call.signal);
+        backoffMs = Math.min(backoffMs * 2, BACKOFF_MS_MAX);
+      }
+    } catch (error) {
+      if (error instanceof FlotillaError) {
+        error.mayBeApplied = failures.mayBeApplied;
+      }
+      throw error;
+    }
+  }
+
+  /** Tries each host at most once. Returns the last error if none of them succeeds. */
+  async *#tryHosts(
+    call: Call,
+    deadline: number,
+    failures: Failures,
+  ): AsyncGenerator<unknown, FlotillaError | undefined> {
+    let lastError: FlotillaError | undefined;
+    for (const host of Host.order(this.#hosts, call.preference)) {
+      const started = performance.now();
+      if (lastError && started >= deadline) {
+        break;
+      }
+      let timeoutMs = Math.max(deadline - started, 1);
+      if (call.attemptTimeoutMs !== undefined) {
+        timeoutMs = Math.min(this.#hosts.length > 1 ? timeoutMs / 2 : timeoutMs, call.attemptTimeoutMs);
+      }
+      const scope = this.#enter(call.signal);
+      try {
+        yield* this.#attempt(host, call, Math.ceil(timeoutMs), scope.controller);
+        if (call.attemptTimeoutMs !== undefined) {
+          host.recordSuccess(performance.now() - started);
+        }
+        return undefined;
+      } catch (error) {
+        if (!(error instanceof FlotillaError)) {
+          throw error;
+        }
+        failures.mayBeApplied ||= error.mayBeApplied;
+        const isNotSent = error.reason === NOT_SENT;
+        if (!isNotSent && !isTransient(error)) {
+          return error;
+        }
+        host.recordFailure();
+        if (!isNotSent && call.attemptTimeoutMs === undefined) {
+          return error;
+        }
+        // A host that rejects the certificate must not end the retries at the other hosts.
+        lastError = isTransient(error) ? error : (lastError ?? error);
+      } finally {
+        scope.leave();
+      }
+    }
+    return lastError;
+  }
+
+  async *#attempt(
+    host: Host,
+    call: Call,
+    timeoutMs: number,
+    controller: AbortController,
+  ): AsyncGenerator<unknown> {
+    const { signal } = controller;
+    let url = `${host.url}/v1/${call.method}`;
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    if (Number.isFinite(timeoutMs)) {
+      url += `?timeout_ms=${timeoutMs}`;
+      timer = setTimeout(() => {
+        controller.abort(
+          new FlotillaError("deadline_exceeded", `${call.method}: no response within ${timeoutMs} ms`),
+        );
+      }, timeoutMs + TIMEOUT_GRACE_MS);
+    }
+    const body = typeof call.body === "string" ? call.body : abortOnError(call.body, controller);
+    const contentType = typeof body === "string" ? "application/json" : "application/x-ndjson";
+    const headers = { ...this.#headers, "content-type": contentType };
+    try {
+      const request = { url, headers, body, signal, isRetryable: call.attemptTimeoutMs !== undefined };
+      const response = await Promise.race([this.#transport.send(request), whenAborted(signal)]);
+      for await (const message of readMessages(response, call.isResponseStream)) {
+        signal.throwIfAborted();
+        yield message;
+      }
+    } catch (cause) {
+      signal.throwIfAborted();
+      if (cause instanceof FlotillaError) {
+        throw cause;
+      }
+      throw new FlotillaError("unavailable", `the connection to ${host.url} broke: ${cause}`, { cause });
+    } finally {
+      clearTimeout(timer);
+      if (call.isResponseStream || typeof body !== "string") {
+        // Ends the direction of the stream that is still open.
+        controller.abort();
+      }
+    }
+  }
+
+  async #sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
+    const scope = this.#enter(signal);
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    try {
+      const elapsed = new Promise((resolve) => (timer = setTimeout(resolve, delayMs)));
+      await Promise.race([elapsed, whenAborted(scope.controller.signal)]);
+    } finally {
+      clearTimeout(timer);
+      scope.leave();
+    }
+  }
+
+  /** Starts a step that `signal` and `close` abort. */
+  #enter(signal?: AbortSignal): { controller: AbortController; leave(): void } {
+    if (signal?.aborted) {
+      throw aborted(signal);
+    }
+    if (this.#closeReason) {
+      throw closed(this.#closeReason);
+    }
+    const controller = new AbortController();
+    const abort = () => controller.abort(aborted(signal!));
+    signal?.addEventListener("abort", abort);
+    this.#running.add(controller);
+    return {
+      controller,
+      leave: () => {
+        signal?.removeEventListener("abort", abort);
+        this.#running.delete(controller);
+      },
+    };
+  }
+
+  /** Makes all running and later calls fail with this message. */
+  fail(message: string): void {
+    this.#closeReason ??= message;
+    for (const controller of this.#running) {
+      controller.abort(closed(message));
+    }
+  }
+
+  async close(): Promise<void> {
+    this.fail("the client is closed");
+    await this.#transport.close?.();
+  }
+}
+
+/** The summary of the failed attempts of a call. */
+interface Failures {
+  mayBeApplied: boolean;
+}
+
+function closed(message: string): FlotillaError {
+  return new FlotillaError("unavailable", message, { reason: "CLOSED" });
+}
+
+/** After the loss of a quorum, retries fail until an operator acts. */
+function isTransient({ code, reason }: FlotillaError): boolean {
+  return ["unavailable", "deadline_exceeded"].includes(code) && !["QUORUM_LOST", "CLOSED"].includes(reason);
+}
+
+/** Returns Infinity if the call must not be retried. */
+function retryDelayMs(call: Call, error: FlotillaError, backoffMs: number): number {
+  if (call.attemptTimeoutMs === undefined) {
+    return Infinity;
+  }
+  // The jitter keeps clients from retrying all at once.
+  const jitteredMs = (backoffMs * (1 + Math.random())) / 2;
+  if (isTransient(error)) {
+    return Math.max(error.retryAfterMs ?? 0, jitteredMs);
+  }
+  if (error.kind === "wait" && !SIZE_LIMITS.includes(error.metadata.limit ?? "")) {
+    return Math.max(error.retryAfterMs ?? Infinity, jitteredMs);
+  }
+  return Infinity;
+}
+
+function whenAborted(signal: AbortSignal): Promise<never> {
+  return new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
+}
+
+/** An error of the caller's iterable becomes the error of the call, instead of a broken connection. */
+async function* abortOnError(
+  lines: AsyncIterable<string>,
+  controller: AbortController,
+): AsyncGenerator<string> {
+  try {
+    yield* lines;
+  } catch (error) {
+    // The iterable may have failed in another call. Its reason must not cause a failover of this one, which
+    // would send an empty stream.
+    const isNotSent = error instanceof FlotillaError && error.reason === NOT_SENT;
+    controller.abort(isNotSent ? new FlotillaError(error.code, error.message, { cause: error }) : error);
+    throw error;
+  }
+}
+
+async function* readMessages({ status, chunks }: HttpResponse, isStream: boolean): AsyncGenerator<unknown> {
+  const hasLines = isStream && status === 200;
+  let pending = "";
+  for await (const chunk of chunks) {
+    const [first, ...rest] = hasLines ? chunk.split("\n") : [chunk];
+    pending += first;
+    for (const next of rest) {
+      yield parseMessage(pending);
+      pending = next;
+    }
+  }
+  if (status !== 200) {
+    throw fromResponse(status, pending);
+  }
+  if (pending || !hasLines) {
+    yield parseMessage(pending);
+  }
+}
+
+function parseMessage(text: string): unknown {
+  let message;
+  try {
+    message = parse(text) as { error?: Parameters<typeof fromWire>[0] };
+  } catch {
+    throw fromResponse(200, text);
+  }
+  if (message.error?.code) {
+    throw fromWire(message.error);
+  }
+  return message;
+}

@@ -1,0 +1,212 @@
+// Applies the rule of an RPC to its messages: read options, request ids, commit tokens and warnings.
+
+import { checkItems } from "./batches.js";
+import type { Call, Connection } from "./connection.js";
+import { describe, invalid } from "./error.js";
+import type { Coverage, ReadOptions } from "./generated/messages.js";
+import { REQUEST_STREAMS, RESPONSE_STREAMS } from "./generated/methods.js";
+import { stringify } from "./json.js";
+import {
+  type Items,
+  type Method,
+  type ResponseOf,
+  RULES,
+  type StreamMethod,
+  type UnaryMethod,
+} from "./methods.js";
+import {
+  CALL_OPTIONS,
+  type CallOptions,
+  checkObject,
+  checkOptions,
+  type ClientOptions,
+  type ReadPreference,
+} from "./options.js";
+import { RequestIdPool } from "./request-id.js";
+import { Session } from "./session.js";
+
+const TIMEOUT_MS_DEFAULT = 30_000;
+const ATTEMPT_TIMEOUT_MS_DEFAULT = 10_000;
+
+/** The fields of requests that the dispatcher reads. */
+interface RequestFields {
+  collection?: string;
+  request?: unknown;
+  matching?: unknown;
+  read?: ReadOptions;
+  searches?: RequestFields[];
+}
+
+/** The fields of responses that the dispatcher reads. */
+interface ResponseFields {
+  coverage?: Coverage;
+  warnings?: string[];
+  responses?: ResponseFields[];
+}
+
+export class Dispatcher {
+  readonly #requestIds: RequestIdPool;
+  readonly #options: ClientOptions;
+  #session?: Session;
+
+  constructor(
+    readonly connection: Connection,
+    options: ClientOptions,
+    requestIds = new RequestIdPool(),
+  ) {
+    this.#options = options;
+    this.#requestIds = requestIds;
+  }
+
+  withSession(): Dispatcher {
+    const dispatcher = new Dispatcher(this.connection, this.#options, this.#requestIds);
+    dispatcher.#session = new Session();
+    return dispatcher;
+  }
+
+  async call<M extends UnaryMethod>(
+    method: M,
+    request: object,
+    options: CallOptions,
+  ): Promise<ResponseOf<M>> {
+    checkCall(method, request, options, false);
+    if (RULES[method] === "write" && !REQUEST_STREAMS.has(method) && !(request as RequestFields).request) {
+      return this.#requestIds.withId((id) => this.call(method, { ...request, request: id }, options));
+    }
+    let response;
+    for await (const message of this.#send(method, request, options)) {
+      response = message;
+    }
+    return response as ResponseOf<M>;
+  }
+
+  async *stream<M extends StreamMethod>(
+    method: M,
+    request: object,
+    options: CallOptions,
+  ): AsyncGenerator<ResponseOf<M>, void> {
+    checkCall(method, request, options, true);
+    yield* this.#send(method, request, options) as AsyncGenerator<ResponseOf<M>>;
+  }
+
+  async *#send(method: Method, request: RequestFields, options: CallOptions): AsyncGenerator<unknown> {
+    const rule = RULES[method];
+    const preference = options.readPreference ?? this.#options.readPreference ?? "master";
+    const collections = new Set<string>();
+    const encode = (message: RequestFields) => {
+      checkObject("request", message);
+      if (rule === "write" && message.collection) {
+        collections.add(message.collection);
+      }
+      return stringify(rule === "read" ? this.#completeRead(method, message, preference) : message);
+    };
+    const responses = this.connection.send({
+      method,
+      body: REQUEST_STREAMS.has(method)
+        ? encodeLines(request as Items<RequestFields>, encode)
+        : encode(request),
+      preference: rule === "read" ? preferenceOf(request.searches?.[0] ?? request, preference) : "master",
+      isResponseStream: RESPONSE_STREAMS.has(method),
+      signal: options.signal,
+      ...this.#timeouts(method, request, options),
+    });
+    for await (const response of responses as AsyncIterable<ResponseFields>) {
+      for (const collection of collections) {
+        this.#session?.recordWrite(collection, response.coverage?.indexes ?? []);
+      }
+      const results = method === "records/pipeline" ? Object.values(response) : [response];
+      for (const warning of new Set(results.flatMap(warningsOf))) {
+        (this.#options.onWarning ?? printWarning)(warning);
+      }
+      yield response;
+    }
+  }
+
+  #timeouts(
+    method: Method,
+    request: RequestFields,
+    options: CallOptions,
+  ): Pick<Call, "timeoutMs" | "attemptTimeoutMs"> {
+    const timeoutMs = options.timeoutMs ?? this.#options.timeoutMs ?? TIMEOUT_MS_DEFAULT;
+    // A newer server can have methods without a rule.
+    if ((RULES[method] ?? "once") === "once") {
+      return { timeoutMs };
+    }
+    if (REQUEST_STREAMS.has(method) || RESPONSE_STREAMS.has(method)) {
+      return { timeoutMs: options.timeoutMs ?? Infinity };
+    }
+    // The retry of a patch by filter starts again, so an attempt can use the whole time.
+    const attemptTimeoutMs = request.matching
+      ? timeoutMs
+      : (this.#options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT_MS_DEFAULT);
+    return { timeoutMs, attemptTimeoutMs };
+  }
+
+  /** Adds the read preference and the tokens of the session to each read in a request. */
+  #completeRead(method: Method, request: RequestFields, fallback: ReadPreference): object {
+    if (method === "records/pipeline") {
+      const entries = Object.entries(request).map(([name, value]) => {
+        const inner = name === "search_batch" ? "search/search_batch" : "search/search";
+        return [
+          name,
+          value && typeof value === "object" ? this.#completeRead(inner, value, fallback) : value,
+        ];
+      });
+      return Object.fromEntries(entries);
+    }
+    if (method === "search/search_batch") {
+      const searches = request.searches?.map((search) =>
+        this.#completeRead("search/search", search, fallback),
+      );
+      return { ...request, searches };
+    }
+    checkObject("read", request.read ?? {});
+    const read = { ...request.read };
+    const preference = preferenceOf(request, fallback);
+    read.preference ??= preference === "master" ? "leader" : preference;
+    // Only the master serves linearizable reads. They contain all acknowledged writes without tokens.
+    read.consistency ??= preference === "master" && !read.max_lag_ms ? "linearizable" : "bounded";
+    if (this.#session && read.consistency !== "linearizable") {
+      read.tokens = [...(read.tokens ?? []), ...this.#session.tokens(request.collection ?? "")];
+    }
+    return { ...request, read };
+  }
+}
+
+function checkCall(method: string, request: object, options: CallOptions, expectsStream: boolean): void {
+  if (!/^\w+\/\w+$/.test(method)) {
+    throw invalid("method", `must have the form service/method, got ${describe(method)}`);
+  }
+  if (method in RULES && RESPONSE_STREAMS.has(method) !== expectsStream) {
+    throw invalid("method", `use ${expectsStream ? "call()" : "stream()"} for ${method}`);
+  }
+  if (REQUEST_STREAMS.has(method)) {
+    checkItems("request", request);
+  } else {
+    checkObject("request", request);
+  }
+  checkOptions(options, CALL_OPTIONS);
+}
+
+/** The field `read.preference` of a request overrides the options. */
+function preferenceOf(request: RequestFields, fallback: ReadPreference): ReadPreference {
+  const preference = request.read?.preference ?? fallback;
+  return preference === "replica" || preference === "nearest" ? preference : "master";
+}
+
+async function* encodeLines<T>(messages: Items<T>, encode: (message: T) => string): AsyncGenerator<string> {
+  for await (const message of messages) {
+    yield `${encode(message)}\n`;
+  }
+}
+
+function warningsOf({ warnings = [], coverage, responses = [] }: ResponseFields): string[] {
+  const missing = coverage?.missing?.map(
+    ({ partition, reason }) => `the result lacks partition ${partition}: ${reason}`,
+  );
+  return [...warnings, ...(coverage?.warnings ?? []), ...(missing ?? []), ...responses.flatMap(warningsOf)];
+}
+
+function printWarning(warning: string): void {
+  console.warn(`flotilla-db: ${warning}`);
+}

@@ -1,0 +1,308 @@
+// Generated from /v1/openapi.json by `npm run generate`. Do not edit.
+
+import type * as v1 from "./messages.js";
+
+/** The messages of each RPC. */
+export interface Methods {
+  /** Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
+   * ALREADY_EXISTS if another collection has the name. */
+  "backups/commit": {
+    request: v1.CommitRestoreRequest;
+    isRequestStream: false;
+    response: v1.CommitRestoreResponse;
+    isResponseStream: false;
+  };
+  /** Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
+   * for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection. */
+  "backups/cut": {
+    request: v1.CutRequest;
+    isRequestStream: false;
+    response: v1.ConsistentCut;
+    isResponseStream: false;
+  };
+  /** Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut any more, INVALID_ARGUMENT if the log of the
+   * partition does not contain `base_state`. */
+  "backups/describe": {
+    request: v1.DescribeCutRequest;
+    isRequestStream: false;
+    response: v1.PartitionContent;
+    isResponseStream: false;
+  };
+  /** Renews or releases a cut on a node. */
+  "backups/keep": {
+    request: v1.KeepCutRequest;
+    isRequestStream: false;
+    response: v1.KeepCutResponse;
+    isResponseStream: false;
+  };
+  /** Returns a part of a blob. Errors: as for Describe. */
+  "backups/read": {
+    request: v1.ReadCutRequest;
+    isRequestStream: false;
+    response: v1.ReadCutResponse;
+    isResponseStream: false;
+  };
+  /** Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
+   * restarted since the step `begin`, RESOURCE_EXHAUSTED if its disk is full. */
+  "backups/stage": {
+    request: v1.StageRequest;
+    isRequestStream: false;
+    response: v1.StageResponse;
+    isResponseStream: false;
+  };
+  /** Plans again and queues the moves. Returns ABORTED if the placement map has changed since the plan was made: plan again. */
+  "cluster/apply": {
+    request: v1.ApplyRequest;
+    isRequestStream: false;
+    response: v1.ApplyResponse;
+    isResponseStream: false;
+  };
+  /** Pauses, resumes or aborts moves, or limits their copy rate. Returns NOT_FOUND if the move does not exist, and ABORTED if it
+   * has already finished. */
+  "cluster/control": {
+    request: v1.ControlRequest;
+    isRequestStream: false;
+    response: v1.ControlResponse;
+    isResponseStream: false;
+  };
+  /** Returns the placement map. It contains only the collections that the caller may read. */
+  "cluster/describe": {
+    request: v1.DescribeRequest;
+    isRequestStream: false;
+    response: v1.DescribeResponse;
+    isResponseStream: false;
+  };
+  /** Returns the queued, the running and the most recently finished moves. */
+  "cluster/moves": {
+    request: v1.MovesRequest;
+    isRequestStream: false;
+    response: v1.MovesResponse;
+    isResponseStream: false;
+  };
+  /** Returns which nodes respond, their leaderships, and their replicas that are behind. Also works after the loss of a quorum. */
+  "cluster/nodes": {
+    request: v1.NodesRequest;
+    isRequestStream: false;
+    response: v1.NodesResponse;
+    isResponseStream: false;
+  };
+  /** Like Status, for an operator that applies the desired number. Returns INVALID_ARGUMENT for contradictory limits. */
+  "cluster/operate": {
+    request: v1.OperateRequest;
+    isRequestStream: false;
+    response: v1.StatusResponse;
+    isResponseStream: false;
+  };
+  /** Returns the moves that a goal requires. Changes nothing. */
+  "cluster/plan": {
+    request: v1.PlanRequest;
+    isRequestStream: false;
+    response: v1.PlanResponse;
+    isResponseStream: false;
+  };
+  /** Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
+   * cancelled. Plans failed and aborted moves again. Returns INVALID_ARGUMENT if fewer nodes than replicas would remain. */
+  "cluster/scale": {
+    request: v1.ScaleRequest;
+    isRequestStream: false;
+    response: v1.ScaleResponse;
+    isResponseStream: false;
+  };
+  /** Returns the current, the desired and the minimum number of shard nodes. */
+  "cluster/status": {
+    request: v1.StatusRequest;
+    isRequestStream: false;
+    response: v1.StatusResponse;
+    isResponseStream: false;
+  };
+  /** Returns what tenants store and how many requests they make. A tenant gets only its own figures; operators get all. */
+  "cluster/usage": {
+    request: v1.UsageRequest;
+    isRequestStream: false;
+    response: v1.UsageResponse;
+    isResponseStream: false;
+  };
+  /** Compares the replicas of each partition at one log index. Returns one response for each collection. */
+  "cluster/verify": {
+    request: v1.VerifyRequest;
+    isRequestStream: false;
+    response: v1.VerifyResponse;
+    isResponseStream: true;
+  };
+  /** Returns the current placement map, then each newer one. A slow client may miss epochs. */
+  "cluster/watch": {
+    request: v1.WatchRequest;
+    isRequestStream: false;
+    response: v1.PlacementMap;
+    isResponseStream: true;
+  };
+  /** Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
+   * continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
+   * node's id if a node does not respond, and DATA_LOSS if a replica is quarantined. */
+  "collections/compact": {
+    request: v1.CompactCollectionRequest;
+    isRequestStream: false;
+    response: v1.CompactCollectionResponse;
+    isResponseStream: false;
+  };
+  /** Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
+   * collections or the tenant has reached max_collections. */
+  "collections/create": {
+    request: v1.CreateCollectionRequest;
+    isRequestStream: false;
+    response: v1.CreateCollectionResponse;
+    isResponseStream: false;
+  };
+  /** Deletes a collection with all its records and aliases. */
+  "collections/delete": {
+    request: v1.DeleteCollectionRequest;
+    isRequestStream: false;
+    response: v1.DeleteCollectionResponse;
+    isResponseStream: false;
+  };
+  /** Returns a collection and its status. The status omits partitions that do not answer within 5 s. */
+  "collections/get": {
+    request: v1.GetCollectionRequest;
+    isRequestStream: false;
+    response: v1.GetCollectionResponse;
+    isResponseStream: false;
+  };
+  /** Returns all collections that the caller may read, by name. */
+  "collections/list": {
+    request: v1.ListCollectionsRequest;
+    isRequestStream: false;
+    response: v1.ListCollectionsResponse;
+    isResponseStream: false;
+  };
+  /** Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
+   * existing records in the background. To change the type of a field, drop and add it. */
+  "collections/update": {
+    request: v1.UpdateCollectionRequest;
+    isRequestStream: false;
+    response: v1.UpdateCollectionResponse;
+    isResponseStream: false;
+  };
+  /** Changes aliases atomically. Requires the admin role for each name in the request. Running calls keep their collection. */
+  "collections/update_aliases": {
+    request: v1.UpdateAliasesRequest;
+    isRequestStream: false;
+    response: v1.UpdateAliasesResponse;
+    isResponseStream: false;
+  };
+  /** Computes metrics and groups over the records that match a filter. */
+  "records/aggregate": {
+    request: v1.AggregateRequest;
+    isRequestStream: false;
+    response: v1.AggregateResponse;
+    isResponseStream: false;
+  };
+  /** Counts the records that match a filter. */
+  "records/count": {
+    request: v1.CountRequest;
+    isRequestStream: false;
+    response: v1.CountResponse;
+    isResponseStream: false;
+  };
+  /** Deletes records by key or by filter. */
+  "records/delete": {
+    request: v1.DeleteRequest;
+    isRequestStream: false;
+    response: v1.DeleteResponse;
+    isResponseStream: false;
+  };
+  /** Returns the records with the given keys. Omits keys that do not exist. */
+  "records/get": {
+    request: v1.GetRequest;
+    isRequestStream: false;
+    response: v1.GetResponse;
+    isResponseStream: false;
+  };
+  /** Changes payload fields and vectors of existing records, by key or by filter. If one patch is invalid, the server applies
+   * none of them. */
+  "records/patch": {
+    request: v1.PatchRequest;
+    isRequestStream: false;
+    response: v1.PatchResponse;
+    isResponseStream: false;
+  };
+  /** Runs many reads over one stream, which costs less than a call for each. The server runs up to 16 reads of a stream at a time
+   * and returns the responses in the order of the requests. It ends the stream after 60 s, or when it shuts down: send the reads
+   * without a response again on a new stream. */
+  "records/pipeline": {
+    request: v1.PipelineRequest;
+    isRequestStream: true;
+    response: v1.PipelineResponse;
+    isResponseStream: true;
+  };
+  /** Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
+   * the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
+   * stream is open are kept. A record that another call deletes meanwhile reappears if the new set contains it.
+   * Each partition buffers at most 64 MiB of new records; beyond that the call returns RESOURCE_EXHAUSTED. Returns
+   * DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change, or
+   * if another call with the same request id begins. */
+  "records/replace": {
+    request: v1.ReplaceRequest;
+    isRequestStream: true;
+    response: v1.ReplaceResponse;
+    isResponseStream: false;
+  };
+  /** Returns one page of records, sorted by key or by a field. Returns INVALID_ARGUMENT if the token `next` belongs to another
+   * collection, filter, order or key prefix. */
+  "records/scan": {
+    request: v1.ScanRequest;
+    isRequestStream: false;
+    response: v1.ScanResponse;
+    isResponseStream: false;
+  };
+  /** Returns all pages of a scan as a stream. */
+  "records/scan_stream": {
+    request: v1.ScanRequest;
+    isRequestStream: false;
+    response: v1.ScanResponse;
+    isResponseStream: true;
+  };
+  /** Inserts or replaces up to 1,000 records. If one record is invalid, the server writes none of them. */
+  "records/upsert": {
+    request: v1.UpsertRequest;
+    isRequestStream: false;
+    response: v1.UpsertResponse;
+    isResponseStream: false;
+  };
+  /** Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
+   * and records written before. An alias stands for the collection that it had at the first message. */
+  "records/upsert_stream": {
+    request: v1.UpsertRequest;
+    isRequestStream: true;
+    response: v1.UpsertStreamResponse;
+    isResponseStream: false;
+  };
+  /** Runs a query of several stages. All stages read the same state of each partition. */
+  "search/query": {
+    request: v1.QueryRequest;
+    isRequestStream: false;
+    response: v1.SearchResponse;
+    isResponseStream: false;
+  };
+  /** Returns the records with the best scores, or groups of them. */
+  "search/search": {
+    request: v1.SearchRequest;
+    isRequestStream: false;
+    response: v1.SearchResponse;
+    isResponseStream: false;
+  };
+  /** Runs several searches, which costs less than one call for each. If a search fails, the call returns its error. */
+  "search/search_batch": {
+    request: v1.SearchBatchRequest;
+    isRequestStream: false;
+    response: v1.SearchBatchResponse;
+    isResponseStream: false;
+  };
+}
+
+export const REQUEST_STREAMS = new Set(["records/pipeline", "records/replace", "records/upsert_stream"]);
+export const RESPONSE_STREAMS = new Set([
+  "cluster/verify",
+  "cluster/watch",
+  "records/pipeline",
+  "records/scan_stream",
+]);

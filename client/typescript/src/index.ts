@@ -1,0 +1,44 @@
+// The entry point for Node.js.
+
+import { resolve } from "node:path";
+
+import { Client, connectWith, type Target } from "./client.js";
+import { Connection } from "./connection.js";
+import { Dispatcher } from "./dispatcher.js";
+import { describe, invalid } from "./error.js";
+import { Host } from "./hosts.js";
+import { NodeTransport } from "./node/http.js";
+import { FolderServer } from "./node/server.js";
+import { checkOptions, CLIENT_OPTIONS, type ConnectOptions, type OpenOptions } from "./options.js";
+
+export * from "./common.js";
+
+/**
+ * Creates a client for a running server or cluster. The first call establishes the connection.
+ *
+ * @throws {@link FlotillaError} if an address or an option is invalid.
+ */
+export function connect(target: Target, options: ConnectOptions = {}): Client {
+  return connectWith((tls) => new NodeTransport({ tls }), target, options);
+}
+
+/**
+ * Opens a data folder, and creates it if it is missing. Starts a private server for the folder, unless one
+ * runs already. The server stops with its last user. Only on Node.js, on Linux and macOS.
+ *
+ * @throws {@link FlotillaError} if the server cannot start, for example with a folder of a newer version.
+ */
+export async function open(folder: string, options: OpenOptions = {}): Promise<Client> {
+  if (typeof folder !== "string" || folder === "" || folder.includes("://")) {
+    throw invalid("folder", `must be a path, got ${describe(folder)}; use connect() for an address`);
+  }
+  checkOptions(options, [...CLIENT_OPTIONS, "config", "signal"]);
+  const server = new FolderServer(resolve(folder), options.config);
+  const transport = new NodeTransport({ socketPath: await server.ready(options.signal) });
+  const connection = new Connection([new Host("http://localhost", "master")], {
+    send: (request) => transport.send(request),
+    close: () => transport.close().then(() => server.close()),
+  });
+  void server.ended.then((reason) => connection.fail(`open ${server.folder} again: ${reason}`));
+  return new Client(new Dispatcher(connection, options));
+}

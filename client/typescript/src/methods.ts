@@ -1,0 +1,64 @@
+// The types of all RPCs, and the rule by which the client sends each one.
+
+import type { Methods } from "./generated/methods.js";
+
+/** The name of an RPC, such as `cluster/status`. */
+export type Method = keyof Methods;
+/** An RPC that returns a stream. */
+export type StreamMethod = { [M in Method]: Methods[M]["isResponseStream"] extends true ? M : never }[Method];
+/** An RPC that returns one message. */
+export type UnaryMethod = Exclude<Method, StreamMethod>;
+/** An array, a generator, a stream, or any other source of items except a string. */
+export type Items<T> = (Iterable<T> & object) | AsyncIterable<T>;
+export type RequestOf<M extends Method> = Methods[M]["isRequestStream"] extends true
+  ? Items<Methods[M]["request"]>
+  : Methods[M]["request"];
+export type ResponseOf<M extends Method> = Methods[M]["response"];
+
+/**
+ * - read: has read options, and is retried unless it is a stream.
+ * - write: returns commit tokens, and is retried with a request id unless it is a stream.
+ * - idempotent: is retried unless it is a stream.
+ * - once: is sent to another host only if it never left this process.
+ */
+export const RULES: Record<Method, "read" | "write" | "idempotent" | "once"> = {
+  "backups/commit": "idempotent",
+  "backups/cut": "idempotent",
+  "backups/describe": "idempotent",
+  "backups/keep": "idempotent",
+  "backups/read": "idempotent",
+  "backups/stage": "idempotent",
+  "cluster/apply": "once",
+  "cluster/control": "once",
+  "cluster/describe": "idempotent",
+  "cluster/moves": "idempotent",
+  "cluster/nodes": "idempotent",
+  "cluster/operate": "idempotent",
+  "cluster/plan": "idempotent",
+  "cluster/scale": "once",
+  "cluster/status": "idempotent",
+  "cluster/usage": "idempotent",
+  "cluster/verify": "once",
+  "cluster/watch": "idempotent",
+  "collections/compact": "once",
+  "collections/create": "once",
+  "collections/delete": "once",
+  "collections/get": "idempotent",
+  "collections/list": "idempotent",
+  "collections/update": "once",
+  "collections/update_aliases": "once",
+  "records/aggregate": "read",
+  "records/count": "read",
+  "records/delete": "write",
+  "records/get": "read",
+  "records/patch": "write",
+  "records/pipeline": "read",
+  "records/replace": "write",
+  "records/scan": "read",
+  "records/scan_stream": "read",
+  "records/upsert": "write",
+  "records/upsert_stream": "write",
+  "search/query": "read",
+  "search/search": "read",
+  "search/search_batch": "read",
+};

@@ -1,0 +1,99 @@
+// The options of clients and of calls, and their validation for callers without a type checker.
+
+import { describe, invalid } from "./error.js";
+
+/** Which replicas serve a read. Except for `master`, the data can be up to `max_lag_ms` old. */
+export type ReadPreference = "master" | "replica" | "nearest";
+
+/** Addresses by role, such as `http://router-0:15010`. Each call fails over to all other addresses. */
+export interface Hosts {
+  /** Preferred for writes, and for reads from masters. */
+  master?: string | readonly string[];
+  /** Preferred for reads from replicas. */
+  replicas?: string | readonly string[];
+}
+
+export interface CallOptions {
+  /** Aborts the call and its retries. An aborted write may still be applied. */
+  signal?: AbortSignal;
+  /** Overrides the timeout of the client. For a stream, limits its whole duration. */
+  timeoutMs?: number;
+  /** Overrides the read preference of the client. */
+  readPreference?: ReadPreference;
+}
+
+export interface ClientOptions {
+  /** Timeout of a request including all retries, in milliseconds; not for streams. Default: 30,000. */
+  timeoutMs?: number;
+  /** Timeout of one attempt of a request that the client can retry, in milliseconds. Default: 10,000. */
+  attemptTimeoutMs?: number;
+  /** Default: `master`. */
+  readPreference?: ReadPreference;
+  /** Receives the server's warnings, such as a filter on an unknown field. Default: `console.warn`. */
+  onWarning?: (warning: string) => void;
+}
+
+/** The contents of PEM files. */
+export interface TlsOptions {
+  /** The certificates to trust instead of those of Node.js. */
+  ca?: string;
+  /** The client's certificate for mutual TLS. */
+  cert?: string;
+  /** The private key of `cert`. */
+  key?: string;
+}
+
+export interface ConnectOptions extends ClientOptions {
+  /** An API key or a JSON Web Token. */
+  apiKey?: string;
+  /** Only on Node.js. */
+  tls?: TlsOptions;
+}
+
+export interface OpenOptions extends ClientOptions {
+  /** Path of a configuration file. It applies only if this call starts the server. */
+  config?: string;
+  /** Aborts the wait for the server's start. */
+  signal?: AbortSignal;
+}
+
+export const CALL_OPTIONS = ["signal", "timeoutMs", "readPreference"];
+export const CLIENT_OPTIONS = ["timeoutMs", "attemptTimeoutMs", "readPreference", "onWarning"];
+const TIMEOUT_MS_MAX = 99_999_999;
+
+export function checkObject(name: string, value: unknown): void {
+  if (describe(value) !== "Object") {
+    throw invalid(name, `must be an object, got ${describe(value)}`);
+  }
+}
+
+export function checkNames(name: string, value: object, known: string[]): void {
+  checkObject(name, value);
+  const unknown = Object.keys(value).find((key) => !known.includes(key));
+  if (unknown !== undefined) {
+    throw invalid(`${name}.${unknown}`, `unknown name; expected one of ${known.join(", ")}`);
+  }
+}
+
+export function checkOptions(options: ClientOptions, known: string[]): void {
+  checkNames("options", options, known);
+  for (const name of ["timeoutMs", "attemptTimeoutMs"] as const) {
+    const value = options[name];
+    if (value !== undefined && !(typeof value === "number" && value >= 1 && value <= TIMEOUT_MS_MAX)) {
+      throw invalid(name, `must be 1 to ${TIMEOUT_MS_MAX}, got ${describe(value)}`);
+    }
+  }
+  if (![undefined, "master", "replica", "nearest"].includes(options.readPreference)) {
+    throw invalid(
+      "readPreference",
+      `must be master, replica or nearest, got ${describe(options.readPreference)}`,
+    );
+  }
+}
+
+/** Separates the fields of a request from the options of its call. The server rejects unknown fields. */
+export function splitOptions<T extends CallOptions>(options: T): [Omit<T, keyof CallOptions>, CallOptions] {
+  checkObject("options", options);
+  const { signal, timeoutMs, readPreference, ...fields } = options;
+  return [fields, { signal, timeoutMs, readPreference }];
+}
