@@ -2,7 +2,7 @@
 
 import { batches, checkItems, rethrowAtRow, writeBatches } from "./batches.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { FlotillaError } from "./error.js";
+import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
 import type { Items, ResponseOf, UnaryMethod } from "./methods.js";
 import { type CallOptions, checkObject, splitOptions } from "./options.js";
@@ -22,6 +22,8 @@ import type {
   UpsertOptions,
   UpsertResult,
 } from "./types.js";
+
+const SCAN_PAGE_RECORDS = 1_000;
 
 /**
  * A collection or an alias. All methods reject with a {@link FlotillaError}.
@@ -153,25 +155,30 @@ export class Collection<P extends object = Payload> {
   /**
    * Yields the records that match, by key or by `order_by`. `limit` is their total number; default: all.
    *
-   * @throws {@link FlotillaError} with the code `aborted` if the server has lost the state of the scan.
+   * @throws {@link FlotillaError} with the code `aborted` if the server has lost the state of the scan,
+   * which it keeps for 60 s after each 1,000 records.
    */
   async *scan<F extends string = string>(
     request: Read<v1.ScanRequest, F> & CallOptions = {},
   ): AsyncGenerator<StoredRecord<Selected<P, F>>, void> {
-    const [fields, options] = splitOptions(withPayload(request));
-    const pages = this.#dispatcher.stream(
-      "records/scan_stream",
-      { ...fields, collection: this.name },
-      options,
-    );
-    for await (const page of pages) {
+    checkObject("request", request);
+    let remaining = request.limit ?? Infinity;
+    if (!(remaining >= 1)) {
+      throw invalid("limit", `must be at least 1, got ${describe(remaining)}`);
+    }
+    // Unlike a stream, pages are retried, and need no connection while the caller's loop is busy.
+    for await (const page of this.pages({ ...request, limit: Math.min(remaining, SCAN_PAGE_RECORDS) })) {
       if (page.state_changed) {
         throw new FlotillaError(
           "aborted",
           "the state of the scan is lost, so records could be missing: scan again",
         );
       }
-      yield* page.records as StoredRecord<Selected<P, F>>[];
+      yield* page.records.slice(0, remaining);
+      remaining -= page.records.length;
+      if (remaining <= 0) {
+        return;
+      }
     }
   }
 

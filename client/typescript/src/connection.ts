@@ -30,7 +30,8 @@ export class Connection {
   readonly #hosts: Host[];
   readonly #transport: Transport;
   readonly #headers: Record<string, string>;
-  readonly #running = new Set<AbortController>();
+  /** The running steps, by the signal of their caller. */
+  readonly #running = new Map<AbortSignal | undefined, Set<AbortController>>();
   #closeReason?: string;
 
   constructor(hosts: Host[], transport: Transport, apiKey?: string) {
@@ -176,23 +177,32 @@ export class Connection {
       throw closed(this.#closeReason);
     }
     const controller = new AbortController();
-    const abort = () => controller.abort(aborted(signal!));
-    signal?.addEventListener("abort", abort);
-    this.#running.add(controller);
+    const controllers = this.#running.get(signal) ?? new Set();
+    this.#running.set(signal, controllers.add(controller));
+    signal?.addEventListener("abort", this.#onAbort);
     return {
       controller,
       leave: () => {
-        signal?.removeEventListener("abort", abort);
-        this.#running.delete(controller);
+        controllers.delete(controller);
+        if (controllers.size === 0) {
+          signal?.removeEventListener("abort", this.#onAbort);
+          this.#running.delete(signal);
+        }
       },
     };
   }
 
+  /** All calls share this listener, because Node.js warns about a signal with more than 10. */
+  readonly #onAbort = (event: Event): void => {
+    const signal = event.target as AbortSignal;
+    this.#running.get(signal)?.forEach((controller) => controller.abort(aborted(signal)));
+  };
+
   /** Makes all running and later calls fail with this message. */
   fail(message: string): void {
     this.#closeReason ??= message;
-    for (const controller of this.#running) {
-      controller.abort(closed(message));
+    for (const controllers of this.#running.values()) {
+      controllers.forEach((controller) => controller.abort(closed(message)));
     }
   }
 
