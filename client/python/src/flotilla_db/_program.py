@@ -7,7 +7,7 @@ from ._errors import UnavailableError
 
 
 def find_program() -> str:
-    """Returns `FLOTILLA_BIN`, or else the program of this installation. `PATH` can contain another version."""
+    """Returns `FLOTILLA_BIN`, or the program of this installation. `PATH` can contain another version."""
     if program := os.environ.get("FLOTILLA_BIN"):
         return program
     # This import is slow, and `connect` does not need it.

@@ -1,0 +1,91 @@
+"""Flotilla, a database for vectors, text and records.
+
+`open` returns a `Client` for a local folder, and `connect` for a server. A `Collection` reads and writes
+records. `F` builds filters, `agg` aggregations, and `stage` queries of several stages.
+"""
+
+from . import agg, stage
+from ._client import AsyncClient, Client, connect, connect_async, open, open_async
+from ._collection import AsyncCollection, Collection
+from ._errors import (
+    AccessDeniedError,
+    AlreadyExistsError,
+    FlotillaError,
+    FlotillaWarning,
+    InvalidArgumentError,
+    NotFoundError,
+    OverloadedError,
+    UnavailableError,
+)
+from ._filters import F, Field, Filter
+from ._models import (
+    Bucket,
+    Cardinality,
+    CollectionInfo,
+    CollectionSpec,
+    Conflict,
+    Fusion,
+    Highlight,
+    Hit,
+    HnswParams,
+    LshParams,
+    Patch,
+    Percentiles,
+    Record,
+    Stats,
+    Text,
+    VectorParams,
+    WriteResult,
+)
+from ._results import Buckets, Hits, Records, Table
+from ._scan import AsyncScan, Scan
+from ._values import SparseVector
+
+__docformat__ = "google"
+__all__ = [
+    "open",
+    "connect",
+    "open_async",
+    "connect_async",
+    "Client",
+    "AsyncClient",
+    "Collection",
+    "AsyncCollection",
+    "F",
+    "Field",
+    "Filter",
+    "Scan",
+    "AsyncScan",
+    "Table",
+    "Records",
+    "Hits",
+    "Buckets",
+    "SparseVector",
+    "Record",
+    "Hit",
+    "Patch",
+    "Conflict",
+    "WriteResult",
+    "Text",
+    "Fusion",
+    "Highlight",
+    "VectorParams",
+    "HnswParams",
+    "LshParams",
+    "CollectionSpec",
+    "CollectionInfo",
+    "Stats",
+    "Percentiles",
+    "Cardinality",
+    "Bucket",
+    "FlotillaError",
+    "InvalidArgumentError",
+    "NotFoundError",
+    "AlreadyExistsError",
+    "AccessDeniedError",
+    "OverloadedError",
+    "UnavailableError",
+    "FlotillaWarning",
+    "agg",
+    "stage",
+]

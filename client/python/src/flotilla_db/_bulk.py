@@ -1,0 +1,159 @@
+"""Writes batches with several requests in flight, and accounts for each row if one fails."""
+
+import collections
+import contextlib
+import re
+import sys
+import time
+import warnings
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from ._caller import Caller, Message, Request
+from ._errors import FlotillaError, describe_outcome
+from ._input import Batch, Input
+from ._models import Conflict, WriteResult
+
+_IN_FLIGHT_MAX = 4
+_PROGRESS_DELAY_S = 1
+_ROW_PATH = re.compile(r"(?:records|patches|keys|searches)\[(\d+)\]\.?")
+
+
+def batches_with_progress(source: Input, name: str, progress: bool | None) -> Generator[Batch, None, None]:
+    """By default, shows a bar in terminals and notebooks after one second."""
+    visible_at = time.monotonic() + (0 if progress else _PROGRESS_DELAY_S)
+    if progress is None:
+        progress = "ipykernel" in sys.modules or bool(sys.stderr and sys.stderr.isatty())
+    bar: Any = None
+    try:
+        for batch in source.batches():
+            if bar is None and progress and time.monotonic() >= visible_at:
+                # Without ipywidgets, tqdm warns and falls back to text.
+                with warnings.catch_warnings():
+                    warnings.simplefilter("ignore")
+                    from tqdm.auto import tqdm
+                bar = tqdm(desc=name, total=source.row_count, initial=batch.rows.start, unit=" records")
+            yield batch
+            if bar is not None:
+                bar.update(len(batch.rows))
+    finally:
+        if bar is not None:
+            bar.close()
+
+
+def locate_row(error: FlotillaError, first_row: int) -> None:
+    """Replaces the server's position within a request by the row of the input."""
+    if error.row is None and error.field and (match := _ROW_PATH.search(error.field)):
+        field = error.field[match.end() :] or error.field.partition("[")[0]
+        error.message = error.message.replace(error.field, field, 1)
+        error.field = field
+        error.row = first_row + int(match[1])
+
+
+def add_response(result: WriteResult, response: Message, first_row: int | None = None) -> WriteResult:
+    result.written += sum(response.get(name, 0) for name in ("upserted", "patched", "written"))
+    result.inserted += response.get("inserted", 0)
+    result.removed += sum(response.get(name, 0) for name in ("deleted", "removed"))
+    conflicts = response.get("conflicts", ())
+    result.conflict_count += response.get("conflict_count", len(conflicts))
+    for conflict in conflicts:
+        row = None if first_row is None else first_row + conflict["index"]
+        result.conflicts.append(Conflict(conflict["key"], conflict["version"], conflict["reason"], row))
+    return result
+
+
+def _fingerprints(keys: list[int | str]) -> set[str]:
+    """Equal for all notations of a number or a UUID. Other collisions only reduce the concurrency."""
+    text = "\n".join(map(str, keys)).lower()
+    for decoration in ("urn:uuid:", "-", "{", "}"):
+        text = text.replace(decoration, "")
+    return set(text.split("\n"))
+
+
+def _append_rows(ranges: list[range], rows: range) -> None:
+    if ranges and ranges[-1].stop == rows.start:
+        ranges[-1] = range(ranges[-1].start, rows.stop)
+    elif rows:
+        ranges.append(rows)
+
+
+@dataclass
+class _Pending:
+    rows: range
+    fingerprints: set[str]
+    request: Request
+
+
+class BulkWrite:
+    def __init__(self, caller: Caller, method: str, message: Callable[[msgspec.Raw], Message]) -> None:
+        self._caller = caller
+        self._method = method
+        self._message = message
+        self._pending: collections.deque[_Pending] = collections.deque()
+        self._result = WriteResult()
+        self._written: list[range] = []
+        self._uncertain: list[range] = []
+
+    async def run(self, batches: Iterable[Batch]) -> WriteResult:
+        try:
+            for batch in batches:
+                await self._begin(batch)
+            while self._pending:
+                await self._finish_oldest()
+        except BaseException as error:
+            await self._settle(error)
+            raise
+        return self._result
+
+    async def _begin(self, batch: Batch) -> None:
+        fingerprints = _fingerprints(batch.keys)
+        # The last row of a key must win, so batches with a common key never run at the same time.
+        while len(self._pending) >= _IN_FLIGHT_MAX or any(
+            not fingerprints.isdisjoint(pending.fingerprints) for pending in self._pending
+        ):
+            await self._finish_oldest()
+        request = self._caller.prepare(self._method, self._message(batch.encoded))
+        self._pending.append(_Pending(batch.rows, fingerprints, request))
+        await self._caller.transport.begin(request.call)
+
+    async def _finish_oldest(self) -> None:
+        pending = self._pending.popleft()
+        rows = pending.rows
+        try:
+            response = await self._caller.finish(pending.request)
+        except BaseException as error:
+            self._abandon(pending)
+            if isinstance(error, FlotillaError):
+                locate_row(error, rows.start)
+            raise
+        add_response(self._result, response, rows.start)
+        start = rows.start
+        for row in sorted(rows.start + conflict["index"] for conflict in response.get("conflicts", ())):
+            _append_rows(self._written, range(start, row))
+            start = row + 1
+        _append_rows(self._written, range(start, rows.stop))
+
+    def _abandon(self, pending: _Pending) -> None:
+        pending.request.call.abandon()
+        if pending.request.call.possible_effects:
+            _append_rows(self._uncertain, pending.rows)
+
+    async def _settle(self, error: BaseException) -> None:
+        """Adds the outcome of all rows to the error. Does not wait after Ctrl-C or an unknown outcome."""
+        try:
+            while self._pending and isinstance(error, Exception) and not self._uncertain:
+                if not self._pending[0].request.call.in_flight:
+                    break
+                with contextlib.suppress(FlotillaError):
+                    await self._finish_oldest()
+        finally:
+            for pending in self._pending:
+                self._abandon(pending)
+        if isinstance(error, FlotillaError):
+            error.written = self._written
+            error.uncertain = self._uncertain
+        elif sys.version_info >= (3, 11):
+            error.add_note(describe_outcome(self._written, self._uncertain))

@@ -1,0 +1,193 @@
+"""The rules for each method of the API: retries, request ids, read options, commit tokens and warnings."""
+
+import contextlib
+import itertools
+import re
+import threading
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Literal, TypeAlias, cast
+
+from ._errors import invalid, warn
+from ._hosts import ReadPreference
+from ._transport import Call, Transport
+from ._values import encode
+
+Consistency: TypeAlias = Literal["linearizable", "bounded", "any"]
+Message: TypeAlias = Mapping[str, Any]
+
+
+def _methods(**services: str) -> frozenset[str]:
+    return frozenset(f"{service}/{name}" for service, names in services.items() for name in names.split())
+
+
+_READS = _methods(records="get scan scan_stream count aggregate pipeline", search="search search_batch query")
+_WRITES = _methods(records="upsert upsert_stream delete patch replace")
+_REQUEST_STREAMS = _methods(records="upsert_stream replace pipeline")
+_RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch verify")
+_IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
+    backups="cut keep describe read stage commit",
+    cluster="describe plan moves status nodes operate usage",
+    collections="get list",
+)
+TIMEOUT_S_MAX = 99_999
+_TOKENS_MAX = 1024
+_COLLECTIONS_MAX = 10_000
+
+
+@dataclass(frozen=True)
+class Options:
+    timeout: float = 30
+    attempt_timeout: float = 10
+    read_preference: ReadPreference = "master"
+    consistency: Consistency | None = None
+    max_lag_ms: int | None = None
+    allow_partial: bool = False
+
+    def __post_init__(self) -> None:
+        for name, seconds in [("timeout", self.timeout), ("attempt_timeout", self.attempt_timeout)]:
+            if not 0 < seconds <= TIMEOUT_S_MAX:
+                raise invalid(name, f"must be above 0 and at most {TIMEOUT_S_MAX} seconds, got {seconds}")
+        if self.read_preference not in ("master", "replica", "nearest"):
+            raise invalid(
+                "read_preference", f"must be master, replica or nearest, got {self.read_preference!r}"
+            )
+
+    def read_options(self) -> dict[str, Any]:
+        read: dict[str, Any] = {}
+        if self.read_preference != "master":
+            # Only the leader serves linearizable reads.
+            read.update(preference=self.read_preference, consistency="bounded")
+        if self.max_lag_ms is not None:
+            read.update(max_lag_ms=self.max_lag_ms or 1, consistency="bounded")
+        if self.consistency:
+            read["consistency"] = self.consistency
+        if self.allow_partial:
+            read["partial"] = "allow"
+        return read
+
+
+class Session:
+    """The newest commit token of each partition, by collection."""
+
+    def __init__(self) -> None:
+        self._log_indexes: dict[str, dict[int, int]] = {}
+        self._lock = threading.Lock()
+
+    def record_write(self, collection: str, tokens: Iterable[Message]) -> None:
+        with self._lock:
+            newest = dict(self._log_indexes.get(collection, {}))
+            for token in tokens:
+                newest[token["partition"]] = max(token["log_index"], newest.get(token["partition"], 0))
+            # Partition ids only grow, so entries beyond the limits belong to deleted collections.
+            self._log_indexes[collection] = dict(sorted(newest.items())[-_TOKENS_MAX:])
+            if len(self._log_indexes) > _COLLECTIONS_MAX:
+                del self._log_indexes[next(iter(self._log_indexes))]
+
+    def tokens(self, collection: str) -> list[Message]:
+        newest = self._log_indexes.get(collection, {})
+        return [{"partition": partition, "log_index": index} for partition, index in newest.items()]
+
+
+@dataclass
+class Request:
+    call: Call
+    collection: str
+    request_id: dict[str, int] | None
+
+
+@dataclass(frozen=True)
+class Caller:
+    transport: Transport
+    options: Options
+    session: Session | None = None
+
+    def _with_read_options(self, message: Message) -> Message:
+        if "searches" in message:
+            return {**message, "searches": [self._with_read_options(each) for each in message["searches"]]}
+        read: dict[str, Any] = {**self.options.read_options(), **(message.get("read") or {})}
+        if self.session and (tokens := self.session.tokens(message.get("collection", ""))):
+            read["tokens"] = [*read.get("tokens", []), *tokens]
+        return {**message, "read": read} if read else message
+
+    def _encode(self, method: str, message: Message) -> bytes:
+        if method == "records/pipeline":
+            reads = {name: self._with_read_options(message[name]) for name in message.keys() - {"timeout_ms"}}
+            return encode({**message, **reads})
+        return encode(self._with_read_options(message) if method in _READS else message)
+
+    def prepare(
+        self, method: str, request: Message | Iterable[Message], *, has_binary_vectors: bool = False
+    ) -> Request:
+        if method not in _IDEMPOTENT and not re.fullmatch(r"[a-z0-9_]+/[a-z0-9_]+", method):
+            raise invalid("method", f"must have the form service/method_name, got {method!r}")
+        if isinstance(request, Mapping):
+            request = [cast(Message, request)]
+        elif method not in _REQUEST_STREAMS:
+            raise invalid("request", f"must be a dict for {method}, got {type(request).__name__}")
+        messages = iter(request)
+        first = next(messages, dict[str, Any]())
+        request_id = None
+        if method in _WRITES and first and not first.get("request"):
+            request_id = self.transport.reserve_request_id()
+            first = {**first, "request": request_id}
+        body: bytes | Iterator[bytes]
+        if method in _REQUEST_STREAMS:
+            body = (
+                self._encode(method, each) for each in itertools.chain([first] if first else [], messages)
+            )
+        else:
+            body = self._encode(method, first)
+        # A patch by filter can take long, and a retry would start it again.
+        has_short_attempts = method in _IDEMPOTENT and not first.get("matching")
+        call = Call(
+            method,
+            body,
+            timeout=self.options.timeout,
+            attempt_timeout=self.options.attempt_timeout if has_short_attempts else None,
+            is_idempotent=method in _IDEMPOTENT,
+            preference=self.options.read_preference if method in _READS else "master",
+            has_binary_vectors=has_binary_vectors,
+            has_response_stream=method in _RESPONSE_STREAMS,
+        )
+        return Request(call, str(first.get("collection")), request_id)
+
+    async def finish(self, request: Request) -> dict[str, Any]:
+        response = await self.transport.finish(request.call)
+        # A failed write keeps its client id, because it can still be running.
+        if request.request_id:
+            self.transport.release_request_id(request.request_id)
+        if self.session and request.call.method in _WRITES:
+            self.session.record_write(request.collection, response.get("coverage", {}).get("indexes", []))
+        _report_warnings(response)
+        return response
+
+    async def call(
+        self, method: str, request: Message | Iterable[Message], *, has_binary_vectors: bool = False
+    ) -> dict[str, Any]:
+        if method in _RESPONSE_STREAMS:
+            raise invalid("method", f"{method} returns a stream; use stream()")
+        return await self.finish(self.prepare(method, request, has_binary_vectors=has_binary_vectors))
+
+    async def stream(
+        self, method: str, request: Message | Iterable[Message]
+    ) -> AsyncGenerator[dict[str, Any], None]:
+        if method not in _RESPONSE_STREAMS:
+            raise invalid("method", f"{method} returns no stream; use call()")
+        async with contextlib.aclosing(
+            self.transport.stream(self.prepare(method, request).call)
+        ) as responses:
+            async for response in responses:
+                _report_warnings(response)
+                yield response
+
+
+def _report_warnings(response: Message) -> None:
+    coverage = response.get("coverage", response)
+    for warning in coverage.get("warnings", ()):
+        warn(warning)
+    if coverage is not response:
+        for missing in coverage.get("missing", ()):
+            warn(f"the result lacks partition {missing['partition']}: {missing['reason']}")
+    for part in response.get("responses", ()):
+        _report_warnings(part)

@@ -1,0 +1,313 @@
+"""The clients, and the functions that create them."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import AsyncGenerator, Awaitable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Literal
+
+from ._caller import TIMEOUT_S_MAX, Caller, Consistency, Message, Options, Session
+from ._collection import AsyncCollection, Collection
+from ._errors import AlreadyExistsError, NotFoundError, invalid
+from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
+from ._local_server import LocalServer
+from ._models import Distance, VectorParams
+from ._runtime import BlockingRuntime, Runtime, blocking, converted, iterate, run
+from ._schema import differences, fields_to_json, spec_from_json, vector_params
+from ._transport import Transport
+from ._values import Key, present, to_json
+
+
+class AsyncClient:
+    """`Client` for asyncio. Use it in one event loop at a time. Each running call has its own connection."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+
+    def __repr__(self) -> str:
+        return f"AsyncClient({', '.join(repr(host.address.url) for host in self._caller.transport.hosts)})"
+
+    def collection(self, name: str) -> AsyncCollection:
+        """Returns a collection by its name or alias, without a call to the server. Short form: `db[name]`."""
+        return AsyncCollection(self._caller, name)
+
+    __getitem__ = collection
+    # Otherwise `name in db` would try `db[0]`, `db[1]` and so on without an end.
+    __iter__ = None
+
+    async def create_collection(
+        self,
+        name: str,
+        dims: int | None = None,
+        *,
+        distance: Distance | None = None,
+        vectors: Mapping[str, int | VectorParams] | None = None,
+        fields: Mapping[str, str] | None = None,
+        exist_ok: bool = False,
+        strict: bool = False,
+        lenient_fields: Sequence[str] | None = None,
+        partitions: int | None = None,
+        replication_factor: int | None = None,
+        strategy: Literal["consistent_hash", "range", "shard_key"] | None = None,
+        split_points: Sequence[Key] | None = None,
+        shard_delimiter: str | None = None,
+    ) -> AsyncCollection:
+        """Creates an empty collection.
+
+        Args:
+            dims: The dimensions of the vector `default`, with `distance` (default: cosine).
+            vectors: Further vectors by name: their dimensions or their parameters.
+            fields: The payload fields to index, with their types: keyword, integer, float, bool, datetime,
+                uuid, geo or text. Text can have a stemmer and ignore accents: `text:french/ignore_accents`.
+            exist_ok: Returns an existing collection if it has these vectors and fields.
+            strict: Rejects payload fields that are not declared.
+            lenient_fields: Declared fields that also accept values of other types.
+            partitions: 1 to 256. Default: one for each shard node.
+            replication_factor: 1, 2, 3 or 5. Default: the number of shard nodes, up to 3.
+            strategy: Assigns keys to partitions: by hash, by `split_points`, or up to the `shard_delimiter`.
+
+        Raises:
+            AlreadyExistsError: The name is in use, or with `exist_ok` the schema differs.
+        """
+        declared = vector_params(vectors or {})
+        if dims is not None or distance is not None:
+            if "default" in declared:
+                raise invalid("vectors", "must not contain 'default' together with dims or distance")
+            declared["default"] = VectorParams(dims, distance)
+        types, languages = fields_to_json(fields or {})
+        schema = present(fields=types, languages=languages, strict=strict or None)
+        spec = present(
+            name=name,
+            vectors=declared,
+            lenient_fields=lenient_fields,
+            partitions=partitions,
+            replication_factor=replication_factor,
+            strategy=strategy,
+            split_points=split_points,
+            shard_delimiter=shard_delimiter,
+        )
+        try:
+            response = await self._caller.call("collections/create", {"spec": spec | schema})
+        except AlreadyExistsError:
+            if not exist_ok:
+                raise
+            response = await self._caller.call("collections/get", {"name": name})
+            shapes = {
+                name: VectorParams(each.dims, each.distance, each.kind) for name, each in declared.items()
+            }
+            wanted = to_json({**schema, "vectors": shapes}, "")
+            if problems := "; ".join(differences(wanted, response["collection"]["spec"])):
+                raise AlreadyExistsError(f"collection {name!r} has another schema: {problems}") from None
+        return AsyncCollection(self._caller, name, spec_from_json(response["collection"]))
+
+    async def delete_collection(self, name: str, *, missing_ok: bool = False) -> None:
+        """Deletes a collection with its records and aliases. Raises `NotFoundError` unless `missing_ok`."""
+        try:
+            await self._caller.call("collections/delete", {"name": name})
+        except NotFoundError:
+            if not missing_ok:
+                raise
+
+    async def collections(self) -> list[str]:
+        """Returns the sorted names of the collections that the caller may read."""
+        response = await self._caller.call("collections/list", {})
+        return [collection["spec"]["name"] for collection in response["collections"]]
+
+    async def aliases(self) -> dict[str, str]:
+        """Returns the name of the collection of each alias."""
+        return (await self._caller.call("collections/list", {}))["aliases"]
+
+    async def update_aliases(self, aliases: Mapping[str, str | None]) -> None:
+        """Atomically points each alias to a collection, or removes it with `None`."""
+        changes = [
+            present(alias=alias, collection=name, remove=True if name is None else None)
+            for alias, name in aliases.items()
+        ]
+        await self._caller.call("collections/update_aliases", {"changes": changes})
+
+    def session(self) -> AsyncClient:
+        """Returns a client with reads that see its own writes on any replica. It shares the connections."""
+        return AsyncClient(dataclasses.replace(self._caller, session=Session()))
+
+    def with_options(
+        self,
+        *,
+        timeout: float | None = None,
+        attempt_timeout: float | None = None,
+        read_preference: ReadPreference | None = None,
+        consistency: Consistency | None = None,
+        max_lag_ms: int | None = None,
+        allow_partial: bool | None = None,
+    ) -> AsyncClient:
+        """Returns a client with other options, and the same connections and session. See also `connect`.
+
+        Args:
+            consistency: Default: linearizable for reads from the master, else bounded.
+            max_lag_ms: A bounded read includes all writes older than this. Default: 5,000 ms.
+            allow_partial: Reads omit partitions that do not answer, with a `FlotillaWarning`.
+        """
+        changes = present(
+            timeout=timeout,
+            attempt_timeout=attempt_timeout,
+            read_preference=read_preference,
+            consistency=consistency,
+            max_lag_ms=max_lag_ms,
+            allow_partial=allow_partial,
+        )
+        options = dataclasses.replace(self._caller.options, **changes)
+        return AsyncClient(dataclasses.replace(self._caller, options=options))
+
+    async def call(self, method: str, request: Message | Iterable[Message] | None = None) -> dict[str, Any]:
+        """Calls any method of the HTTP API, such as `cluster/status`, with the retries of the typed methods.
+
+        For a method with a request stream, `request` is an iterable of messages. Bytes are base64 text.
+        """
+        return await self._caller.call(method, {} if request is None else request)
+
+    def stream(
+        self, method: str, request: Message | Iterable[Message] | None = None
+    ) -> AsyncGenerator[dict[str, Any], None]:
+        """Like `call`, for a response stream. It first sends all requests, and is not retried."""
+        return self._caller.stream(method, {} if request is None else request)
+
+    async def close(self) -> None:
+        """Closes this client and those that share its connections.
+
+        The last user of an opened folder waits until its server has stopped.
+        """
+        await self._caller.transport.close()
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+
+def _blocking_client(inner: AsyncClient) -> Client:
+    return Client(inner)
+
+
+def _blocking_collection(creation: Awaitable[AsyncCollection]) -> Collection:
+    return Collection(run(creation))
+
+
+def _blocking_stream(messages: AsyncGenerator[dict[str, Any], None]) -> Iterator[dict[str, Any]]:
+    return iterate(messages)
+
+
+class Client:
+    """A database, from `open` or `connect`. Threads and forked processes can share it.
+
+    All calls raise a subclass of `FlotillaError`, and report warnings of the server as `FlotillaWarning`.
+    """
+
+    def __init__(self, inner: AsyncClient) -> None:
+        self._inner = inner
+
+    def __repr__(self) -> str:
+        return repr(self._inner).removeprefix("Async")
+
+    collection = converted(AsyncClient.collection, Collection)
+    create_collection = converted(AsyncClient.create_collection, _blocking_collection)
+    delete_collection = blocking(AsyncClient.delete_collection)
+    collections = blocking(AsyncClient.collections)
+    aliases = blocking(AsyncClient.aliases)
+    update_aliases = blocking(AsyncClient.update_aliases)
+    session = converted(AsyncClient.session, _blocking_client)
+    with_options = converted(AsyncClient.with_options, _blocking_client)
+    call = blocking(AsyncClient.call)
+    stream = converted(AsyncClient.stream, _blocking_stream)
+    close = blocking(AsyncClient.close)
+
+    __getitem__ = collection
+    __iter__ = None
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+
+def _asyncio_runtime() -> Runtime:
+    from ._asyncio_runtime import AsyncioRuntime
+
+    return AsyncioRuntime()
+
+
+async def _open(runtime: Runtime, folder: FilePath, config: FilePath | None, timeout: float) -> AsyncClient:
+    if not folder or "://" in str(folder):
+        raise invalid("folder", f"must be a path, got {folder!r}; an address needs connect()")
+    # There is no other host to try, so an attempt always gets the whole timeout.
+    options = Options(timeout, attempt_timeout=TIMEOUT_S_MAX)
+    server = await runtime.run_blocking(lambda: LocalServer(folder, config))
+    return AsyncClient(Caller(Transport(runtime, [Host(server.address)], server=server), options))
+
+
+def open(folder: FilePath, *, config: FilePath | None = None, timeout: float = 30) -> Client:
+    """Opens or creates the database in a folder. Several processes of the same user can open it at once.
+
+    The first one starts a private server, which stops when the last one closes its client or ends.
+
+    Args:
+        config: A configuration file of the server. It applies only if this call starts the server.
+        timeout: Seconds for each request, including its retries.
+
+    Raises:
+        UnavailableError: The server cannot start, for example because a newer version wrote the folder.
+    """
+    return Client(run(_open(BlockingRuntime(), folder, config, timeout)))
+
+
+async def open_async(folder: FilePath, *, config: FilePath | None = None, timeout: float = 30) -> AsyncClient:
+    """Like `open`, for asyncio."""
+    return await _open(_asyncio_runtime(), folder, config, timeout)
+
+
+def connect(
+    hosts: Hosts = "127.0.0.1:15002",
+    *,
+    api_key: str | None = None,
+    read_preference: ReadPreference = "master",
+    timeout: float = 30,
+    attempt_timeout: float = 10,
+    ca_file: FilePath | None = None,
+    cert_file: FilePath | None = None,
+    key_file: FilePath | None = None,
+) -> Client:
+    """Returns a client for a server or a cluster. It connects with its first call.
+
+    Args:
+        hosts: An address such as `https://db:15002`, a list of them, or `{"master": ..., "replicas": ...}`.
+            A call starts at a host with the matching role, and fails over to the others.
+        api_key: An API key or a token.
+        read_preference: The replicas that reads try first. Others than the master can lag behind.
+        timeout: Seconds for each request, including its retries.
+        attempt_timeout: Seconds after which the client retries a request.
+        ca_file: The certificates to trust, as PEM. Default: those of the system.
+        cert_file: The certificate of this client as PEM, with its private key here or in `key_file`.
+
+    Raises:
+        InvalidArgumentError: An address or an option is invalid, or a file cannot be loaded.
+    """
+    routers = parse_hosts(hosts, tls_context(ca_file, cert_file, key_file))
+    options = Options(timeout, attempt_timeout, read_preference)
+    return Client(AsyncClient(Caller(Transport(BlockingRuntime(), routers, api_key), options)))
+
+
+def connect_async(
+    hosts: Hosts = "127.0.0.1:15002",
+    *,
+    api_key: str | None = None,
+    read_preference: ReadPreference = "master",
+    timeout: float = 30,
+    attempt_timeout: float = 10,
+    ca_file: FilePath | None = None,
+    cert_file: FilePath | None = None,
+    key_file: FilePath | None = None,
+) -> AsyncClient:
+    """Like `connect`, for asyncio. It needs no `await`."""
+    routers = parse_hosts(hosts, tls_context(ca_file, cert_file, key_file))
+    options = Options(timeout, attempt_timeout, read_preference)
+    return AsyncClient(Caller(Transport(_asyncio_runtime(), routers, api_key), options))

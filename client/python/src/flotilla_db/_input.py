@@ -1,0 +1,285 @@
+"""Splits the input of a write into encoded batches. Tables are converted column by column."""
+
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeAlias, cast
+
+import msgspec
+import numpy
+from numpy.typing import NDArray
+
+from ._errors import InvalidArgumentError, invalid
+from ._models import Record
+from ._results import default_vector_name, optional_module
+from ._values import (
+    SupportsArray,
+    Vector,
+    column_to_json,
+    fits_float32,
+    is_column,
+    key_to_json,
+    keys_to_json,
+    serialize,
+    show,
+    to_base64,
+    to_json,
+    to_list,
+    vector_to_json,
+)
+
+
+class DataFrame(Protocol):
+    @property
+    def columns(self) -> Any: ...
+
+
+class ArrowStream(Protocol):
+    def __arrow_c_stream__(self, requested_schema: Any = None) -> Any: ...
+
+
+Data: TypeAlias = Iterable[Mapping[str, Any] | Record] | Record | Mapping[str, Any] | DataFrame | ArrowStream
+VectorColumn: TypeAlias = str | SupportsArray | Iterable[Vector | None]
+Vectors: TypeAlias = VectorColumn | Mapping[str, VectorColumn]
+
+BATCH_ROWS_MAX = 1000
+_BATCH_BYTES_MAX = 8 * 1024 * 1024
+
+
+@dataclass
+class Batch:
+    rows: range
+    keys: list[int | str]
+    encoded: msgspec.Raw
+
+
+def pack(items: Iterable[tuple[int | str, Any]], field: str) -> Iterator[Batch]:
+    """Groups converted records, patches or keys, each with its key, into JSON lists of bounded size."""
+    numbered = enumerate(items)
+    while True:
+        keys: list[int | str] = []
+        parts: list[bytes] = []
+        size = row = 0
+        for row, (key, item) in itertools.islice(numbered, BATCH_ROWS_MAX):
+            keys.append(key)
+            parts.append(serialize(item, field, row))
+            size += len(parts[-1])
+            if size > _BATCH_BYTES_MAX:
+                break
+        if not keys:
+            return
+        yield Batch(range(row + 1 - len(keys), row + 1), keys, msgspec.Raw(b"[%b]" % b",".join(parts)))
+
+
+def vectors_to_json(vectors: Mapping[str, Any], row: int) -> dict[str, Any]:
+    return {
+        name: vector_to_json(vector, f"vectors.{name}", row)
+        for name, vector in vectors.items()
+        if vector is not None
+    }
+
+
+def _slice(column: Any, start: int, stop: int) -> Any:
+    return getattr(column, "iloc", column)[start:stop]
+
+
+def _sliceable(column: Any, field: str) -> Any:
+    if hasattr(column, "columns"):
+        return numpy.asarray(column)
+    return column if hasattr(column, "__array__") and is_column(column) else to_list(column, field)
+
+
+def _as_matrix(column: Any) -> NDArray[Any] | None:
+    """Returns `None` unless all rows are valid dense vectors of one length."""
+    try:
+        if hasattr(getattr(column, "type", None), "list_size") and not column.null_count:
+            lists = column.combine_chunks() if hasattr(column, "chunks") else column
+            column = numpy.asarray(lists.flatten()).reshape(len(lists), -1)
+        matrix: NDArray[Any] = numpy.asarray(column)
+        if matrix.dtype == object:
+            matrix = numpy.asarray(matrix.tolist())
+    except ValueError:
+        return None
+    return matrix if matrix.ndim == 2 and matrix.size and fits_float32(matrix) else None
+
+
+def _vector_rows(column: Any, field: str) -> list[Any]:
+    return list(column) if getattr(column, "ndim", 1) > 1 else to_list(column, field)
+
+
+def _vector_column_to_json(column: Any, field: str, first_row: int) -> Any:
+    if (matrix := _as_matrix(column)) is not None:
+        return to_base64(matrix)
+    vectors = _vector_rows(column, field)
+    return [vector_to_json(vector, field, row) for row, vector in enumerate(vectors, first_row)]
+
+
+def _frame_columns(frame: Any) -> dict[str, Any]:
+    names = list(frame.column_names if hasattr(frame.__class__, "column_names") else frame.columns)
+    if len(set(names)) < len(names) or not all(isinstance(name, str) for name in names):
+        raise invalid("data", f"the names of the columns must be distinct texts, got {show(names)}")
+    columns = {name: frame[name] for name in names}
+    if hasattr(frame, "iloc"):
+        for name in frame.index.names:
+            if isinstance(name, str):
+                columns.setdefault(name, frame.index.get_level_values(name).to_series())
+    return columns
+
+
+@dataclass
+class _Parts:
+    """The key, the vectors and the payload: values of one record, or columns of a table."""
+
+    key: Any
+    vectors: dict[str, Any]
+    payload: dict[str, Any]
+
+
+class Input:
+    """The arguments of `upsert` and `replace`. `declared` contains the vector names of the collection."""
+
+    def __init__(self, data: Any, key: str, keys: Any, vectors: Any, declared: Sequence[str]) -> None:
+        self._data: Any = [data] if isinstance(data, Record) else {} if data is None else data
+        self._key = key
+        self._keys = None if keys is None else _sliceable(keys, "keys")
+        default_name = default_vector_name(declared)
+        # The vector name of each column, and the vectors that are passed beside the data.
+        self._vector_names = {name: name for name in declared}
+        if default_name in declared:
+            self._vector_names.setdefault("vector", default_name)
+        self._vectors: dict[str, Any] = {}
+        self._is_explicit = vectors is not None
+        if vectors is not None:
+            self._vector_names.clear()
+            named = (
+                cast(Mapping[str, Any], vectors) if isinstance(vectors, Mapping) else {default_name: vectors}
+            )
+            for name, source in named.items():
+                if isinstance(source, str):
+                    self._vector_names[source] = name
+                else:
+                    self._vectors[name] = _sliceable(source, "vectors")
+        self.row_count: int | None = None
+        """Known after the first batch, except for streams."""
+
+    def batches(self) -> Iterator[Batch]:
+        data = self._data
+        kind: type[Any] = data.__class__
+        has_side_columns = self._keys is not None or bool(self._vectors)
+        if issubclass(kind, Mapping):
+            yield from self._table_batches(self._dict_columns(data))
+        elif any(hasattr(kind, name) for name in ("iloc", "get_column", "column_names")):
+            yield from self._table_batches(_frame_columns(data))
+        elif hasattr(kind, "__arrow_c_stream__"):
+            reader = optional_module("pyarrow").RecordBatchReader.from_stream(data)
+            first_row = 0
+            for frame in [reader.read_all()] if has_side_columns else reader:
+                parts = self._split(_frame_columns(frame), self._keys, self._vectors)
+                yield from self._column_batches(parts, first_row)
+                first_row += len(frame)
+        elif is_column(data) and not issubclass(kind, numpy.ndarray):
+            yield from pack(self._records(list(data) if has_side_columns else data), "data")
+        else:
+            raise invalid("data", f"must be rows or a table, got {kind.__name__}; pass a matrix as vectors=")
+
+    def _split(
+        self, fields: Mapping[str, Any], key: Any, vectors: dict[str, Any], row: int | None = None
+    ) -> _Parts:
+        payload = dict(fields)
+        if self._keys is None:
+            if self._key not in payload:
+                raise invalid("key", f"no column {self._key!r} in {list(fields)}; pass key= or keys=", row)
+            key = payload.pop("key") if self._key == "key" else payload[self._key]
+        vectors = dict(vectors)
+        for column, name in self._vector_names.items():
+            if column in payload and name not in vectors:
+                vectors[name] = payload.pop(column)
+            elif self._is_explicit:
+                raise invalid("vectors", f"no column {column!r} in {list(fields)}", row)
+        if self._vector_names and not vectors:
+            expected = list(self._vector_names)[-1]
+            advice = "pass the name of the column as vectors=, or vectors={} for records without vectors"
+            raise invalid("vectors", f"no column {expected!r} in {list(fields)}; {advice}", row)
+        return _Parts(key, vectors, payload)
+
+    def _records(self, rows: Iterable[Any]) -> Iterator[tuple[int | str, Any]]:
+        keys = None if self._keys is None else to_list(self._keys, "keys")
+        side_vectors = {name: _vector_rows(column, "vectors") for name, column in self._vectors.items()}
+        if isinstance(rows, Sized):
+            self.row_count = len(rows)
+            _check_lengths(_Parts(rows if keys is None else keys, side_vectors, {}), len(rows))
+        for row, item in enumerate(rows):
+            key = None if keys is None else keys[row]
+            vectors = {name: column[row] for name, column in side_vectors.items()}
+            record: dict[str, Any] = {}
+            if isinstance(item, Record):
+                parts = _Parts(item.key if keys is None else key, item.vectors | vectors, item.payload)
+                record.update(
+                    version=item.version, expires_at_ms=to_json(item.expires_at_ms, "expires_at_ms", row)
+                )
+            elif isinstance(item, Mapping):
+                parts = self._split(cast(Mapping[str, Any], item), key, vectors, row)
+            else:
+                raise invalid("data", f"must contain dicts or Records, got {show(item)}", row)
+            record["key"] = key_to_json(parts.key, "key", row)
+            record["vectors"] = vectors_to_json(parts.vectors, row)
+            record["payload"] = to_json(parts.payload, "payload", row)
+            yield record["key"], record
+
+    def _dict_columns(self, data: Mapping[str, Any]) -> dict[str, Any]:
+        if self._keys is None and self._key in data and not is_column(data[self._key]):
+            return {name: [value] for name, value in data.items()}
+        columns = {name: _sliceable(value, name) for name, value in data.items() if is_column(value)}
+        count = len(columns.get(self._key, ()) if self._keys is None else self._keys)
+        return {name: columns[name] if name in columns else [data[name]] * count for name in data}
+
+    def _table_batches(self, columns: dict[str, Any]) -> Iterator[Batch]:
+        parts = self._split(columns, self._keys, self._vectors)
+        self.row_count = len(parts.key)
+        return self._column_batches(parts, 0)
+
+    def _column_batches(self, table: _Parts, first_row: int) -> Iterator[Batch]:
+        count = len(table.key)
+        _check_lengths(table, count)
+        for start in range(0, count, BATCH_ROWS_MAX):
+            yield from _encode_columns(table, start, min(start + BATCH_ROWS_MAX, count), first_row)
+
+
+def _check_lengths(table: _Parts, count: int) -> None:
+    for name, column in table.vectors.items():
+        if getattr(column, "ndim", 0) == 1 and len(column) and numpy.asarray(column).dtype.kind in "fiu":
+            raise invalid(f"vectors.{name}", f"must have the shape ({count}, dims), got {column.shape}")
+    for prefix, columns in [
+        ("", {"keys": table.key}),
+        ("vectors.", table.vectors),
+        ("payload.", table.payload),
+    ]:
+        for name, column in columns.items():
+            if len(column) != count:
+                raise invalid(f"{prefix}{name}", f"must have {count} rows, got {len(column)}")
+
+
+def _encode_columns(table: _Parts, start: int, stop: int, first_row: int) -> Iterator[Batch]:
+    rows = range(first_row + start, first_row + stop)
+    keys = keys_to_json(_slice(table.key, start, stop), "key", rows.start)
+    vectors = {
+        name: _vector_column_to_json(_slice(column, start, stop), f"vectors.{name}", rows.start)
+        for name, column in table.vectors.items()
+    }
+    payload = {
+        name: column_to_json(to_list(_slice(column, start, stop), name), f"payload.{name}", rows.start)
+        for name, column in table.payload.items()
+    }
+    try:
+        encoded = serialize({"key": keys, "vectors": vectors, "payload": payload}, "data", rows.start)
+    except InvalidArgumentError:
+        # The halves narrow the error down to its row.
+        if len(rows) == 1:
+            raise
+    else:
+        if len(encoded) <= _BATCH_BYTES_MAX or len(rows) == 1:
+            yield Batch(rows, keys, msgspec.Raw(encoded))
+            return
+    middle = (start + stop) // 2
+    yield from _encode_columns(table, start, middle, first_row)
+    yield from _encode_columns(table, middle, stop, first_row)

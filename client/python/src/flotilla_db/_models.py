@@ -1,0 +1,206 @@
+"""Records, options and descriptions. `None` selects the default of the server."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal, TypeAlias
+
+from msgspec import Struct
+
+from ._values import Key, Vector
+
+Distance: TypeAlias = Literal["cosine", "dot", "euclidean", "manhattan", "hamming"]
+WriteMode: TypeAlias = Literal["upsert", "insert_only", "update_only", "if_version"]
+
+
+class Record(Struct, repr_omit_defaults=True):
+    """A record for `upsert`, or the result of a read."""
+
+    key: int | str
+    """Text that is a decimal integer, such as "42", is the same key as that integer, and returns as one."""
+    payload: dict[str, Any] = {}
+    vectors: dict[str, Any] = {}
+    """By name. Reads return `SparseVector` or float32 arrays of the shape (dims,) or (members, dims)."""
+    version: int = 0
+    """Changes with each write. The mode `if_version` compares it; 0 stands for a new record."""
+    expires_at_ms: int | None = None
+    """When the server deletes the record, in milliseconds since 1970."""
+
+
+class Hit(Record):
+    """A record that a search has found."""
+
+    score: float = 0.0
+    """Larger is better. Distances are negated."""
+    highlights: list[str] = []
+    """With `highlight`: the passages with the words found, best first. They are not escaped for HTML."""
+
+
+class Patch(Struct, frozen=True):
+    """Changes parts of one record. `set` and `unset` use dotted paths, and the vectors their names."""
+
+    key: Key
+    set: Mapping[str, Any] | None = None
+    unset: Sequence[str] | None = None
+    vectors: Mapping[str, Vector] | None = None
+    unset_vectors: Sequence[str] | None = None
+    if_version: int | None = None
+
+
+class Conflict(Struct):
+    """A record that a write left unchanged."""
+
+    key: int | str
+    version: int
+    """The stored version, or 0 if the record does not exist."""
+    reason: str
+    row: int | None
+    """The position in the input. `None` for a patch by filter."""
+
+
+class WriteResult(Struct, repr_omit_defaults=True):
+    """The numbers of records that a write has changed."""
+
+    written: int = 0
+    inserted: int = 0
+    """The written records with a new key."""
+    removed: int = 0
+    conflict_count: int = 0
+    conflicts: list[Conflict] = []
+    """For a patch by filter, only the first 1,000."""
+
+
+class Text(Struct, frozen=True):
+    """A full-text query, scored by BM25."""
+
+    query: str
+    field: str | None = None
+    """`search` uses the only text field of the collection by default."""
+    operator: Literal["any", "all"] | None = None
+    phrase: bool = False
+    prefix_last: bool = False
+    """The last word also matches the words that start with it."""
+    fuzzy_edits: int | None = None
+    """Words also match within this edit distance, 0 to 2."""
+
+
+class Fusion(Struct, frozen=True):
+    """How a hybrid search merges its hits: by rank (`rrf`), or by normalized scores (`weighted`)."""
+
+    kind: Literal["rrf", "weighted"] = "rrf"
+    vector_weight: float | None = None
+    text_weight: float | None = None
+    candidates: int | None = None
+    """The hits of each search to merge. Default: 100."""
+
+
+class Highlight(Struct, frozen=True, kw_only=True):
+    """Returns up to `fragments` passages of `length` characters, with marks around the words found."""
+
+    fragments: int = 1
+    length: int = 150
+    before: str = "<em>"
+    after: str = "</em>"
+    text: Text | None = None
+    """The words to mark, with their field. Default: those of the query."""
+
+
+class HnswParams(Struct, frozen=True, repr_omit_defaults=True):
+    """Each number overrides the preset: fast, balanced, high_recall or maximum_recall."""
+
+    preset: str | None = None
+    m: int | None = None
+    ef_construction: int | None = None
+    ef_search: int | None = None
+
+
+class LshParams(Struct, frozen=True):
+    """The numbers of hash functions that select a bucket (1 to 20) and rank its vectors (1 to 64)."""
+
+    coarse: int | None = None
+    fine: int | None = None
+
+
+class VectorParams(Struct, frozen=True, repr_omit_defaults=True):
+    """Declares a vector. The default is a dense float32 vector with the cosine distance."""
+
+    dims: int | None = None
+    """1 to 65,536. Sparse vectors have none."""
+    distance: Distance | None = None
+    kind: Literal["dense", "sparse", "multi"] | None = None
+    index: Literal["hnsw", "flat", "lsh"] | None = None
+    quantization: Literal["none", "scalar", "binary", "product"] | None = None
+    datatype: Literal["f32", "f16", "i8", "bit"] | None = None
+    hnsw: HnswParams | None = None
+    lsh: LshParams | None = None
+    idf: bool | None = None
+    """Weights a sparse query by the inverse document frequency."""
+    target_recall: float | None = None
+    """The share of the nearest records that searches return by default, above 0 and at most 1."""
+
+
+class CollectionSpec(Struct):
+    """The schema of a collection. See `Client.create_collection`."""
+
+    name: str
+    vectors: dict[str, VectorParams]
+    fields: dict[str, str]
+    languages: dict[str, str]
+    lenient_fields: list[str]
+    strict: bool
+    partitions: int
+    replication_factor: int
+    strategy: str
+    split_points: list[int | str]
+    shard_delimiter: str
+
+
+class CollectionInfo(Struct):
+    """The schema of a collection, and sums over the partitions that answered."""
+
+    spec: CollectionSpec
+    id: str
+    """Differs for each creation, also with the same name."""
+    replicas: int
+    replicas_unavailable: int
+    records: int
+    segments: int
+    disk_bytes: int
+    stored_bytes: int
+    unindexed_vectors: int
+    index_progress: float
+    """0 to 1. Searches also find the records without an index."""
+    vectors: dict[str, dict[str, Any]]
+    """The measured recall and the index sizes of each vector: the message `VectorStatus`."""
+    index_eta_ms: int | None = None
+
+
+class Stats(Struct):
+    """The result of `agg.stats`. Datetimes are text."""
+
+    count: int
+    sum: float | None = None
+    avg: float | str | None = None
+    min: float | str | None = None
+    max: float | str | None = None
+
+
+class Percentiles(Struct):
+    """One value for each percent, or none without numbers. A `relative_error` of 0 means exact."""
+
+    percents: list[float]
+    values: list[float]
+    relative_error: float
+
+
+class Cardinality(Struct):
+    """A number of distinct values. `relative_error` is the standard error; 0 means exact."""
+
+    value: int
+    relative_error: float
+
+
+class Bucket(Struct):
+    """A group of an aggregation, with its number of records and its nested results by name."""
+
+    value: Any
+    count: int
+    results: dict[str, Any]

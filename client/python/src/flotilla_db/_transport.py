@@ -1,0 +1,234 @@
+"""Sends encoded requests: failover between hosts, retries, and the state that `fork` must not share."""
+
+import os
+import random
+import time
+import weakref
+from collections.abc import AsyncGenerator, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from ._connection import Connection, seconds_until
+from ._errors import (
+    AccessDeniedError,
+    FlotillaError,
+    InvalidArgumentError,
+    NotFoundError,
+    OverloadedError,
+    invalid,
+)
+from ._hosts import Host, ReadPreference
+from ._local_server import LocalServer
+from ._runtime import Runtime
+
+_BACKOFF_S_MIN = 0.02
+_BACKOFF_S_MAX = 1.0
+_OVERLOAD_DELAY_MS_DEFAULT = 500
+# The client waits this much longer than the server, whose error names the cause of a timeout.
+_GRACE_S = 0.1
+# Independent of `random.seed` and of `fork`.
+_random = random.SystemRandom()
+
+
+@dataclass
+class Call:
+    method: str
+    body: bytes | Iterator[bytes]
+    timeout: float
+    # `None`: an attempt gets the whole timeout.
+    attempt_timeout: float | None
+    is_idempotent: bool
+    preference: ReadPreference
+    has_binary_vectors: bool = False
+    has_response_stream: bool = False
+    in_flight: tuple[Host, Connection] | None = None
+    # The number of attempts that reached a connection, and that the server has not rejected.
+    possible_effects: int = 0
+
+    def abandon(self) -> None:
+        if self.in_flight:
+            self.in_flight[1].close()
+            self.in_flight = None
+
+    def may_fail_over(self, error: FlotillaError) -> bool:
+        is_transient = error.code in ("unavailable", "deadline_exceeded") and error.reason != "QUORUM_LOST"
+        return is_transient and (self.is_idempotent or not self.possible_effects)
+
+    def may_wait(self, error: FlotillaError) -> bool:
+        is_quota = error.reason == "TENANT_LIMIT" and error.metadata.get("limit") != "max_requests_per_minute"
+        return isinstance(error, OverloadedError) and self.is_idempotent and not is_quota
+
+
+class Transport:
+    def __init__(
+        self,
+        runtime: Runtime,
+        hosts: list[Host],
+        api_key: str | None = None,
+        server: LocalServer | None = None,
+    ) -> None:
+        if api_key and not (api_key.isascii() and api_key.isprintable()):
+            raise invalid("api_key", "must contain only printable ASCII characters, without a line break")
+        self.runtime = runtime
+        self.hosts = hosts
+        self._authorization = f"authorization: Bearer {api_key}\r\n" if api_key else ""
+        self._server = server
+        self._free_request_ids: list[dict[str, int]] = []
+        self._is_closed = False
+        _transports.add(self)
+
+    def reserve_request_id(self) -> dict[str, int]:
+        """Writes with one client id must not overtake each other, so each running write has its own."""
+        try:
+            last = self._free_request_ids.pop()
+        except IndexError:
+            return {"client": _random.randrange(1, 2**64), "serial": 1}
+        return {**last, "serial": last["serial"] + 1}
+
+    def release_request_id(self, request_id: dict[str, int]) -> None:
+        self._free_request_ids.append(request_id)
+
+    def _order(self, call: Call) -> list[Host]:
+        if len(self.hosts) == 1:
+            return self.hosts
+        first = call.in_flight and call.in_flight[0]
+        return sorted(self.hosts, key=lambda host: (host is not first, host.rank(call.preference)))
+
+    def _attempt_timeout(self, call: Call, remaining: float) -> float:
+        if call.attempt_timeout is None:
+            return remaining
+        return min(call.attempt_timeout, remaining / 2 if len(self.hosts) > 1 else remaining)
+
+    def _head(self, call: Call, host: Host, timeout: float) -> bytes:
+        parameters = ["vectors=base64"] if call.has_binary_vectors else []
+        if isinstance(call.body, bytes):
+            content = f"content-type: application/json\r\ncontent-length: {len(call.body)}"
+            if not call.has_response_stream:
+                parameters.append(f"timeout_ms={max(round(timeout * 1000), 1)}")
+        else:
+            content = "content-type: application/x-ndjson\r\ntransfer-encoding: chunked"
+        target = f"/v1/{call.method}?{'&'.join(parameters)}".removesuffix("?")
+        headers = f"host: {host.address.authority}\r\n{self._authorization}{content}"
+        return f"POST {target} HTTP/1.1\r\n{headers}\r\n\r\n".encode()
+
+    async def _send(self, call: Call, host: Host, timeout: float) -> Connection:
+        if self._is_closed:
+            raise InvalidArgumentError("the client is closed")
+        connection = await host.acquire(self.runtime, timeout)
+        call.in_flight = host, connection
+        call.possible_effects += 1
+        head = self._head(call, host, timeout)
+        if isinstance(call.body, bytes):
+            await connection.send(head + call.body, timeout)
+        elif await connection.send(head, timeout):
+            # If the iterator raises, the stream gets no end, and the server discards a replacement.
+            for message in call.body:
+                if not await connection.send_chunk(message + b"\n", timeout):
+                    return connection
+            await connection.send_chunk(b"", timeout)
+        return connection
+
+    async def begin(self, call: Call) -> None:
+        """Sends the first attempt of an idempotent call ahead of `finish`, which handles all failures."""
+        host = self._order(call)[0]
+        try:
+            await self._send(call, host, self._attempt_timeout(call, call.timeout))
+        except FlotillaError:
+            host.record_failure()
+            call.abandon()
+
+    async def _attempt(self, call: Call, host: Host, timeout: float) -> dict[str, Any]:
+        started = time.monotonic()
+        try:
+            connection = call.in_flight[1] if call.in_flight else await self._send(call, host, timeout)
+            if call.has_response_stream:
+                return {}
+            if not isinstance(call.body, bytes):
+                started = time.monotonic()
+            response = await connection.read_response(started + timeout + _GRACE_S)
+        except BaseException as error:
+            if call.in_flight and isinstance(error, InvalidArgumentError | NotFoundError | AccessDeniedError):
+                call.possible_effects -= 1
+            # Also after Ctrl-C or a cancellation: a late response must not reach the next call.
+            call.abandon()
+            raise
+        call.in_flight = None
+        host.record_success(time.monotonic() - started)
+        host.release(connection)
+        return response
+
+    async def _try_hosts(self, call: Call, deadline: float) -> dict[str, Any]:
+        hosts = self._order(call)
+        for host in hosts:
+            try:
+                return await self._attempt(call, host, self._attempt_timeout(call, seconds_until(deadline)))
+            except FlotillaError as error:
+                if not call.may_fail_over(error):
+                    raise
+                host.record_failure()
+                if host is hosts[-1] or time.monotonic() >= deadline:
+                    raise
+        raise AssertionError("a transport has at least one host")
+
+    async def finish(self, call: Call) -> dict[str, Any]:
+        """Returns the response. Retries with backoff until the timeout of the call, which starts now."""
+        deadline = time.monotonic() + call.timeout
+        backoff = _BACKOFF_S_MIN
+        while True:
+            try:
+                return await self._try_hosts(call, deadline)
+            except FlotillaError as error:
+                if self._server and error.code == "unavailable":
+                    self._server.check_running()
+                if call.may_wait(error):
+                    delay = (error.retry_after_ms or _OVERLOAD_DELAY_MS_DEFAULT) / 1000
+                elif call.is_idempotent and call.may_fail_over(error):
+                    delay = max(_random.uniform(backoff / 2, backoff), (error.retry_after_ms or 0) / 1000)
+                else:
+                    raise
+                if time.monotonic() + delay >= deadline:
+                    raise
+            await self.runtime.sleep(delay)
+            backoff = min(backoff * 2, _BACKOFF_S_MAX)
+
+    async def stream(self, call: Call) -> AsyncGenerator[dict[str, Any], None]:
+        await self.finish(call)
+        assert call.in_flight
+        _, connection = call.in_flight
+        try:
+            while True:
+                deadline = None if call.method == "cluster/watch" else time.monotonic() + call.timeout
+                message = await connection.read_line(deadline)
+                if message is None:
+                    return
+                yield message
+        finally:
+            call.abandon()
+
+    async def close(self) -> None:
+        self._is_closed = True
+        for host in self.hosts:
+            host.close()
+        if self._server:
+            await self.runtime.run_blocking(self._server.close)
+
+    def reset_after_fork(self) -> None:
+        # With the parent's request ids, the server would reject the child's writes.
+        self._free_request_ids = []
+        for host in self.hosts:
+            _inherited_connections.extend(host.idle)
+            host.idle = []
+
+
+_transports: "weakref.WeakSet[Transport]" = weakref.WeakSet()
+# A child never closes these: asyncio would remove them from the selector that it shares with the parent.
+_inherited_connections: list[Connection] = []
+
+
+def _reset_after_fork() -> None:
+    for transport in _transports:
+        transport.reset_after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_after_fork)

@@ -1,0 +1,226 @@
+"""Converts Python values to the JSON of the API, and rejects those that JSON would change."""
+
+import binascii
+import datetime
+import decimal
+import enum
+import math
+import pathlib
+import reprlib
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Protocol, TypeAlias, cast
+
+import msgspec
+import numpy
+from numpy.typing import NDArray
+
+from ._errors import invalid
+
+
+class SupportsArray(Protocol):
+    def __array__(self) -> NDArray[Any]: ...
+
+
+class SparseVector(msgspec.Struct, frozen=True):
+    """One value for each index. Indices are distinct, and below 2^32."""
+
+    indices: Sequence[int] | SupportsArray
+    values: Sequence[float] | SupportsArray
+
+
+Key: TypeAlias = int | str | uuid.UUID | numpy.integer[Any]
+Vector: TypeAlias = Sequence[float] | Sequence[Sequence[float]] | SupportsArray | SparseVector
+
+_UNCHANGED = frozenset({str, bool, type(None), msgspec.Raw, datetime.datetime, datetime.date, uuid.UUID})
+_INTEGERS = range(-(2**63), 2**64)
+_FLOAT32_MAX = numpy.finfo(numpy.float32).max
+
+
+class Expression:
+    """A part of a request, made by `F`, `agg` or `stage`."""
+
+    def __init__(self, message: Mapping[str, Any]) -> None:
+        self.message = message
+        """The form of the HTTP API."""
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({encode(self.message).decode()})"
+
+
+def show(value: object) -> str:
+    return f"{reprlib.repr(value)} ({type(value).__name__})"
+
+
+def present(**fields: Any) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def to_list(values: Any, field: str) -> list[Any]:
+    """Accepts iterables and the columns of NumPy, pandas, polars and Arrow."""
+    if isinstance(values, numpy.ndarray):
+        array = cast(NDArray[Any], values)
+        # `tolist` would turn nanoseconds into integers.
+        return list(array) if array.dtype.kind in "Mm" else array.tolist()
+    if hasattr(values, "notna"):
+        return values.astype(object).where(values.notna(), None).tolist()
+    for method in ("to_pylist", "to_list"):
+        if hasattr(values, method):
+            return getattr(values, method)()
+    if not is_column(values):
+        raise invalid(field, f"must be a list, got {show(values)}")
+    return list(values)
+
+
+def is_column(value: object) -> bool:
+    return isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping)
+
+
+def to_json(value: Any, field: str, row: int | None = None) -> Any:
+    kind: type[Any] = value.__class__
+    if kind in _UNCHANGED:
+        return value
+    if kind is int:
+        if value not in _INTEGERS:
+            raise invalid(field, f"must be an integer from -2^63 to 2^64 - 1, got {value}", row)
+        return value
+    if kind is float:
+        if not math.isfinite(value):
+            raise invalid(field, f"must be a finite number or None, got {value}", row)
+        return value
+    if kind is list:
+        return [to_json(item, field, row) for item in value]
+    if kind is dict:
+        converted: dict[str, Any] = {}
+        for name, item in value.items():
+            if not isinstance(name, str):
+                raise invalid(field, f"names must be text, got {show(name)}", row)
+            converted[str(name)] = to_json(item, f"{field}.{name}" if field else name, row)
+        return converted
+    return to_json(_to_builtin(value, field, row), field, row)
+
+
+def _to_builtin(value: Any, field: str, row: int | None) -> Any:
+    kind: type[Any] = value.__class__
+    if issubclass(kind, Expression):
+        return value.message
+    if issubclass(kind, msgspec.Struct):
+        return present(**msgspec.structs.asdict(value))
+    if issubclass(kind, enum.Enum):
+        return value.value
+    if issubclass(kind, Mapping):
+        return dict(value)
+    if issubclass(kind, list | tuple | set | frozenset | range | numpy.ndarray):
+        return to_list(value, field)
+    if issubclass(kind, str | pathlib.PurePath):
+        return str(value)
+    if issubclass(kind, numpy.datetime64):
+        return None if numpy.isnat(value) else str(value)
+    if issubclass(kind, datetime.date | datetime.time):
+        # Only `pandas.NaT` differs from itself.
+        return value.isoformat() if value == value else None
+    if issubclass(kind, numpy.floating):
+        return float(value)
+    if issubclass(kind, numpy.generic) and value.dtype.kind in "biu":
+        return value.item()
+    if issubclass(kind, decimal.Decimal) and value.is_finite():
+        if value.as_tuple().exponent >= 0:
+            return int(value)
+        if decimal.Decimal(repr(float(value))) != value:
+            raise invalid(field, f"a float would round {value}; convert it to text or to a float", row)
+        return float(value)
+    raise invalid(
+        field, f"must be text, a number, a boolean, a date, a list or a dict, got {show(value)}", row
+    )
+
+
+def column_to_json(values: list[Any], field: str, first_row: int) -> list[Any]:
+    """Like `to_json` for each value, but returns valid columns of texts or numbers without a copy."""
+    kinds: set[Any] = set(map(type, values))
+    kinds.discard(type(None))
+    if kinds <= _UNCHANGED:
+        return values
+    # NaN fails the comparison.
+    if kinds <= {int, float} and all(abs(value) < 2**63 for value in values if value):
+        return values
+    return [to_json(value, field, row) for row, value in enumerate(values, first_row)]
+
+
+def key_to_json(key: Any, field: str, row: int | None = None) -> int | str:
+    kind: type[Any] = key.__class__
+    if issubclass(kind, str | uuid.UUID):
+        return str(key)
+    if issubclass(kind, int | numpy.integer) and kind is not bool and 0 <= int(key) < 2**64:
+        return int(key)
+    raise invalid(field, f"must be text, a UUID or an integer from 0 to 2^64 - 1, got {show(key)}", row)
+
+
+def keys_to_json(keys: Any, field: str = "keys", first_row: int = 0) -> list[int | str]:
+    values = to_list(keys, field)
+    kinds: set[Any] = set(map(type, values))
+    if kinds == {str} or (kinds == {int} and min(values) >= 0 and max(values) < 2**64):
+        return values
+    return [key_to_json(key, field, row) for row, key in enumerate(values, first_row)]
+
+
+def fits_float32(array: NDArray[Any]) -> bool:
+    if array.dtype.kind not in "fiub":
+        return False
+    # NaN fails both comparisons.
+    return not array.size or bool(array.max() <= _FLOAT32_MAX and array.min() >= -_FLOAT32_MAX)
+
+
+def to_base64(array: NDArray[Any]) -> msgspec.Raw:
+    return msgspec.Raw(msgspec.json.encode(numpy.ascontiguousarray(array, dtype="<f4").data))
+
+
+def vector_to_json(vector: Any, field: str, row: int | None = None) -> Any:
+    if vector is None:
+        return None
+    kind: type[Any] = vector.__class__
+    if issubclass(kind, SparseVector | dict):
+        return _sparse_to_json(to_json(vector, field, row), field, row)
+    try:
+        array: NDArray[Any] = numpy.asarray(vector)
+        if array.dtype == object:
+            array = numpy.asarray(array.tolist())
+    except ValueError:
+        raise invalid(field, "the vectors of a multivector must have the same length", row) from None
+    if array.dtype.kind not in "fiub":
+        raise invalid(field, f"must contain real numbers, got dtype {array.dtype}: {show(vector)}", row)
+    if array.ndim not in (1, 2):
+        raise invalid(field, f"must have the shape (dims,) or (members, dims), got {array.shape}", row)
+    if not fits_float32(array):
+        index = int(numpy.argmin(numpy.abs(array) <= _FLOAT32_MAX))
+        raise invalid(field, f"component {index} must be a finite 32-bit float, got {array.flat[index]}", row)
+    return (
+        to_base64(array)
+        if array.ndim == 1
+        else msgspec.Raw(msgspec.json.encode(array.astype(float).tolist()))
+    )
+
+
+def _sparse_to_json(vector: dict[str, Any], field: str, row: int | None) -> dict[str, Any]:
+    if vector.keys() != {"indices", "values"} or len(vector["indices"]) != len(vector["values"]):
+        raise invalid(field, f"must have `indices` and `values` of the same length, got {show(vector)}", row)
+    order = sorted(range(len(vector["indices"])), key=vector["indices"].__getitem__)
+    return {name: [values[position] for position in order] for name, values in vector.items()}
+
+
+def vector_from_json(vector: Any) -> NDArray[numpy.float32] | SparseVector:
+    if isinstance(vector, str):
+        return numpy.frombuffer(bytearray(binascii.a2b_base64(vector)), dtype="<f4")
+    if "indices" in vector:
+        return SparseVector(vector["indices"], vector["values"])
+    return numpy.array(vector, dtype=numpy.float32)
+
+
+def serialize(converted: Any, field: str, row: int | None = None) -> bytes:
+    try:
+        return msgspec.json.encode(converted)
+    except UnicodeEncodeError as error:
+        raise invalid(field, f"text must be valid Unicode, got {show(error.object)}", row) from None
+
+
+def encode(message: Mapping[str, Any]) -> bytes:
+    return serialize(to_json(message, ""), "request")
