@@ -1,7 +1,9 @@
 //! The [`Client`] type: its connections, options and retries.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
@@ -17,7 +19,8 @@ use flotilla_proto::v1::search_client::SearchClient;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
 use futures::future::Either;
-use futures::{Stream, TryStreamExt as _};
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -295,8 +298,24 @@ impl Client {
         let mut request = Request::new(message);
         request.set_timeout(self.options.timeout);
         let (metadata, extensions, message) = request.into_parts();
-        let call = self.call_first_reachable(|channel| {
+        let call = self.call_first_reachable(ReadPreference::Master, |channel| {
             send(channel, Request::from_parts(metadata.clone(), extensions.clone(), message.clone()))
+        });
+        Ok(call.await?.into_inner())
+    }
+
+    /// Sends a stream of messages to the first reachable host.
+    pub(crate) async fn call_with_stream<M: 'static, T, F>(
+        &self,
+        messages: impl Stream<Item = M> + Send + 'static,
+        send: impl Fn(AuthenticatedChannel, MessageStream<M>) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        let messages = Arc::new(Mutex::new(messages.boxed()));
+        let call = self.call_first_reachable(ReadPreference::Master, |channel| {
+            send(channel, MessageStream(messages.clone()))
         });
         Ok(call.await?.into_inner())
     }
@@ -304,12 +323,13 @@ impl Client {
     /// Starts a call, usually a stream, at the first reachable host.
     pub(crate) async fn call_first_reachable<T, F>(
         &self,
+        preference: ReadPreference,
         send: impl Fn(AuthenticatedChannel) -> F,
     ) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, Status>>,
     {
-        let order = self.channels.order(ReadPreference::Master);
+        let order = self.channels.order(preference);
         for host in &order {
             match self.with_trace(send(self.channels.channel(*host))).await {
                 Err(status) if is_not_sent(&status) && Some(host) != order.last() => {
@@ -450,7 +470,7 @@ impl Client {
         &self,
         after_epoch: u64,
     ) -> Result<impl Stream<Item = Result<PlacementMap>> + Send + 'static + use<>> {
-        let call = self.call_first_reachable(|channel| async move {
+        let call = self.call_first_reachable(ReadPreference::Master, |channel| async move {
             Client::cluster(channel).watch(v1::WatchRequest { after_epoch }).await
         });
         let maps = call.await?.into_inner();
@@ -463,6 +483,17 @@ impl Client {
     pub async fn health(&self) -> Result<bool> {
         let response = self.call_once(HealthCheckRequest::default(), rpc!(HealthClient::new, check)).await?;
         Ok(response.status() == ServingStatus::Serving)
+    }
+}
+
+/// The messages of a call, shared by its attempts. An attempt without a connection reads none, so the next host receives all.
+pub(crate) struct MessageStream<M>(Arc<Mutex<BoxStream<'static, M>>>);
+
+impl<M> Stream for MessageStream<M> {
+    type Item = M;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<M>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
     }
 }
 

@@ -1,14 +1,11 @@
 //! Record operations: upsert, get, delete, scan and count.
 
-use std::sync::PoisonError;
-
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::{filter_to_wire, key_to_wire, record_from_wire};
 use flotilla_proto::v1;
 use flotilla_proto::v1::delete_request::Target;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use tonic::Status;
 
 use crate::client::rpc;
 use crate::write::{Conflict, take_warnings, upsert_request};
@@ -302,17 +299,8 @@ impl Client {
             id.serial += 1;
             upsert_request(&collection_name, &records, id)
         });
-        // The batches can be consumed only once, so only one host can receive them.
-        let messages = std::sync::Mutex::new(Some(messages));
-        let call = self.call_first_reachable(|channel| {
-            let messages = messages.lock().unwrap_or_else(PoisonError::into_inner).take();
-            async move {
-                let messages = messages
-                    .ok_or_else(|| Status::unavailable("no server responded; send the batches again"))?;
-                Client::encoded_records(channel).upsert_stream(messages).await
-            }
-        });
-        let mut response = call.await?.into_inner();
+        let mut response =
+            self.call_with_stream(messages, rpc!(Client::encoded_records, upsert_stream)).await?;
         let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(UpsertResult {
@@ -424,8 +412,8 @@ impl Client {
         collection: &str,
         scan: Scan,
     ) -> Result<impl Stream<Item = Result<ScanPage>> + Send + 'static + use<>> {
-        let (message, _) = scan.into_request(self, collection);
-        let call = self.call_first_reachable(|channel| {
+        let (message, preference) = scan.into_request(self, collection);
+        let call = self.call_first_reachable(preference, |channel| {
             let message = message.clone();
             async move { Client::records(channel).scan_stream(message).await }
         });

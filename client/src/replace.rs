@@ -1,14 +1,12 @@
 //! Atomic replacement of all records that match a filter.
 
-use std::sync::PoisonError;
-
 use flotilla_model::filter::Filter;
 use flotilla_model::record::Record;
 use flotilla_proto::convert::{filter_to_wire, record_to_encoded};
 use flotilla_proto::{passed, v1};
 use futures::{Stream, StreamExt as _, stream};
-use tonic::Status;
 
+use crate::client::rpc;
 use crate::write::take_warnings;
 use crate::{Client, Result, Tokens, request_id};
 
@@ -59,17 +57,7 @@ impl Client {
             let records = records.iter().map(|record| record_to_encoded(record).into()).collect();
             passed::ReplaceRequest { records, ..Default::default() }
         }));
-        // The batches can be consumed only once, so only one host can receive them.
-        let messages = std::sync::Mutex::new(Some(messages));
-        let call = self.call_first_reachable(|channel| {
-            let messages = messages.lock().unwrap_or_else(PoisonError::into_inner).take();
-            async move {
-                let messages =
-                    messages.ok_or_else(|| Status::unavailable("no server responded; send the set again"))?;
-                Client::encoded_records(channel).replace(messages).await
-            }
-        });
-        let mut response = call.await?.into_inner();
+        let mut response = self.call_with_stream(messages, rpc!(Client::encoded_records, replace)).await?;
         let warnings = take_warnings(&mut response.coverage);
         let tokens = self.finish_write(collection, response.coverage);
         Ok(ReplaceResult {
