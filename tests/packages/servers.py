@@ -1,0 +1,124 @@
+"""Starts real servers and clusters in temporary folders."""
+
+import os
+import random
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import requests
+
+ROOT = Path(__file__).resolve().parents[2]
+BINARY = Path(os.environ.get("FLOTILLA_BIN", ROOT / "target/debug/flotilla"))
+TIMEOUT_S = 90
+
+# Outgoing connections use higher ports, so they cannot occupy the port of a server that has not started yet.
+_unused_ports = iter(random.SystemRandom().sample(range(20_000, 32_000), 12_000))
+
+
+def free_port():
+    for port in _unused_ports:
+        with socket.socket() as listener, suppress(OSError):
+            listener.bind(("127.0.0.1", port))
+            return port
+    raise OSError("no free port")
+
+
+def wait_until(condition, description):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"timeout while waiting until {description}"
+        time.sleep(0.02)
+
+
+class Server:
+    """A process of `flotilla up`, `node` or `router`. It runs within a `with` block."""
+
+    def __init__(self, arguments, settings=None, api_key=None):
+        self.port = free_port()
+        self.address = f"127.0.0.1:{self.port}"
+        self.url = f"http://{self.address}"
+        self._command = [BINARY, *arguments, f"--port={self.port}"]
+        self._settings = settings or {}
+        self._headers = {"authorization": f"Bearer {api_key}"} if api_key else {}
+
+    def __enter__(self):
+        self._folder = tempfile.TemporaryDirectory(prefix="flotilla-packages-")
+        self._log = Path(self._folder.name, "server.log")
+        self.start()
+        return self
+
+    def __exit__(self, *_):
+        self.kill()
+        log = self._log.read_text()
+        self._folder.cleanup()
+        assert "panicked" not in log, log
+
+    def start(self):
+        with self._log.open("w") as log:
+            self._process = subprocess.Popen(
+                self._command,
+                cwd=self._folder.name,
+                env=self._settings,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+
+    def kill(self):
+        self._process.kill()
+        self._process.wait()
+
+    def is_ready(self):
+        assert self._process.poll() is None, f"the server has ended:\n{self._log.read_text()}"
+        try:
+            return requests.get(f"{self.url}/readyz", timeout=TIMEOUT_S).ok
+        except requests.ConnectionError:
+            return False
+
+    def call(self, method, request=None):
+        """Calls `service/method` without any of the clients under test."""
+        url = f"{self.url}/v1/{method}"
+        response = requests.post(url, json=request or {}, headers=self._headers, timeout=TIMEOUT_S)
+        assert response.ok, f"{method}: {response.text}"
+        return response.json()
+
+
+@contextmanager
+def single_server(settings=None, api_key=None):
+    with Server(["up", "--data=data"], settings, api_key) as server:
+        wait_until(server.is_ready, "the server is ready")
+        yield server
+
+
+@dataclass
+class Cluster:
+    nodes: list[Server]
+    routers: list[Server]
+
+
+@contextmanager
+def started_cluster():
+    """Runs three nodes and two routers."""
+    peer_ports = [free_port() for _ in range(3)]
+    with ExitStack() as stack:
+        nodes = []
+        for port in peer_ports:
+            arguments = ["node", "--data=data", f"--peer-port={port}"]
+            arguments += [f"--seed=127.0.0.1:{other}" for other in peer_ports if other != port]
+            if not nodes:
+                arguments.append("--bootstrap")
+            nodes.append(stack.enter_context(Server(arguments)))
+        wait_until(lambda: all(node.is_ready() for node in nodes), "the nodes are ready")
+        arguments = ["router", *(f"--node={node.address}" for node in nodes)]
+        routers = [stack.enter_context(Server(arguments)) for _ in range(2)]
+        wait_until(lambda: all(router.is_ready() for router in routers), "the routers are ready")
+        wait_until(
+            lambda: len(routers[0].call("cluster/describe")["placement"]["meta"]) == len(nodes),
+            "all nodes vote in the meta group",
+        )
+        yield Cluster(nodes, routers)
