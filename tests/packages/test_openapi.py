@@ -1,0 +1,104 @@
+"""Lets schemathesis derive valid and invalid requests from `/v1/openapi.json`, and check the responses."""
+
+import json
+from contextlib import suppress
+
+import hypothesis
+import pytest
+import schemathesis
+from hypothesis import strategies
+from hypothesis.configuration import set_hypothesis_home_dir
+from schemathesis.checks import not_a_server_error
+from schemathesis.specs.openapi.checks import (
+    content_type_conformance,
+    response_schema_conformance,
+    status_code_conformance,
+)
+
+from cases import SUCCESSFUL_STEPS, create_collection, substitute
+from proxies import REQUEST_TYPES
+from servers import ROOT, TIMEOUT_S, single_server
+
+CHECKS = [not_a_server_error, status_code_conformance, content_type_conformance, response_schema_conformance]
+JSON_LINES = "application/x-ndjson"
+COLLECTION = "vms"
+# schemathesis reads each response to its end, and this stream has none.
+ENDLESS = {"cluster/watch"}
+
+set_hypothesis_home_dir(ROOT / "target/packages/hypothesis")
+
+
+@schemathesis.serializer(JSON_LINES)
+def stream_of_one_message(_context, message):
+    return message if isinstance(message, bytes) else json.dumps(message).encode() + b"\n"
+
+
+@schemathesis.deserializer(JSON_LINES)
+def first_message(_context, response):
+    return json.loads(response.content.splitlines()[0])
+
+
+@pytest.fixture(scope="module")
+def schema(server):
+    return schemathesis.openapi.from_url(f"{server.url}/v1/openapi.json")
+
+
+@pytest.fixture
+def target():
+    """A server for one method, because the requests can delete its collection or drain its node."""
+    with single_server({"FLOTILLA_STORAGE_SYNC": "false"}) as server:
+        create_collection(server, COLLECTION)
+        yield server
+
+
+def working_requests(method):
+    """Returns the requests of the shared cases that need no result of an earlier step."""
+    requests = []
+    for step in SUCCESSFUL_STEPS:
+        if step["call"] == method:
+            with suppress(KeyError):
+                request = substitute(step.get("with", {}), {"$vms": COLLECTION})
+                requests.append(request[0] if isinstance(request, list) else request)
+    return requests or [{}]
+
+
+def test_description_is_valid_and_contains_each_rpc(schema):
+    schema.validate()
+    assert set(schema.raw_schema["paths"]) == {f"/v1/{method}" for method in REQUEST_TYPES}
+
+
+@pytest.mark.parametrize("method", sorted(set(REQUEST_TYPES) - ENDLESS))
+def test_responses_conform(method, schema, target, pytestconfig):
+    operation = schema[f"/v1/{method}"]["POST"]
+    requests = working_requests(method)
+
+    def check(case):
+        response = case.call(base_url=target.url, timeout=TIMEOUT_S)
+        # A generated timeout can be too short for any call.
+        is_timeout = response.status_code in (503, 504) and "timeout_ms" in case.query
+        case.validate_response(
+            response, checks=CHECKS, excluded_checks=[not_a_server_error] if is_timeout else []
+        )
+
+    @hypothesis.seed(pytestconfig.getoption("--seed"))
+    @hypothesis.settings(
+        max_examples=100 if pytestconfig.getoption("--long") else 6,
+        phases=[hypothesis.Phase.generate],
+        database=None,
+        deadline=None,
+        suppress_health_check=list(hypothesis.HealthCheck),
+    )
+    @hypothesis.given(
+        strategies.one_of([operation.as_strategy(mode) for mode in schemathesis.GenerationMode]),
+        strategies.sampled_from(requests),
+    )
+    def check_generated(case, request):
+        check(case)
+        # Most generated requests fail early. One generated field in a working request reaches more code.
+        if isinstance(case.body, dict):
+            for name, value in case.body.items():
+                check(operation.Case(body=request | {name: value}))
+
+    for request in requests:
+        check(operation.Case(body=request))
+    check_generated()
