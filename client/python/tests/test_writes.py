@@ -49,7 +49,9 @@ def test_each_form_stores_the_same_records(items, form):
 def test_rejected_row_is_named_with_the_written_rows(items, form, vector):
     data = columns()
     data["vector"][1300] = vector
-    with pytest.raises(InvalidArgumentError, match="row 1300: vectors.default.*rows written: 0 to") as caught:
+    with pytest.raises(
+        InvalidArgumentError, match=r"row 1300: vectors\.default.*rows written: 0 to"
+    ) as caught:
         items.upsert(FORMS[form](data))
     error = pickle.loads(pickle.dumps(caught.value))
     assert (error.row, error.uncertain) == (1300, [])
@@ -89,6 +91,7 @@ def test_matrix_beside_the_data(items, matrix, data):
         ({"keys": [1, -1]}, "row 1: key: .* -1"),
         ({"keys": [1, ""]}, "row 1: key"),
         ({"keys": "ab"}, "keys: must be a list"),
+        ({"data": [Record(1), Record(2, {}, [1, 2])]}, "row 1: vectors: .* by name"),
         ({"data": MATRIX}, "pass a matrix as vectors="),
         ({"data": {"n": [1, "x"]}}, "row 1: payload.n"),
         ({"data": {"a": [1.0, float("nan")]}}, "row 1: payload.a: .* nan"),
@@ -128,6 +131,12 @@ def test_mixed_columns_and_reserved_names_keep_their_values(items):
     items.upsert([Record(1, {"key": 1}), Record(2, {"key": "1"})])
     with pytest.warns(FlotillaWarning, match="several types"):
         assert items.scan().to_arrow().to_pydict() == {"key": [1, 2], "payload.key": ["1", '"1"']}
+
+
+def test_arrow_map_is_a_dict(items):
+    labels = pyarrow.array([{"a": 1}], pyarrow.map_(pyarrow.string(), pyarrow.int8()))
+    items.upsert(pyarrow.table({"key": [1], "labels": labels}), vectors={})
+    assert items.count(F.labels.a == 1) == 1
 
 
 def test_datetimes_of_all_libraries_are_equal(create):

@@ -48,6 +48,7 @@ def locate_row(error: FlotillaError, first_row: int) -> None:
     """Replaces the server's position within a request by the row of the input."""
     if error.row is None and error.field and (match := _ROW_PATH.search(error.field)):
         field = error.field[match.end() :] or error.field.partition("[")[0]
+        field = re.sub(r"^vectors\[(.*?)\]", r"vectors.\1", field)
         error.message = error.message.replace(error.field, field, 1)
         error.field = field
         error.row = first_row + int(match[1])

@@ -80,6 +80,9 @@ def vectors_to_json(vectors: Mapping[str, Any], row: int) -> dict[str, Any]:
 
 
 def _slice(column: Any, start: int, stop: int) -> Any:
+    if hasattr(column.__class__, "n_chunks"):
+        # Early versions of polars ignore the offset of a slice when they convert lists to NumPy.
+        return column.gather(numpy.arange(start, stop))
     return getattr(column, "iloc", column)[start:stop]
 
 
@@ -213,6 +216,8 @@ class Input:
             vectors = {name: column[row] for name, column in side_vectors.items()}
             record: dict[str, Any] = {}
             if isinstance(item, Record):
+                if is_column(item.vectors):
+                    raise invalid("vectors", "a Record has them by name, such as {'default': vector}", row)
                 parts = _Parts(item.key if keys is None else key, item.vectors | vectors, item.payload)
                 record.update(
                     version=item.version, expires_at_ms=to_json(item.expires_at_ms, "expires_at_ms", row)

@@ -63,7 +63,7 @@ class LocalServer:
         try:
             line = self._output.readline()
             if not line:
-                reason = process.stderr.read().decode(errors="replace").strip().removeprefix("error: ")
+                reason = process.stderr.read().decode(errors="replace").strip().removeprefix("flotilla: ")
                 raise UnavailableError(f"cannot open {self._folder}: {reason}", field="folder")
         except BaseException:
             process.kill()

@@ -105,6 +105,9 @@ class Scan:
         """Yields lists of 1 to `page_size` records."""
         return iterate(self._inner.pages())
 
+    def __repr__(self) -> str:
+        return "<Scan: iterate over it, or call to_list() or to_pandas()>"
+
     def __iter__(self) -> Iterator[Record]:
         for page in self.pages():
             yield from page

@@ -6,7 +6,7 @@ import time
 import weakref
 from collections.abc import AsyncGenerator, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NoReturn
 
 from ._connection import Connection, seconds_until
 from ._errors import (
@@ -24,6 +24,8 @@ from ._runtime import Runtime
 _BACKOFF_S_MIN = 0.02
 _BACKOFF_S_MAX = 1.0
 _OVERLOAD_DELAY_MS_DEFAULT = 500
+# The tenant limits that waiting does not resolve.
+_QUOTAS = ("max_collections", "max_vectors_per_collection", "max_storage_bytes")
 # The client waits this much longer than the server, whose error names the cause of a timeout.
 _GRACE_S = 0.1
 # Independent of `random.seed` and of `fork`.
@@ -55,7 +57,7 @@ class Call:
         return is_transient and (self.is_idempotent or not self.possible_effects)
 
     def may_wait(self, error: FlotillaError) -> bool:
-        is_quota = error.reason == "TENANT_LIMIT" and error.metadata.get("limit") != "max_requests_per_minute"
+        is_quota = error.metadata.get("limit") in _QUOTAS
         return isinstance(error, OverloadedError) and self.is_idempotent and not is_quota
 
 
@@ -76,6 +78,9 @@ class Transport:
         self._free_request_ids: list[dict[str, int]] = []
         self._is_closed = False
         _transports.add(self)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a client cannot be pickled; call open() or connect() in each process")
 
     def reserve_request_id(self) -> dict[str, int]:
         """Writes with one client id must not overtake each other, so each running write has its own."""

@@ -64,16 +64,18 @@ def to_list(values: Any, field: str) -> list[Any]:
         return list(array) if array.dtype.kind in "Mm" else array.tolist()
     if hasattr(values, "notna"):
         return values.astype(object).where(values.notna(), None).tolist()
-    for method in ("to_pylist", "to_list"):
-        if hasattr(values, method):
-            return getattr(values, method)()
+    if hasattr(values, "to_pylist"):
+        return values.to_pylist(maps_as_pydicts="strict" if "map<" in str(values.type) else None)
+    if hasattr(values, "to_list"):
+        return values.to_list()
     if not is_column(values):
         raise invalid(field, f"must be a list, got {show(values)}")
     return list(values)
 
 
 def is_column(value: object) -> bool:
-    return isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping)
+    is_scalar = getattr(value, "ndim", 1) == 0 or isinstance(value, str | bytes | Mapping)
+    return not is_scalar and isinstance(value, Iterable)
 
 
 def to_json(value: Any, field: str, row: int | None = None) -> Any:
@@ -201,7 +203,8 @@ def vector_to_json(vector: Any, field: str, row: int | None = None) -> Any:
 
 
 def _sparse_to_json(vector: dict[str, Any], field: str, row: int | None) -> dict[str, Any]:
-    if vector.keys() != {"indices", "values"} or len(vector["indices"]) != len(vector["values"]):
+    has_lists = vector.keys() == {"indices", "values"} and all(map(is_column, vector.values()))
+    if not has_lists or len(vector["indices"]) != len(vector["values"]):
         raise invalid(field, f"must have `indices` and `values` of the same length, got {show(vector)}", row)
     order = sorted(range(len(vector["indices"])), key=vector["indices"].__getitem__)
     return {name: [values[position] for position in order] for name, values in vector.items()}
