@@ -14,7 +14,9 @@ for _, public_class in inspect.getmembers(flotilla_db, inspect.isclass):
             method.__signature__ = inspect.signature(method)
             del method.__wrapped__
 # It would also show `@functools.wraps` above each of them.
-pdoc.doc.Function.decorators = []
+pdoc.doc.Function.decorators = property(
+    lambda function: ["@staticmethod"] if function.is_staticmethod else []
+)
 
 pdoc.render.configure(docformat="google", show_source=False)
 pdoc.pdoc("flotilla_db", output_directory=Path(sys.argv[1]))
