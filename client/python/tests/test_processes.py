@@ -145,6 +145,18 @@ def test_async_calls_overlap_and_can_be_cancelled(folder, items):
     asyncio.run(main())
 
 
+def test_async_calls_wait_for_free_file_descriptors(tmp_path):
+    script = """
+        import asyncio, resource
+        async def main():
+            async with await flotilla_db.open_async(".") as shared:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
+                print(len(await asyncio.gather(*(shared["c"].count() for _ in range(200)))))
+        asyncio.run(main())
+    """
+    assert output_of(tmp_path, script) == "200\n"
+
+
 def test_blocking_classes_have_all_async_methods():
     def methods(name):
         return {

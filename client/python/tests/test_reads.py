@@ -193,3 +193,10 @@ def test_schema_and_aliases(db, items):
     db.delete_collection(items.name)
     db.delete_collection(items.name, missing_ok=True)
     assert items.name not in db.collections()
+
+
+def test_none_does_not_widen_a_filter():
+    with pytest.raises(InvalidArgumentError, match="prefix condition.*got None"):
+        F.path.starts_with(None)
+    with pytest.raises(InvalidArgumentError, match="range condition.*got None"):
+        F.n.between(5, None)

@@ -13,7 +13,7 @@ from ._bulk import BulkWrite, add_response, batches_with_progress, locate_row
 from ._caller import Caller, Message
 from ._errors import FlotillaError, invalid
 from ._filters import FilterLike
-from ._input import BATCH_ROWS_MAX, Data, Input, Vectors, pack, vectors_to_json
+from ._input import BATCH_ROWS_MAX, Data, Input, Vectors, key_batches, pack, vectors_to_json
 from ._models import (
     CollectionInfo,
     CollectionSpec,
@@ -30,7 +30,17 @@ from ._results import Hits, Records, aggregations_from_json, default_vector_name
 from ._runtime import blocking, converted
 from ._scan import AsyncScan, Scan, order_to_json
 from ._schema import fields_to_json, spec_from_json, vector_params
-from ._values import Key, Vector, key_to_json, keys_to_json, present, show, to_json, vector_to_json
+from ._values import (
+    Key,
+    Vector,
+    key_to_json,
+    keys_to_json,
+    present,
+    reject_mask,
+    show,
+    to_json,
+    vector_to_json,
+)
 from .agg import Aggregations
 from .stage import Stage
 
@@ -237,7 +247,7 @@ class AsyncCollection:
             response = await self._caller.call("records/delete", self._request(filter=filter))
             return add_response(WriteResult(), response)
         write = BulkWrite(self._caller, "records/delete", lambda batch: self._request(keys=batch))
-        return await write.run(pack(((key, key) for key in keys_to_json(keys)), "keys"))
+        return await write.run(key_batches(keys_to_json(keys)))
 
     async def get(
         self, keys: Iterable[Key], *, fields: Sequence[str] | None = None, with_vectors: bool = False
@@ -247,7 +257,7 @@ class AsyncCollection:
         `fields` selects dotted paths of the payload; an empty list omits the payload.
         """
         records: Records[Record] = Records()
-        for batch in pack(((key, key) for key in keys_to_json(keys)), "keys"):
+        for batch in key_batches(keys_to_json(keys)):
             request = self._request(keys=batch.encoded, **_selection(fields, with_vectors))
             response = await self._caller.call("records/get", request, has_binary_vectors=with_vectors)
             records.extend(records_from_json(response["records"]))
@@ -306,6 +316,7 @@ class AsyncCollection:
             if params and params.kind != "multi":
                 if len(vector) != 1:
                     raise invalid("vector", f"must have one row, got {vector.shape}; use search_batch")
+                reject_mask(vector, "vector")
                 # Embedding models return a matrix also for one text.
                 vector = numpy.asarray(vector)[0]
         return vector_to_json(vector, "vector")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, NoReturn, TypeAlias
 
+from ._errors import invalid
 from ._values import Expression, Key, keys_to_json, present, to_list
 
 
@@ -81,6 +82,9 @@ class Field:
         return f"F[{self._path!r}]"
 
     def _condition(self, kind: str, **arguments: Any) -> Filter:
+        # The server treats null as absent, so a prefix or a bound of None would match more records.
+        if any(value is None for value in arguments.values()):
+            raise invalid("filter", f"the {kind} condition on {self!r} requires a value, got None")
         return Filter({kind: {"field": self._path, **arguments}})
 
     def __eq__(self, value: object) -> Filter:  # pyright: ignore[reportIncompatibleMethodOverride]

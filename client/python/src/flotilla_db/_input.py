@@ -9,6 +9,7 @@ import msgspec
 import numpy
 from numpy.typing import NDArray
 
+from ._columns import drop_nulls, restore_nulls
 from ._errors import InvalidArgumentError, invalid
 from ._models import Record
 from ._results import default_vector_name, optional_module
@@ -17,6 +18,7 @@ from ._values import (
     Vector,
     column_to_json,
     fits_float32,
+    has_mask,
     is_column,
     key_to_json,
     keys_to_json,
@@ -25,6 +27,7 @@ from ._values import (
     to_base64,
     to_json,
     to_list,
+    vector_rows,
     vector_to_json,
 )
 
@@ -54,7 +57,7 @@ class Batch:
 
 
 def pack(items: Iterable[tuple[int | str, Any]], field: str) -> Iterator[Batch]:
-    """Groups converted records, patches or keys, each with its key, into JSON lists of bounded size."""
+    """Groups converted records or patches, each with its key, into JSON lists of bounded size."""
     numbered = enumerate(items)
     while True:
         keys: list[int | str] = []
@@ -69,6 +72,19 @@ def pack(items: Iterable[tuple[int | str, Any]], field: str) -> Iterator[Batch]:
         if not keys:
             return
         yield Batch(range(row + 1 - len(keys), row + 1), keys, msgspec.Raw(b"[%b]" % b",".join(parts)))
+
+
+def key_batches(keys: list[int | str]) -> Iterator[Batch]:
+    for start in range(0, len(keys), BATCH_ROWS_MAX):
+        batch = keys[start : start + BATCH_ROWS_MAX]
+        try:
+            encoded = serialize(batch, "keys")
+        except InvalidArgumentError:
+            # Repeats the error with its row.
+            for row, key in enumerate(batch, start):
+                serialize(key, "keys", row)
+            raise
+        yield Batch(range(start, start + len(batch)), batch, msgspec.Raw(encoded))
 
 
 def vectors_to_json(vectors: Mapping[str, Any], row: int) -> dict[str, Any]:
@@ -94,6 +110,8 @@ def _sliceable(column: Any, field: str) -> Any:
 
 def _as_matrix(column: Any) -> NDArray[Any] | None:
     """Returns `None` unless all rows are valid dense vectors of one length."""
+    if has_mask(column):
+        return None
     try:
         if hasattr(getattr(column, "type", None), "list_size") and not column.null_count:
             lists = column.combine_chunks() if hasattr(column, "chunks") else column
@@ -106,14 +124,13 @@ def _as_matrix(column: Any) -> NDArray[Any] | None:
     return matrix if matrix.ndim == 2 and matrix.size and fits_float32(matrix) else None
 
 
-def _vector_rows(column: Any, field: str) -> list[Any]:
-    return list(column) if getattr(column, "ndim", 1) > 1 else to_list(column, field)
-
-
 def _vector_column_to_json(column: Any, field: str, first_row: int) -> Any:
     if (matrix := _as_matrix(column)) is not None:
         return to_base64(matrix)
-    vectors = _vector_rows(column, field)
+    vectors = vector_rows(column, field)
+    if (matrix := _as_matrix(drop_nulls(vectors))) is not None:
+        # msgspec encodes bytes as base64.
+        return restore_nulls(map(bytes, numpy.ascontiguousarray(matrix, dtype="<f4")), vectors)
     return [vector_to_json(vector, field, row) for row, vector in enumerate(vectors, first_row)]
 
 
@@ -207,7 +224,7 @@ class Input:
 
     def _records(self, rows: Iterable[Any]) -> Iterator[tuple[int | str, Any]]:
         keys = None if self._keys is None else to_list(self._keys, "keys")
-        side_vectors = {name: _vector_rows(column, "vectors") for name, column in self._vectors.items()}
+        side_vectors = {name: vector_rows(column, "vectors") for name, column in self._vectors.items()}
         if isinstance(rows, Sized):
             self.row_count = len(rows)
             _check_lengths(_Parts(rows if keys is None else keys, side_vectors, {}), len(rows))
@@ -272,7 +289,7 @@ def _encode_columns(table: _Parts, start: int, stop: int, first_row: int) -> Ite
         for name, column in table.vectors.items()
     }
     payload = {
-        name: column_to_json(to_list(_slice(column, start, stop), name), f"payload.{name}", rows.start)
+        name: column_to_json(_slice(column, start, stop), f"payload.{name}", rows.start)
         for name, column in table.payload.items()
     }
     try:

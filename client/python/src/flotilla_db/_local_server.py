@@ -20,7 +20,8 @@ from ._runtime import Address
 
 
 def _is_readable(file: IO[bytes], timeout: float) -> bool:
-    with selectors.DefaultSelector() as selector:
+    # The default selector needs a file descriptor, and many concurrent calls can use all of them.
+    with selectors.PollSelector() as selector:
         selector.register(file, selectors.EVENT_READ)
         return bool(selector.select(timeout))
 

@@ -5,17 +5,18 @@ from __future__ import annotations
 import abc
 import html
 import importlib
-import itertools
+import operator
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 import numpy
 from numpy.typing import NDArray
 
+from ._columns import Columns, attribute, drop_nulls, kinds_of, map_column, set_column, transpose
 from ._errors import invalid, warn
 from ._models import Bucket, Cardinality, Hit, Percentiles, Record, Stats
-from ._values import vector_from_json
+from ._values import vectors_from_json
 
 if TYPE_CHECKING:
     import pandas
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Record)
-Columns = dict[str, list[Any]]
 
 _ROWS_SHOWN_MAX = 20
 _CELL_CHARACTERS_MAX = 60
@@ -37,11 +37,6 @@ def optional_module(name: str) -> Any:
         raise ImportError(f"this conversion requires {name}: pip install {name}") from error
 
 
-def _transpose(rows: Sequence[Mapping[str, Any]]) -> Columns:
-    names = dict.fromkeys(itertools.chain.from_iterable(rows))
-    return {name: [row.get(name) for row in rows] for name in names}
-
-
 def _add_columns(columns: Columns, added: Columns, prefix: str) -> Columns:
     for name, values in added.items():
         while name in columns:
@@ -50,32 +45,32 @@ def _add_columns(columns: Columns, added: Columns, prefix: str) -> Columns:
     return columns
 
 
-def _kinds(values: list[Any]) -> set[Any]:
-    kinds: set[Any] = set(map(type, values))
-    return kinds - {type(None)}
+def _is_dense(values: list[Any]) -> bool:
+    return kinds_of(values) == {numpy.ndarray} and set(attribute(drop_nulls(values), "ndim")) == {1}
 
 
-def _is_matrix(values: list[Any]) -> bool:
-    return bool(values) and all(getattr(value, "ndim", 0) == 1 for value in values)
-
-
-def _to_builtins(values: list[Any]) -> list[Any]:
-    return msgspec.to_builtins(values, enc_hook=lambda array: array.tolist())
+def _join_vectors(values: list[Any]) -> NDArray[numpy.float32] | None:
+    """Returns `None` unless all rows are dense vectors of one length."""
+    if _is_dense(values) and len(drop_nulls(values)) == len(values) and len(set(map(len, values))) == 1:
+        return numpy.concatenate(values).reshape(len(values), -1)
+    return None
 
 
 def _is_unsigned(values: list[Any]) -> bool:
-    return _kinds(values) == {int} and any(value and value >= 2**63 for value in values)
+    return kinds_of(values) == {int} and max(drop_nulls(values)) >= 2**63
 
 
 def _as_json_text(name: str, values: list[Any]) -> list[str | None]:
     warn(f"the column {name!r} has values of several types, and is converted to JSON text")
-    return [None if value is None else msgspec.json.encode(value).decode() for value in values]
+    return map_column(bytes.decode, map_column(msgspec.json.encode, values))
 
 
 def _arrow_column(pyarrow: Any, name: str, values: list[Any]) -> Any:
-    if _is_matrix(values):
-        return pyarrow.FixedSizeListArray.from_arrays(numpy.concatenate(values), len(values[0]))
-    values = _to_builtins(values)
+    if (matrix := _join_vectors(values)) is not None:
+        return pyarrow.FixedSizeListArray.from_arrays(matrix.ravel(), matrix.shape[1])
+    if _is_dense(values):
+        return pyarrow.array(values)
+    values = msgspec.to_builtins(values, enc_hook=operator.methodcaller("tolist"))
     try:
         return pyarrow.array(values, type=pyarrow.uint64() if _is_unsigned(values) else None)
     except (TypeError, ValueError, OverflowError):
@@ -100,9 +95,9 @@ class Table(list[T], abc.ABC):
         pandas = optional_module("pandas")
         columns = self._columns(self)
         for name, values in columns.items():
-            if _kinds(values) == {int} and None in values:
+            if kinds_of(values) == {int} and None in values:
                 columns[name] = pandas.Series(values, dtype=object if _is_unsigned(values) else "Int64")
-            elif _kinds(values) == {int, float} and any(value and float(value) != value for value in values):
+            elif kinds_of(values) == {int, float} and map_column(float, values) != values:
                 columns[name] = pandas.Series(values, dtype=object)
         return pandas.DataFrame(columns)
 
@@ -149,17 +144,17 @@ class Records(Table[R]):
         return {}
 
     def _columns(self, rows: list[R]) -> Columns:
-        keys: list[Any] = [row.key for row in rows]
+        keys = attribute(rows, "key")
         # A number and its text are the same key, so mixed keys fit into one column.
         columns = {
-            "key": list(map(str, keys)) if len(_kinds(keys)) > 1 else keys,
+            "key": list(map(str, keys)) if len(kinds_of(keys)) > 1 else keys,
             **self._score_columns(rows),
         }
-        vectors = _transpose([row.vectors for row in rows])
+        vectors = transpose(attribute(rows, "vectors"))
         if "default" in vectors and "vector" not in vectors:
             vectors["vector"] = vectors.pop("default")
         _add_columns(columns, vectors, "vectors")
-        return _add_columns(columns, _transpose([row.payload for row in rows]), "payload")
+        return _add_columns(columns, transpose(attribute(rows, "payload")), "payload")
 
     def to_numpy(self, vector_name: str | None = None) -> NDArray[numpy.float32]:
         """Returns a dense vector of all records, in the shape (rows, dims). Default: the only vector.
@@ -169,21 +164,21 @@ class Records(Table[R]):
         if not self:
             return numpy.empty((0, 0), dtype=numpy.float32)
         name = vector_name or default_vector_name(list(self[0].vectors))
-        vectors: list[Any] = [record.vectors.get(name) for record in self]
-        for row, vector in enumerate(vectors):
-            if not _is_matrix([vector]):
-                raise invalid("vector_name", f"no dense vector {name!r}; read with with_vectors=True", row)
-        return numpy.stack(vectors)
+        vectors = list(map(operator.methodcaller("get", name), attribute(self, "vectors")))
+        if (matrix := _join_vectors(vectors)) is None:
+            row = next((row for row, vector in enumerate(vectors) if not _is_dense([vector])), None)
+            raise invalid("vector_name", f"no dense vector {name!r}; read with with_vectors=True", row)
+        return matrix
 
 
 class Hits(Records[Hit]):
     """The hits of a search, best first. With `group_by`, the hits of all groups, one group after another."""
 
     def __init__(self, response: Mapping[str, Any]) -> None:
-        super().__init__(
-            _with_arrays(Hit(**hit["record"], score=float(hit["score"]), highlights=hit["highlights"]))
-            for hit in response["hits"]
-        )
+        records = map(operator.itemgetter("record"), response["hits"])
+        flat: list[Any] = list(map(cast(Any, operator).or_, response["hits"], records))
+        # A score that is not finite arrives as text, which the strict mode rejects.
+        super().__init__(_with_arrays(msgspec.convert(flat, list[Hit], strict=False)))
         self.groups: list[tuple[Any, Hits]] = [
             (group["value"], Hits(group)) for group in response.get("groups", ())
         ]
@@ -200,9 +195,9 @@ class Hits(Records[Hit]):
         """With `explain`: these fields of the message `SearchResponse`."""
 
     def _score_columns(self, rows: list[Hit]) -> Columns:
-        columns: Columns = {"score": [hit.score for hit in rows]}
-        if any(hit.highlights for hit in rows):
-            columns["highlights"] = [hit.highlights for hit in rows]
+        columns: Columns = {"score": attribute(rows, "score")}
+        if any(highlights := attribute(rows, "highlights")):
+            columns["highlights"] = highlights
         return columns
 
 
@@ -222,22 +217,23 @@ class Buckets(Table[Bucket]):
         """Each count may be too low by at most this number."""
 
     def _columns(self, rows: list[Bucket]) -> Columns:
-        columns: Columns = {"value": [row.value for row in rows], "count": [row.count for row in rows]}
-        return _add_columns(columns, _transpose([row.results for row in rows]), "results")
+        columns: Columns = {"value": attribute(rows, "value"), "count": attribute(rows, "count")}
+        return _add_columns(columns, transpose(attribute(rows, "results")), "results")
 
 
 def default_vector_name(names: Sequence[str]) -> str:
     return names[0] if len(names) == 1 else "default"
 
 
-def _with_arrays(record: R) -> R:
-    if record.vectors:
-        record.vectors = {name: vector_from_json(vector) for name, vector in record.vectors.items()}
-    return record
+def _with_arrays(records: list[R]) -> list[R]:
+    vectors = attribute(records, "vectors")
+    for name, column in transpose(vectors).items():
+        set_column(vectors, name, vectors_from_json(drop_nulls(column)))
+    return records
 
 
 def records_from_json(records: Iterable[Mapping[str, Any]]) -> Records[Record]:
-    return Records(map(_with_arrays, msgspec.convert(records, list[Record])))
+    return Records(_with_arrays(msgspec.convert(records, list[Record])))
 
 
 def _aggregation_from_json(result: Mapping[str, Any]) -> Any:

@@ -72,7 +72,10 @@ class AsyncScan:
 
     async def to_list(self) -> Records[Record]:
         """Reads all pages into memory."""
-        return Records([record async for page in self.pages() for record in page])
+        records: Records[Record] = Records()
+        async for page in self.pages():
+            records.extend(page)
+        return records
 
     async def to_pandas(self) -> pandas.DataFrame:
         """Reads all pages. See `Records.to_pandas`."""

@@ -1,10 +1,11 @@
 """Converts Python values to the JSON of the API, and rejects those that JSON would change."""
 
-import binascii
 import datetime
 import decimal
 import enum
+import itertools
 import math
+import operator
 import pathlib
 import reprlib
 import uuid
@@ -15,6 +16,7 @@ import msgspec
 import numpy
 from numpy.typing import NDArray
 
+from ._columns import flatten, have_kind, kinds_of, map_column
 from ._errors import invalid
 
 
@@ -136,14 +138,42 @@ def _to_builtin(value: Any, field: str, row: int | None) -> Any:
     )
 
 
-def column_to_json(values: list[Any], field: str, first_row: int) -> list[Any]:
-    """Like `to_json` for each value, but returns valid columns of texts or numbers without a copy."""
-    kinds: set[Any] = set(map(type, values))
-    kinds.discard(type(None))
-    if kinds <= _UNCHANGED:
-        return values
-    # NaN fails the comparison.
-    if kinds <= {int, float} and all(abs(value) < 2**63 for value in values if value):
+def _is_json(values: list[Any]) -> bool:
+    """Checks one level of nesting at a time. If true, `to_json` would return each value unchanged."""
+    kinds = kinds_of(values) - _UNCHANGED
+    if not kinds <= {int, float, list, dict}:
+        return False
+    for kind in kinds:
+        group = list(itertools.compress(values, have_kind(values, kind)))
+        if kind is int:
+            is_valid = min(group) in _INTEGERS and max(group) in _INTEGERS
+        elif kind is float:
+            is_valid = all(map(math.isfinite, group))
+        elif kind is list:
+            is_valid = _is_json(flatten(group))
+        else:
+            members = flatten(map(operator.methodcaller("values"), group))
+            is_valid = all(have_kind(flatten(group), str)) and _is_json(members)
+        if not is_valid:
+            return False
+    return True
+
+
+def _without_nat(times: list[Any]) -> list[Any]:
+    texts = numpy.array(times, dtype=object)
+    texts[texts == "NaT"] = None
+    return texts.tolist()
+
+
+def column_to_json(column: Any, field: str, first_row: int) -> list[Any]:
+    """Like `to_json` for each value, which only runs for rare types and to find the row of an error."""
+    values = to_list(column, field)
+    kinds = kinds_of(values)
+    if kinds == {numpy.datetime64}:
+        return _without_nat(map_column(str, values))
+    if kinds.isdisjoint(_UNCHANGED) and all(issubclass(kind, datetime.datetime) for kind in kinds):
+        return _without_nat(map_column(operator.methodcaller("isoformat"), values))
+    if _is_json(values):
         return values
     return [to_json(value, field, row) for row, value in enumerate(values, first_row)]
 
@@ -165,6 +195,10 @@ def keys_to_json(keys: Any, field: str = "keys", first_row: int = 0) -> list[int
     return [key_to_json(key, field, row) for row, key in enumerate(values, first_row)]
 
 
+def vector_rows(column: Any, field: str) -> list[Any]:
+    return list(column) if getattr(column, "ndim", 1) > 1 else to_list(column, field)
+
+
 def fits_float32(array: NDArray[Any]) -> bool:
     if array.dtype.kind not in "fiub":
         return False
@@ -176,12 +210,29 @@ def to_base64(array: NDArray[Any]) -> msgspec.Raw:
     return msgspec.Raw(msgspec.json.encode(numpy.ascontiguousarray(array, dtype="<f4").data))
 
 
+def has_mask(array: Any) -> bool:
+    """Whether the array, or an array in a list, has masked values. `numpy.asarray` would unmask them."""
+    has_objects = getattr(getattr(array, "dtype", None), "kind", "") == "O" and is_column(array)
+    parts: list[Any] = [array]
+    if has_objects or issubclass(array.__class__, Sequence):
+        parts.extend(array)
+    if not any(issubclass(each, numpy.ma.MaskedArray) for each in kinds_of(parts)):
+        return False
+    return any(map(numpy.ma.is_masked, parts))
+
+
+def reject_mask(vector: Any, field: str, row: int | None = None) -> None:
+    if has_mask(vector):
+        raise invalid(field, "must not have masked components; replace them with filled()", row)
+
+
 def vector_to_json(vector: Any, field: str, row: int | None = None) -> Any:
     if vector is None:
         return None
     kind: type[Any] = vector.__class__
     if issubclass(kind, SparseVector | dict):
         return _sparse_to_json(to_json(vector, field, row), field, row)
+    reject_mask(vector, field, row)
     try:
         array: NDArray[Any] = numpy.asarray(vector)
         if array.dtype == object:
@@ -206,16 +257,20 @@ def _sparse_to_json(vector: dict[str, Any], field: str, row: int | None) -> dict
     has_lists = vector.keys() == {"indices", "values"} and all(map(is_column, vector.values()))
     if not has_lists or len(vector["indices"]) != len(vector["values"]):
         raise invalid(field, f"must have `indices` and `values` of the same length, got {show(vector)}", row)
+    if None in vector["indices"] or None in vector["values"]:
+        raise invalid(field, f"must not have masked or missing components, got {show(vector)}", row)
     order = sorted(range(len(vector["indices"])), key=vector["indices"].__getitem__)
     return {name: [values[position] for position in order] for name, values in vector.items()}
 
 
-def vector_from_json(vector: Any) -> NDArray[numpy.float32] | SparseVector:
-    if isinstance(vector, str):
-        return numpy.frombuffer(bytearray(binascii.a2b_base64(vector)), dtype="<f4")
-    if "indices" in vector:
-        return SparseVector(vector["indices"], vector["values"])
-    return numpy.array(vector, dtype=numpy.float32)
+def vectors_from_json(vectors: list[Any]) -> Iterable[Any]:
+    """Decodes vectors of one kind. Each owns its memory, so that a record does not keep its page alive."""
+    if isinstance(vectors[0], str):
+        buffers = msgspec.convert(vectors, list[bytearray])
+        return map(numpy.frombuffer, buffers, itertools.repeat(numpy.dtype("<f4")))
+    if isinstance(vectors[0], dict):
+        return itertools.starmap(SparseVector, map(operator.itemgetter("indices", "values"), vectors))
+    return map(numpy.array, vectors, itertools.repeat(numpy.float32))
 
 
 def serialize(converted: Any, field: str, row: int | None = None) -> bytes:

@@ -15,7 +15,7 @@ from ._values import (
     is_column,
     key_to_json,
     present,
-    to_list,
+    vector_rows,
     vector_to_json,
 )
 
@@ -59,10 +59,14 @@ class VectorStage(Stage):
         return Stage({"source": {kind: {**source, "effort": effort}}})
 
 
-def _example(example: Example, field: str) -> dict[str, Any]:
+def _example(example: Example, field: str, row: int | None = None) -> dict[str, Any]:
     if is_column(example) or isinstance(example, SparseVector):
-        return {"vector": vector_to_json(example, field)}
-    return {"key": key_to_json(example, field)}
+        return {"vector": vector_to_json(example, field, row)}
+    return {"key": key_to_json(example, field, row)}
+
+
+def _examples(examples: Iterable[Example], field: str) -> list[dict[str, Any]]:
+    return [_example(example, field, row) for row, example in enumerate(vector_rows(examples, field))]
 
 
 def nearest(vector: Vector, *, vector_name: str | None = None) -> VectorStage:
@@ -108,8 +112,8 @@ def recommend(
 ) -> VectorStage:
     """Records similar to the positive examples and unlike the negative ones, at most 100 together."""
     objective = {
-        "positive": [_example(example, "positive") for example in to_list(positive, "positive")],
-        "negative": [_example(example, "negative") for example in to_list(negative, "negative")],
+        "positive": _examples(positive, "positive"),
+        "negative": _examples(negative, "negative"),
         "strategy": strategy,
     }
     return VectorStage({"source": {"examples": present(recommend=objective, vector_name=vector_name)}})
@@ -123,8 +127,8 @@ def discover(
 ) -> VectorStage:
     """Records on the positive side of pairs `(positive, negative)`, and then near the target."""
     pairs = [
-        {"positive": _example(positive, "context"), "negative": _example(negative, "context")}
-        for positive, negative in context
+        {"positive": _example(positive, "context", row), "negative": _example(negative, "context", row)}
+        for row, (positive, negative) in enumerate(context)
     ]
     objective = present(context=pairs, target=None if target is None else _example(target, "target"))
     return VectorStage({"source": {"examples": present(discover=objective, vector_name=vector_name)}})
