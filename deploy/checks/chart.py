@@ -84,6 +84,16 @@ def check_lint(helm):
     return f"{len(value_files())} sets of values"
 
 
+def check_settings(helm):
+    settings = {"index": {"target_recall": 0.9}, "storage": {"seal_bytes": 1 << 30}, "cache": {"enabled": False},
+                "server": {"cors_origins": ["http://a", "*"]}, "log": {"format": "json"}}
+    objects = by_name(rendered(helm, "--set-json", f"config={json.dumps(settings)}"))
+    found = yaml.safe_load(objects["ConfigMap", "flotilla-config"]["data"]["flotilla.yaml"])
+    for section, keys in settings.items():
+        for key, value in keys.items():
+            assert repr(found[section][key]) == repr(value), found
+
+
 def check_invalid_values(helm):
     found = []
     for what, sets, word in INVALID_VALUES:
@@ -455,6 +465,7 @@ def run(report):
     report.check("chart: objects match the schemas", check_schemas, helm)
     report.check("chart: additional rules", check_manifest_rules, helm)
     report.check("chart: additional rules reject invalid objects", manifests.check_violations, lambda: rendered(helm, "-f", str(CHART / "ci/full-values.yaml")))
+    report.check("chart: settings keep their values", check_settings, helm)
     report.check("chart: documented defaults", check_defaults, helm)
     report.check("chart: autoscalers of routers and read replicas", check_pod_autoscalers, helm)
     report.check("chart: bootstrap of a cluster", check_bootstrap, helm)

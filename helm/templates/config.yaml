@@ -13,12 +13,10 @@ data:
 {{- if kindIs "map" $value }}
 {{ $key }}:
   {{- include "flotilla.config" $value | trim | nindent 2 }}
-{{- else if or (kindIs "float64" $value) (kindIs "int64" $value) (kindIs "int" $value) }}
+{{- else if and (kindIs "float64" $value) (eq (floor $value) $value) }}
 {{ $key }}: {{ int64 $value }}
-{{- else if kindIs "string" $value }}
-{{ $key }}: {{ quote $value }}
 {{- else }}
-{{ $key }}: {{ $value }}
+{{ $key }}: {{ toJson $value }}
 {{- end }}
 {{- else }}
 {}
