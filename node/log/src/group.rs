@@ -111,6 +111,7 @@ impl Group {
         if self.slots.is_empty() {
             self.base = entry.index;
         }
+        assert!(self.cached.back().is_none_or(|last| last.ticket < ticket), "tickets must increase");
         self.slots.push_back(EntrySlot::pending(ticket));
         self.cached.push_back(CachedBody { ticket, body: entry.body.clone() });
     }
@@ -201,6 +202,7 @@ impl Group {
     /// pending, because pending bodies must stay cached.
     pub fn evict(&mut self, ticket: u64) -> Result<usize, ()> {
         let Some(first) = self.cached.front().filter(|first| first.ticket == ticket) else { return Ok(0) };
+        assert!(self.cached.len() <= self.slots.len(), "every cached body must belong to an entry");
         let slot = self.slots[self.slots.len() - self.cached.len()];
         if slot.segment == PENDING {
             return Err(());
@@ -212,6 +214,7 @@ impl Group {
 
     /// Replays the next entry. `slot` is [`EntrySlot::MISSING`] if its body is damaged.
     pub fn replay_entry(&mut self, index: u64, slot: EntrySlot) {
+        assert!(self.cached.is_empty(), "replay must precede the first append");
         match (self.last(), self.purged_index()) {
             (_, Some(purged)) if index <= purged => {}
             (Some(last), _) if index <= last => self

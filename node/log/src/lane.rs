@@ -150,12 +150,14 @@ impl Lane {
         loop {
             let freed = self.space.notified();
             let mut freed = std::pin::pin!(freed);
+            // Registers before the check, so that a notification right after the unlock is not lost.
             freed.as_mut().enable();
             {
                 let shared = self.shared.lock();
                 self.check_open(&shared)?;
                 let fits = shared.queued_records + records <= self.options.queue_records
                     && shared.queued_bytes + bytes <= self.options.queue_bytes;
+                // An empty queue accepts any write. Otherwise a write above the limits would wait forever.
                 if fits || shared.queue.is_empty() {
                     return Ok(shared);
                 }
@@ -320,6 +322,7 @@ impl LaneState {
     /// Removes a group. Returns false if the group did not exist.
     pub fn remove(&mut self, id: GroupId) -> bool {
         let group = self.groups.remove(&id);
+        // Marks are written last in a batch. After `Removed`, a mark would recreate the group on replay.
         self.committed_marks.remove(&id);
         let quarantined = self.quarantine.by_group.remove(&id);
         let is_unlisted = self.quarantine.unlisted.is_some() && self.removed.insert(id);
@@ -352,10 +355,12 @@ impl LaneState {
 
     /// Queues a committed mark for the next batch.
     pub fn queue_committed(&mut self, id: GroupId, mark: Bytes) {
+        debug_assert!(self.groups.contains_key(&id), "a committed mark must belong to an existing group");
         self.committed_marks.insert(id, mark);
     }
 
     pub fn push(&mut self, op: QueuedChange, records: usize, bytes: usize) {
+        assert!(!self.closing && self.failure.is_none(), "a closed or poisoned lane must not queue writes");
         self.queued_records += records;
         self.queued_bytes += bytes;
         self.queue.push(op);
@@ -373,6 +378,7 @@ impl LaneState {
                 Err(()) => break,
             }
         }
+        assert!(!self.cached.is_empty() || self.cached_bytes == 0, "an empty cache must count 0 bytes");
         self.remove_stale_cached();
     }
 

@@ -251,6 +251,7 @@ impl GroupLog {
                 entries.push(LogEntry { index, body });
             }
         }
+        // Reads without the lock. The cloned handles keep the files open if the writer deletes them.
         let mut rest = on_disk.as_slice();
         while !rest.is_empty() {
             let count = adjacent_count(rest);
@@ -269,6 +270,7 @@ impl GroupLog {
         let (Some((_, first, segment)), Some((_, last, _))) = (records.first(), records.last()) else {
             return Ok(());
         };
+        assert_eq!(first.segment, last.segment, "one read must stay within one segment");
         let start = u64::from(first.offset);
         let end = u64::from(last.offset) + (HEADER_BYTES as u64 + u64::from(last.body_len));
         let mut bytes = vec![0; (end - start) as usize];

@@ -109,6 +109,7 @@ pub fn encode(out: &mut Vec<u8>, fields: RecordFields, body: &[u8], salt: u32) -
     out.extend_from_slice(&index.to_le_bytes());
     out.extend_from_slice(&run.to_le_bytes());
     out.extend_from_slice(&[kind as u8, 0]);
+    debug_assert_eq!(out.len() - start, HEADER_BYTES, "the fields must fill the record header");
     let crc = checksum(&out[start + 4..], salt);
     out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(body);

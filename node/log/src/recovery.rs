@@ -242,6 +242,7 @@ impl<'a> LaneReplay<'a> {
             ScannedRecord::Record(header, body) => {
                 self.out.records += 1;
                 let is_entry = matches!(header.kind, RecordKind::Entry | RecordKind::Moved);
+                // Entries are read from disk later. Marks are copied, because they outlive the loaded file.
                 let body = if is_entry { Bytes::new() } else { Bytes::copy_from_slice(body) };
                 self.out.live_index.apply(&header, &body, number);
                 let position =
@@ -269,6 +270,7 @@ impl<'a> LaneReplay<'a> {
                 group.replay_entry(header.index, EntrySlot::MISSING);
                 &mut self.damaged_entries
             }
+            // The copy is damaged, but replay has already found an intact record of this entry.
             RecordKind::Moved if group.source(header.index).is_some() => &mut self.damaged_entries,
             RecordKind::Moved => {
                 group.replay_moved(header.index, EntrySlot::MISSING);

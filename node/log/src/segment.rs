@@ -75,6 +75,7 @@ pub fn create(
     first_seq: u64,
     file_len: u64,
 ) -> io::Result<Segment> {
+    assert!(file_len <= FILE_BYTES_MAX, "a segment must not be longer than recovery accepts");
     let header = SegmentHeader { lane, number, oldest, salt: random::u64() as u32, first_seq, file_len };
     let (temp_path, final_path) = (dir.join(format!("{number:010}.new")), path(dir, number));
     if let Err(error) = write_new(&temp_path, &header) {

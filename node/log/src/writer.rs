@@ -109,6 +109,8 @@ impl Writer {
             self.lane.poison_with(batch, &error.to_string());
             return Err(error);
         }
+        assert_eq!(self.staged.run_start, self.next_seq, "a batch must be synced before its callbacks");
+        assert!(self.staged.positions.is_empty(), "acknowledged entries must have their positions");
         let mut compactions = Vec::new();
         for op in batch {
             if let Some(callback) = op.on_flushed {
@@ -178,6 +180,8 @@ impl Writer {
         if !self.fits(size) {
             self.start_next_segment(size).await?;
         }
+        assert!(self.fits(size), "a record must fit the active segment");
+        // The header counts the records since the last sync in 16 bits, so a longer run needs a sync.
         if self.next_seq - self.staged.run_start >= u64::from(u16::MAX) {
             self.flush(true).await?;
         }
@@ -257,6 +261,7 @@ impl Writer {
         if number >= SEGMENT_NUMBER_MAX {
             return Err(io::Error::other("the lane has no segment numbers left"));
         }
+        debug_assert!(!self.numbers.contains(&number), "a new segment must not replace an existing one");
         let lane = self.lane.number as u32;
         let create =
             || segment::create(&self.dir, lane, number, self.oldest, self.next_seq, self.next_file_len(size));
@@ -264,6 +269,7 @@ impl Writer {
         self.previous_len = Some(segment.header.file_len);
         self.lane.lock().segments.insert(number, segment.clone());
         self.numbers.insert(number);
+        assert_eq!(self.staged.run_start, self.next_seq, "only the newest segment may be unsynced");
         self.active = segment;
         self.end = SEGMENT_HEADER_BYTES as u64;
         Ok(())
@@ -285,6 +291,7 @@ impl Writer {
     /// Writes a `Durable` record without a sync. It only helps recovery to distinguish bit rot from a torn tail.
     async fn mark_durable(&mut self) -> io::Result<()> {
         if self.lane.options.sync && self.fits(HEADER_BYTES as u64) {
+            assert_eq!(self.staged.run_start, self.next_seq, "a `Durable` record must follow a sync");
             self.push(RecordKind::Durable, 0, 0, &Bytes::new()).await?;
             self.flush(false).await?;
         }

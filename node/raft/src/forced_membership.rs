@@ -61,6 +61,7 @@ impl StoppedLog {
         };
         let mut store = LogStore::new(log);
         let last = store.get_log_state().await?.last_log_id;
+        // If the log has no entry after the applied state, that state provides the last log id.
         let last = last.filter(|id| id.index >= next_index(mark.applied)).max(mark.applied);
         let mut membership = mark.membership.membership().clone();
         let mut next = next_index(mark.applied);

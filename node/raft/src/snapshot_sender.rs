@@ -113,9 +113,11 @@ pub(super) async fn send(
     let mut request = tonic::Request::new(offer);
     request.set_timeout(RESPONSE_TIMEOUT);
     let response = offer_client.offer(request).await?.into_inner();
+    // A refusal contains the vote of the receiver, which is a result for Raft and not an error.
     if !response.refused.is_empty() {
         return postcard::from_bytes(&response.refused).map_err(internal);
     }
+    // The receiver returns one offset per file, so that an interrupted transfer resumes.
     if response.from.len() != files.len() {
         return Err(internal(format!(
             "the receiver responded with {} offsets for {} files",

@@ -34,6 +34,7 @@ pub(super) fn admit(
             Operation::UpsertIf(conditions.into_iter().zip(batch.rows(spec, ownership)?).collect())
         }
         WriteOperation::UpsertMatching(filter, conditions, batch) => {
+            // Compiles only to reject an invalid filter early. The operation stores the original filter.
             CompiledFilter::new(&filter, spec)?;
             let rows = conditions.into_iter().zip(batch.rows(spec, ownership)?).collect();
             Operation::UpsertMatching { rows, filter, fields: spec.fields.clone(), records_max: None }

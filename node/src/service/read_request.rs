@@ -105,6 +105,7 @@ fn search_from_wire(
         ..PartitionSearch::default()
     };
     if let Some(text) = &search.text {
+        // The distance of a text match is its negated score, so the minimum score becomes a maximum.
         partition_search.text = Some(text_from_wire(text, request.scoring, spec)?);
         partition_search.max_distance = search.score_threshold.map(|score| -score);
         return Ok(partition_search);
@@ -117,6 +118,7 @@ fn search_from_wire(
     let (name, vector) = spec.vector(&search.vector_name)?;
     let query = vector_from_wire("vector", search.vector)?;
     vector.check_vector("vector", &query)?;
+    // On the wire, 0 means that the request does not set `ef`.
     let ef = match (search.ef, vector.index.hnsw()) {
         (0, Some(hnsw)) => hnsw.ef_search,
         (0, None) => Hnsw::default().ef_search,

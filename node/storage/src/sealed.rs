@@ -151,6 +151,7 @@ impl SealedSegment {
         verify_mode: VerifyMode,
     ) -> Result<SealedSegment, Fault> {
         let header = SegmentHeader::read(dir)?;
+        // A segment has fewer vectors than the collection if vectors were added after its seal.
         if header.shapes.len() > shapes.len()
             || header.shapes.iter().zip(&**shapes).any(|(a, b)| !a.has_same_layout(b))
         {
@@ -164,6 +165,7 @@ impl SealedSegment {
             let reason = format!("{} bytes long, but {} rows need 8 bytes each", versions.len(), header.rows);
             return Err(Fault::damaged(dir.join(header::VERSIONS), 0, reason));
         }
+        // The file is optional: the error only means that the header does not list it.
         let expiring = match header.file(dir, EXPIRIES) {
             Ok(entry) => Some(ExpiryTimes::open(dir, entry.map_checked(dir)?, header.rows)?),
             Err(_) => None,

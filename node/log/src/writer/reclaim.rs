@@ -53,6 +53,7 @@ impl Writer {
     /// Deletes the segments before the active one. Stops at a segment with live entries unless `may_copy` returns true for it.
     /// Returns whether all of them are deleted.
     async fn delete_old_segments(&mut self, may_copy: fn(&Writer, u32) -> bool) -> io::Result<bool> {
+        // Copying can start new segments. The fixed bound keeps the loop from copying those again.
         let active = self.active.header.number;
         while let Some(oldest) = self.numbers.first().copied().filter(|oldest| *oldest < active) {
             if self.must_keep_segments() {
@@ -86,6 +87,10 @@ impl Writer {
     }
 
     async fn delete_segment(&mut self, number: u32) -> io::Result<()> {
+        assert!(number < self.active.header.number, "the active segment must not be deleted");
+        // A newer segment may contain the purge or truncation that cancels entries of an older one.
+        debug_assert_eq!(self.numbers.first(), Some(&number), "the oldest segment must be deleted first");
+        debug_assert_eq!(self.live_index.entry_ranges(number).count(), 0, "live entries must be copied");
         for (group, kind, index, body) in self.live_index.marks_in(number) {
             self.push(kind, group, index, &body).await?;
         }
@@ -93,6 +98,8 @@ impl Writer {
         let next = self.numbers.range(number + 1..).next().copied().unwrap_or(number + 1);
         self.push(RecordKind::Reclaimed, 0, u64::from(next), &Bytes::new()).await?;
         self.flush(true).await?;
+        debug_assert!(self.live_index.marks_in(number).is_empty(), "live marks must be copied");
+        assert_eq!(self.staged.run_start, self.next_seq, "copies must be synced before the deletion");
         self.lane.lock().segments.remove(&number);
         fs::remove_file(&segment::path(&self.dir, number))?;
         fs::sync_dir(&self.dir)?;

@@ -40,6 +40,7 @@ impl Store {
         }
         let sealed = manifest.segments.iter().map(|entry| open_segment(dir, entry, &shapes));
         let sealed: Vec<Arc<SealedSegment>> = sealed.collect::<Result<_, _>>()?;
+        // Runs after all segments have opened, so that a failed opening keeps the unlisted files.
         remove_orphans(dir, &manifest)?;
         let applied = manifest.applied;
         let state = State {
