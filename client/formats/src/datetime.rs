@@ -3,44 +3,22 @@
 use std::time::Duration;
 
 use flotilla_model::limits::TTL_MS_MAX;
-
-const SECOND: i64 = 1_000_000;
-const DAY: i64 = 86_400 * SECOND;
+use time::OffsetDateTime;
 
 /// Formats microseconds since 1970 in UTC, such as `2026-01-31T07:08:09Z`, with a fraction if it is not 0. Returns `None`
 /// outside the years 0 to 9999, which RFC 3339 cannot represent.
 pub fn rfc3339(micros: i64) -> Option<String> {
-    let days = micros.div_euclid(DAY);
-    let rest = micros.rem_euclid(DAY);
-    let (year, month, day) = date(days);
-    if !(0..=9999).contains(&year) {
+    let datetime = OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1_000).ok()?;
+    if !(0..=9999).contains(&datetime.year()) {
         return None;
     }
-    let seconds = rest / SECOND;
-    let fraction = rest % SECOND;
-    let hour = seconds / 3_600;
-    let minute = seconds / 60 % 60;
-    let second = seconds % 60;
+    let (hour, minute, second, fraction) = datetime.to_hms_micro();
     let fraction = match (fraction, fraction % 1_000) {
         (0, _) => String::new(),
         (_, 0) => format!(".{:03}", fraction / 1_000),
         _ => format!(".{fraction:06}"),
     };
-    Some(format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z"))
-}
-
-/// Converts days since 1970-01-01 to year, month and day in the proleptic Gregorian calendar. Counts in 400-year eras from
-/// 0000-03-01, so that the leap day is the last day of a year.
-fn date(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    (era * 400 + year_of_era + i64::from(month <= 2), month, day)
+    Some(format!("{}T{hour:02}:{minute:02}:{second:02}{fraction}Z", datetime.date()))
 }
 
 /// Parses a duration: an integer and a unit `s`, `m`, `h`, `d` or `w`. Can be used as clap value parser.
@@ -63,6 +41,9 @@ mod tests {
     use flotilla_model::schema::datetime_micros;
 
     use super::*;
+
+    const SECOND: i64 = 1_000_000;
+    const DAY: i64 = 86_400 * SECOND;
 
     #[test]
     fn known_timestamps_are_formatted() {
