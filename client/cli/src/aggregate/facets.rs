@@ -16,8 +16,14 @@ pub(crate) struct FacetArgs {
     /// Maximum number of values of each facet: 1 to 10,000
     #[arg(long, value_name = "N", default_value_t = 10, requires = "facet", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     facet_limit: u32,
+    /// For facets of dates: the time zone in which days start, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "NAME", requires = "facet")]
+    time_zone: Option<String>,
     #[command(flatten)]
     metrics: MetricArgs,
+    /// Count distinct values exactly, as in `aggregate`
+    #[arg(long)]
+    exact_distinct: bool,
 }
 
 impl FacetArgs {
@@ -30,7 +36,9 @@ impl FacetArgs {
         let tables = groupings.into_iter().map(|by| AggregationArgs {
             by,
             limit: Some(self.facet_limit),
+            time_zone: self.time_zone.clone(),
             metrics: self.metrics.clone(),
+            exact_distinct: self.exact_distinct,
             ..Default::default()
         });
         tables.collect()
