@@ -300,6 +300,12 @@ fn errors_have_the_codes_and_texts_of_qdrant() {
         ),
         (
             "POST /collections/c/points/query",
+            r#"{"prefetch": [{}, {"prefetch": {"query": [1]}, "query": [1, 2]}], "query": [1, 2]}"#,
+            400,
+            "got 1 (in prefetch[1].prefetch[0])",
+        ),
+        (
+            "POST /collections/c/points/query",
             r#"{"prefetch": {"query": [1, 2], "limit": 20000}, "query": {"fusion": "rrf"}}"#,
             422,
             "prefetch.limit: value 20000 invalid, must be at most 10000",

@@ -2,7 +2,9 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use flotilla_model::limits::{DIVERSIFIED_HITS_MAX, EF_MAX, FUSION_WEIGHT_MAX, LIMIT_MAX, OVERSAMPLING_MAX};
+use flotilla_model::limits::{
+    DIVERSIFIED_HITS_MAX, EF_MAX, FUSION_WEIGHT_MAX, LIMIT_MAX, OVERSAMPLING_MAX, QUERY_DEPTH_MAX,
+};
 use flotilla_model::record::Vector;
 use flotilla_proto::convert::vector_to_wire;
 use flotilla_proto::v1;
@@ -36,14 +38,18 @@ impl QueryRequest {
     ) -> Result<(Stage<'_>, Selection), Failure> {
         let _memory = ListMemory::limit();
         let mut selection = Selection::new(self.with_payload.take(), self.with_vector.take(), false);
-        let mut translator = Translator { collection, prefetches: 0, prefetched_points: 0 };
-        Ok((translator.stage(self, 0, &mut selection)?, selection))
+        let mut translator = Translator { collection, path: Vec::new(), prefetches: 0, prefetched_points: 0 };
+        let stage =
+            translator.stage(self, 0, &mut selection).map_err(|failure| translator.with_path(failure))?;
+        Ok((stage, selection))
     }
 }
 
 /// Translates the parts of one query, and limits their total size.
 struct Translator<'a> {
     collection: &'a TargetCollection,
+    /// The position of the current prefetch on each level.
+    path: Vec<usize>,
     prefetches: usize,
     prefetched_points: usize,
 }
@@ -57,6 +63,15 @@ struct VectorOptions<'a> {
 }
 
 impl<'a> Translator<'a> {
+    /// Appends the path of the invalid prefetch. The start of the text stays as in Qdrant.
+    fn with_path(&self, mut failure: Failure) -> Failure {
+        if !self.path.is_empty() {
+            let steps: Vec<String> = self.path.iter().map(|index| format!("prefetch[{index}]")).collect();
+            failure.text += &format!(" (in {})", steps.join("."));
+        }
+        failure
+    }
+
     /// Translates the query or a prefetch. `inherited_bytes` is the size of the filters of the queries around it. An order by a field
     /// extends the selection.
     fn stage(
@@ -154,6 +169,10 @@ impl<'a> Translator<'a> {
     ) -> Result<Vec<Stage<'a>>, Failure> {
         let mut stages = Vec::new();
         for request in requests {
+            self.path.push(stages.len());
+            if self.path.len() >= QUERY_DEPTH_MAX {
+                return Err(Failure::bad_input(format!("a query has at most {QUERY_DEPTH_MAX} levels")));
+            }
             self.prefetches += 1;
             if self.prefetches > PREFETCHES_MAX {
                 return Err(Failure::invalid(
@@ -182,6 +201,7 @@ impl<'a> Translator<'a> {
                 return Err(Failure::invalid("prefetch.limit", reason));
             }
             stages.push(if stage.wire.limit == Some(0) { no_points() } else { stage });
+            self.path.pop();
         }
         Ok(stages)
     }
