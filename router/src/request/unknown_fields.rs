@@ -66,6 +66,9 @@ impl<'a> RequestFields<'a> {
             _ => (None, None),
         };
         self = stage.filter.iter().chain(late_filter).fold(self, RequestFields::and_filter);
+        if let Some(Kind::Formula(formula)) = &stage.kind {
+            self = formula.conditions.values().fold(self, RequestFields::and_filter);
+        }
         if let Some(v1::source::Kind::Scan(scan)) = source.and_then(|source| source.kind.as_ref()) {
             self = self.and(scan.then_by.iter().map(|sort| &sort.field).chain([&scan.order_by]));
         }
