@@ -426,3 +426,33 @@ async fn invalid_tree_is_rejected_with_its_path_before_any_call() {
         assert!(harness.fake.seen(operation).is_empty(), "{operation}");
     }
 }
+
+/// All records from 2,001 on have the score 0, so more candidates add smaller keys at the start of the ranking.
+#[tokio::test]
+async fn pages_groups_and_total_of_examples_agree() {
+    let mut harness = new_harness(2, 1).await;
+    for first in (0..4_000).step_by(1_000) {
+        harness
+            .records
+            .upsert(upsert((first..first + 1_000).map(|n| record(n).field("file", n as i64))))
+            .await
+            .unwrap();
+    }
+    let [positive, negative] =
+        [3_999, 2].map(|n| Some(v1::Example { kind: Some(v1::example::Kind::Key(key(n))) }));
+    let context = vec![v1::discover::Pair { positive, negative }; 6];
+    let objective = Some(v1::examples::Objective::Discover(v1::Discover { target: None, context }));
+    let stage = source(SourceKind::Examples(v1::Examples { objective, ..Default::default() }), 50);
+    let mut found = Vec::new();
+    for offset in [0, 50, 100, 150] {
+        let request = v1::QueryRequest { page: Some(Page::Offset(offset)), ..query(stage.clone()) };
+        found.extend(keys(&run(&mut harness, request).await.hits));
+    }
+    // The first 100 hits come from 1,000 candidates, and the next ones from 1,666.
+    assert_eq!(found, (2_999..3_099).chain(2_333..2_433).collect::<Vec<_>>());
+    let groups = run(&mut harness, grouped(stage.clone(), "file", 1)).await.groups;
+    assert_eq!(groups.iter().flat_map(|group| keys(&group.hits)).collect::<Vec<_>>(), found[..50]);
+    let stage = v1::QueryStage { score_threshold: Some(0.0), ..stage };
+    let response = run(&mut harness, v1::QueryRequest { with_total: true, ..query(stage) }).await;
+    assert_eq!((response.total, response.matches_truncated), (Some(1_666), true));
+}

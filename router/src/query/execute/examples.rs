@@ -22,6 +22,8 @@ use super::views::Interruption;
 const CANDIDATES_PER_HIT: usize = 10;
 /// Minimum number of these candidates.
 const CANDIDATES_MIN: usize = 1_000;
+/// Up to this number of hits, the candidates are the same.
+pub(super) const ESTIMATED_HITS_MIN: usize = CANDIDATES_MIN / CANDIDATES_PER_HIT;
 
 /// Returns the number of candidates that is usually enough for `count` hits.
 pub(super) fn estimated_candidates(count: usize) -> usize {
@@ -113,11 +115,12 @@ async fn find_candidates(
     if field.effort != Effort::Exact && !wanted.is_empty() {
         limit = limit.min(estimated_candidates(count));
     }
-    let mut candidates = search_each(execution, field, examples, &wanted, &scope, limit).await?.concat();
+    let mut lists = search_each(execution, field, examples, &wanted, &scope, limit).await?;
     if needs_scan {
-        candidates.extend(scan_with_vector(execution, field, examples, scope, limit).await?);
+        lists.push(scan_with_vector(execution, field, examples, scope, limit).await?);
     }
-    Ok(candidates)
+    execution.has_cut_input |= lists.iter().any(|list| list.len() >= limit);
+    Ok(lists.concat())
 }
 
 /// Returns the hits for each of the vectors, without the examples.

@@ -45,7 +45,7 @@ pub(super) struct Execution<'a> {
     /// The parts of the response that are complete.
     pub(super) response: passed::SearchResponse,
     pub(super) warnings: Vec<String>,
-    /// Whether an input has reached its limit.
+    /// Whether an input, or a search for the candidates of examples, has reached its limit.
     pub(super) has_cut_input: bool,
     /// The word weights of each full-text query so far.
     word_weights: Vec<(&'a TextQuery, shard::TextScoring)>,

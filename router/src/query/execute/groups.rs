@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use flotilla_model::Violation;
 use flotilla_model::group::GroupKey;
 use flotilla_model::limits::{BATCH_MAX, LIMIT_MAX};
-use flotilla_model::query::{Candidate, Grouping, Operation, Stage};
+use flotilla_model::query::{Candidate, Grouping, Operation, Source, Stage};
 use flotilla_model::record::Value;
 use flotilla_proto::convert::{value_from_wire, value_to_wire};
 use flotilla_proto::{shard, v1};
@@ -142,8 +142,21 @@ async fn group_in_router<'a>(
     let mut collector = GroupCollector::new(root.limit, grouping.size);
     let mut collected = 0;
     loop {
-        // The hits of a fusion begin with those of each shorter run.
-        let hits = stage::run(execution, root, count).await?;
+        let hits = match &root.operation {
+            // The candidates are those of a query without groups. More of them would change the best hits.
+            Operation::Source(source @ Source::Examples(..)) if !is_node_search(source) => {
+                let timer = execution.begin_stage(root.kind());
+                let mut hits =
+                    stage::run_source(execution, root, source, stage::filtered_scope(root), result_hits)
+                        .await?;
+                hits.retain(|hit| root.accepts(hit.score));
+                hits.truncate(count);
+                execution.end_stage(timer, hits.len());
+                hits
+            }
+            // The hits of a fusion begin with those of each shorter run.
+            _ => stage::run(execution, root, count).await?,
+        };
         let mut remaining: Vec<&Candidate> = hits.iter().skip(collected).collect();
         let mut chunk_len = (2 * result_hits).min(BATCH_MAX);
         while !remaining.is_empty() && !collector.is_complete() {

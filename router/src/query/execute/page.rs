@@ -9,6 +9,7 @@ use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::{Candidate, Effort, Operation, Source};
 use flotilla_model::schema::IndexKind;
 
+use super::examples::ESTIMATED_HITS_MIN;
 use super::execution::Execution;
 use super::node_search::{self, NodeSearch};
 use super::ranking::{Ranking, next_count};
@@ -20,13 +21,16 @@ pub(super) async fn hits(execution: &mut Execution<'_>, offset: usize) -> Hits {
     let end = offset + root.limit;
     let source = match &root.operation {
         Operation::Source(source) if is_node_search(source) => source,
+        Operation::Source(Source::Examples(..)) if offset > 0 => {
+            return Box::pin(later_page(execution, None, offset)).await;
+        }
         _ => return Ok(skip(stage::run(execution, root, end).await?, offset)),
     };
     let timer = execution.begin_stage(root.kind());
     let mut search = stage::prepare(execution, root, stage::filtered_scope(root), end).await?;
     let mut hits = if offset > 0 && is_approximate(source) {
         // Boxed, so that first pages do not reserve space for it.
-        Box::pin(later_page(execution, search, offset)).await?
+        Box::pin(later_page(execution, Some(search), offset)).await?
     } else {
         // Every hit of a single partition is in the response, so the search also returns the records.
         if execution.views.partition_count() == 1 {
@@ -54,13 +58,20 @@ fn is_approximate(source: &Source) -> bool {
         .is_some_and(|field| field.effort != Effort::Exact && field.spec.index != IndexKind::Flat)
 }
 
-async fn later_page(execution: &mut Execution<'_>, mut search: NodeSearch, offset: usize) -> Hits {
-    let limit = execution.query.root.limit;
+/// Without a `search`, the last stage compares examples. Its candidates also depend on the number of hits.
+async fn later_page(execution: &mut Execution<'_>, mut search: Option<NodeSearch>, offset: usize) -> Hits {
+    let root = &execution.query.root;
+    let limit = root.limit;
     let mut ranking = Ranking::default();
-    let mut count = limit;
+    let mut count = if search.is_some() { limit } else { limit.max(ESTIMATED_HITS_MIN) };
     loop {
-        search.set_limit(count);
-        let hits = node_search::search(execution, &search).await?;
+        let hits = match &mut search {
+            Some(search) => {
+                search.set_limit(count);
+                node_search::search(execution, search).await?
+            }
+            None => stage::run(execution, root, count).await?,
+        };
         let is_complete = hits.len() < count;
         ranking.append(hits, count);
         if is_complete || ranking.len() >= offset + limit || count >= LIMIT_MAX as usize {
