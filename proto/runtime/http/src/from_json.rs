@@ -22,17 +22,22 @@ use crate::schema::{
     VECTOR_VALUES,
 };
 
-/// Returns the message with its gRPC prefix. An empty text is an empty message.
+/// Returns the message with its gRPC prefix. An empty text is an empty message. Errors count the records from
+/// `first_record` on.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` with the path of the invalid value, `OUT_OF_RANGE` if the message is too large, or an error of the memory budget.
-pub fn translate(json: &[u8], message_type: &'static MessageType) -> Result<Bytes, Status> {
+pub fn translate(
+    json: &[u8],
+    message_type: &'static MessageType,
+    first_record: usize,
+) -> Result<Bytes, Status> {
     // The parser copies texts with escapes.
     let mut parser_memory = Reservation::empty();
     if memchr::memchr(b'\\', json).is_some() {
         parser_memory.grow(json.len())?;
     }
-    let mut encoder = Encoder::new();
+    let mut encoder = Encoder::new(first_record);
     encoder.buffer.append(&[0; PREFIX_BYTES])?;
     if !json.trim_ascii().is_empty() {
         let mut parser = serde_json::Deserializer::from_slice(json);
@@ -200,6 +205,10 @@ impl Consumer for WholeField<'_> {
         match field.cardinality {
             _ if field.is_packed() => {
                 self.0.delimited(field.number, |encoder| write_elements(encoder, field, list, 0))
+            }
+            Cardinality::List if field.notation() == Some(Notation::Record) => {
+                let first_record = self.0.first_record;
+                write_elements(self.0, field, list, first_record)
             }
             Cardinality::List => write_elements(self.0, field, list, 0),
             Cardinality::Map(_) => Err(self.mismatch(Token::List)),

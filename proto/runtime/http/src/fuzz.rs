@@ -14,7 +14,7 @@ pub fn http_json(json: &[u8]) {
 }
 
 fn check<M: prost::Message + Default>(json: &[u8], path: &str) {
-    match from_json::translate(json, SCHEMA.rpcs[path].request.get()) {
+    match from_json::translate(json, SCHEMA.rpcs[path].request.get(), 0) {
         Ok(framed) => {
             let error = M::decode(&framed[PREFIX_BYTES..]).err().map(|error| error.to_string());
             assert!(error.as_ref().is_none_or(|text| text.contains("recursion limit")), "{error:?}");

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::budget::RequestAccount;
-use flotilla_port::messages::Translated;
+use flotilla_port::messages::{PREFIX_BYTES, Translated};
 use flotilla_port::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
 use flotilla_proto::api_error::invalid;
 use futures::stream;
@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::from_json;
 use crate::schema::Rpc;
-use crate::to_json::VectorFormat;
+use crate::to_json::{VectorFormat, record_count};
 
 /// Maximum size of the text of a message, and of a whole compressed stream.
 const JSON_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
@@ -85,6 +85,7 @@ pub fn translate(request: Request, rpc: &'static Rpc, options: &CallOptions) -> 
         bytes_max: body.size_hint().upper().unwrap_or(u64::MAX).min(JSON_BYTES_MAX as u64) as usize,
         receiver: Some(BodyReceiver::new(body)),
         unread: Bytes::new(),
+        first_record: 0,
     });
     let messages = stream::try_unfold(reader, async |mut reader| {
         Ok::<_, Status>(reader.next().await?.map(|message| (message, reader)))
@@ -102,6 +103,8 @@ struct JsonReader {
     receiver: Option<BodyReceiver>,
     /// Text after the last line.
     unread: Bytes,
+    /// The position of the next record in errors.
+    first_record: usize,
 }
 
 impl JsonReader {
@@ -109,9 +112,16 @@ impl JsonReader {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let json = if self.rpc.has_request_stream { self.line().await? } else { self.whole_body().await? };
         let Some(json) = json else { return Ok(None) };
-        RequestAccount::compute(json.len(), || from_json::translate(&json, self.rpc.request.get()))
-            .await
-            .map(Some)
+        let message_type = self.rpc.request.get();
+        let first_record = self.first_record;
+        let framed =
+            RequestAccount::compute(json.len(), || from_json::translate(&json, message_type, first_record))
+                .await?;
+        // The records of a replacement are one list, and the errors of the service count them over all messages.
+        if message_type.name == "ReplaceRequest" {
+            self.first_record += record_count(&framed[PREFIX_BYTES..], message_type);
+        }
+        Ok(Some(framed))
     }
 
     async fn whole_body(&mut self) -> Result<Option<Bytes>, Status> {

@@ -19,7 +19,7 @@ fn message_type<M>() -> &'static MessageType {
 }
 
 fn parse<M: Message + Default>(json: impl ToString) -> Result<M, String> {
-    match from_json::translate(json.to_string().as_bytes(), message_type::<M>()) {
+    match from_json::translate(json.to_string().as_bytes(), message_type::<M>(), 0) {
         Ok(framed) => Ok(M::decode(&framed[PREFIX_BYTES..]).unwrap()),
         Err(status) => Err(status.message().to_owned()),
     }
@@ -102,7 +102,8 @@ fn empty_lists_select_their_variant() {
 
 #[test]
 fn integer_keys_of_maps_and_infinite_floats_are_texts() {
-    let response = v1::CompactCollectionResponse { log_indexes: [(0, 0), (7, 9)].into() };
+    let response =
+        v1::CompactCollectionResponse { log_indexes: [(0, 0), (7, 9)].into(), ..Default::default() };
     assert_eq!(print(&response, VectorFormat::List)["log_indexes"], json!({"0": 0, "7": 9}));
     assert_eq!(parse(print(&response, VectorFormat::List)), Ok(response));
     let hit = v1::Hit { score: f32::NEG_INFINITY, ..Default::default() };

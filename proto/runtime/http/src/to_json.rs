@@ -89,6 +89,12 @@ impl<'a> Iterator for FieldValues<'a> {
     }
 }
 
+/// Returns the length of the list of records in an encoded message.
+pub fn record_count(message: &[u8], message_type: &MessageType) -> usize {
+    let records = message_type.fields.iter().find(|field| field.notation() == Some(Notation::Record));
+    records.map_or(0, |field| values(message, field).count())
+}
+
 /// An encoder writes a field that is not a list only once.
 fn value<'a>(message: &'a [u8], field: &'a Field) -> Option<WireValue<'a>> {
     values(message, field).next()

@@ -173,7 +173,7 @@ impl Consumer for Column<'_> {
         loop {
             let start = encoder.len() as u32;
             let cell = list.next_element_seed(Seed(Cell { encoder, field, entry }));
-            if cell.inspect_err(|_| encoder.fail_at(len))?.is_none() {
+            if cell.inspect_err(|_| encoder.fail_at(encoder.first_record + len))?.is_none() {
                 break;
             }
             table.cells.push(start..encoder.len() as u32);

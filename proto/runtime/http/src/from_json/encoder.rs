@@ -20,6 +20,8 @@ const BASE64_STEP: usize = 4 << 10;
 /// The methods return errors of the parser, which contain only a text. The encoder stores the other parts of an error.
 pub(super) struct Encoder {
     pub buffer: ReservedBuffer,
+    /// The position of the first record in errors.
+    pub first_record: usize,
     depth: usize,
     /// The reason why the buffer cannot grow.
     refusal: Option<Status>,
@@ -28,9 +30,9 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    pub fn new() -> Encoder {
+    pub fn new(first_record: usize) -> Encoder {
         let buffer = ReservedBuffer::new(PREFIX_BYTES + MESSAGE_BYTES_MAX);
-        Encoder { buffer, depth: 0, refusal: None, error_path: Vec::new() }
+        Encoder { buffer, first_record, depth: 0, refusal: None, error_path: Vec::new() }
     }
 
     pub fn len(&self) -> usize {
