@@ -54,7 +54,7 @@ fn server_stops_with_its_last_user() {
     let second = User::open(&folder);
     assert_eq!(first.server, second.server);
     let sockets = first.socket.parent().unwrap().to_owned();
-    for private in [&sockets, &folder] {
+    for private in [&sockets, &folder, &folder.join("NODE")] {
         assert_eq!(private.metadata().unwrap().permissions().mode() & 0o077, 0);
     }
     first.close();
@@ -97,6 +97,21 @@ fn killed_server_is_reported_and_replaced() {
     assert!(!first.socket.exists());
     assert!(second.call("collections/list", "").contains("kept"));
     second.close();
+}
+
+#[test]
+fn server_ends_if_its_folder_is_replaced() {
+    let dir = crate::folder();
+    let folder = dir.path().join("data");
+    let mut old = User::open(&folder);
+    std::fs::rename(&folder, dir.path().join("moved")).unwrap();
+    let new = User::open(&folder);
+    let _open_input = old.command.stdin.take();
+    let output = old.command.wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("was deleted or moved"), "{output:?}");
+    assert!(!old.socket.exists());
+    new.call("collections/list", "");
+    new.close();
 }
 
 #[test]

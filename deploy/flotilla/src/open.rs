@@ -83,6 +83,7 @@ impl OpenArgs {
         let (mut lease, mut notice) = self
             .acquire()
             .with_context(|| format!("cannot open the data folder {}", self.folder.display()))?;
+        let lock = ServerLock::open(&self.folder)?;
         if let Some(Notice::Ready { socket, pid }) = notice {
             writeln!(io::stdout(), "{}", serde_json::json!({"socket": socket, "pid": pid}))?;
             let connection = lease.connection.get_ref().try_clone()?;
@@ -98,6 +99,12 @@ impl OpenArgs {
         match notice {
             Some(Notice::Released | Notice::Stopped) => Ok(()),
             Some(Notice::Failed(reason)) => bail!(reason),
+            _ if lock.is_detached(&self.folder) => {
+                bail!(
+                    "the server has ended, because its folder {} was deleted or moved",
+                    self.folder.display()
+                )
+            }
             _ => bail!("the server has ended unexpectedly; see {}", self.folder.join(LOG_FILE).display()),
         }
     }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+const LOCK_FILE: &str = "server.lock";
 /// The name of the socket for calls.
 pub(super) const API_SOCKET: &str = "api";
 /// Maximum length of the path of a socket on all supported systems, in bytes.
@@ -34,7 +35,7 @@ pub(super) struct ServerLock(pub File);
 
 impl ServerLock {
     pub fn open(folder: &Path) -> io::Result<ServerLock> {
-        let path = folder.join("server.lock");
+        let path = folder.join(LOCK_FILE);
         File::options()
             .read(true)
             .write(true)
@@ -67,6 +68,16 @@ impl ServerLock {
     pub fn lease_socket(&self, sockets: &Path) -> io::Result<PathBuf> {
         let metadata = self.0.metadata()?;
         Ok(sockets.join(format!("{:x}-{:x}", metadata.dev(), metadata.ino())))
+    }
+
+    /// Returns whether `folder` no longer contains this file, because it was deleted, moved or replaced.
+    pub fn is_detached(&self, folder: &Path) -> bool {
+        match folder.join(LOCK_FILE).metadata() {
+            Ok(found) => {
+                self.0.metadata().is_ok_and(|own| own.dev() != found.dev() || own.ino() != found.ino())
+            }
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        }
     }
 
     /// Returns `None` while the server starts or stops.

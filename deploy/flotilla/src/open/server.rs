@@ -6,10 +6,12 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::target;
 use futures::StreamExt as _;
+use rustix::fs::Mode;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -24,6 +26,8 @@ use crate::telemetry;
 
 /// A longer temporary folder leaves too little room in the path of a socket.
 const TEMP_PATH_BYTES_MAX: usize = 52;
+/// Interval between two checks that the data folder is still the same.
+const FOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves until the last lease ends, or until a signal.
 pub(super) fn run(folder: PathBuf, config: Option<PathBuf>) -> anyhow::Result<()> {
@@ -36,6 +40,7 @@ pub(super) fn run(folder: PathBuf, config: Option<PathBuf>) -> anyhow::Result<()
 fn configure_and_serve(folder: &Path, config: Option<PathBuf>) -> anyhow::Result<()> {
     // Signals from the terminal of the first user must not reach a server that others share.
     rustix::process::setsid()?;
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let watched = WatchedConfig::load(config, Vec::new())?;
     if watched.member()?.kind != MemberRole::Standalone {
         bail!("the configuration describes a member of a cluster: start it with `flotilla up`");
@@ -55,6 +60,7 @@ async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
     let first = UnixStream::from_std(first)?;
 
     let sockets = private_folder().context("cannot create a temporary folder for the sockets")?;
+    watch_folder(ServerLock(lock.0.try_clone()?), folder.to_owned(), sockets.path().to_owned())?;
     let listener = UnixListener::bind(lock.lease_socket(sockets.path())?)?;
     let api_socket = sockets.path().join(API_SOCKET);
     let options = Options {
@@ -72,6 +78,7 @@ async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
         last = last_lease(first, listener, &ready) => Some(last),
         () = stop => None,
     };
+    exit_if_detached(&lock, folder, sockets.path());
     lock.clear()?;
     let stopped = running.stop().await.context("stopping");
     let Some(mut last) = last else { return stopped.and_then(|()| bail!("a signal has stopped the server")) };
@@ -81,6 +88,26 @@ async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
     // The connection stays open until the process exits, so that the command can wait for that.
     std::mem::forget(last.into_std());
     stopped
+}
+
+/// Uses its own thread, so that a busy runtime does not delay the checks.
+fn watch_folder(lock: ServerLock, folder: PathBuf, sockets: PathBuf) -> io::Result<()> {
+    let thread = std::thread::Builder::new().name("folder-watch".to_owned()).spawn(move || {
+        loop {
+            std::thread::sleep(FOLDER_CHECK_INTERVAL);
+            exit_if_detached(&lock, &folder, &sockets);
+        }
+    });
+    thread.map(drop)
+}
+
+/// Ends the process without a flush if its folder is gone. Notebooks often delete a folder and open it again. The storage finds its files
+/// by path, so it would damage the new database.
+fn exit_if_detached(lock: &ServerLock, folder: &Path, sockets: &Path) {
+    if lock.is_detached(folder) {
+        let _ = std::fs::remove_dir_all(sockets);
+        std::process::exit(1);
+    }
 }
 
 /// Accepts leases until all have ended. Returns the connection of the last one.
