@@ -86,7 +86,8 @@ fn client_commands_share_their_options() {
     program.build();
     let mut found = Vec::new();
     leaves(&program, "", &mut found);
-    let others = ["demo", "up", "node", "replica", "router", "operator", "completions", "man", "help"];
+    let others =
+        ["demo", "up", "open", "node", "replica", "router", "operator", "completions", "man", "help"];
     found.retain(|(path, _)| !path.split(' ').any(|name| others.contains(&name)));
     assert!(found.len() > 30, "{}", found.len());
     for (path, command) in found {
