@@ -10,9 +10,9 @@ execFileSync(process.execPath, ["node_modules/typescript/bin/tsc"], { stdio: "in
 
 const license = readFileSync("node_modules/lossless-json/LICENSE.md", "utf8");
 const common = { bundle: true, target: "es2022" };
-const library = { ...common, footer: { js: `/*! Contains lossless-json.\n\n${license}*/` } };
-await build({ ...library, entryPoints: ["src/browser.ts"], format: "esm", outfile: "dist/browser.mjs" });
-await build({ ...library, entryPoints: ["src/index.ts"], platform: "node", outdir: "dist" });
+const bundle = { ...common, footer: { js: `/*! Contains lossless-json.\n\n${license}*/` } };
+await build({ ...bundle, entryPoints: ["src/browser.ts"], format: "esm", outfile: "dist/browser.mjs" });
+await build({ ...bundle, entryPoints: ["src/index.ts"], platform: "node", outdir: "dist" });
 await build({ ...common, entryPoints: ["src/node/command.ts"], platform: "node", outdir: "dist/node" });
 
 // With one copy of each class, `instanceof` works in programs that use both `import` and `require`.
