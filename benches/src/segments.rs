@@ -212,10 +212,10 @@ impl SegmentsArgs {
     }
 
     fn segments_spec(&self) -> CollectionSpec {
-        use FieldType::{Datetime, Integer, Keyword, Text};
+        use FieldType::{Datetime, Integer, Keyword};
         let keywords = ["file_id", "message_id", "group", "state"].map(|path| (path, Keyword));
         let integers = ["segment_index", "bytes", "crc"].map(|path| (path, Integer));
-        let others = [("subject", Text), ("uploaded_at", Datetime)];
+        let others = [("subject", FieldType::TEXT), ("uploaded_at", Datetime)];
         let fields = keywords.into_iter().chain(integers).chain(others);
         CollectionSpec {
             name: self.collection.clone(),

@@ -21,7 +21,7 @@ async fn main() -> Result<(), flotilla_client::Error> {
     let spec = CollectionSpec {
         name: COLLECTION.into(),
         vectors: [("default".into(), VectorSpec::new(3, Distance::Cosine, IndexKind::default()))].into(),
-        fields: [("title".into(), FieldType::Text)].into(),
+        fields: [("title".into(), FieldType::TEXT)].into(),
         ..Default::default()
     };
     client.create_collection(&spec).await?;
@@ -42,7 +42,7 @@ async fn main() -> Result<(), flotilla_client::Error> {
     let searches = [
         ("vector, since 2025", Search::new(question.clone()).filter(filter::gte("year", 2025))),
         ("words", Search::text(words.clone()).highlight(Highlight::new().marks("[", "]"))),
-        ("both", Search::new(question).with_text(words, Fusion::rrf())),
+        ("both", Search::new(question).with_text(words, Fusion::default())),
     ];
     for (name, search) in searches {
         println!("{name}:");

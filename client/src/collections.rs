@@ -1,10 +1,10 @@
-//! Collection operations: create, get, list, update, compact and delete.
+//! Collection operations: create, get, list, update, compact, delete, and the analysis of texts.
 
 use std::collections::BTreeMap;
 
 use flotilla_model::ids::{CollectionId, Epoch};
 use flotilla_model::placement::AliasChange;
-use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
 use flotilla_proto::convert::{
     alias_change_to_wire, collection_change_to_wire, collection_from_wire, spec_to_wire,
 };
@@ -94,6 +94,24 @@ impl Client {
         let log_indexes = progress.unwrap_or_default().log_indexes;
         let message = v1::CompactCollectionRequest { name: name.unwrap_or_default().to_owned(), log_indexes };
         self.call_once(message, rpc!(Client::collections, compact)).await
+    }
+
+    /// Splits a text into tokens, with the rules and the stop words of a text field.
+    pub async fn analyze(&self, collection: &str, field: &str, text: &str) -> Result<v1::AnalyzeResponse> {
+        let message = v1::AnalyzeRequest {
+            collection: collection.to_owned(),
+            field: field.to_owned(),
+            text: text.to_owned(),
+            ..Default::default()
+        };
+        self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, analyze)).await
+    }
+
+    /// Like [`Client::analyze`], for a new field of this text type.
+    pub async fn analyze_as(&self, field_type: &FieldType, text: &str) -> Result<v1::AnalyzeResponse> {
+        let message =
+            v1::AnalyzeRequest { field_type: field_type.name(), text: text.to_owned(), ..Default::default() };
+        self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, analyze)).await
     }
 
     /// Deletes a collection and all its records.

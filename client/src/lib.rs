@@ -66,17 +66,18 @@ pub use collections::Collection;
 pub use credentials::Credentials;
 pub use error::{Error, ErrorKind};
 pub use filter::Filter;
-pub use flotilla_model::fulltext::Language;
+pub use flotilla_model::fulltext::{Analyzer, Language, NativeRules};
 pub use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 pub use flotilla_model::patch::{Patch, PayloadEdit};
 pub use flotilla_model::placement::{AliasChange, CollectionPlacement, Node, Partition, PlacementMap};
 pub use flotilla_model::record::{Key, Payload, Record, Value};
 pub use flotilla_model::schema::{
-    CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, Strategy,
-    TargetRecall, VectorSpec,
+    CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, StopWordChoice,
+    Strategy, TargetRecall, TextSettings, VectorSpec, WordList,
 };
 pub use flotilla_proto::v1::{
-    CollectionStatus, CompactCollectionResponse, Coverage, PartitionPlan, ReplicaDigest, VerifyResponse,
+    AnalyzeResponse, CollectionStatus, CompactCollectionResponse, Coverage, PartitionPlan, ReplicaDigest,
+    TextToken, VerifyResponse,
 };
 pub use flotilla_security::Secret;
 pub use hosts::Hosts;
@@ -86,7 +87,9 @@ pub use records::{
     Count, CountResult, DeleteResult, Get, GetResult, RecordParts, Scan, ScanPage, UpsertResult,
 };
 pub use replace::ReplaceResult;
-pub use search::{Fusion, Group, Highlight, Hit, RecommendQuery, Search, SearchResult, TextQuery};
+pub use search::{
+    Fusion, Group, Highlight, Hit, RecommendQuery, Search, SearchResult, SearchedField, TextQuery,
+};
 pub use write::{Conflict, PatchResult, WriteMode};
 
 /// Result of all client calls.

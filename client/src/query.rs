@@ -161,6 +161,12 @@ impl Stage {
         self
     }
 
+    /// Like [`Search::statistics_filter`](crate::Search::statistics_filter), for the source of this stage only.
+    pub fn statistics_filter(mut self, filter: Filter) -> Stage {
+        self.0.statistics_filter = Some(filter_to_wire(&filter));
+        self
+    }
+
     /// Sets the number of hits, 1 to 10,000. Default: 10 for the last stage, 100 for an input.
     pub fn limit(mut self, limit: u32) -> Stage {
         self.0.limit = Some(limit);

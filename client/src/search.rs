@@ -55,7 +55,33 @@ impl RecommendQuery {
     }
 }
 
-/// Full-text query on one field declared as text. By default, records match if they contain at least one of the words.
+/// A field of a [`TextQuery`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct SearchedField {
+    wire: v1::SearchedField,
+}
+
+impl SearchedField {
+    /// The text field with this dotted path, with the weight 1.
+    pub fn new(name: &str) -> SearchedField {
+        SearchedField { wire: v1::SearchedField { name: name.to_owned(), ..Default::default() } }
+    }
+
+    /// Importance relative to the other fields: 0.001 to 1,000.
+    pub fn weight(mut self, weight: f32) -> SearchedField {
+        self.wire.weight = Some(weight);
+        self
+    }
+
+    /// Overrides the BM25 parameters of the field for this query: `k1` is 0 to 100, and `b` is 0 to 1.
+    pub fn bm25(mut self, k1: f32, b: f32) -> SearchedField {
+        self.wire.k1 = Some(k1);
+        self.wire.b = Some(b);
+        self
+    }
+}
+
+/// Full-text query on fields declared as text. By default, records match if they contain at least one of the words.
 #[derive(Clone, Debug, Default)]
 pub struct TextQuery {
     pub(crate) wire: v1::TextQuery,
@@ -67,6 +93,37 @@ impl TextQuery {
         TextQuery {
             wire: v1::TextQuery { field: field.to_owned(), query: query.to_owned(), ..Default::default() },
         }
+    }
+
+    /// Searches up to 32 fields as one text (BM25F). An empty list selects all text fields.
+    pub fn in_fields(fields: impl IntoIterator<Item = SearchedField>, query: &str) -> TextQuery {
+        let fields = fields.into_iter().map(|field| field.wire).collect();
+        TextQuery { wire: v1::TextQuery { fields, query: query.to_owned(), ..Default::default() } }
+    }
+
+    /// Runs the query in each field alone. A record gets the best of these scores, times the weight of the field.
+    pub fn best_field(mut self) -> TextQuery {
+        self.wire.combination = v1::FieldCombination::BestField.into();
+        self
+    }
+
+    /// Reads the query as the input of a search box: `"a phrase"`, `+required`, `-excluded`, `field:word` and
+    /// `prefix*`. The server then accepts any input. Cannot be combined with [`TextQuery::phrase`].
+    pub fn syntax(mut self) -> TextQuery {
+        self.wire.syntax = true;
+        self
+    }
+
+    /// Requires this share of the words: 0 to 1. The number of words is rounded down, but not to 0.
+    pub fn min_match(mut self, share: f32) -> TextQuery {
+        self.wire.min_match = Some(share);
+        self
+    }
+
+    /// Searches for stop words like for other words.
+    pub fn keep_stop_words(mut self) -> TextQuery {
+        self.wire.keep_stop_words = true;
+        self
     }
 
     /// Requires all words.
@@ -92,9 +149,17 @@ impl TextQuery {
         self.wire.fuzzy_edits = edits;
         self
     }
+
+    /// Instead of [`TextQuery::fuzzy_edits`]: chooses the edit distance by the length of each word. Words with digits
+    /// must match exactly.
+    pub fn fuzzy_auto(mut self) -> TextQuery {
+        self.wire.fuzzy_auto = true;
+        self
+    }
 }
 
-/// How hybrid search combines the hits of the vector search and the text search.
+/// How hybrid search combines the hits of the vector search and the text search. The default is that of the
+/// server: [`Fusion::weighted`] with equal weights.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Fusion {
     wire: v1::Fusion,
@@ -103,7 +168,7 @@ pub struct Fusion {
 impl Fusion {
     /// Reciprocal rank fusion.
     pub fn rrf() -> Fusion {
-        Fusion::default()
+        Fusion { wire: v1::Fusion { kind: v1::FusionKind::Rrf.into(), ..Default::default() } }
     }
 
     /// Weighted sum of both scores, each normalized to 0 to 1. Weights: 0 to 1,000,000, at least one above 0.
@@ -140,7 +205,7 @@ impl Highlight {
         self
     }
 
-    /// Maximum number of fragments: 1 to 100.
+    /// Maximum number of fragments in each field: 1 to 100.
     pub fn fragments(mut self, fragments: u32) -> Highlight {
         self.wire.fragments = fragments;
         self
@@ -260,6 +325,13 @@ impl Search {
         self
     }
 
+    /// Weights the words, or the indices of a sparse vector with IDF, only by the records that match `filter`. It does
+    /// not restrict the hits.
+    pub fn statistics_filter(mut self, filter: Filter) -> Search {
+        self.wire.statistics_filter = Some(filter_to_wire(&filter));
+        self
+    }
+
     /// Maximum number of hits: 1 to 10,000. Default: 10.
     pub fn limit(mut self, limit: u32) -> Search {
         self.wire.limit = Some(limit);
@@ -339,6 +411,8 @@ pub struct Hit {
     pub score: f32,
     /// Highlighted fragments, if requested, the best first.
     pub highlights: Vec<String>,
+    /// The field of each fragment.
+    pub highlight_fields: Vec<String>,
 }
 
 /// The hits that share a field value.
@@ -423,7 +497,12 @@ impl SearchResult {
 
 fn hit_from_response(hit: v1::Hit) -> Result<Hit> {
     let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
-    Ok(Hit { record: record_from_response(record)?, score: hit.score, highlights: hit.highlights })
+    Ok(Hit {
+        record: record_from_response(record)?,
+        score: hit.score,
+        highlights: hit.highlights,
+        highlight_fields: hit.highlight_fields,
+    })
 }
 
 fn group_from_response(group: v1::Group) -> Result<Group> {

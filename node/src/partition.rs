@@ -417,9 +417,11 @@ impl Replica {
         self.store.status()
     }
 
-    /// Returns the indexing rate in vectors per second, and the estimated time until all vectors are indexed.
+    /// Returns the indexing rate in vectors per second, and the estimated time until all indexes are complete.
     pub fn indexing_progress(&self, status: &StoreStatus) -> (Option<f64>, Option<Duration>) {
-        self.worker.indexing_progress(status.waiting_vectors)
+        let (rate, eta) = self.worker.indexing_progress(status.waiting_vectors);
+        // The rate of vectors does not predict the time for the index of a field.
+        (rate, eta.filter(|_| status.stale_records == 0))
     }
 
     /// Returns the sizes of the indexes of a vector, one for each segment that has one.

@@ -7,7 +7,7 @@
 //! within the node's share of cores. Shutdown interrupts jobs. The next start repeats their uncommitted work.
 //!
 //! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if there are enough to seal.
-//! After a longer pause, it merges all segments into one graph: see [`Store::merge_at_rest`].
+//! After a longer pause, it merges all segments into one: see [`Store::merge_at_rest`].
 //!
 //! **Bulk loads.** While writes arrive and searches do not, the store builds indexes rarely: see [`WorkConditions`].
 //!

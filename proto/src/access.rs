@@ -112,6 +112,7 @@ pub const RULES: &[(&str, Right)] = &[
     ("flotilla.v1.Cluster/Usage", Read),
     ("flotilla.v1.Cluster/Verify", Admin),
     ("flotilla.v1.Cluster/Watch", Read),
+    ("flotilla.v1.Collections/Analyze", Read),
     ("flotilla.v1.Collections/Compact", Admin),
     ("flotilla.v1.Collections/Create", Admin),
     ("flotilla.v1.Collections/Delete", Admin),

@@ -8,6 +8,7 @@ mod collection_change;
 mod encoded;
 mod encoder;
 mod fast_decoder;
+mod fields;
 mod filter;
 mod fulltext;
 mod group_selection;
@@ -20,15 +21,14 @@ mod record;
 mod record_hash;
 mod search;
 mod tenant;
+mod term_query;
 
 pub use aggregate::{aggregate_response_to_wire, aggregations_from_wire};
 pub use backup::{
     base_state_from_wire, base_state_to_wire, blob_file_to_wire, columns_to_wire, content_to_wire,
     schema_from_wire, schema_to_wire,
 };
-pub use collection::{
-    collection_from_wire, collection_to_wire, fields_from_wire, fields_to_wire, spec_from_wire, spec_to_wire,
-};
+pub use collection::{collection_from_wire, collection_to_wire, spec_from_wire, spec_to_wire};
 pub use collection_change::{
     alias_change_to_wire, alias_changes_from_wire, collection_change_from_wire, collection_change_to_wire,
 };
@@ -37,10 +37,9 @@ pub use encoded::{
     record_to_encoded, with_key,
 };
 pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
+pub use fields::{WireFields, fields_to_wire};
 pub use filter::{check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire};
-pub use fulltext::{
-    clause_to_wire, clauses_from_wire, expansion_to_wire, expansions_from_wire, text_query_from_wire,
-};
+pub use fulltext::text_query_from_wire;
 pub use order::scan_order_from_wire;
 pub use patch::{
     change_to_wire, edit_from_wire, edit_to_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
@@ -56,3 +55,7 @@ pub use record::{
 pub use record_hash::record_hash;
 pub use search::{check_search_effort, query_from_search};
 pub use tenant::{limits_from_wire, limits_to_wire, tenancy_from_wire, tenancy_to_wire};
+pub use term_query::{
+    expansion_to_wire, expansions_from_wire, term_query_from_wire, term_query_to_wire, word_to_wire,
+    words_from_wire,
+};

@@ -15,7 +15,7 @@ use flotilla_model::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKin
 use prost::Message;
 
 use crate::convert::*;
-use crate::{peer, shard, v1};
+use crate::{legacy_text, peer, shard, v1};
 
 /// Number of messages that [`wire`] supports. The first byte selects one.
 const MESSAGES: u8 = 26;
@@ -88,10 +88,10 @@ fn collection() -> CollectionSpec {
         ("f.x", FieldType::Float),
         ("b", FieldType::Bool),
         ("d", FieldType::Datetime),
-        ("t", FieldType::Text),
+        ("t", FieldType::TEXT),
         ("u", FieldType::Uuid),
         ("g", FieldType::Geo),
-        ("e", FieldType::TextIn(Language::English)),
+        ("e", FieldType::text(Language::English)),
     ];
     CollectionSpec {
         name: "c".into(),
@@ -106,25 +106,28 @@ fn collection() -> CollectionSpec {
 fn text_stats(bytes: &[u8]) {
     message_round_trip::<shard::TextStatsRequest>(bytes);
     let Ok(request) = shard::TextStatsRequest::decode(bytes) else { return };
-    let expansions = expansions_from_wire("expand", request.expand);
-    let clauses = clauses_from_wire("clauses", request.clauses);
-    for expansion in expansions.iter().flatten() {
-        assert_eq!(expansion.edits_to(expansion.word()), Some(0));
-    }
-    if let Ok(clauses) = clauses {
-        let encoded = clauses.iter().map(clause_to_wire).collect();
-        assert_eq!(clauses_from_wire("clauses", encoded), Ok(clauses));
+    for source in [legacy_text::upgrade_stats_request(&request)].into_iter().chain(request.sources) {
+        for expansion in expansions_from_wire("expand", source.expand).iter().flatten() {
+            assert_eq!(expansion.edits_to(expansion.word()), Some(0));
+        }
+        if let Ok(words) = words_from_wire(source.words) {
+            assert_eq!(words_from_wire(words.iter().map(word_to_wire).collect()), Ok(words));
+        }
     }
 }
 
-/// Decodes a full-text query. Each word of a valid query matches itself.
+/// Decodes a full-text query. A node accepts each valid query, and each of its words matches itself.
 fn text(bytes: &[u8]) {
     let Ok(query) = v1::TextQuery::decode(bytes) else { return };
-    if let Ok(checked) = text_query_from_wire(&query, &collection()) {
-        assert!(!checked.words.is_empty());
-        let mut expansions =
-            checked.words.iter().flat_map(|word| std::iter::once(&word.terms).chain(&word.forms));
-        assert!(expansions.all(|expansion| expansion.edits_to(expansion.word()) == Some(0)));
+    let spec = collection();
+    let Ok(checked) = text_query_from_wire(&query, &spec, false) else { return };
+    assert!(checked.has_words() || query.syntax);
+    assert!(checked.expansions(0).all(|expansion| expansion.edits_to(expansion.word()) == Some(0)));
+    if checked.has_words() {
+        assert_eq!(
+            term_query_from_wire(term_query_to_wire(&checked.terms), &spec).as_ref(),
+            Ok(&*checked.terms)
+        );
     }
 }
 

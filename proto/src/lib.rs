@@ -14,6 +14,7 @@ pub mod content_hash;
 pub mod convert;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod legacy_text;
 pub mod passed;
 pub mod server_files;
 mod vector_message;

@@ -147,6 +147,9 @@ pub struct Hit {
     /// Passages that contain the words found.
     #[prost(string, repeated, tag = "3")]
     pub highlights: Vec<String>,
+    /// The field of each passage.
+    #[prost(string, repeated, tag = "4")]
+    pub highlight_fields: Vec<String>,
 }
 
 /// [`v1::Group`].
@@ -271,12 +274,17 @@ mod tests {
     #[test]
     fn search_responses_match_the_service_messages() {
         let highlights = || vec!["a <em>b</em>".to_owned()];
-        let expected_hit =
-            |n| v1::Hit { record: Some(record(n)), score: n as f32 - 0.5, highlights: highlights() };
+        let expected_hit = |n| v1::Hit {
+            record: Some(record(n)),
+            score: n as f32 - 0.5,
+            highlights: highlights(),
+            highlight_fields: vec!["t".into()],
+        };
         let hit = |n| Hit {
             record: record(n).encode_to_vec().into(),
             score: n as f32 - 0.5,
             highlights: highlights(),
+            highlight_fields: vec!["t".into()],
         };
         let value = || Some(v1::Value { kind: Some(v1::value::Kind::Integer(-4)) });
         let plans = vec![v1::PartitionPlan { partition: 7, ..Default::default() }];

@@ -18,6 +18,7 @@ mod search_batch;
 mod search_by_example;
 mod search_pages;
 mod tenants;
+mod text_options;
 mod text_search;
 mod unknown_fields;
 mod write_batches;

@@ -327,10 +327,7 @@ def test_query_above_a_limit_is_rejected(create, query):
         ("metadata", "PATCH", "", {"metadata": {"owner": "north"}}),
         ("relevance_feedback", "POST", "/points/query", {"query": {"relevance_feedback": {"target": 1, "feedback": []}}}),
         ("text", "POST", "/points/query", {"query": {"text": "disks", "model": "small"}}),
-        ("text", "POST", "/points/query", {"query": {"text": "disks"}, "using": "title"}),
-        ("idf", "POST", "/points/query", {"query": NEAREST, "params": {"idf": {"corpus": {}}}}),
-        ("prefix", "PUT", "/index", {"field_name": "title", "field_schema": {"type": "text", "tokenizer": "prefix"}}),
-        ("lowercase", "PUT", "/index", {"field_name": "title", "field_schema": {"type": "text", "lowercase": False}}),
+        ("nested", "PUT", "/index", {"field_name": "offers[].title", "field_schema": {"type": "text", "nested": "offers"}}),
     ],
 )
 def test_missing_feature_is_rejected_by_name(http, create, feature, method, path, body):

@@ -7,8 +7,11 @@ use futures::TryStreamExt as _;
 
 use super::script::{Script, Statement, Verb};
 use super::{open, wait_until_sealed};
+use crate::analyze::{self, AnalyzeArgs};
 use crate::cells::value_at;
+use crate::collections::UpdateArgs;
 use crate::json;
+use crate::tests::parsed;
 
 /// With the value `write`, this environment variable updates the expected results.
 const VARIABLE: &str = "FLOTILLA_GOLDEN";
@@ -129,9 +132,27 @@ async fn run_statement(
             let lines = crate::search::SearchArgs::lines(client, &with_collection(name, arguments)).await;
             lines.map_err(|error| error.to_string())?
         }
+        Verb::Analyze(arguments) => {
+            let args: AnalyzeArgs = parsed(&with_collection(name, arguments)).unwrap();
+            let table = analyze::table(&args.analyze(client).await.map_err(to_text)?);
+            table.lines().map(|line| line.trim_end().to_owned()).collect()
+        }
+        Verb::Update(arguments, content) => {
+            update(client, &with_collection(name, arguments), content).await?;
+            Vec::new()
+        }
         Verb::Query(fields, filter) => rows(client, name, fields, filter.as_ref()?).await.map_err(to_text)?,
     };
     Ok(lines)
+}
+
+async fn update(client: &Client, arguments: &[String], content: &str) -> Result<(), String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, content).unwrap();
+    let path = file.path().to_str().unwrap();
+    let arguments: Vec<String> = arguments.iter().map(|word| word.replace("FILE", path)).collect();
+    let args: UpdateArgs = parsed(&arguments).unwrap();
+    args.apply(client).await.map_err(|error| format!("{error:#}").replace(path, "FILE"))
 }
 
 /// Adds the collection to the arguments.

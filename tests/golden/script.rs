@@ -29,7 +29,9 @@
 //! value. Errors are returned as `error:` with the message.
 //!
 //! `aggregate` and `search` take the arguments of the commands with these names, without the collection. `aggregate` returns
-//! the table without its last line, and `search` returns keys with scores and passages.
+//! the table without its last line, and `search` returns keys with scores and passages, then the total and the warnings.
+//! `analyze` and `update` do the same for `flotilla analyze` and `flotilla collections update`. In the arguments of `update`,
+//! `FILE` is a file with the input lines.
 
 use std::path::{Path, PathBuf};
 
@@ -47,6 +49,10 @@ pub enum Verb {
     Aggregate(Vec<String>),
     /// The arguments of `flotilla search`.
     Search(Vec<String>),
+    /// The arguments of `flotilla analyze`.
+    Analyze(Vec<String>),
+    /// The arguments of `flotilla collections update`, and the content of `FILE`.
+    Update(Vec<String>, String),
 }
 
 /// A statement of a script.
@@ -109,8 +115,8 @@ impl Script {
                 Part::Statement(statement) => {
                     let mut lines = statement.head.clone();
                     let result = results.next().unwrap();
-                    let has_result =
-                        !result.is_empty() || !matches!(statement.verb, Verb::Create(_) | Verb::Upsert(_));
+                    let has_result = !result.is_empty()
+                        || !matches!(statement.verb, Verb::Create(_) | Verb::Upsert(_) | Verb::Update(..));
                     if has_result {
                         lines.push("----".to_owned());
                         lines.extend(result.iter().cloned());
@@ -165,6 +171,8 @@ fn verb(location: &str, first: &str, body: &[(usize, &str)]) -> Verb {
         }
         "aggregate" => Verb::Aggregate(words(rest)),
         "search" => Verb::Search(words(rest)),
+        "analyze" => Verb::Analyze(words(rest)),
+        "update" => Verb::Update(words(rest), body.iter().map(|(_, line)| format!("{line}\n")).collect()),
         other => panic!("{location}: unknown statement `{other}`"),
     }
 }

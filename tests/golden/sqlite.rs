@@ -137,7 +137,7 @@ fn sql(value: &Value, class: Class) -> Sql {
     if let Value::List(_) = value {
         return Sql::Text(crate::json::value_to(value).to_string());
     }
-    match Scalar::of(value, kind(class)) {
+    match Scalar::of(value, kind(class).as_ref()) {
         Some(Scalar::Bool(truth)) => Sql::Integer(truth.into()),
         // The test contains only integers that SQLite can store.
         Some(Scalar::Int(number)) => Sql::Integer(number.try_into().unwrap()),

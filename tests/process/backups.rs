@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flotilla_client::{
     AliasChange, Client, CollectionChange, CollectionSpec, Distance, FieldType, IndexKind, Record,
-    RecordParts, Scan, Search, VectorSpec,
+    RecordParts, Scan, Search, TextSettings, VectorSpec,
 };
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::seed::unit_vector;
@@ -131,7 +131,16 @@ async fn fill(client: &Client, count: u64) {
     let add_vectors = [("added".into(), vector_spec())].into();
     let drop_vectors = vec!["dropped".into()];
     let target_recalls = [("added".into(), "0.9".parse().ok())].into();
-    let change = CollectionChange { add_vectors, drop_vectors, target_recalls, ..Default::default() };
+    let add_fields = [("source".into(), FieldType::from_name("text/code").unwrap())].into();
+    let text_settings = [("source".into(), TextSettings { k1: Some(2.0), ..Default::default() })].into();
+    let change = CollectionChange {
+        add_fields,
+        text_settings,
+        add_vectors,
+        drop_vectors,
+        target_recalls,
+        ..Default::default()
+    };
     client.update_collection("docs", &change).await.unwrap();
     client.delete_keys("docs", 0..20_u64).await.unwrap();
     let with_added = |n| record(n).vector("added", unit_vector(n + 2, DIMS));
@@ -225,7 +234,10 @@ async fn restore_has_the_same_records_in_any_shape() {
         (records(&client, "docs").await, records(&client, "empty").await.len()),
         (expected[1..].to_vec(), 1)
     );
-    assert_eq!(client.get_collection("docs").await.unwrap().0.spec.target_recall("added", 0), 0.9);
+    let spec = client.get_collection("docs").await.unwrap().0.spec;
+    assert_eq!(spec.target_recall("added", 0), 0.9);
+    assert_eq!(spec.fields["source"].name(), "text/code");
+    assert_eq!(spec.text_settings["source"].k1, Some(2.0));
     let verified = run(command(crate::binary(), &["verify", "--deep", "--to", &target.url()])).unwrap();
     assert_eq!(verified.code, Some(0), "{verified:?}");
 }

@@ -152,3 +152,53 @@ async fn records_with_the_words_come_first_if_the_text_has_more_weight() {
     assert_eq!(has_word, [vec![true; MATCHES], vec![false; 60 - MATCHES]].concat());
     server.terminate().unwrap();
 }
+
+/// One partition counts the statistics in its search, and several partitions in a call before it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn search_box_in_two_fields_is_independent_of_partitioning() {
+    const TEXTS: [&str; 5] = ["disk full", "full moon", "the disk is fine", "raid rebuild", "disc"];
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let client = server.client().await.unwrap();
+    for (name, partitions) in [("one", 1), ("three", 3)] {
+        let mut spec =
+            api::collection(name, 8, vec![("title", v1::FieldType::Text), ("body", v1::FieldType::Text)]);
+        spec.partitions = partitions;
+        client.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
+        let records = (0..25).map(|row| {
+            let fields = vec![("title", api::text(TEXTS[row % 5])), ("body", api::text(TEXTS[row / 5]))];
+            api::record(api::number_key(row as u64), unit_vector(row as u64, 8), fields)
+        });
+        client.upsert_records(name, records.collect()).await.unwrap();
+    }
+    let keys = v1::filter::Keys { keys: (0..7).map(api::number_key).collect() };
+    let some_records = v1::Filter { kind: Some(v1::filter::Kind::Keys(keys)) };
+    for (query, matches) in [("disk -moon", 12), ("+title:raid \"disk full\"", 5), ("body:dis*", 15)] {
+        for (combination, statistics_filter) in [(1, None), (2, None), (1, Some(some_records.clone()))] {
+            let text =
+                Some(v1::TextQuery { query: query.into(), syntax: true, combination, ..Default::default() });
+            let request = v1::SearchRequest {
+                text,
+                statistics_filter,
+                limit: Some(25),
+                with_total: true,
+                ..Default::default()
+            };
+            let mut scores: Vec<Vec<f32>> = Vec::new();
+            for name in ["one", "three"] {
+                let response = client
+                    .search(v1::SearchRequest { collection: name.into(), ..request.clone() })
+                    .await
+                    .unwrap();
+                assert_eq!(
+                    (response.hits.len() as u64, response.total),
+                    (matches, Some(matches)),
+                    "{request:?}"
+                );
+                scores.push(response.hits.iter().map(|hit| hit.score).collect());
+            }
+            assert_eq!(scores[0], scores[1], "{request:?}");
+        }
+    }
+    server.terminate().unwrap();
+}

@@ -30,7 +30,7 @@ fn tally(records: &[&Payload], aggregation: &Aggregation) -> PartialAggregation 
             continue;
         };
         visit_values(record, &field.path, &mut |value| {
-            if let Some(datum) = Datum::of(value, field.kind) {
+            if let Some(datum) = Datum::of(value, field.kind.as_ref()) {
                 match &mut tally {
                     PartialAggregation::Moments(moments) => moments.add(datum),
                     PartialAggregation::Quantiles(quantiles) => {

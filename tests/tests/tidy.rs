@@ -345,7 +345,7 @@ fn ignored_tests_are_slow_or_manual() {
 }
 
 /// Maximum number of external crates in the default build. Each crate increases the build time.
-const EXTERNAL_CRATES_MAX: usize = 357;
+const EXTERNAL_CRATES_MAX: usize = 361;
 
 #[test]
 fn default_build_has_few_external_crates() {

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod compact;
+mod text_settings;
 mod vector_format;
 mod vector_status;
 
@@ -16,11 +17,12 @@ use flotilla_model::schema::{
 use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
-use self::arguments::{parse_delimiter, parse_ef_search, parse_field, parse_target_recall, parse_vector};
+use self::arguments::{parse_delimiter, parse_ef_search, parse_target_recall, parse_vector};
 use self::compact::CompactArgs;
+use self::text_settings::TextSettingsArgs;
 use self::vector_format::{distance_name, format_dims, format_vector, quantization_name};
 use crate::collection_name::CollectionName;
-use crate::field_arg;
+use crate::field_arg::{self, parse_declaration};
 use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
 use crate::output::{self, OutputFormat};
 use crate::table::{Align, Table};
@@ -65,9 +67,10 @@ enum CollectionsCommand {
   flotilla collections create docs --vector text:768:dot:high_recall --vector image:512:euclidean:flat
   flotilla collections create docs --vector text:768/f16 --vector words:sparse --vector tokens:128/multi")]
     Create(CreateArgs),
-    /// Adds and drops fields and vectors, and changes the default search effort
+    /// Adds and drops fields and vectors, and changes search settings such as synonyms and the target recall
     #[command(after_help = "Examples:
   flotilla collections update docs --field owner:keyword --field about:text:english
+  flotilla collections update docs --synonyms about:synonyms.txt --stop-words about:none --b about:0.4
   flotilla collections update docs --target-recall 0.99
   flotilla collections update docs --ef-search default:200
   flotilla collections update docs --vector large:1024 --drop-vector small --yes
@@ -125,9 +128,12 @@ struct CreateArgs {
     #[arg(long = "vector", value_name = "VECTOR", value_parser = parse_vector)]
     vectors: Vec<(String, VectorSpec)>,
     /// Field declaration, PATH:TYPE. TYPE is keyword, integer, float, bool, datetime, uuid, geo, text, or text:LANGUAGE
-    /// such as text:english, which adds stemming. /ignore_accents after a text type makes `resume` equal `résumé`
-    #[arg(long = "field", value_name = "FIELD", value_parser = parse_field)]
+    /// such as text:english, which adds stemming and stop words. After a text type, /ignore_accents makes `resume` equal
+    /// `résumé`, and /code finds identifiers such as ERR_DISK_FULL, camelCase and C++ as a whole and by their parts
+    #[arg(long = "field", value_name = "FIELD", value_parser = parse_declaration)]
     fields: Vec<(String, FieldType)>,
+    #[command(flatten)]
+    text_settings: TextSettingsArgs,
     /// Number of partitions [default: the server's, or one per shard node]
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
@@ -157,15 +163,17 @@ struct CreateArgs {
 }
 
 #[derive(Args, Debug)]
-#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf", "target_recall", "replicas"])]
-struct UpdateArgs {
+#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf", "target_recall", "replicas", "stop_words", "synonyms", "k1", "b"])]
+pub(crate) struct UpdateArgs {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
     name: CollectionName,
     /// Field declaration, PATH:TYPE, as for `flotilla collections create`
-    #[arg(long = "field", value_name = "FIELD", value_parser = parse_field)]
+    #[arg(long = "field", value_name = "FIELD", value_parser = parse_declaration)]
     fields: Vec<(String, FieldType)>,
+    #[command(flatten)]
+    text_settings: TextSettingsArgs,
     /// The new fields accept values of any type, and index those of the declared type
     #[arg(long, requires = "fields")]
     lenient: bool,
@@ -245,6 +253,7 @@ impl CreateArgs {
             target_recalls: BTreeMap::new(),
             fields: self.fields.into_iter().collect(),
             partitions: self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS),
+            text_settings: self.text_settings.load()?,
             strict: self.strict,
             replication_factor: self.replicas.unwrap_or(DEFAULT_REPLICAS),
         };
@@ -264,8 +273,17 @@ impl CreateArgs {
 
 impl UpdateArgs {
     async fn update(self) -> anyhow::Result<()> {
+        let client = self.target.client().await?;
+        let name = self.name.get().to_owned();
+        let output = self.output;
+        self.apply(&client).await?;
+        print_change(output, "updated", &name)
+    }
+
+    pub(crate) async fn apply(self, client: &Client) -> anyhow::Result<()> {
         let change = flotilla_client::CollectionChange {
             add_fields: self.fields.into_iter().collect(),
+            text_settings: self.text_settings.load()?,
             is_lenient: self.lenient,
             drop_fields: self.drop_fields,
             add_vectors: self.vectors.into_iter().collect(),
@@ -275,8 +293,8 @@ impl UpdateArgs {
             target_recalls: self.target_recall.into_iter().collect(),
             replication_factor: self.replicas,
         };
-        self.target.client().await?.update_collection(self.name.get(), &change).await?;
-        print_change(self.output, "updated", self.name.get())
+        client.update_collection(self.name.get(), &change).await?;
+        Ok(())
     }
 }
 
@@ -357,7 +375,16 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
     }
     for (path, kind) in &spec.fields {
         let lenient = if spec.lenient_fields.contains(path) { ", lenient" } else { "" };
-        row(&format!("field {path}"), format!("{}{lenient}", kind.name()));
+        row(&format!("field {path}"), format!("{kind}{lenient}"));
+        if kind.is_text() && kind.analyzer().is_legacy() {
+            row(
+                "  words",
+                "rules of version 0.1.0; to upgrade, drop and add the field in one update".to_owned(),
+            );
+        }
+        if let Some(settings) = spec.text_settings.get(path) {
+            row("  search", text_settings::format(settings));
+        }
     }
     row("records", status.records.to_string());
     row("segments", status.segments.to_string());
@@ -425,6 +452,7 @@ fn format_eta(eta_ms: Option<u64>) -> String {
 fn document(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) -> serde_json::Value {
     let mut document = spec_json(spec, replicas);
     let vectors = status.vectors.iter().map(|(name, vector)| (name.clone(), vector_status::to_json(vector)));
+    document["text_settings"] = text_settings::to_json(&spec.text_settings);
     document["status"] = json!({
         "vectors": vectors.collect::<serde_json::Map<_, _>>(),
         "records": status.records,
@@ -547,16 +575,19 @@ mod tests {
         {
             parse_vector(invalid).unwrap_err();
         }
-        assert_eq!(parse_field("a.b:datetime"), Ok(("a.b".to_owned(), FieldType::Datetime)));
-        assert_eq!(parse_field("a:text"), Ok(("a".to_owned(), FieldType::Text)));
-        assert_eq!(parse_field("a:text:english"), Ok(("a".to_owned(), FieldType::TextIn(Language::English))));
-        assert_eq!(parse_field("a:b:uuid"), Ok(("a:b".to_owned(), FieldType::Uuid)));
-        assert_eq!(parse_field("`a:text`:uuid"), Ok(("a:text".to_owned(), FieldType::Uuid)));
+        assert_eq!(parse_declaration("a.b:datetime"), Ok(("a.b".to_owned(), FieldType::Datetime)));
+        assert_eq!(parse_declaration("a:text"), Ok(("a".to_owned(), FieldType::TEXT)));
+        assert_eq!(
+            parse_declaration("a:text:english"),
+            Ok(("a".to_owned(), FieldType::text(Language::English)))
+        );
+        assert_eq!(parse_declaration("a:b:uuid"), Ok(("a:b".to_owned(), FieldType::Uuid)));
+        assert_eq!(parse_declaration("`a:text`:uuid"), Ok(("a:text".to_owned(), FieldType::Uuid)));
         for kind in FieldType::all() {
-            assert_eq!(parse_field(&format!("a.b:{}", kind.name())), Ok(("a.b".to_owned(), kind)));
+            assert_eq!(parse_declaration(&format!("a.b:{}", kind.name())), Ok(("a.b".to_owned(), kind)));
         }
-        assert!(parse_field("a:string").unwrap_err().contains("keyword"));
-        assert!(parse_field("a:text:klingon").unwrap_err().contains("unknown field type `klingon`"));
-        assert!(parse_field("a:text:klingon").unwrap_err().contains("text:english, text:finnish"));
+        assert!(parse_declaration("a:string").unwrap_err().contains("keyword"));
+        assert!(parse_declaration("a:text:klingon").unwrap_err().contains("unknown field type `klingon`"));
+        assert!(parse_declaration("a:text:klingon").unwrap_err().contains("text:english, text:finnish"));
     }
 }

@@ -3,8 +3,8 @@
 use clap::Subcommand;
 
 use crate::{
-    aggregate, aliases, collections, ctl, delete, export, grow, import, keys, patch, plan, query, scan,
-    search, tenants, verify,
+    aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, keys, patch, plan, query,
+    scan, search, tenants, verify,
 };
 
 /// A user command.
@@ -22,6 +22,8 @@ pub enum Command {
     Delete(Box<delete::DeleteArgs>),
     /// Finds records by vector, by example or by words
     Search(Box<search::SearchArgs>),
+    /// Shows how a text field splits a text into words
+    Analyze(analyze::AnalyzeArgs),
     /// Finds the records that match a filter
     Query(query::QueryArgs),
     /// Lists records in key order
@@ -56,6 +58,7 @@ impl Command {
             Command::Patch(args) => args.run(),
             Command::Delete(args) => args.run(),
             Command::Search(args) => args.run(),
+            Command::Analyze(args) => args.run(),
             Command::Query(args) => args.run(),
             Command::Scan(args) => args.run(),
             Command::Count(args) => args.run(),

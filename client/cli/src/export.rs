@@ -287,7 +287,7 @@ impl ExportArgs {
         notes: &mut PrintedNotes,
     ) -> anyhow::Result<Vec<FieldColumn>> {
         let mut columns: Vec<FieldColumn> =
-            spec.fields.iter().map(|(path, kind)| FieldColumn::new(path, *kind)).collect();
+            spec.fields.iter().map(|(path, kind)| FieldColumn::new(path, kind.clone())).collect();
         if columns.is_empty() {
             return Ok(columns);
         }

@@ -1,6 +1,7 @@
-//! Parses field names in arguments. As in filters, they can be in backquotes, but need not.
+//! Parses field names and types in arguments. As in filters, names can be in backquotes, but need not.
 
 use flotilla_model::filter::text::backquoted_name;
+use flotilla_model::schema::FieldType;
 
 /// Fields of one argument, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +20,33 @@ pub fn parse(argument: &str) -> Result<String, String> {
         ));
     }
     Ok(path)
+}
+
+/// Parses `PATH:TYPE`. Can be used as clap value parser.
+pub fn parse_declaration(argument: &str) -> Result<(String, FieldType), String> {
+    let (_, last) = argument.rsplit_once(':').ok_or("expected PATH:TYPE")?;
+    // A type contains at most one colon, but a path may contain several.
+    let parsed = argument.rmatch_indices(':').take(2).find_map(|(colon, _)| {
+        let path = argument.get(..colon)?;
+        let kind = argument.get(colon + 1..)?;
+        Some((path, FieldType::from_name(kind)?))
+    });
+    let (path, kind) = parsed.ok_or_else(|| unknown_type(last))?;
+    Ok((parse(path)?, kind))
+}
+
+/// Parses a type such as `text:english/code`. Can be used as clap value parser.
+pub fn parse_type(name: &str) -> Result<FieldType, String> {
+    FieldType::from_name(name).ok_or_else(|| unknown_type(name))
+}
+
+fn unknown_type(name: &str) -> String {
+    let names: Vec<String> =
+        FieldType::all().map(|kind| kind.name()).filter(|name| !name.contains('/')).collect();
+    format!(
+        "unknown field type `{name}`; use {}; text types accept the options /ignore_accents and /code",
+        names.join(", ")
+    )
 }
 
 /// Splits an argument at the first `separator`. The name of a field in backquotes can contain it.

@@ -37,6 +37,7 @@ use crate::target::{self, Target};
 pub mod batches;
 pub mod dry_run;
 mod encoded_values;
+mod field_type_args;
 mod forgotten_vectors;
 mod key_field;
 mod key_order;
@@ -53,6 +54,7 @@ mod undeclared_fields;
 mod write_mode;
 
 use batches::Batches;
+use field_type_args::FieldTypeArgs;
 use new_collection::VectorArgs;
 pub use new_collection::{DatatypeArg, DistanceArg, index_kind};
 use rejects::RejectsFile;
@@ -66,6 +68,7 @@ use write_mode::ModeArg;
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   flotilla import --collection docs --records docs.jsonl --key id --create
+  flotilla import --collection docs --records docs.jsonl --create --language english --field title:text
   flotilla import --collection docs --records docs.parquet --vectors docs.npy --create
   flotilla import --collection wiki --records wiki/ --skip-field image --create      all files of a folder
   flotilla import --collection logs --records a.jsonl.gz b.jsonl.zst --key id
@@ -135,6 +138,8 @@ pub struct ImportArgs {
     /// Create the collection first, with field types inferred from the records
     #[arg(long)]
     create: bool,
+    #[command(flatten)]
+    field_args: FieldTypeArgs,
     #[command(flatten)]
     vector_args: VectorArgs,
     /// With --create: number of partitions [default: the server's]

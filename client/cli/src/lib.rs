@@ -6,6 +6,7 @@
 
 pub mod aggregate;
 pub mod aliases;
+pub mod analyze;
 pub mod collection_name;
 pub mod collections;
 mod command;

@@ -1,20 +1,21 @@
 //! `flotilla search`: vector search, full-text search and hybrid search.
 
+mod text_query_args;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
-use clap::{ArgGroup, Args, ValueEnum};
-use flotilla_client::{
-    Client, Fusion, Get, Highlight, Hit, RecommendQuery, RecordParts, Search, SearchResult, TextQuery,
-};
+use clap::{ArgGroup, Args};
+use flotilla_client::{Client, Get, Hit, RecommendQuery, RecordParts, Search, SearchResult};
 use flotilla_formats::vector_file;
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Vector};
 use flotilla_proto::v1;
 use serde_json::json;
 
+use self::text_query_args::TextQueryArgs;
 use crate::aggregate::facets::FacetArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
@@ -32,11 +33,13 @@ use crate::{field_arg, filter_arg, json};
   flotilla search --collection docs --key 42 --score-threshold 0.8
   flotilla search --collection docs --positive 42 --positive 57 --negative 99
   flotilla search --collection docs --key 42 --group-by author --group-size 2 --limit 5
-  flotilla search --collection docs --text 'disk full' --text-field subject
+  flotilla search --collection docs --text 'disk full'
+  flotilla search --collection docs --text 'disk full' --text-field 'subject^2' --text-field body --fuzzy auto
+  flotilla search --collection docs --text '\"disk full\" -backup subject:upl*' --syntax
   flotilla search --collection docs --text 'disk full' --text-field subject --facet author --facet created:month
   flotilla search --collection docs --key 42 --highlight 'disk full' --text-field subject
   flotilla search --collection docs --text 'upload fail' --text-field subject --prefix --fuzzy 1 --text-operator all
-  flotilla search --collection docs --key 42 --text 'disk full' --text-field subject --fusion weighted
+  flotilla search --collection docs --key 42 --text 'disk full' --text-field subject --text-weight 0.5
 
 Filters support and, or, not, parentheses, = != < <= > >=, ~ (a pattern with * and ?), in (..),
 between .. and .., is null, exists FIELD, match \"words\", match any \"words\", phrase \"words\", and key = .. for the record key.
@@ -69,6 +72,9 @@ pub struct SearchArgs {
     /// Filter for the hits, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
+    /// Compute the weights of words only from the records that match, such as those of one customer [default: all records]
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
+    statistics_filter: Option<Filter>,
     /// Number of candidates in the graph search: more is slower and more accurate [default: the collection's]
     #[arg(long, value_name = "N")]
     ef: Option<u32>,
@@ -140,93 +146,9 @@ struct SearchQueryArgs {
     /// Find records dissimilar to this one; repeatable
     #[arg(long, value_name = "KEY", allow_hyphen_values = true, requires = "positive")]
     negative: Vec<String>,
-    /// Full-text query on --text-field. Combined with a vector, this is a hybrid search
-    #[arg(long, value_name = "WORDS", allow_hyphen_values = true, requires = "text_field")]
+    /// Full-text query. Combined with a vector, this is a hybrid search
+    #[arg(long, value_name = "WORDS", allow_hyphen_values = true)]
     text: Option<String>,
-}
-
-/// Options of the full-text query.
-#[derive(Args, Debug)]
-#[group(skip)]
-#[command(group(ArgGroup::new("any_words").multiple(true).args(["text", "highlight"])))]
-struct TextQueryArgs {
-    /// Text field to search or to highlight
-    #[arg(long, value_name = "FIELD", requires = "any_words", value_parser = field_arg::parse)]
-    text_field: Option<String>,
-    /// Match records with any or with all of the words
-    #[arg(long, value_enum, default_value = "any", requires = "text", conflicts_with = "phrase")]
-    text_operator: TextOperatorArg,
-    /// Match the words as a phrase
-    #[arg(long, requires = "text")]
-    phrase: bool,
-    /// Match the last word as a prefix
-    #[arg(long, requires = "text")]
-    prefix: bool,
-    /// Also match words within this edit distance: 0 to 2
-    #[arg(long, value_name = "N", default_value_t = 0, requires = "text", conflicts_with = "phrase", value_parser = clap::value_parser!(u32).range(0..=2))]
-    fuzzy: u32,
-    /// How a hybrid search combines both result lists [default: rrf]
-    #[arg(long, value_enum, requires = "text")]
-    fusion: Option<FusionKind>,
-    /// Weight of the vector score with --fusion weighted [default: 1]
-    #[arg(long, value_name = "WEIGHT", requires = "fusion")]
-    vector_weight: Option<f32>,
-    /// Weight of the text score with --fusion weighted [default: 1]
-    #[arg(long, value_name = "WEIGHT", requires = "fusion")]
-    text_weight: Option<f32>,
-    /// Words to highlight in --text-field, with any kind of search [default: those of --text]
-    #[arg(long, value_name = "WORDS", allow_hyphen_values = true, requires = "text_field")]
-    highlight: Option<String>,
-    /// Maximum number of highlighted fragments per hit; 0 disables them
-    #[arg(long, value_name = "N", default_value_t = 1, requires = "any_words", value_parser = clap::value_parser!(u32).range(0..=100))]
-    highlights: u32,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum TextOperatorArg {
-    Any,
-    All,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum FusionKind {
-    /// By rank (reciprocal rank fusion)
-    Rrf,
-    /// By normalized score
-    Weighted,
-}
-
-impl TextQueryArgs {
-    fn query(&self, text: &str) -> anyhow::Result<TextQuery> {
-        let field = self.text_field.as_deref().context("--text requires --text-field")?;
-        let query = TextQuery::new(field, text).fuzzy_edits(self.fuzzy);
-        let query = if self.text_operator == TextOperatorArg::All { query.all() } else { query };
-        let query = if self.phrase { query.phrase() } else { query };
-        Ok(if self.prefix { query.prefix_last() } else { query })
-    }
-
-    fn with_highlight(&self, search: Search) -> Search {
-        if self.highlights == 0 {
-            return search;
-        }
-        let highlight = Highlight::new().fragments(self.highlights).marks("[", "]");
-        match (&self.text_field, &self.highlight) {
-            (Some(field), Some(words)) => search.highlight(highlight.text(TextQuery::new(field, words))),
-            (Some(_), None) => search.highlight(highlight),
-            (None, _) => search,
-        }
-    }
-
-    fn fusion(&self) -> anyhow::Result<Fusion> {
-        if self.fusion == Some(FusionKind::Weighted) {
-            return Ok(Fusion::weighted(self.vector_weight.unwrap_or(1.0), self.text_weight.unwrap_or(1.0)));
-        }
-        ensure!(
-            self.vector_weight.is_none() && self.text_weight.is_none(),
-            "--vector-weight and --text-weight require --fusion weighted"
-        );
-        Ok(Fusion::rrf())
-    }
 }
 
 impl SearchArgs {
@@ -261,23 +183,26 @@ impl SearchArgs {
         let query = args.build_query(client).await?;
         let result = client.search(&args.collection, args.request(query)).await?;
         let lines = result.hits.iter().map(|hit| {
-            let highlights = hit.highlights.iter().map(|fragment| format!(" | {fragment}"));
+            let highlights = args.words.fragments(hit).into_iter().map(|fragment| format!(" | {fragment}"));
             format!("{} | {:.4}{}", json::key_to(&hit.record.key), hit.score, highlights.collect::<String>())
         });
-        Ok(lines.collect())
+        let total = result.total.map(|total| format!("total: {total}"));
+        let warnings = result.coverage.warnings.iter().map(|warning| format!("warning: {warning}"));
+        Ok(lines.chain(total).chain(warnings).collect())
     }
 
     /// Builds the vector, text or hybrid query.
     async fn build_query(&self, client: &Client) -> anyhow::Result<Search> {
         let vector_search = self.query.search(client, &self.collection, &self.vector_name);
         let Some(text) = &self.query.text else { return vector_search.await };
-        let text = self.words.query(text)?;
+        let text = self.words.query(text);
+        let fusion = self.words.fusion()?;
         if self.query.has_vector() {
-            return Ok(vector_search.await?.with_text(text, self.words.fusion()?));
+            return Ok(vector_search.await?.with_text(text, fusion.unwrap_or_default()));
         }
         ensure!(
-            self.words.fusion.is_none(),
-            "--fusion combines --text with a vector: also set --vector, --vector-file, --key or --positive"
+            fusion.is_none(),
+            "--fusion and its weights combine --text with a vector: also set --vector, --vector-file, --key or --positive"
         );
         Ok(Search::text(text))
     }
@@ -286,6 +211,10 @@ impl SearchArgs {
         let request = query.vector_name(&self.vector_name).limit(self.limit).ef(self.ef.unwrap_or(0));
         let request = match &self.filter {
             Some(filter) => request.filter(filter.clone()),
+            None => request,
+        };
+        let request = match &self.statistics_filter {
+            Some(filter) => request.statistics_filter(filter.clone()),
             None => request,
         };
         let request = match self.score_threshold {
@@ -307,7 +236,8 @@ impl SearchArgs {
         let request = if self.exact { request.exact() } else { request };
         let request = if self.with_payload { request.with_payload() } else { request };
         let request = if self.total { request.with_total() } else { request };
-        let request = self.words.with_highlight(self.facets.add_to(request.fields(&self.fields)));
+        let request = self.facets.add_to(request.fields(&self.fields));
+        let request = self.words.with_highlight(request, self.query.text.is_some());
         if self.explain { request.explain() } else { request }
     }
 
@@ -354,7 +284,7 @@ impl SearchArgs {
     fn hits_table(&self, hits: &[Hit]) -> String {
         let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
         let rows = hits.iter().map(|hit| (&hit.record, Some(hit.score)));
-        format!("{}{}", output::records_table(rows, &fields), format_highlights(hits))
+        format!("{}{}", output::records_table(rows, &fields), format_highlights(hits, &self.words))
     }
 
     fn document(&self, result: &SearchResult, millis: f64) -> serde_json::Value {
@@ -399,6 +329,7 @@ impl SearchArgs {
         }
         if !hit.highlights.is_empty() {
             json["highlights"] = hit.highlights.clone().into();
+            json["highlight_fields"] = hit.highlight_fields.clone().into();
         }
         json
     }
@@ -415,10 +346,10 @@ fn format_stages(stages: &[v1::StagePlan]) -> String {
 }
 
 /// Lists the highlighted fragments by record key.
-fn format_highlights(hits: &[Hit]) -> String {
+fn format_highlights(hits: &[Hit], words: &TextQueryArgs) -> String {
     let highlighted = hits.iter().filter(|hit| !hit.highlights.is_empty());
     let lines = highlighted.map(|hit| {
-        let fragments: Vec<String> = hit.highlights.iter().map(|text| output::one_line(text)).collect();
+        let fragments: Vec<String> = words.fragments(hit).iter().map(|text| output::one_line(text)).collect();
         format!("  {}: {}\n", hit.record.key, fragments.join(" … "))
     });
     let lines: String = lines.collect();

@@ -144,7 +144,7 @@ or keep and serve this inventory:
 
 /// The collection of the demo: a vector of the description, and the fields for filters.
 pub fn collection(name: &str) -> CollectionSpec {
-    use FieldType::{Datetime, Integer, Keyword, Text};
+    use FieldType::{Datetime, Integer, Keyword};
     let vector = VectorSpec::new(text_vector::DIMS as u32, Distance::Cosine, IndexKind::default());
     let keywords = [
         "name",
@@ -163,7 +163,7 @@ pub fn collection(name: &str) -> CollectionSpec {
     let integers = ["cpu", "memory_mb", "disk_gb", "hardware.version"];
     let fields = keywords.map(|path| (path, Keyword)).into_iter();
     let fields = fields.chain(integers.map(|path| (path, Integer)));
-    let fields = fields.chain([("created", Datetime), ("description", Text)]);
+    let fields = fields.chain([("created", Datetime), ("description", FieldType::TEXT)]);
     CollectionSpec {
         name: name.to_owned(),
         vectors: [("default".to_owned(), vector)].into(),

@@ -43,6 +43,7 @@ impl Bitset {
     }
 
     /// Adds a row. Returns true if the row is new; false if the set contains it or it is outside the range.
+    #[inline]
     pub fn insert(&mut self, row: u32) -> bool {
         if row as usize >= self.len {
             return false;

@@ -12,14 +12,18 @@
 //! Numbers are little-endian. The file is written once ([`write`]) and opened in place. Opening checks the checksums, the
 //! length and every id, so that a search cannot read out of bounds.
 //!
-//! A search is **exact**. It adds the products in ascending order of index, like a scan of the lists ([`RowLists::sparse_distance`]), so
-//! both return identical results.
+//! A search is **exact**. It [prunes](crate::pruning) with the highest and lowest values of blocks, which opening computes. For the
+//! remaining lists, it adds the products in the same order as a scan ([`RowLists::sparse_distance`]), so both return identical results.
+
+mod search;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use self::search::{Extremes, SparseList};
+use super::pruning::{Collector, skip_below};
 use super::row_lists::{RowLists, pairs};
-use super::{Backing, Bitset, IndexError, MAX_ROWS, Neighbor, Stats, TopK, u64_at};
+use super::{Backing, IndexError, MAX_ROWS, u64_at};
 
 const MAGIC: [u8; 8] = *b"FLINVERT";
 const VERSION: u32 = 1;
@@ -35,6 +39,7 @@ pub const POSTINGS_PER_PASS: usize = 8 << 20;
 pub struct InvertedIndex {
     bytes: Backing,
     header: InvertedHeader,
+    blocks: Vec<Extremes>,
 }
 
 /// The contents of the header.
@@ -179,10 +184,11 @@ impl InvertedIndex {
         if footer != u64::from(crc32fast::hash(body)).to_le_bytes() {
             return Err(IndexError::ChecksumMismatch(0));
         }
-        let inverted = InvertedIndex { bytes: bytes.clone(), header };
+        let mut inverted = InvertedIndex { bytes: bytes.clone(), header, blocks: Vec::new() };
         if header.lists != lists || !inverted.is_sound() {
             return Err(IndexError::InvalidHeader);
         }
+        inverted.blocks = Extremes::of_blocks(inverted.postings());
         Ok(inverted)
     }
 
@@ -226,43 +232,54 @@ impl InvertedIndex {
         self.header.lists == 0
     }
 
-    /// Returns the number of postings that a search for `query` reads.
+    /// Returns the number of postings of the indices of `query`. A search reads fewer.
     pub fn cost(&self, query: &[f32]) -> usize {
-        pairs(query).map(|(index, _)| self.postings_of(index).len()).sum()
+        pairs(query).map(|(index, _)| self.count(index)).sum()
     }
 
-    /// Iterates over the lists that have a value for `index`.
-    pub fn lists_with(&self, index: u32) -> impl ExactSizeIterator<Item = u32> + '_ {
-        self.postings_of(index).iter().map(|[list, _]| *list)
+    /// Returns the number of lists with a value for `index`.
+    pub fn count(&self, index: u32) -> usize {
+        self.range_of(index).len()
     }
 
-    fn postings_of(&self, index: u32) -> &[[u32; 2]] {
-        let found = self.parts().and_then(|(indices, starts, postings)| {
+    /// Returns how many of `lists` (ascending) have a value for `index`.
+    pub fn count_among(&self, index: u32, lists: &[u32]) -> usize {
+        let postings = self.postings().get(self.range_of(index)).unwrap_or_default();
+        let mut count = 0;
+        let mut posting = 0;
+        let mut position = 0;
+        while let Some(list) = lists.get(position) {
+            posting = skip_below(postings, posting, |[other, _]| other < list);
+            let Some([next, _]) = postings.get(posting) else { break };
+            count += usize::from(next == list);
+            position = skip_below(lists, position + 1, |list| list < next);
+        }
+        count
+    }
+
+    fn postings(&self) -> &[[u32; 2]] {
+        self.parts().map_or(&[], |(_, _, postings)| postings)
+    }
+
+    /// Returns the positions of the postings of an index.
+    fn range_of(&self, index: u32) -> Range<usize> {
+        let found = self.parts().and_then(|(indices, starts, _)| {
             let i = indices.binary_search(&index).ok()?;
-            postings.get(*starts.get(i)? as usize..*starts.get(i + 1)? as usize)
+            Some(*starts.get(i)? as usize..*starts.get(i + 1)? as usize)
         });
         found.unwrap_or_default()
     }
 
-    /// Adds every accepted list with an index of `query` to `top`; the distance is the negated dot product.
-    pub fn search(&self, query: &[f32], accepts: impl Fn(u32) -> bool, top: &mut TopK, stats: &mut Stats) {
-        let mut sums = vec![0.0_f32; self.header.lists];
-        let mut matched = Bitset::new(self.header.lists);
-        for (index, value) in pairs(query) {
-            let postings = self.postings_of(index);
-            stats.visited += postings.len() as u64;
-            for [list, other] in postings {
-                if let Some(sum) = sums.get_mut(*list as usize) {
-                    *sum += value * f32::from_bits(*other);
-                    matched.insert(*list);
-                }
-            }
-        }
-        for row in matched.iter().filter(|list| accepts(*list)) {
-            let distance = -sums.get(row as usize).copied().unwrap_or_default();
-            top.push(Neighbor { row, distance });
-            stats.distances += 1;
-        }
+    /// Passes the best lists with an index of `query` to the collector; the score is the dot product. Returns the number of postings
+    /// that the search has read or looked up.
+    ///
+    /// # Errors
+    /// Those of the collector.
+    pub fn search<C: Collector>(&self, query: &[f32], collector: &mut C) -> Result<u64, C::Error> {
+        let postings = self.postings();
+        let lists = pairs(query)
+            .map(|(index, value)| SparseList::new(postings, &self.blocks, self.range_of(index), value));
+        search::search(lists.collect(), self.header.lists as u32, collector)
     }
 }
 
@@ -279,8 +296,30 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::Rows;
+    use super::super::{Neighbor, Rows, TopK};
     use super::*;
+
+    /// Collects the best multiples of a number.
+    struct Multiples<'a>(u32, &'a mut TopK);
+
+    impl Collector for Multiples<'_> {
+        type Error = Infallible;
+
+        fn threshold(&self) -> f64 {
+            (-f64::from(self.1.bound())).max(f64::NEG_INFINITY)
+        }
+
+        fn accepts(&self, row: u32) -> bool {
+            row.is_multiple_of(self.0)
+        }
+
+        fn collect(&mut self, rows: &[u32], scores: &[f64]) -> Result<(), Infallible> {
+            for (&row, score) in rows.iter().zip(scores) {
+                self.1.push(Neighbor { row, distance: -*score as f32 });
+            }
+            Ok(())
+        }
+    }
 
     /// Bytes that are aligned like a memory map.
     struct Aligned(Vec<u64>, usize);
@@ -348,11 +387,52 @@ mod tests {
             let accepts = |list: u32| list.is_multiple_of(every);
             let mut found = TopK::new(k);
             let mut scanned = TopK::new(k);
-            let mut stats = Stats::default();
-            opened.search(&query, accepts, &mut found, &mut stats);
+            opened.search(&query, &mut Multiples(every, &mut found)).unwrap();
             lists.scan(accepts, |list| lists.sparse_distance(list, &query), &mut scanned);
             prop_assert_eq!(found.into_sorted(), scanned.into_sorted());
-            prop_assert_eq!(stats.visited, opened.cost(&query) as u64);
+        }
+    }
+
+    /// Returns a vector in which low indices are frequent.
+    fn skewed(seed: u64, len: u64, value_of: fn(u32, f32) -> f32) -> BTreeMap<u32, f32> {
+        let random = (0..len).map(|n| xxhash_rust::xxh3::xxh3_64_with_seed(&n.to_le_bytes(), seed));
+        let pairs =
+            random.map(|bits| (bits as u32 % (1 << ((bits >> 32) % 12)), (bits >> 48) as f32 / 65_536.0));
+        pairs.map(|(index, share)| (index, value_of(index, share))).collect()
+    }
+
+    #[test]
+    fn pruned_search_of_many_lists_equals_scan() {
+        let kinds: [fn(u32, f32) -> f32; 5] = [
+            |index, share| (1.0 + share) * (index as f32).ln_1p(),
+            |_, share| share - 0.5,
+            |_, _| 1.0,
+            |_, share| (share - 0.5) * 4e19,
+            |_, share| share * 1e-22,
+        ];
+        for (kind, value_of) in kinds.into_iter().enumerate() {
+            let vectors: Vec<_> = (0..10_000).map(|seed| skewed(seed, 1 + seed % 14, value_of)).collect();
+            let (data, ends) = block(&vectors);
+            let lists = RowLists::new(Rows::new(&data, 2).unwrap(), &ends).unwrap();
+            let opened =
+                InvertedIndex::open(backing(&bytes(lists, POSTINGS_PER_PASS)), vectors.len()).unwrap();
+            let mut visited = 0;
+            let mut postings = 0;
+            for seed in 0..40 {
+                let query = words(&skewed(!seed, 1 + seed % 20, value_of));
+                let every = 1 + seed as u32 % 3;
+                let mut found = TopK::new([1, 10, 10, 100][seed as usize % 4]);
+                let mut scanned = found.clone();
+                visited += opened.search(&query, &mut Multiples(every, &mut found)).unwrap();
+                lists.scan(
+                    |list| list.is_multiple_of(every),
+                    |list| lists.sparse_distance(list, &query),
+                    &mut scanned,
+                );
+                assert_eq!(found.into_sorted(), scanned.into_sorted(), "kind {kind}, seed {seed}");
+                postings += opened.cost(&query) as u64;
+            }
+            assert!(kind > 0 || visited * 3 < postings, "{visited} of {postings} postings");
         }
     }
 
@@ -378,7 +458,7 @@ mod tests {
             damaged[body..].copy_from_slice(&crc.to_le_bytes());
             if let Ok(opened) = InvertedIndex::open(backing(&damaged), 20) {
                 let mut top = TopK::new(30);
-                opened.search(&words(&vectors[3]), |_| true, &mut top, &mut Stats::default());
+                opened.search(&words(&vectors[3]), &mut Multiples(1, &mut top)).unwrap();
                 assert!(top.len() <= 20);
             }
         }

@@ -6,6 +6,7 @@
 //!
 //! * [`VectorQuery::scan`] is exact: it compares every accepted row.
 //! * [`row_lists`] and [`inverted`] are exact too, for records with several vectors each or with a sparse vector.
+//! * [`pruning`] finds the best rows of sparse vectors, and of the [`postings`] of words.
 //! * [`hnsw`] is approximate: a graph search that visits about 1,000 of 100,000 rows. A graph is built once over a frozen block
 //!   of rows, never changes, and is opened in place over the bytes of a file.
 //! * [`clusters`] is approximate, for data that is larger than memory: lists of one-bit codes around centroids.
@@ -43,8 +44,10 @@ pub mod inverted;
 pub mod lsh;
 pub mod neighbor;
 mod parallel;
+pub mod postings;
 pub mod preset;
 pub mod progress;
+pub mod pruning;
 pub mod quantized_graph;
 pub mod rotation;
 pub mod row_filter;

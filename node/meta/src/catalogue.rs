@@ -29,7 +29,7 @@ use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{
     AliasChange, CollectionPlacement, CommittedReplacement, Node, PlacementMap, ReplacementId,
 };
-use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
 use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use serde::{Deserialize, Serialize};
@@ -285,14 +285,39 @@ impl Change {
         encoding::encode(self, vec![VERSION]).map(Bytes::from)
     }
 
+    /// Decodes a command of the log.
+    pub(crate) fn decode(command: &[u8]) -> Result<Change, String> {
+        match command.split_first() {
+            Some((&VERSION, body)) => encoding::decode(body).map_err(|e| e.to_string()),
+            _ => Err("this node cannot decode the change: another version wrote it".to_owned()),
+        }
+    }
+
     /// Returns the first command set that applies the whole change.
     pub fn command_set(&self) -> u32 {
+        let (target_recalls, text_settings) = self.extension();
         match self {
+            _ if !text_settings.is_empty() => TEXT_COMMAND_SET,
+            Change::Create { spec: CollectionSpec { fields, .. }, .. }
+            | Change::Restore(restore::RestoredCollection { spec: CollectionSpec { fields, .. }, .. })
+            | Change::Update { change: CollectionChange { add_fields: fields, .. }, .. }
+                if has_current_text_rules(fields) =>
+            {
+                TEXT_COMMAND_SET
+            }
             Change::SetReplicationFactor { .. } | Change::SetPreferredLeaders(_) => 3,
-            _ if self.extension().is_empty() => 0,
+            _ if target_recalls.is_empty() => 0,
             _ => 2,
         }
     }
+}
+
+/// The first command set with the current text rules, and with text settings.
+pub(crate) const TEXT_COMMAND_SET: u32 = 5;
+
+/// Returns whether a field has a type that requires [`TEXT_COMMAND_SET`].
+pub(crate) fn has_current_text_rules(fields: &BTreeMap<String, FieldType>) -> bool {
+    fields.values().any(|kind| !kind.analyzer().is_legacy())
 }
 
 /// Decodes the reply of the group.
@@ -305,11 +330,7 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Result<Outcome, ApiError>, ApiErro
 impl Catalogue {
     /// Applies an encoded change and returns the encoded outcome.
     pub fn apply(&mut self, command: &[u8]) -> Result<Vec<u8>, postcard::Error> {
-        let change = match command.split_first() {
-            Some((&VERSION, body)) => encoding::decode(body).map_err(|e| e.to_string()),
-            _ => Err("this node cannot decode the change: another version wrote it".to_owned()),
-        };
-        let outcome = match change {
+        let outcome = match Change::decode(command) {
             Ok(change) => self.apply_change(change),
             Err(reason) => Err(ChangeError::Invalid("change".to_owned(), reason)),
         };

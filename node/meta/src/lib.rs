@@ -19,6 +19,7 @@ pub mod plan;
 pub mod replication;
 pub mod stopped;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +31,7 @@ use flotilla_env::{Fault, clock, task};
 use flotilla_log::Lanes;
 use flotilla_model::ids::{Epoch, LogIndex, META_GROUP, NodeId};
 use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
-use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
 use flotilla_model::tenant::{Limits, TenantClass};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
@@ -41,7 +42,9 @@ use flotilla_raft::{Group, GroupStart, NodeContext};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
+use self::catalogue::{
+    Catalogue, Change, Outcome, Owner, TEXT_COMMAND_SET, has_current_text_rules, replica_placement,
+};
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RequestLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
@@ -227,13 +230,26 @@ impl MetaGroup {
     /// Creates a collection. With an owner, it belongs to that tenant.
     pub async fn create(
         &self,
-        spec: CollectionSpec,
+        mut spec: CollectionSpec,
         owner: Option<Owner>,
     ) -> Result<CollectionPlacement, ApiError> {
         spec.check()?;
         let alive = self.reachable_nodes_for(spec.replication_factor).await;
         let id = flotilla_model::ids::KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
+        self.choose_text_rules(&mut spec.fields);
         self.change_collection(Change::Create { id, spec, alive, owner }).await
+    }
+
+    /// Gives new text fields the current rules, or the legacy rules if a node may run an older version.
+    fn choose_text_rules(&self, fields: &mut BTreeMap<String, FieldType>) {
+        let peers = &self.node_context.peers;
+        let mut others = self.group().replica_nodes().into_iter().filter(|node| *node != peers.node());
+        let is_upgraded = others.all(|node| match peers.command_set(node) {
+            Some(command_set) => command_set >= TEXT_COMMAND_SET,
+            // The node has not answered this leader. An existing field can show that the upgrade is complete.
+            None => self.map().collections.iter().any(|other| has_current_text_rules(&other.spec.fields)),
+        });
+        fields.values_mut().for_each(|kind| *kind = kind.with_legacy_rules(!is_upgraded));
     }
 
     /// Charges the `overdrawn` requests, grants further ones to a tenant and returns them with the limits of its class. Only the leader does this. If the
@@ -270,6 +286,7 @@ impl MetaGroup {
         name: String,
         mut change: CollectionChange,
     ) -> Result<CollectionPlacement, ApiError> {
+        self.choose_text_rules(&mut change.add_fields);
         let Some(factor) = change.replication_factor.take() else {
             return self.change_collection(Change::Update { name, change }).await;
         };

@@ -17,12 +17,15 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::catalogue::Catalogue;
 use super::catalogue::encoding::{self, Extended};
+use super::catalogue::{Catalogue, Change, TEXT_COMMAND_SET};
 use super::derived::{self, DerivedStore};
 
-/// Format of the file `CATALOGUE`. Files with another format are rejected.
-const FORMAT: u32 = 8;
+/// Format of the file `CATALOGUE` after the first change with [`TEXT_COMMAND_SET`]. Older versions would skip such a change in the
+/// log, and then remove the partitions of its collection. They reject this format instead.
+const FORMAT: u32 = 9;
+/// The format until then, with the same layout. Files with any other format are rejected.
+const COMPATIBLE_FORMAT: u32 = 8;
 const MAGIC: &[u8; 8] = b"FLOTCATA";
 const STATE: &str = "catalogue";
 const CATALOGUE: &str = "CATALOGUE";
@@ -35,6 +38,9 @@ struct CatalogueState {
     applied: LogIndex,
     mark: Vec<u8>,
     catalogue: Catalogue,
+    /// Whether the file has [`FORMAT`].
+    #[serde(skip)]
+    excludes_older_versions: bool,
 }
 
 impl Extended for CatalogueState {
@@ -125,7 +131,9 @@ impl MetaMachine {
             .filter(|state| Some(state.applied) <= log_last);
         let durable_mark = from_file.as_ref().map(|state| state.mark.clone()).unwrap_or_default();
         let state = match (from_derived, from_file) {
-            (Some(derived), Some(file)) if derived.applied >= file.applied => derived,
+            (Some(derived), Some(file)) if derived.applied >= file.applied => {
+                CatalogueState { excludes_older_versions: file.excludes_older_versions, ..derived }
+            }
             (_, Some(file)) => file,
             (Some(derived), None) => derived,
             (None, None) => CatalogueState::default(),
@@ -154,14 +162,22 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
     }
     let (format, rest) = rest.split_first_chunk::<4>().ok_or_else(|| damaged(8, "too short"))?;
     let found = u32::from_le_bytes(*format);
-    if found != FORMAT {
+    if found != FORMAT && found != COMPATIBLE_FORMAT {
         return Err(Fault::other_format(file, found, FORMAT));
     }
     let (crc, body) = rest.split_first_chunk::<4>().ok_or_else(|| damaged(12, "too short"))?;
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return Err(damaged(16, "the checksum does not match"));
     }
-    encoding::decode(body).map(Some).map_err(|e| damaged(16, &e.to_string()))
+    let state = encoding::decode(body).map_err(|e| damaged(16, &e.to_string()))?;
+    Ok(Some(CatalogueState { excludes_older_versions: found == FORMAT, ..state }))
+}
+
+fn write_file(file: &Path, state: &CatalogueState) -> Result<(), Fault> {
+    let body = encode(state)?;
+    let format = if state.excludes_older_versions { FORMAT } else { COMPATIBLE_FORMAT };
+    let bytes = [&MAGIC[..], &format.to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body].concat();
+    fs::write_atomic(file, &bytes).map_err(|e| io_fault(file, &e))
 }
 
 fn encode(state: &CatalogueState) -> Result<Vec<u8>, Fault> {
@@ -179,6 +195,14 @@ impl Machine for MetaMachine {
     }
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
+        if !self.state.excludes_older_versions
+            && Change::decode(command).is_ok_and(|change| change.command_set() >= TEXT_COMMAND_SET)
+        {
+            // The file keeps its content, because the current state can be ahead of the durable log.
+            let stored = read_file(&self.file)?.unwrap_or_default();
+            write_file(&self.file, &CatalogueState { excludes_older_versions: true, ..stored })?;
+            self.state.excludes_older_versions = true;
+        }
         let reply = self.state.catalogue.apply(command).map_err(|e| Fault::Io {
             file: "catalogue".into(),
             reason: e.to_string(),
@@ -213,13 +237,7 @@ impl Machine for MetaMachine {
     }
 
     fn checkpoint(&mut self) -> Result<(), Fault> {
-        let body = encode(&self.state)?;
-        let mut bytes = Vec::with_capacity(16 + body.len());
-        bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&FORMAT.to_le_bytes());
-        bytes.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-        bytes.extend_from_slice(&body);
-        fs::write_atomic(&self.file, &bytes).map_err(|e| io_fault(&self.file, &e))?;
+        write_file(&self.file, &self.state)?;
         if let Err(error) = self.derived.flush() {
             tracing::warn!(error, "could not flush the derived store");
         }
@@ -266,6 +284,29 @@ mod tests {
         let rebuilt = MetaMachine::open(folder.path(), Some(3), PublishedCatalogue::default()).unwrap();
         assert_eq!((rebuilt.boot_mark(), rebuilt.durable_mark()), (vec![2], vec![2]));
         assert_eq!(rebuilt.published.watch().borrow().nodes.len(), 2);
+    }
+
+    #[test]
+    fn change_that_older_versions_cannot_decode_raises_the_format() {
+        use flotilla_model::schema::{CollectionChange, FieldType};
+
+        let folder = tempfile::tempdir().unwrap();
+        let stored_format = || u32::from(std::fs::read(folder.path().join(CATALOGUE)).unwrap()[MAGIC.len()]);
+        let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
+        step(&mut machine, 1);
+        machine.checkpoint().unwrap();
+        assert_eq!(stored_format(), COMPATIBLE_FORMAT);
+        step(&mut machine, 2);
+        let change =
+            CollectionChange { add_fields: [("t".to_owned(), FieldType::TEXT)].into(), ..Default::default() };
+        machine.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
+        assert_eq!(stored_format(), FORMAT);
+        machine.derived.flush().unwrap();
+        drop(machine);
+        let mut reopened = MetaMachine::open(folder.path(), Some(3), PublishedCatalogue::default()).unwrap();
+        assert_eq!((reopened.boot_mark(), reopened.durable_mark()), (vec![2], vec![1]));
+        reopened.checkpoint().unwrap();
+        assert_eq!(stored_format(), FORMAT);
     }
 
     #[test]
@@ -326,7 +367,7 @@ mod tests {
     fn catalogue_of_another_format_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(CATALOGUE);
-        for (format, expected) in [(FORMAT + 1, "a newer version"), (FORMAT - 1, "before 0.1.0")] {
+        for (format, expected) in [(FORMAT + 1, "a newer version"), (COMPATIBLE_FORMAT - 1, "before 0.1.0")] {
             std::fs::write(&file, [&MAGIC[..], &format.to_le_bytes(), &[0; 40]].concat()).unwrap();
             let opened = MetaMachine::open(folder.path(), None, PublishedCatalogue::default());
             let error = opened.err().expect("refused").to_string();

@@ -156,7 +156,7 @@ fn count_from_terms(
             is_plain && filter.is_none() && aggregation.nested.is_empty() && segment.live() == segment.rows()
         });
         let Some(field) = field else { return Ok(None) };
-        if !segment.column(&field.name)?.is_some_and(|column| column.has_type(field.kind)) {
+        if !segment.column(&field.name)?.is_some_and(|column| column.has_type(field.kind.as_ref())) {
             return Ok(None);
         }
         let terms_max = segment.rows() as usize / ROWS_PER_TERM;

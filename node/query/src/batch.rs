@@ -4,11 +4,11 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
 
 use super::plan::SegmentPlan;
-use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute};
+use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, Statistics, execute};
 
 /// Returns the result of [`search`](crate::search) for each of `searches`. All of them search a segment before any searches the
-/// next one, and the graph searches without a filter overlap their memory accesses. Grouped searches need several passes, so they
-/// run alone.
+/// next one, and the graph searches without a filter overlap their memory accesses. Searches with groups or local statistics need
+/// several passes, so they run alone.
 ///
 /// # Errors
 /// As for a single search. The first error ends all searches.
@@ -22,7 +22,8 @@ pub fn search_batch(
         searches.iter().map(|search| Some(RoundFilter::new(search.filter.as_ref()?, segments.len())));
     let filters: Vec<Option<RoundFilter<'_>>> = filters.collect();
     let rounds = searches.iter().zip(&filters).map(|(search, filter)| {
-        let round = search.grouping.is_none().then(|| SearchRound::new(search, filter.as_ref()))?;
+        let is_one_pass = search.grouping.is_none() && search.statistics == Statistics::Given;
+        let round = is_one_pass.then(|| SearchRound::new(search, filter.as_ref()))?;
         RunningRound::start(segments, spec, round)
     });
     let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();

@@ -11,6 +11,7 @@ use flotilla_index::{Neighbor, Stats};
 use flotilla_model::limits::EF_MAX;
 use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView};
 
+use super::best_rows::{BestRows, Numbering};
 use super::effort::effort;
 use super::merge::Merge;
 use super::plan::{PROBE_ROWS, PlanInput, SegmentPlan, choose, is_worth_a_probe};
@@ -299,6 +300,13 @@ impl SegmentSearch<'_> {
     /// keys. With more than [`TIES_MAX`] records at the same distance, the row numbers decide.
     fn scan(&mut self) -> Result<Vec<Neighbor>, Fault> {
         let limit = self.limit;
+        if let Some(sparse) = self.segment.sparse_index(self.vector) {
+            let mut best = BestRows::new(self.segment, self.rows, limit, self.distance_max);
+            self.stats.visited +=
+                sparse.index.search(self.query, &mut best.collector(Numbering::Sparse(sparse)))?;
+            self.stats.distances += best.scored;
+            return best.finish();
+        }
         let found = self.nearest(Method::Exact, limit.saturating_add(TIES_CHECKED))?;
         let last = limit.checked_sub(1).and_then(|last| found.get(last));
         let furthest = found.get(limit.saturating_add(TIES_CHECKED - 1));

@@ -4,7 +4,7 @@ use std::hash::{Hash as _, Hasher as _};
 
 use rustc_hash::FxHasher;
 
-use super::PartitionSearch;
+use super::{PartitionSearch, Statistics};
 
 /// Two searches are equal if they return the same result for the same state.
 impl PartialEq for PartitionSearch {
@@ -23,6 +23,7 @@ impl PartialEq for PartitionSearch {
             excluded,
             grouping,
             text,
+            statistics,
             column,
             sample_seed,
         } = self;
@@ -38,6 +39,7 @@ impl PartialEq for PartitionSearch {
             && *excluded == other.excluded
             && *grouping == other.grouping
             && *text == other.text
+            && *statistics == other.statistics
             && (column, sample_seed) == (&other.column, &other.sample_seed)
     }
 }
@@ -56,7 +58,15 @@ impl PartitionSearch {
             (grouping.size, &grouping.only).hash(&mut hasher);
         }
         if let Some(text) = &self.text {
-            text.hash_into(&mut hasher);
+            for (number, field) in text.fields.iter().enumerate() {
+                (&field.name, field.totals.words, [field.weight, field.k1, field.b].map(f64::to_bits))
+                    .hash(&mut hasher);
+                text.words(number).for_each(|word| (&word.text, word.records).hash(&mut hasher));
+            }
+            (text.clauses.len(), text.matches_min, text.combination as u8).hash(&mut hasher);
+        }
+        if let Statistics::Local(filter) = &self.statistics {
+            filter.as_ref().map(|filter| filter.fingerprint()).hash(&mut hasher);
         }
         hasher.finish()
     }
@@ -94,6 +104,7 @@ mod tests {
             PartitionSearch { query: vec![-1.0, f32::NAN], ..search.clone() },
             PartitionSearch { filter: filter(2), ..search.clone() },
             PartitionSearch { filter: None, ..search.clone() },
+            PartitionSearch { statistics: Statistics::Local(filter(1)), ..search.clone() },
             PartitionSearch { limit: 11, ..search.clone() },
             PartitionSearch { ef: 11, ..search.clone() },
             PartitionSearch { recall_goal: crate::RecallGoal::Collection, ..search.clone() },

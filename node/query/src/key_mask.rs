@@ -6,19 +6,18 @@
 //! on each read.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{Bitset, Calibration, Clusters, Neighbor, Stats};
 use flotilla_model::filter::CompiledFilter;
-use flotilla_model::fulltext::{MatchMode, TermExpansion};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 use flotilla_storage::payload_reader::FieldCallback;
 use flotilla_storage::{
-    Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, SegmentView, StoredRow, TermOccurrences,
-    TermQuery, TermStats, TextField, TopWords,
+    Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, SegmentView, SparseIndex, SparseStats,
+    StoredRow, SumKey, TextField, WordIndexPart,
 };
 use parking_lot::Mutex;
 
@@ -84,7 +83,7 @@ impl KeyMask {
         };
         shown.and_not(&hidden);
         let live = u32::try_from(shown.count()).unwrap_or(u32::MAX);
-        Ok(MaskedSegment { segment, shown: shown.into(), live })
+        Ok(MaskedSegment { segment, shown: shown.into(), not_shown: OnceLock::new(), live })
     }
 
     /// Includes deleted rows, so that the cached result is valid for every view of a sealed segment.
@@ -103,6 +102,8 @@ impl KeyMask {
 pub struct MaskedSegment<'a> {
     segment: &'a dyn SegmentView,
     shown: FilterMatches,
+    /// The hidden and the deleted rows, computed on first use.
+    not_shown: OnceLock<Vec<u32>>,
     live: u32,
 }
 
@@ -217,34 +218,25 @@ impl SegmentView for MaskedSegment<'_> {
         self.segment.has_words(field)
     }
 
-    fn term_stats(
-        &self,
-        field: &TextField,
-        query: &TermQuery,
-        rows: Option<&FilterMatches>,
-    ) -> Result<TermStats, Fault> {
-        self.segment.term_stats(field, query, rows.or(Some(&self.shown)))
+    fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
+        self.segment.words(field)
     }
 
-    fn expand_terms(
-        &self,
-        field: &TextField,
-        expansion: &TermExpansion,
-        rows: Option<&FilterMatches>,
-        words: &mut TopWords,
-    ) -> Result<(), Fault> {
-        self.segment.expand_terms(field, expansion, rows.or(Some(&self.shown)), words)
+    fn deleted_sum(&self, _: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
+        sum_of(self.not_shown.get_or_init(|| (0..self.rows()).filter(|row| !self.is_live(*row)).collect()))
     }
 
-    fn occurrences(
+    fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {
+        self.segment.sparse_index(vector)
+    }
+
+    fn add_sparse_stats(
         &self,
-        field: &TextField,
-        query: &TermQuery,
-        match_mode: MatchMode,
+        vector: &str,
         rows: Option<&FilterMatches>,
-        each: &mut dyn FnMut(u32, &TermOccurrences<'_>) -> Result<(), Fault>,
+        stats: &mut SparseStats,
     ) -> Result<(), Fault> {
-        self.segment.occurrences(field, query, match_mode, rows.or(Some(&self.shown)), each)
+        self.segment.add_sparse_stats(vector, rows.or(Some(&self.shown)), stats)
     }
 
     fn by_key<'a>(

@@ -23,6 +23,7 @@
 
 pub mod aggregate;
 mod batch;
+mod best_rows;
 mod effort;
 mod execute;
 mod fingerprint;
@@ -34,6 +35,7 @@ mod plan;
 mod round_filter;
 mod sample;
 mod scan;
+mod statistics;
 mod text;
 mod unknown_fields;
 
@@ -45,6 +47,7 @@ mod tests;
 use std::time::Duration;
 
 use flotilla_model::filter::CompiledFilter;
+use flotilla_model::fulltext::TermQuery;
 use flotilla_model::record::Key;
 use flotilla_model::schema;
 use flotilla_model::schema::{CollectionSpec, VectorForm};
@@ -59,7 +62,9 @@ pub use self::order::scan_ordered;
 pub use self::plan::SegmentPlan;
 use self::round_filter::RoundFilter;
 pub use self::scan::{KeyRange, PageRow, ROWS_AHEAD, scan};
-pub use self::text::{TextSearch, TextStats, TextStatsRequest, text_stats};
+pub use self::statistics::{
+    FieldStats, FieldStatsRequest, Statistics, TextStatsRequest, sparse_stats, text_stats,
+};
 pub use self::unknown_fields::{UnknownFields, unknown_fields};
 
 /// A search in one partition. The request was already validated against the collection.
@@ -93,7 +98,9 @@ pub struct PartitionSearch {
     /// Return hits in groups.
     pub grouping: Option<Grouping>,
     /// Search for text instead of a vector.
-    pub text: Option<TextSearch>,
+    pub text: Option<TermQuery>,
+    /// The origin of the statistics of a text, or of the inverse document frequencies of a sparse vector.
+    pub statistics: Statistics,
     /// Return a random sample with this seed instead of searching.
     pub sample_seed: Option<u64>,
 }
@@ -259,6 +266,10 @@ pub fn search(
     search: &PartitionSearch,
     cancelled: &dyn Fn() -> bool,
 ) -> Result<SearchResult, Fault> {
+    if search.statistics != Statistics::Given {
+        let weighted = statistics::with_local_statistics(segments, search.clone(), cancelled)?;
+        return self::search(segments, spec, &weighted, cancelled);
+    }
     if let Some(grouping) = &search.grouping {
         return group::search_groups(segments, spec, search, grouping, cancelled);
     }
@@ -267,21 +278,49 @@ pub fn search(
     Ok(SearchResult { hits, plan, ..SearchResult::default() })
 }
 
-/// Estimates the duration of a search. Returns `None` if the plan has no cost model for it: for texts, groups, and records with
-/// several vectors or a sparse one.
+/// Estimates the duration of a search. Returns `None` if the plan has no cost model for it: for groups, records with several
+/// vectors, and most long searches of posting lists.
 pub fn estimated_time(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     search: &PartitionSearch,
 ) -> Option<Duration> {
-    let vector = spec.vectors.get(&search.vector).filter(|vector| !vectors::is_list(vector))?;
-    if search.text.is_some() || search.grouping.is_some() {
+    let vector = spec.vectors.get(&search.vector);
+    if search.grouping.is_some() {
         return None;
     }
+    if search.text.is_some() || vector?.form == VectorForm::Sparse {
+        return estimated_postings_time(segments, search);
+    }
+    let vector = vector.filter(|vector| !vectors::is_list(vector))?;
     let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
     let round = SearchRound::new(search, filter.as_ref()).bind(segments, spec);
     let costs = segments.iter().map(|segment| execute::estimated_cost(*segment, &round));
     Some(plan::duration(costs.fold(0, u64::saturating_add), vectors::words(vector)))
+}
+
+/// Estimates the duration of a search by text or by a sparse vector, if pruning skips nothing.
+fn estimated_postings_time(segments: &[&dyn SegmentView], search: &PartitionSearch) -> Option<Duration> {
+    const POSTING_NANOS: u64 = 5;
+    const POSTINGS_PER_HIT: u64 = 200;
+    /// The estimate itself looks up words, so it ends early.
+    const POSTINGS_MAX: u64 = 200_000;
+    if matches!(search.statistics, Statistics::Local(Some(_))) {
+        return None;
+    }
+    let mut postings = (search.limit as u64).saturating_mul(POSTINGS_PER_HIT);
+    for segment in segments {
+        let remaining = POSTINGS_MAX.checked_sub(postings)?;
+        let lists = match &search.text {
+            Some(query) => text::estimated_postings(*segment, query, remaining)?,
+            None => segment.sparse_index(search.column_name())?.index.cost(&search.query) as u64,
+        };
+        let new_filter = search.filter.as_ref().filter(|filter| !segment.has_cached_matches(filter));
+        let deleted = u64::from(segment.rows() - segment.live());
+        postings =
+            (postings + lists + deleted).saturating_add(new_filter.map_or(0, |filter| segment.cost(filter)));
+    }
+    Some(Duration::from_nanos(postings.saturating_mul(POSTING_NANOS)))
 }
 
 /// Returns the number of partitions that share the nearest records of any query equally. It is 1 if similar records may have

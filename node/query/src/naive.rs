@@ -11,7 +11,9 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::record::{Key, Payload, Vector};
 use flotilla_model::schema::Distance;
 use flotilla_storage::row::encode_payload;
-use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView, StoredRow};
+use flotilla_storage::{
+    Fault, FilterMatches, Method, NearestQuery, SegmentView, SparseStats, StoredRow, TextField, WordIndexPart,
+};
 
 #[derive(Clone, Debug)]
 pub(super) struct NaiveRow {
@@ -115,6 +117,14 @@ impl SegmentView for NaiveSegment {
         found.sort();
         found.truncate(request.limit);
         Ok(found)
+    }
+
+    fn add_sparse_stats(&self, _: &str, _: Option<&FilterMatches>, _: &mut SparseStats) -> Result<(), Fault> {
+        unreachable!("the segment has only dense vectors")
+    }
+
+    fn words(&self, _: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
+        unreachable!("the tests of texts use real segments")
     }
 
     fn identity(&self) -> Option<u64> {

@@ -91,7 +91,7 @@ impl<'a> FirstRows<'a> {
         after: Option<&'a [u8]>,
         wanted: usize,
     ) -> Result<FirstRows<'a>, Fault> {
-        let column = segment.column(&order.field)?.filter(|column| column.has_type(order.kind));
+        let column = segment.column(&order.field)?.filter(|column| column.has_type(order.kind.as_ref()));
         let bound = match (after, &column) {
             (Some(after), Some(column)) => bound(order, column, after)?,
             _ => Bound::All,

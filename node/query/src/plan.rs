@@ -75,7 +75,7 @@ pub enum SegmentPlan {
     },
     /// A text search with an inverted index.
     Postings,
-    /// A text search that reads the stored texts.
+    /// A text search in a segment without a stored index. The first one indexes its texts.
     Texts,
 }
 

@@ -3,6 +3,7 @@
 mod candidates;
 mod groups;
 mod recall;
+mod sparse;
 mod text;
 
 use std::cell::Cell;

@@ -1,238 +1,120 @@
 //! Text search: returns the best rows of each segment by BM25.
 //!
-//! **Two phases.** First, [`text_stats`] returns the statistics of each partition: the number of live records with text in the
-//! field, their total length, the number of records for each clause, and the expansions of fuzzy and prefix words. The caller
-//! adds them up over all partitions and sends the resulting weights with the search, so that scores are comparable between
-//! partitions. Deleted and hidden rows are not counted.
-//!
-//! The search scores every posting of the query's words, so its result is exact.
+//! The query contains its [statistics](crate::statistics). Each of its clauses becomes a list of scored rows, and
+//! [`pruning`](flotilla_index::pruning) finds the highest sums. The result equals that of scoring every row.
 
-use std::hash::{Hash as _, Hasher};
+mod clause_list;
+
+use std::borrow::Cow;
 
 use flotilla_index::Neighbor;
-use flotilla_model::fulltext::{Analyzer, Clause, MatchMode, TermExpansion, bm25};
-use flotilla_storage::{Fault, SegmentView, TermOccurrences, TermQuery, TermStats, TextField, TopWords};
+use flotilla_index::pruning::ListQuery;
+use flotilla_model::fulltext::{FieldCombination, QueryField, Role, TermQuery};
+use flotilla_storage::{Fault, SegmentView, TextField, WordIndex, WordIndexPart};
 
-use super::merge::by_distance;
+use self::clause_list::ClauseList;
+use super::best_rows::{BestRows, Numbering};
 use super::plan::SegmentPlan;
 use super::{PlanReport, SearchRound};
 
-/// Texts with fewer words than this have their scores stored.
-const STORED_LENGTHS: usize = 64;
+/// Costs in postings of a single word: of finding a word in a dictionary, and of a posting of a phrase.
+const WORD_COST: u64 = 500;
+const PHRASE_POSTING_COST: u64 = 20;
 
-/// The parameters of a text search.
-#[derive(Clone, Debug, PartialEq)]
-pub struct TextSearch {
-    field: TextField,
-    match_mode: MatchMode,
-    term_query: TermQuery,
-    weights: Vec<f64>,
-    mean_length: f64,
-}
-
-impl TextSearch {
-    /// Creates a search in `field`. `match_mode` determines which of the clauses a record must contain. The scores depend on the
-    /// weights of the clauses and on the mean text length of all records, which must be positive. `analyzer` must be
-    /// the analyzer of the field.
-    pub fn new(
-        field: &str,
-        analyzer: Analyzer,
-        match_mode: MatchMode,
-        clauses: &[Clause],
-        mean_length: f64,
-    ) -> TextSearch {
-        TextSearch {
-            field: TextField::new(field, analyzer),
-            match_mode,
-            term_query: TermQuery::new(clauses),
-            weights: clauses.iter().map(|clause| clause.weight).collect(),
-            mean_length,
-        }
-    }
-
-    /// Adds the search to a hash. The weights depend on the words, so they distinguish most searches.
-    pub(super) fn hash_into(&self, hasher: &mut impl Hasher) {
-        self.field.name.hash(hasher);
-        self.weights.iter().for_each(|weight| weight.to_bits().hash(hasher));
-        self.mean_length.to_bits().hash(hasher);
-    }
-}
-
-/// Computes the scores of one search. Most words occur once in a short text, so it stores these contributions.
-struct Scorer<'a> {
-    search: &'a TextSearch,
-    /// By word and by the length of the text: the contribution of one exact occurrence; 0 if it is not computed yet.
-    single_scores: Vec<[f64; STORED_LENGTHS]>,
-}
-
-impl Scorer<'_> {
-    fn score(&mut self, occurrences: &TermOccurrences<'_>) -> f32 {
-        let TextSearch { weights, mean_length, match_mode, .. } = self.search;
-        let length = occurrences.length;
-        if *match_mode == MatchMode::Phrase {
-            // Score a phrase like a single word with the total weight of its words.
-            let weight = weights.iter().fold(0.0, |sum, weight| sum + weight);
-            let shares = occurrences.phrases.saturating_mul(bm25::SHARES);
-            return bm25::score(std::iter::once((weight, shares)), length, *mean_length);
-        }
-        // The same sum as in `bm25::score`, without the words that contribute 0.
-        let mut sum = 0.0;
-        for ((weight, shares), stored) in weights.iter().zip(occurrences.shares).zip(&mut self.single_scores)
-        {
-            sum += match (*shares, stored.get_mut(length as usize)) {
-                (0, _) => continue,
-                (bm25::SHARES, Some(score)) => {
-                    if *score == 0.0 {
-                        *score = bm25::word_score(*weight, bm25::SHARES, length, *mean_length);
-                    }
-                    *score
-                }
-                (shares, _) => bm25::word_score(*weight, shares, length, *mean_length),
-            };
-        }
-        sum as f32
-    }
-}
-
-/// A request for text statistics.
-#[derive(Debug)]
-pub struct TextStatsRequest {
-    field: TextField,
-    expansions: Vec<TermExpansion>,
-    expansions_max: usize,
-    term_query: TermQuery,
-}
-
-impl TextStatsRequest {
-    /// Requests the statistics of `clauses` in `field`, and the expansions of the words in `expansions`, at most
-    /// `expansions_max` in total.
-    pub fn new(
-        field: &str,
-        analyzer: Analyzer,
-        expansions: Vec<TermExpansion>,
-        expansions_max: usize,
-        clauses: &[Clause],
-    ) -> TextStatsRequest {
-        let field = TextField::new(field, analyzer);
-        TextStatsRequest { field, expansions, expansions_max, term_query: TermQuery::new(clauses) }
-    }
-}
-
-/// The text statistics of one partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TextStats {
-    /// Number of records with text, number of words, and number of records for each clause.
-    pub totals: TermStats,
-    /// For each requested word: its expansions with their number of records, and whether there are more.
-    pub expansions: Vec<(Vec<(String, u64)>, bool)>,
-}
-
-/// Returns the text statistics of the view.
-///
-/// # Errors
-/// [`Fault::Cancelled`] if `cancelled` returns true, which is checked between segments; errors of the segments.
-pub fn text_stats(
-    segments: &[&dyn SegmentView],
-    request: &TextStatsRequest,
-    cancelled: &dyn Fn() -> bool,
-) -> Result<TextStats, Fault> {
-    let expansions_max = request.expansions_max / request.expansions.len().max(1);
-    let mut lists: Vec<TopWords> = request.expansions.iter().map(|_| TopWords::new(expansions_max)).collect();
-    let mut totals = TermStats::empty(request.term_query.len());
-    for segment in segments {
-        for (expansion, list) in request.expansions.iter().zip(&mut lists) {
-            if cancelled() {
-                return Err(Fault::Cancelled);
-            }
-            segment.expand_terms(&request.field, expansion, None, list)?;
-        }
-        if cancelled() {
-            return Err(Fault::Cancelled);
-        }
-        totals.add(&segment.term_stats(&request.field, &request.term_query, None)?);
-    }
-    Ok(TextStats { totals, expansions: lists.into_iter().map(TopWords::finish).collect() })
+pub(super) fn text_field(field: &QueryField) -> TextField {
+    TextField::new(&field.name, &field.analyzer)
 }
 
 /// Returns the best rows of one segment up to the distance `bound`: at least the limit, if there are enough, including ties
-/// with the last hit. `position` is that of the segment in the view. The caller breaks ties by key, unless there are too many.
+/// with the last hit. `position` is that of the segment in the view.
 pub(super) fn segment(
     position: usize,
     segment: &dyn SegmentView,
     round: &SearchRound<'_>,
-    text: &TextSearch,
-    bound: Option<f32>,
+    query: &TermQuery,
+    mut bound: Option<f32>,
     plan: &mut PlanReport,
 ) -> Result<Vec<Neighbor>, Fault> {
     let rows = round.filter.map(|filter| filter.matching(position, segment)).transpose()?;
-    if let Some(rows) = &rows {
-        *plan.matches.get_or_insert(0) += rows.count() as u64;
+    let accepted = rows.as_ref().map_or(u64::from(segment.live()), |rows| rows.count() as u64);
+    if rows.is_some() {
+        *plan.matches.get_or_insert(0) += accepted;
     }
-    let mut best = BestRows { segment, limit: round.limit, bound, found: Vec::new() };
-    let mut scorer = Scorer { search: text, single_scores: vec![[0.0; STORED_LENGTHS]; text.weights.len()] };
-    let mut visited = 0_u64;
-    let score_row = &mut |row: u32, occurrences: &TermOccurrences<'_>| {
-        visited += 1;
-        best.offer(Neighbor { row, distance: -scorer.score(occurrences) })
-    };
-    segment.occurrences(&text.field, &text.term_query, text.match_mode, rows.as_ref(), score_row)?;
-    plan.visited += visited;
-    let is_indexed = segment.has_words(&text.field);
-    plan.steps.push(if is_indexed { SegmentPlan::Postings } else { SegmentPlan::Texts });
-    if !is_indexed {
-        plan.unindexed += rows.as_ref().map_or(u64::from(segment.live()), |rows| rows.count() as u64);
+    let fields: Vec<TextField> = query.fields.iter().map(text_field).collect();
+    if fields.iter().all(|field| segment.has_words(field)) {
+        plan.steps.push(SegmentPlan::Postings);
+    } else {
+        plan.steps.push(SegmentPlan::Texts);
+        plan.unindexed += accepted;
     }
-    best.prune()?;
-    Ok(best.found)
+    let parts = fields.iter().map(|field| segment.words(field)).collect::<Result<Vec<_>, _>>()?;
+    let mut found = Vec::new();
+    for pass in passes(query) {
+        let mut best = BestRows::new(segment, rows.as_ref(), round.limit, bound);
+        plan.visited += search_parts(&pass, &parts, &mut best)?;
+        bound = Some(best.bound());
+        found.extend(best.finish()?);
+    }
+    // A row that several passes have found keeps its best score.
+    found.sort_unstable_by_key(|neighbor| (neighbor.row, *neighbor));
+    found.dedup_by_key(|neighbor| neighbor.row);
+    Ok(found)
 }
 
-/// Maximum number of ties with the last hit. If there are more, the keys are read to reduce them.
-const TIES_MAX: usize = 1_024;
-
-/// The best rows so far, and some that were among them earlier.
-struct BestRows<'a> {
-    segment: &'a dyn SegmentView,
-    limit: usize,
-    bound: Option<f32>,
-    found: Vec<Neighbor>,
+/// Returns the queries of which the best score counts. A hit is among the best rows of the one that gives it this score.
+fn passes(query: &TermQuery) -> impl Iterator<Item = Cow<'_, TermQuery>> {
+    let count = if query.combination == FieldCombination::BestField { query.fields.len() } else { 1 };
+    (0..count)
+        .map(move |field| if count == 1 { Cow::Borrowed(query) } else { Cow::Owned(query.in_field(field)) })
 }
 
-impl BestRows<'_> {
-    fn offer(&mut self, neighbor: Neighbor) -> Result<(), Fault> {
-        if self.bound.is_some_and(|bound| by_distance(neighbor.distance, bound).is_gt()) {
-            return Ok(());
+/// `parts` contains the indexes of each field of the query. Returns the number of visited postings.
+fn search_parts(
+    query: &TermQuery,
+    parts: &[Vec<WordIndexPart>],
+    best: &mut BestRows<'_>,
+) -> Result<u64, Fault> {
+    let mut visited = 0;
+    for (number, part) in parts.first().into_iter().flatten().enumerate() {
+        debug_assert!(
+            parts.iter().all(|field| field[number].base == part.base),
+            "the fields have different parts"
+        );
+        let indexes: Vec<&WordIndex> = parts.iter().map(|field| &*field[number].index).collect();
+        let mut lists = ListQuery { matches_min: query.matches_min, ..ListQuery::default() };
+        for clause in &query.clauses {
+            let list = ClauseList::new(query, clause, &indexes)?;
+            match clause.role {
+                Role::Required => lists.required.push(list),
+                Role::Optional => lists.optional.push(list),
+                Role::Bonus => lists.bonus.push(list),
+                Role::Excluded => lists.excluded.push(list),
+            }
         }
-        self.found.push(neighbor);
-        if self.found.len() >= 2 * self.limit + 2 * TIES_MAX {
-            return self.prune();
-        }
-        Ok(())
+        visited += lists.search(part.index.rows(), &mut best.collector(Numbering::Words(part)))?;
     }
+    Ok(visited)
+}
 
-    /// Removes rows that are further than the last hit. If too many rows tie with it, keeps those with the lowest keys.
-    fn prune(&mut self) -> Result<(), Fault> {
-        if self.found.len() <= self.limit {
-            return Ok(());
+/// Estimates the cost of searching a segment without pruning, in postings. Returns `None` if it exceeds `cost_max`, or if the search
+/// may have to build an index.
+pub(super) fn estimated_postings(segment: &dyn SegmentView, query: &TermQuery, cost_max: u64) -> Option<u64> {
+    let mut cost = 0;
+    for (number, field) in query.fields.iter().enumerate() {
+        let field = Some(text_field(field)).filter(|field| segment.has_words(field))?;
+        for part in segment.words(&field).ok()? {
+            for pattern in query.patterns().filter(|pattern| pattern.field == number) {
+                let posting_cost = if pattern.slots.len() > 1 { PHRASE_POSTING_COST } else { 1 };
+                for word in pattern.slots.iter().flatten() {
+                    cost += WORD_COST
+                        + part.index.postings(word).ok()?.map_or(0, |list| list.count() as u64)
+                            * posting_cost;
+                    if cost > cost_max {
+                        return None;
+                    }
+                }
+            }
         }
-        let Some(last) = self.limit.checked_sub(1) else {
-            self.found.clear();
-            return Ok(());
-        };
-        let (_, last, _) =
-            self.found.select_nth_unstable_by(last, |a, b| by_distance(a.distance, b.distance));
-        let bound = last.distance;
-        self.bound = Some(bound);
-        self.found.retain(|neighbor| by_distance(neighbor.distance, bound).is_le());
-        if self.found.len() <= self.limit + TIES_MAX {
-            return Ok(());
-        }
-        let mut ties = Vec::new();
-        for tie in self.found.extract_if(.., |neighbor| by_distance(neighbor.distance, bound).is_eq()) {
-            ties.push((self.segment.key(tie.row)?, tie));
-        }
-        ties.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        ties.truncate(self.limit.saturating_sub(self.found.len()));
-        self.found.extend(ties.into_iter().map(|(_, tie)| tie));
-        Ok(())
     }
+    Some(cost)
 }

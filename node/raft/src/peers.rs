@@ -270,7 +270,7 @@ impl Peers {
     }
 
     /// Returns the newest set of commands that `node` can apply, or `None` if it has not answered an append yet.
-    fn command_set(&self, node: NodeId) -> Option<u32> {
+    pub fn command_set(&self, node: NodeId) -> Option<u32> {
         // After an upgrade of the node, an unused stream still has the former value.
         self.with_peer(node, |peer| peer.append_queues.iter().filter_map(AppendQueue::command_set).max())
             .ok()?

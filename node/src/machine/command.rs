@@ -26,8 +26,8 @@ const VERSION_WITH_LONG_WORDS: u8 = 5;
 
 /// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
 /// Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes of replication factors and of preferred leaders.
-/// Set 4 adds patterns that ignore case, and patches by filter in steps.
-pub const COMMAND_SET: u32 = 4;
+/// Set 4 adds patterns that ignore case, and patches by filter in steps. Set 5 adds text types and text settings to the catalogue.
+pub const COMMAND_SET: u32 = 5;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

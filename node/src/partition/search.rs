@@ -16,13 +16,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::task;
+use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
-use flotilla_query::{PartitionSearch, RecallGoal, SearchResult, TextStats, TextStatsRequest};
-use flotilla_storage::{Fault, SegmentView, SparseStats, View, cancellation};
+use flotilla_query::{FieldStats, PartitionSearch, RecallGoal, SearchResult, TextStatsRequest};
+use flotilla_storage::{Fault, SegmentView, SparseStats, View};
 
 use super::query_cache::{CacheKey, CacheLookup, CachedState, InFlight};
 use super::read_view::ReadView;
@@ -164,7 +165,7 @@ impl Replica {
         &self,
         request: TextStatsRequest,
         read_terms: ReadTerms<'_>,
-    ) -> Result<(TextStats, LogIndex), ApiError> {
+    ) -> Result<(Vec<FieldStats>, LogIndex), ApiError> {
         let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
         let weights = self
@@ -181,17 +182,14 @@ impl Replica {
         &self,
         column: String,
         indices: Vec<u32>,
+        filter: Option<CompiledFilter>,
         read_terms: ReadTerms<'_>,
     ) -> Result<(SparseStats, LogIndex), ApiError> {
         let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
-        let mut stats = SparseStats::new(indices);
         self.compute(move |_| {
-            read.with_segments(|segments| {
-                segments.iter().try_for_each(|segment| {
-                    cancellation::check()?;
-                    segment.add_sparse_stats(&column, &mut stats)
-                })
+            let stats = read.with_segments(|segments| {
+                flotilla_query::sparse_stats(segments, &column, indices, filter.as_ref())
             })?;
             Ok((stats, log_index))
         })

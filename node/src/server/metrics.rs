@@ -68,7 +68,7 @@ const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 17] = [
     (
         ReplicaMetric::IndexPermille,
         "partition_index_progress_permille",
-        "Share of indexed vectors, in thousandths",
+        "Progress of the indexes of vectors and fields, in thousandths",
     ),
     (
         ReplicaMetric::Waiting,
@@ -83,7 +83,7 @@ const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 17] = [
     (
         ReplicaMetric::IndexEta,
         "partition_index_eta_seconds",
-        "Estimated time until all vectors are indexed; absent if unknown",
+        "Estimated time until all indexes are complete; absent if unknown",
     ),
     (
         ReplicaMetric::IsLeader,

@@ -12,14 +12,14 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::{CollectionSpec, Hnsw, check_max};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{
-    check_search_effort, filter_from_wire, key_from_wire, value_from_wire, vector_from_wire,
+    check_search_effort, filter_from_wire, key_from_wire, term_query_from_wire, value_from_wire,
+    vector_from_wire,
 };
-use flotilla_proto::{shard, v1};
-use flotilla_query::{Grouping, PartitionSearch, RecallGoal};
+use flotilla_proto::{legacy_text, shard, v1};
+use flotilla_query::{Grouping, PartitionSearch, RecallGoal, Statistics};
 use flotilla_storage::vectors;
 use prost::Message as _;
 
-use super::fulltext::text_from_wire;
 use super::search_result::search_result_to_wire;
 use crate::partition::query_cache::CacheKey;
 use crate::partition::{PartitionSearchResult, RecordParts, Replica};
@@ -104,9 +104,13 @@ fn search_from_wire(
         grouping,
         ..PartitionSearch::default()
     };
-    if let Some(text) = &search.text {
+    if request.counts_terms || request.unweighted.is_some() {
+        partition_search.statistics = Statistics::Local(compiled(search.statistics_filter, spec)?);
+    }
+    let terms = request.terms.or_else(|| Some(legacy_text::upgrade_search(&search.text?, &request.scoring?)));
+    if let Some(terms) = terms {
         // The distance of a text match is its negated score, so the minimum score becomes a maximum.
-        partition_search.text = Some(text_from_wire(text, request.scoring, spec)?);
+        partition_search.text = Some(term_query_from_wire(terms, spec)?);
         partition_search.max_distance = search.score_threshold.map(|score| -score);
         return Ok(partition_search);
     }
@@ -116,7 +120,7 @@ fn search_from_wire(
         return Ok(partition_search);
     }
     let (name, vector) = spec.vector(&search.vector_name)?;
-    let query = vector_from_wire("vector", search.vector)?;
+    let query = vector_from_wire("vector", request.unweighted.or(search.vector))?;
     vector.check_vector("vector", &query)?;
     // On the wire, 0 means that the request does not set `ef`.
     let ef = match (search.ef, vector.index.hnsw()) {

@@ -13,8 +13,8 @@ mod chunk;
 mod lazy_index;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 pub(super) use chunk::Chunk;
@@ -26,13 +26,13 @@ use flotilla_model::record::{Key, Payload, Vector};
 
 use super::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use super::evaluate::{FilterNode, RowLookup};
-use super::payload_filter::{self, PayloadFilter};
+use super::payload_filter::PayloadFilter;
 use super::payload_reader::FieldCallback;
 use super::row::{StoredRow, decode_payload, for_each_stored_field};
 use super::shape::{Shapes, VectorShape, ordinal};
 use super::{
-    Fault, FilterMatches, MarkedWordsCallback, Method, NearestQuery, ROW_COST, SegmentView, TextField,
-    WordMarks, vectors,
+    Fault, FilterMatches, Method, NearestQuery, ROW_COST, SegmentView, SparseStats, SumKey, TextField,
+    WordIndexPart, cancellation, vectors,
 };
 
 /// Number of chunks from which large chunks are merged too. With the default size of a seal, there are fewer.
@@ -187,7 +187,7 @@ impl ChunkList {
 
     /// Binds the chunks to a view at `at` that sees `live` rows.
     pub fn bind(self, at: LogIndex, live: u32, shapes: Shapes) -> GrowingView {
-        GrowingView { chunks: self, at, live, shapes }
+        GrowingView { chunks: self, at, live, shapes, deleted: OnceLock::new() }
     }
 }
 
@@ -198,6 +198,8 @@ pub(super) struct GrowingView {
     at: LogIndex,
     live: u32,
     shapes: Shapes,
+    /// The rows that are deleted in this view, computed on first use.
+    deleted: OnceLock<Vec<u32>>,
 }
 
 /// Number of payload bytes that a condition reads in the time of one index value.
@@ -281,28 +283,17 @@ impl SegmentView for GrowingView {
         invalid_row(row)
     }
 
-    fn words(
-        &self,
-        field: &TextField,
-        mut rows: &[u32],
-        wanted: &mut WordMarks<'_>,
-        each: &mut MarkedWordsCallback<'_>,
-    ) -> Result<(), Fault> {
-        while let Some(first) = rows.first() {
-            let (chunk, _) = self.chunks.place(*first).ok_or_else(|| invalid_row(*first))?;
-            let chunk_rows;
-            (chunk_rows, rows) = rows.split_at(rows.partition_point(|row| row - chunk.base() < chunk.len()));
-            if let Some(words) = chunk.lazy_indexes().words(chunk, field) {
-                words.for_each(chunk.base(), chunk_rows, wanted, each)?;
-                continue;
-            }
-            for row in chunk_rows {
-                let payload = chunk.payload(row - chunk.base());
-                let fields = payload_filter::decode_fields(payload, |name| field.is_in(name));
-                field.find_marked(*row, &fields.map_err(|_| invalid_row(*row))?, wanted, each)?;
-            }
-        }
-        Ok(())
+    fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
+        let parts = self.chunks.list.iter().map(|chunk| {
+            cancellation::check()?;
+            let index = chunk.lazy_indexes().words(chunk, field).ok_or_else(|| invalid_row(chunk.base()))?;
+            Ok(WordIndexPart { base: chunk.base(), index })
+        });
+        parts.collect()
+    }
+
+    fn deleted_sum(&self, _: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
+        sum_of(self.deleted.get_or_init(|| (0..self.rows()).filter(|row| !self.is_live(*row)).collect()))
     }
 
     fn stored(&self, row: u32) -> Result<StoredRow, Fault> {
@@ -352,7 +343,7 @@ impl SegmentView for GrowingView {
                 },
             };
             let node = FilterNode::of(filter, lookup)?;
-            let Ok(partial) = node.known(&**chunk);
+            let partial = node.known(&**chunk)?;
             let found = partial.resolve_undecided(|local| {
                 if !self.is_live_in(chunk, local) {
                     return Ok(false);
@@ -384,11 +375,16 @@ impl SegmentView for GrowingView {
         unless_cancelled(top.into_sorted())
     }
 
-    fn add_sparse_stats(&self, vector: &str, stats: &mut crate::SparseStats) -> Result<(), Fault> {
+    fn add_sparse_stats(
+        &self,
+        vector: &str,
+        rows: Option<&FilterMatches>,
+        stats: &mut SparseStats,
+    ) -> Result<(), Fault> {
         let Some(ordinal) = ordinal(&self.shapes, vector) else { return Ok(()) };
         for chunk in &self.chunks.list {
             let Some(column) = chunk.column(ordinal, &self.shapes[ordinal]) else { continue };
-            for slot in column.accepted_slots(&self.visibility(chunk, None)) {
+            for slot in column.accepted_slots(&self.visibility(chunk, rows.map(|rows| &**rows))) {
                 stats
                     .add_record(flotilla_index::row_lists::pairs(column.words(slot)).map(|(index, _)| index));
             }

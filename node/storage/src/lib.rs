@@ -40,13 +40,12 @@ pub mod quarantine;
 pub mod row;
 mod sealed;
 mod shape;
-mod sparse_stats;
+mod sparse;
 mod stamped_file;
 pub mod store;
 #[allow(missing_docs)]
 #[cfg(any(test, feature = "fuzz"))]
 pub mod test_data;
-mod text;
 pub mod vector_cache;
 pub mod vectors;
 mod view;
@@ -57,21 +56,22 @@ pub use filter_cache::FilterMatches;
 pub use flotilla_env::Fault;
 use flotilla_index::{Calibration, Clusters, Neighbor, Stats};
 use flotilla_model::filter::CompiledFilter;
-use flotilla_model::fulltext::{MatchMode, TermExpansion};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 pub use manifest::read_machine_state;
 pub use ownership::{OwnedKeysMissing, OwnershipDiff};
-pub use payload_index::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
+pub use payload_index::{
+    ColumnBuffers, ColumnValue, FieldColumn, PatternReader, TermPrefixes, TextField, TextLengths, WordIndex,
+    WordIndexPart,
+};
 use payload_reader::FieldCallback;
 pub use quarantine::Quarantine;
 use row::for_each_stored_field;
 pub use row::{StoredRow, encode_payload};
-pub use sealed::IndexSize;
-pub use sparse_stats::SparseStats;
+pub use sealed::{IndexSize, SumKey};
+pub use sparse::{SparseIndex, SparseStats};
 pub use store::{Options, RestoredState, Store, StoreStatus, WriteCount};
-pub use text::{MarkedWordsCallback, TermOccurrences, TermQuery, TermStats, TextField, TopWords, WordMarks};
 pub use view::View;
 
 /// The part of a row to prefetch.
@@ -228,15 +228,17 @@ pub trait SegmentView: Send + Sync {
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
         nearest_each(self, requests)
     }
-    /// Adds the live rows with the sparse vector `vector` to `stats`.
-    fn add_sparse_stats(&self, vector: &str, stats: &mut SparseStats) -> Result<(), Fault> {
-        for row in self.live_rows() {
-            if let Some(Vector::Sparse(pairs)) = self.vector(vector, row)? {
-                stats.add_record(pairs.into_iter().map(|(index, _)| index));
-            }
-        }
-        Ok(())
+    /// Returns the index of a sparse vector; `None` if a search must scan.
+    fn sparse_index(&self, _vector: &str) -> Option<SparseIndex<'_>> {
+        None
     }
+    /// Adds the live rows with the sparse vector `vector` to `stats`, or only those among `rows`.
+    fn add_sparse_stats(
+        &self,
+        vector: &str,
+        rows: Option<&FilterMatches>,
+        stats: &mut SparseStats,
+    ) -> Result<(), Fault>;
     /// Returns a number that identifies these rows uniquely in the partition; `None` while the segment still grows.
     fn identity(&self) -> Option<u64>;
     /// Returns the files for a backup; `None` while the rows are only in memory.
@@ -262,51 +264,17 @@ pub trait SegmentView: Send + Sync {
     fn creates_codes(&self, _vector: &str) -> bool {
         false
     }
-    /// Tokenizes `field` in each of `rows` (ascending). Passes each row to `each`, with its number of words and the positions of
-    /// the `wanted` words.
-    fn words(
-        &self,
-        field: &TextField,
-        rows: &[u32],
-        wanted: &mut WordMarks<'_>,
-        each: &mut MarkedWordsCallback<'_>,
-    ) -> Result<(), Fault> {
-        rows.iter().try_for_each(|row| field.find_marked(*row, &self.payload(*row)?, wanted, each))
-    }
-    /// Whether an index contains the words of `field`, so that its texts need not be read.
+    /// Returns the indexes of a text field, which cover all rows in ascending order. All fields have the same parts. The first call
+    /// builds the indexes that the segment does not store.
+    fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault>;
+    /// Whether the segment stores an index of the words of `field`.
     fn has_words(&self, _field: &TextField) -> bool {
         false
     }
-    /// Returns the BM25 statistics of `query` in `field`, over the live rows or only over `rows`.
-    fn term_stats(
-        &self,
-        field: &TextField,
-        query: &TermQuery,
-        rows: Option<&FilterMatches>,
-    ) -> Result<TermStats, Fault> {
-        text::term_stats(self, field, query, rows)
-    }
-    /// Adds the terms or forms of `field` that match `expansion` to `top_words`, with the number of live rows (or of `rows`) that
-    /// contain each.
-    fn expand_terms(
-        &self,
-        field: &TextField,
-        expansion: &TermExpansion,
-        rows: Option<&FilterMatches>,
-        top_words: &mut TopWords,
-    ) -> Result<(), Fault> {
-        text::expand_terms(self, field, expansion, rows, top_words)
-    }
-    /// Passes each live row (or each of `rows`) that satisfies `mode` to `each`, in any order.
-    fn occurrences(
-        &self,
-        field: &TextField,
-        query: &TermQuery,
-        mode: MatchMode,
-        rows: Option<&FilterMatches>,
-        each: &mut dyn FnMut(u32, &TermOccurrences<'_>) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
-        text::occurrences(self, field, query, mode, rows, each)
+    /// Returns the sum of a number over the rows that are not live. `sum_of` returns it for some ascending rows. A sealed segment
+    /// caches the sum by its key, and later passes only the rows that were deleted since.
+    fn deleted_sum(&self, _key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
+        sum_of(&(0..self.rows()).filter(|row| !self.is_live(*row)).collect::<Vec<u32>>())
     }
     /// Iterates over the live rows with a key greater than `after`, in key order.
     fn by_key<'a>(

@@ -1,8 +1,8 @@
 //! The payloads of a sealed segment, and indexes that find the rows passing a filter.
 //!
-//! Each segment has one folder. It contains the payload of each row ([`payload_file`]), and a tantivy index with a single segment in
-//! which document numbers equal row numbers. Each declared field has the index structures that answer its conditions fastest
-//! ([`fields`]).
+//! Each segment has one folder. It contains the payload of each row ([`payload_file`]), a [`word_index`] for each text field, and a
+//! tantivy index with a single segment in which document numbers equal row numbers. Each declared field has the index structures that
+//! answer its conditions fastest ([`fields`]).
 //!
 //! **Evaluating a filter.** The index answers a condition on a declared field. Everything else is *residual* and requires
 //! decoding the payload: undeclared fields, fields declared after the segment was sealed, equality on `text`, several words in
@@ -19,20 +19,19 @@
 //!
 //! The index contains neither keys nor deletions; the segment does.
 
-mod automaton;
 mod block_checksums;
 mod columns;
 mod directory;
 mod fields;
+mod interim_words;
 mod leaf;
 mod numbers;
-mod outdated_words;
 mod payload_file;
+mod payload_footer;
 mod points;
 mod postings;
 mod terms;
-mod text_index;
-mod tokenizer;
+mod word_index;
 mod write;
 
 #[cfg(test)]
@@ -40,11 +39,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_index::Bitset;
-use flotilla_model::filter::CompiledFilter;
-use flotilla_model::fulltext::Analyzer;
+use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
@@ -56,13 +55,15 @@ use self::columns::Columns;
 pub use self::columns::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
 use self::directory::TantivyFolder;
 use self::fields::IndexLayout;
+use self::interim_words::InterimWords;
 use self::leaf::FieldIndexes;
 use self::payload_file::PayloadFile;
 pub(super) use self::payload_file::ROWS as PAYLOADS_FILE;
-pub(super) use self::text_index::{AcceptedRows, TextIndex};
-pub(super) use self::tokenizer::TermCache;
+pub(super) use self::word_index::WordIndexBuilder;
+pub use self::word_index::{PatternReader, TextField, TextLengths, WordIndex, WordIndexPart};
+pub(super) use self::write::merge_complete;
 pub use self::write::write;
-use super::evaluate::{self, FilterIndex as _};
+use super::evaluate::{self, FilterIndex, PartialMatch};
 use super::payload_filter::{self, PayloadFilter};
 use super::payload_reader::FieldCallback;
 use super::row::decode_payload;
@@ -85,6 +86,9 @@ pub struct PayloadIndex {
     leaves: FieldIndexes,
     columns: Columns,
     payloads: PayloadFile,
+    words: Vec<(TextField, Arc<WordIndex>)>,
+    interim_words: InterimWords,
+    has_outdated_words: bool,
 }
 
 impl std::fmt::Debug for PayloadIndex {
@@ -107,8 +111,27 @@ impl PayloadIndex {
         let (reader, layout, folder) = open_segment(dir, fields, rows, verify_mode)?;
         let columns = Columns::new(&reader, &layout);
         let payloads = PayloadFile::open(dir, &folder, rows)?;
-        let leaves = FieldIndexes::open(dir, &reader, layout, rows).map_err(|error| fault(dir, error))?;
-        Ok(PayloadIndex { dir: dir.to_owned(), rows, leaves, columns, payloads })
+        let words = layout.word_files().map(|(field, name)| Ok((field, open_words(dir, &folder, &name)?)));
+        let words = words.collect::<Result<Vec<_>, Fault>>()?;
+        if let Some((field, _)) = words.iter().find(|(_, index)| index.rows() != rows) {
+            return Err(damaged(
+                dir,
+                format!("the word index of `{}` does not have {rows} rows", field.name),
+            ));
+        }
+        let has_outdated_words = words.is_empty() && fields.values().any(FieldType::is_text);
+        let interim_words = InterimWords::default();
+        let leaves = FieldIndexes::open(&reader, layout, rows).map_err(|error| fault(dir, error))?;
+        Ok(PayloadIndex {
+            dir: dir.to_owned(),
+            rows,
+            leaves,
+            columns,
+            payloads,
+            words,
+            interim_words,
+            has_outdated_words,
+        })
     }
 
     /// Reads and decodes the payload of a row.
@@ -194,7 +217,7 @@ impl PayloadIndex {
                 parts.iter().map(|part| self.cost(part)).fold(0, u64::saturating_add)
             }
             CompiledFilter::Not(part) => self.cost(part).saturating_add(u64::from(self.rows)),
-            CompiledFilter::Leaf(leaf) => self.leaves.cost(leaf).unwrap_or(u64::MAX),
+            CompiledFilter::Leaf(leaf) => FilterIndex::cost(self, leaf).unwrap_or(u64::MAX),
             CompiledFilter::Keys(keys) => keys.len() as u64,
             CompiledFilter::Structure(_) => u64::MAX,
             CompiledFilter::HasVector(_) => u64::from(self.rows),
@@ -206,20 +229,39 @@ impl PayloadIndex {
         self.leaves.term_counts(field, terms_max).map_err(|error| fault(&self.dir, error))
     }
 
-    /// Returns the words of a text field; `None` if the field was not declared as text with this analyzer when the segment was
-    /// written.
-    pub(super) fn tokens(&self, field: &str, analyzer: Analyzer) -> Option<&TextIndex> {
-        self.leaves.tokens(field, analyzer)
+    /// Returns the index of a text field; `None` if the segment was written without one for this analyzer.
+    pub(super) fn stored_words(&self, field: &TextField) -> Option<&Arc<WordIndex>> {
+        self.words.iter().find(|(other, _)| other == field).map(|(_, index)| index)
     }
 
-    /// Returns the rows for which the index of a text field may lack words, if there are any: see [`outdated_words`].
-    pub(super) fn outdated_rows(&self, field: &str) -> Option<&Bitset> {
-        self.leaves.outdated_rows.get(field)
+    /// Returns the index of a text field. Without a stored one, the first call [builds one](interim_words).
+    pub(super) fn words(&self, field: &TextField) -> Result<Arc<WordIndex>, Fault> {
+        match self.stored_words(field) {
+            Some(index) => Ok(index.clone()),
+            None => self.interim_words.get(field, &self.dir, self.rows, |row| self.payload(row)),
+        }
     }
 
-    /// Whether any text field has [outdated rows](PayloadIndex::outdated_rows).
-    pub(super) fn has_outdated_rows(&self) -> bool {
-        !self.leaves.outdated_rows.is_empty()
+    /// Whether an older version has indexed the text fields, in a form that is no longer read.
+    pub(super) fn has_outdated_words(&self) -> bool {
+        self.has_outdated_words
+    }
+
+    /// Size of the interim word indexes in memory, in bytes.
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.interim_words.bytes()
+    }
+
+    /// Drops the interim word indexes in memory.
+    pub(super) fn drop_caches(&self) {
+        self.interim_words.release_memory();
+    }
+
+    /// Whether a word index evaluates the condition. Patterns do not build one, because they read payloads anyway.
+    fn uses_words(&self, leaf: &FieldCondition) -> bool {
+        leaf.kind.as_ref().is_some_and(FieldType::is_text)
+            && (matches!(leaf.test, Predicate::Match { .. } | Predicate::Phrase(_))
+                || self.stored_words(&TextField::of(leaf)).is_some())
     }
 
     /// Converts an error of the index to a [`Fault`].
@@ -244,7 +286,7 @@ impl PayloadIndex {
         lookup: evaluate::RowLookup<'_>,
     ) -> Result<Bitset, Fault> {
         let node = evaluate::FilterNode::of(filter, lookup)?;
-        let partial = node.known(&self.leaves).map_err(|error| fault(&self.dir, error))?;
+        let partial = node.known(self)?;
         let stored_filter = PayloadFilter::of(filter);
         partial.resolve_undecided(|row| {
             let mut payload = Payload::new();
@@ -260,6 +302,40 @@ impl PayloadIndex {
     }
 }
 
+impl FilterIndex for PayloadIndex {
+    type Error = Fault;
+
+    fn rows(&self) -> usize {
+        self.rows as usize
+    }
+
+    fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Fault> {
+        if self.uses_words(leaf) {
+            let field = TextField::of(leaf);
+            if let Some(rows) = self.words(&field)?.evaluate(&leaf.test, &field.analyzer)? {
+                return Ok(rows);
+            }
+        }
+        self.leaves.evaluate(leaf).map_err(|error| self.fault(error))
+    }
+
+    fn cost(&self, leaf: &FieldCondition) -> Result<u64, Fault> {
+        if self.has_outdated_words && self.uses_words(leaf) {
+            return Ok(u64::MAX);
+        }
+        self.leaves.cost(leaf).map_err(|error| self.fault(error))
+    }
+
+    fn evaluate_among(&self, leaf: &FieldCondition, rows: &Bitset) -> Result<Option<PartialMatch>, Fault> {
+        self.leaves.evaluate_among(leaf, rows).map_err(|error| self.fault(error))
+    }
+}
+
+fn open_words(dir: &Path, folder: &TantivyFolder, name: &str) -> Result<Arc<WordIndex>, Fault> {
+    let file = folder.map(Path::new(name)).map_err(|error| fault(dir, error.into()))?;
+    WordIndex::open(&dir.join(name), file).map(Arc::new)
+}
+
 fn open_segment(
     dir: &Path,
     fields: &BTreeMap<String, FieldType>,
@@ -270,9 +346,10 @@ fn open_segment(
     let folder = TantivyFolder::sealed(dir, checksums, verify_mode);
     let index = Index::open(folder.clone()).map_err(|error| fault(dir, error))?;
     let layout = IndexLayout::new(fields);
-    if layout.schema != index.schema() {
-        return Err(damaged(dir, "it was written for other fields than the header lists".into()));
-    }
+    let layout =
+        if layout.schema == index.schema() { Some(layout) } else { layout.with_older_texts(index.schema()) };
+    let layout =
+        layout.ok_or_else(|| damaged(dir, "it was written for other fields than the header lists".into()))?;
     let segments = index.searchable_segments().map_err(|error| fault(dir, error))?;
     let [segment] = segments.as_slice() else {
         return Err(damaged(dir, format!("it contains {} tantivy segments, not 1", segments.len())));

@@ -69,6 +69,8 @@ pub(super) struct PlanLimits {
     pub unsearched_rows_max: Option<u32>,
     /// Rows that a merge adds to an index per second.
     pub rows_per_second: u64,
+    /// Whether the rewrite of a stale segment precedes other merges. Set for every second merge, so that neither kind starves.
+    pub prefers_stale: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,6 +107,9 @@ fn sorted_by_size(segments: &[SegmentState]) -> Vec<SegmentState> {
 pub(super) fn merge(segments: &[SegmentState], limits: &PlanLimits) -> Option<Step> {
     let mut all = sorted_by_size(segments);
     all.retain(|segment| !segment.is_unindexed);
+    if let Some(step) = stale_step(&all).filter(|_| limits.prefers_stale) {
+        return Some(step);
+    }
     if let Some(rows_max) = limits.unsearched_rows_max.filter(|_| all.len() < BULK_SEGMENTS_MAX) {
         // The merge at rest will rebuild the large indexes anyway.
         let small: Vec<SegmentState> = all.iter().filter(|s| s.kept < rows_max).copied().collect();
@@ -141,7 +146,9 @@ pub(super) fn index(segments: &[SegmentState], limits: &PlanLimits) -> Option<St
     let mut rows: u32 = selected.iter().map(|s| s.kept).sum();
     if let Some(bulk_rows) = limits.bulk_rows {
         let is_due = rows >= bulk_rows || waiting > selected.len() || waiting >= BULK_SEGMENTS_MAX;
-        return is_due.then(|| build_step(&selected));
+        // A stale segment is rewritten only after it has its graphs.
+        let has_stale = selected.iter().any(|segment| segment.is_stale);
+        return (is_due || has_stale).then(|| build_step(&selected));
     }
     let short_build = PlanLimits { rows_max: limits.index_rows.min(limits.rows_max), ..*limits };
     for segment in all.iter().filter(|s| !s.is_unindexed) {
@@ -243,6 +250,7 @@ mod tests {
         bulk_rows: None,
         unsearched_rows_max: None,
         rows_per_second: 5_000,
+        prefers_stale: false,
     };
 
     /// A segment with 1,000 bytes per row.
@@ -364,6 +372,13 @@ mod tests {
         assert_eq!(next(&all[1..], &LIMITS), Some(Step::Merge(vec![3])));
         all[2] = s(5, 10_000, true);
         assert_eq!(next(&all[1..], &LIMITS), Some(Step::Merge(vec![2, 5])), "graphs first");
+    }
+
+    #[test]
+    fn stale_segment_does_not_wait_for_end_of_bulk_load() {
+        let bulk = PlanLimits { bulk_rows: Some(50_000), ..LIMITS };
+        let stale = SegmentState { is_stale: true, ..s(1, 10_000, true) };
+        assert_eq!(next(&[stale, s(2, 10_000, true)], &bulk), Some(Step::Merge(vec![1, 2])));
     }
 
     /// Planning ends, with few insertions per row, for segments of any size.

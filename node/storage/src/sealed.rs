@@ -31,6 +31,7 @@ mod column;
 mod column_writer;
 mod damage;
 mod dead_bytes;
+mod deletion_log;
 mod draft;
 mod draft_options;
 mod expiry_times;
@@ -53,6 +54,8 @@ use column::MappedColumn;
 pub(super) use column::PART_BYTES_MIN;
 use damage::CheckProgress;
 pub(super) use damage::SegmentDamage;
+use deletion_log::DeletionLog;
+pub use deletion_log::SumKey;
 pub(super) use draft::{Draft, Source};
 pub(super) use draft_options::DraftOptions;
 use expiry_times::{EXPIRIES, ExpiryTimes};
@@ -126,6 +129,7 @@ struct DeadRows {
     count: AtomicU32,
     /// The highest mark of the counted rows.
     mark_max: AtomicU64,
+    log: DeletionLog,
 }
 
 /// A sealed segment. Copies with other graphs are cheap, because they share files and deletion marks.
@@ -269,9 +273,14 @@ impl SealedSegment {
         Ok(graph)
     }
 
-    /// Whether an older version wrote the payload index, and may have omitted words.
+    /// Whether an older version has indexed the text fields, in a form that is no longer read.
     pub fn has_outdated_words(&self) -> bool {
-        self.files.payloads.has_outdated_rows()
+        self.files.payloads.has_outdated_words()
+    }
+
+    /// Whether one of these fields has no index in the segment, or only an outdated one.
+    pub fn lacks_index_of(&self, fields: &BTreeMap<String, FieldType>) -> bool {
+        self.has_outdated_words() || fields.iter().any(|(path, kind)| self.fields().get(path) != Some(kind))
     }
 
     /// The declared fields that the payload index contains.
@@ -371,6 +380,7 @@ impl SealedSegment {
             return false;
         }
         mark.store(at, Ordering::Relaxed);
+        self.dead.log.push(row, at);
         self.dead.mark_max.fetch_max(at, Ordering::Relaxed);
         self.dead.count.fetch_add(1, Ordering::Release);
         true
@@ -497,14 +507,18 @@ impl SealedSegment {
         each.sum()
     }
 
-    /// Size of the cached filter results and of the codes for searches without a graph, in bytes.
+    /// Size of the cached filter results and sums, and of the codes and words for searches without a stored index, in bytes.
     pub fn cached_bytes(&self) -> u64 {
-        (self.filters.bytes() + self.codes.iter().map(LazyCodes::bytes).sum::<usize>()) as u64
+        let codes: usize = self.codes.iter().map(LazyCodes::bytes).sum();
+        (self.filters.bytes() + self.dead.log.cached_bytes() + self.files.payloads.cached_bytes() + codes)
+            as u64
     }
 
-    /// Drops the cached filter results.
+    /// Drops the cached filter results, sums and words.
     pub fn drop_caches(&self) {
         self.filters.clear();
+        self.dead.log.drop_sums();
+        self.files.payloads.drop_caches();
     }
 
     /// Binds the segment to a view at `at` that sees `live` rows.

@@ -37,7 +37,7 @@ use std::sync::atomic::AtomicBool;
 use arc_swap::ArcSwap;
 use flotilla_env::fs;
 use flotilla_model::ids::LogIndex;
-use flotilla_model::schema::CollectionSpec;
+use flotilla_model::schema::{CollectionSpec, FieldType, VectorForm};
 use parking_lot::Mutex;
 
 pub use self::apply::WriteCount;
@@ -152,9 +152,10 @@ pub struct StoreStatus {
     pub stored_bytes: u64,
     /// Memory used, in bytes, including mapped files.
     pub memory_bytes: u64,
-    /// Records in sealed segments that do not index all currently declared fields; filters on these fields read their payloads.
+    /// Records in sealed segments that lack the index of a declared field, or have only an outdated one.
     pub stale_records: u64,
-    /// Indexed share of the vectors in segments that are large enough for an index, 0 to 1. It is 1 only if all are indexed.
+    /// Indexed share of the vectors in segments that are large enough for an index, or the share of the records that are
+    /// not stale if that is lower: 0 to 1. It is 1 only if all indexes are complete.
     pub index_progress: f32,
 }
 
@@ -210,6 +211,8 @@ struct State {
     retired: Vec<RetiredSegment>,
     /// Whether the last seal failed for lack of disk space.
     is_seal_blocked: bool,
+    /// See [`PlanLimits::prefers_stale`](crate::plan::PlanLimits::prefers_stale).
+    prefers_stale: bool,
     /// The ownership differences that the next published state contains.
     presence: Arc<OwnershipDiff>,
     conditions: WorkConditions,
@@ -346,7 +349,7 @@ impl Store {
             unindexed += segment_unindexed;
             status.unindexed_vectors += segment_unindexed;
             status.records += u64::from(sealed.live());
-            if *sealed.fields() != state.spec.fields {
+            if sealed.lacks_index_of(&state.spec.fields) {
                 status.stale_records += u64::from(sealed.live());
             }
             status.disk_bytes += sealed.disk_bytes();
@@ -354,7 +357,8 @@ impl Store {
             status.clustered_bytes += sealed.clustered_bytes(scale);
             status.memory_bytes += sealed.memory_bytes().saturating_sub(sealed.clustered_bytes(scale));
         }
-        status.index_progress = indexed_share(unindexed, indexable);
+        status.index_progress =
+            indexed_share(unindexed, indexable).min(indexed_share(status.stale_records, status.records));
         status
     }
 
@@ -440,6 +444,13 @@ impl State {
 
     fn has_graphs(&self) -> bool {
         self.shapes.iter().any(|shape| shape.has_index())
+    }
+
+    /// Whether the collection has indexes for ranked searches. Each further segment makes these searches slower.
+    fn has_search_indexes(&self) -> bool {
+        let has_sparse =
+            self.shapes.iter().any(|shape| !shape.is_dropped && shape.spec.form == VectorForm::Sparse);
+        self.has_graphs() || has_sparse || self.spec.fields.values().any(FieldType::is_text)
     }
 
     /// Number of vectors for which the background will build graphs: frozen, or sealed without a graph. Segments with fewer than

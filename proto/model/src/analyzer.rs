@@ -9,70 +9,161 @@
 //! from them: `certificate` has the stem `certif`, and `happy` has `happi`.
 //!
 //! Segments store the terms, and all replicas must compute the same ones. Unicode guarantees that normalisation and case folding
-//! never change for existing characters.
+//! never change for existing characters. Commands in logs contain the analyzers of their filters, so the rules of an existing
+//! analyzer never change either: see [`NativeRules::is_legacy`].
+
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
 
 use caseless::Caseless as _;
+use serde::{Deserialize, Serialize};
 use unicode_normalization::char::canonical_combining_class;
 use unicode_normalization::{IsNormalized, UnicodeNormalization as _, is_nfkc_quick};
 
 use crate::language::Language;
+use crate::qdrant_rules::QdrantRules;
 
-/// How a text field converts words to terms.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Analyzer {
+/// Stretches an Arabic word without changing it.
+pub(crate) const TATWEEL: char = '\u{640}';
+
+/// How a text field converts texts to terms.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Analyzer {
+    /// The rules of Flotilla's own text types.
+    Native(NativeRules),
+    /// The rules of a text index that was created through the Qdrant API.
+    Qdrant(Arc<QdrantRules>),
+}
+
+/// The options of a text type such as `text:english/code/ignore_accents`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NativeRules {
     /// The language, which selects the stemmer. `None`: without stemming.
     pub language: Option<Language>,
     /// Whether letters with and without accents are equal.
     pub ignores_accents: bool,
-    /// Whether to omit the stemming: see [`Analyzer::unstemmed`].
-    pub is_unstemmed: bool,
+    /// Whether an identifier such as `ERR_DISK_FULL`, `camelCase` or `C++` is a word, in addition to its parts.
+    pub splits_identifiers: bool,
+    /// Whether the field keeps the rules of version 0.1.0: an apostrophe only separates words, a tatweel is an accent, and `й`
+    /// is `и` with an accent. The server sets it when a field is declared. Never combined with `splits_identifiers`.
+    #[serde(skip)]
+    pub is_legacy: bool,
+}
+
+impl Default for Analyzer {
+    fn default() -> Analyzer {
+        NativeRules::default().into()
+    }
+}
+
+impl From<NativeRules> for Analyzer {
+    fn from(rules: NativeRules) -> Analyzer {
+        Analyzer::Native(rules)
+    }
+}
+
+impl From<QdrantRules> for Analyzer {
+    fn from(rules: QdrantRules) -> Analyzer {
+        Analyzer::Qdrant(Arc::new(rules))
+    }
 }
 
 impl From<Language> for Analyzer {
     fn from(language: Language) -> Analyzer {
-        Analyzer { language: Some(language), ..Analyzer::default() }
+        NativeRules { language: Some(language), ..NativeRules::PLAIN }.into()
+    }
+}
+
+impl fmt::Display for Analyzer {
+    /// Writes the name of the text type.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Analyzer::Native(rules) = self else { return formatter.write_str("text/qdrant") };
+        let language = rules.language.map(|language| format!(":{}", language.name())).unwrap_or_default();
+        let code = if rules.splits_identifiers { "/code" } else { "" };
+        let accents = if rules.ignores_accents { "/ignore_accents" } else { "" };
+        write!(formatter, "text{language}{code}{accents}")
     }
 }
 
 impl Analyzer {
-    /// Returns the analyzers of all text types, without unstemmed variants.
+    /// The type `text` of version 0.1.0. Filters also apply it to fields that are not declared as text.
+    pub const LEGACY: Analyzer = Analyzer::Native(NativeRules { is_legacy: true, ..NativeRules::PLAIN });
+
+    /// Returns all analyzers with native rules, including the legacy ones.
     pub fn all() -> impl Iterator<Item = Analyzer> {
-        [false, true].into_iter().flat_map(move |ignores_accents| {
-            let languages = std::iter::once(None).chain(Language::ALL.map(Some));
-            languages.map(move |language| Analyzer { language, ignores_accents, is_unstemmed: false })
-        })
+        let mut all = Vec::new();
+        for (splits_identifiers, is_legacy) in [(false, false), (true, false), (false, true)] {
+            for ignores_accents in [false, true] {
+                for language in std::iter::once(None).chain(Language::ALL.map(Some)) {
+                    all.push(NativeRules { language, ignores_accents, splits_identifiers, is_legacy }.into());
+                }
+            }
+        }
+        all.into_iter()
     }
 
-    /// Returns the analyzer that converts words only to their forms: `self` if the field has no language.
-    pub fn unstemmed(self) -> Analyzer {
-        match self.language {
-            // Turkish also has its own case folding.
-            Some(Language::Turkish) => Analyzer { is_unstemmed: true, ..self },
-            _ => Analyzer { language: None, ..self },
+    /// Returns the language of native rules.
+    pub fn language(&self) -> Option<Language> {
+        match self {
+            Analyzer::Native(rules) => rules.language,
+            Analyzer::Qdrant(_) => None,
         }
     }
 
-    /// Writes the term of `word` to `term`, which is cleared first.
-    pub fn term_into(self, word: &str, term: &mut String) {
-        self.fold_into(word, term);
-        self.stem(term);
+    /// See [`NativeRules::is_legacy`].
+    pub fn is_legacy(&self) -> bool {
+        matches!(self, Analyzer::Native(rules) if rules.is_legacy)
+    }
+
+    /// Returns the options of a Qdrant text index, or `None` for native rules.
+    pub fn qdrant(&self) -> Option<&QdrantRules> {
+        match self {
+            Analyzer::Native(_) => None,
+            Analyzer::Qdrant(rules) => Some(rules),
+        }
+    }
+
+    /// Returns whether terms can differ from forms. Qdrant's tokenizer stems by itself, so its forms are terms.
+    pub fn has_forms(&self) -> bool {
+        self.language().is_some()
     }
 
     /// Returns the term of all words with this form.
-    pub fn term_of_form(self, form: &str) -> String {
-        let mut term = form.to_owned();
-        self.stem(&mut term);
-        term
+    pub fn term_of_form(&self, form: &str) -> String {
+        self.stem(form).into_owned()
     }
 
-    fn stem(self, form: &mut String) {
-        if let Some(language) = self.language.filter(|_| !self.is_unstemmed) {
-            language.stem(form);
+    /// Like [`Analyzer::term_of_form`], but borrows the form if possible.
+    pub fn stem<'a>(&self, form: &'a str) -> Cow<'a, str> {
+        self.language().map_or(Cow::Borrowed(form), |language| language.stem(form))
+    }
+}
+
+impl NativeRules {
+    pub(crate) const PLAIN: NativeRules =
+        NativeRules { language: None, ignores_accents: false, splits_identifiers: false, is_legacy: false };
+
+    /// Parses the name of a text type. The options can have any order.
+    pub(crate) fn from_name(name: &str) -> Option<NativeRules> {
+        let mut parts = name.split('/');
+        let mut rules = NativeRules::PLAIN;
+        match parts.next()? {
+            "text" => {}
+            head => rules.language = Some(Language::from_name(head.strip_prefix("text:")?)?),
         }
+        for option in parts {
+            match option {
+                "code" => rules.splits_identifiers = true,
+                "ignore_accents" => rules.ignores_accents = true,
+                _ => return None,
+            }
+        }
+        Some(rules)
     }
 
-    /// Writes the form of `word` to `term`.
-    fn fold_into(self, word: &str, term: &mut String) {
+    /// Writes the form of `word` to `term`, which is cleared first.
+    pub(crate) fn fold_into(self, word: &str, term: &mut String) {
         term.clear();
         let is_turkish = self.language == Some(Language::Turkish);
         if word.is_ascii() && !is_turkish {
@@ -85,17 +176,36 @@ impl Analyzer {
             IsNormalized::Yes => fold_case(word.chars(), is_turkish, term),
             IsNormalized::No | IsNormalized::Maybe => fold_case(word.nfkc(), is_turkish, term),
         }
+        if !self.is_legacy && term.contains(TATWEEL) {
+            term.retain(|char| char != TATWEEL);
+        }
         if is_nfkc_quick(term.chars()) != IsNormalized::Yes {
             *term = term.nfkc().collect();
         }
         if self.ignores_accents && !term.is_ascii() {
-            let plain: String =
-                term.nfd().filter(|char| !is_accent(*char)).flat_map(base_letters).nfc().collect();
+            let plain = self.without_accents(term);
             if !plain.is_empty() {
                 *term = plain;
             }
         }
     }
+
+    fn without_accents(self, form: &str) -> String {
+        let mut plain = String::with_capacity(form.len());
+        for char in form.chars() {
+            if !self.is_legacy && is_cyrillic_letter(char) {
+                plain.push(char);
+            } else {
+                plain.extend(char.nfd().filter(|part| !is_accent(*part)).flat_map(base_letters));
+            }
+        }
+        plain.nfc().collect()
+    }
+}
+
+/// Whether a folded character is a Cyrillic letter that writers never replace by its base letter, such as `й`, `ї` or `ў`.
+fn is_cyrillic_letter(char: char) -> bool {
+    matches!(char, '\u{400}'..='\u{52f}') && char.is_alphabetic() && !matches!(char, 'ё' | 'ѐ' | 'ѝ')
 }
 
 fn fold_case(chars: impl Iterator<Item = char>, is_turkish: bool, term: &mut String) {
@@ -124,8 +234,7 @@ pub(crate) fn is_ignorable(char: char) -> bool {
 /// Whether the character of a decomposed text is an accent, or a vowel sign of Hebrew or Arabic. The classes of vowel signs that
 /// belong to a word in other scripts, such as Devanagari and Thai, and of Japanese voicing marks are not among them.
 pub(crate) fn is_accent(char: char) -> bool {
-    const ARABIC_ELONGATION: char = '\u{640}';
-    char == ARABIC_ELONGATION || matches!(canonical_combining_class(char), 1 | 10..=36 | 200..=240)
+    char == TATWEEL || matches!(canonical_combining_class(char), 1 | 10..=36 | 200..=240)
 }
 
 /// Replaces letters with a stroke and double letters, which Unicode does not decompose.
@@ -148,15 +257,15 @@ fn base_letters(char: char) -> impl Iterator<Item = char> {
 mod tests {
     use super::*;
 
-    fn term(analyzer: Analyzer, word: &str) -> String {
+    fn term(rules: NativeRules, word: &str) -> String {
         let mut term = "previous".to_owned();
-        analyzer.term_into(word, &mut term);
-        term
+        rules.fold_into(word, &mut term);
+        Analyzer::from(rules).term_of_form(&term)
     }
 
     #[test]
     fn equivalent_spellings_have_the_same_term() {
-        let plain = Analyzer::default();
+        let plain = NativeRules::PLAIN;
         for (word, expected) in [
             ("RÉSUMÉ", "résumé"),
             ("re\u{301}sume\u{301}", "résumé"),
@@ -176,7 +285,7 @@ mod tests {
         }
         assert_ne!(term(plain, "résumé"), term(plain, "resume"));
         assert_eq!(term(plain, "İstanbul"), "istanbul");
-        let turkish = Analyzer::from(Language::Turkish);
+        let turkish = NativeRules::from_name("text:turkish").unwrap();
         assert_eq!(term(turkish, "IŞIK"), term(turkish, "ışık"));
         assert_eq!(term(turkish, "İZMİR"), term(turkish, "izmir"));
         assert_eq!(term(turkish, "I\u{307}ZMI\u{307}R"), term(turkish, "izmir"));
@@ -185,7 +294,7 @@ mod tests {
 
     #[test]
     fn ignored_accents_do_not_change_words_of_other_scripts() {
-        let unaccented = Analyzer { ignores_accents: true, ..Analyzer::default() };
+        let unaccented = NativeRules::from_name("text/ignore_accents").unwrap();
         for (word, expected) in [
             ("Résumé", "resume"),
             ("re\u{301}sume\u{301}", "resume"),
@@ -198,34 +307,27 @@ mod tests {
             ("كِتَابٌ", "كتاب"),
             ("שָׁלוֹם", "שלום"),
             ("हिन्दी", "हिन्दी"),
-            ("น้ำ", &term(Analyzer::default(), "น้ำ")),
+            ("น้ำ", &term(NativeRules::PLAIN, "น้ำ")),
             ("が", "が"),
             ("서울", "서울"),
         ] {
             assert_eq!(term(unaccented, word), expected, "{word}");
         }
-        let french = Analyzer { ignores_accents: true, ..Language::French.into() };
+        let french = NativeRules::from_name("text:french/ignore_accents").unwrap();
         assert_eq!(term(french, "références"), term(french, "REFERENCES"));
     }
 
     #[test]
-    fn unstemmed_words_keep_their_beginnings() {
-        let english = Analyzer::from(Language::English);
-        let turkish = Analyzer::from(Language::Turkish);
-        assert_eq!(
-            (term(english, "Certificates"), english.unstemmed()),
-            ("certif".into(), Analyzer::default())
-        );
-        assert_eq!(term(turkish.unstemmed(), "IŞIKLAR"), "ışıklar");
-        for analyzer in Analyzer::all() {
-            let unstemmed = analyzer.unstemmed();
-            assert_eq!(unstemmed.unstemmed(), unstemmed);
-            assert_eq!(unstemmed == analyzer, analyzer.language.is_none());
-            for word in ["Certificates", "HÄUSER", "références", "IŞIKLAR", "книги", "Ημέρες"]
-            {
-                let form = term(unstemmed, word);
-                assert_eq!(analyzer.term_of_form(&form), term(analyzer, word), "{analyzer:?}: {word}");
-            }
+    fn only_legacy_rules_merge_cyrillic_letters_and_keep_tatweels() {
+        let unaccented = NativeRules { ignores_accents: true, ..NativeRules::PLAIN };
+        for (rules, word, current, legacy) in [
+            (unaccented, "МОЙ", "мой", "мои"),
+            (unaccented, "мо\u{301}и\u{306}", "мой", "мои"),
+            (unaccented, "їўѓќёѝ", "їўѓќеи", "іугкеи"),
+            (NativeRules::PLAIN, "كت\u{640}اب", "كتاب", "كت\u{640}اب"),
+        ] {
+            assert_eq!(term(rules, word), current);
+            assert_eq!(term(NativeRules { is_legacy: true, ..rules }, word), legacy);
         }
     }
 }

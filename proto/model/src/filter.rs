@@ -270,7 +270,7 @@ fn compile(
         Filter::Except(field, values) => except(field, values, spec)?,
         Filter::DatetimeRange(field, bounds) => {
             check_field(field, spec)?;
-            let kind = Some(FieldType::Datetime);
+            let kind = Some(&FieldType::Datetime);
             CompiledFilter::Leaf(field_condition(field, kind, range(field, bounds, kind)?))
         }
         Filter::WithinPolygon(field, rings) => {
@@ -318,12 +318,7 @@ fn compile(
         Filter::Match { field, query, any: true } => {
             any_leaf(field, spec, |kind| match_any(field, query, kind))?
         }
-        Filter::Match { field, query, any: false } => leaf(field, spec, |kind| {
-            needs_text(field, "match", kind)?;
-            let location = format!("filter.{field}.match");
-            let words = query_words(&location, query, analyzer_of(kind), MatchMode::All, true)?;
-            Ok(Predicate::Match { words: distinct(words), any: false })
-        })?,
+        Filter::Match { field, query, any: false } => match_all(field, query, spec)?,
         Filter::Phrase(field, query) => leaf(field, spec, |kind| {
             needs_text(field, "phrase", kind)?;
             let location = format!("filter.{field}.phrase");
@@ -352,10 +347,10 @@ fn compile_all(
 fn region(
     field: &str,
     test: &str,
-    kind: Option<FieldType>,
+    kind: Option<&FieldType>,
     region: Result<Region, BadArgument>,
 ) -> Result<Predicate, Violation> {
-    if let Some(kind) = kind.filter(|kind| *kind != FieldType::Geo) {
+    if let Some(kind) = kind.filter(|kind| **kind != FieldType::Geo) {
         let description = format!("{test} needs points, the field is declared as {}", kind.name());
         return Err(Violation::new(format!("filter.{field}.{test}"), description));
     }
@@ -364,8 +359,30 @@ fn region(
         .map_err(|argument| Violation::new(format!("filter.{field}.{test}.{}", argument.name), argument.why))
 }
 
+/// Returns the condition that one text of the field contains all words. Under Qdrant's rules, they can be in different texts.
+fn match_all(field: &str, query: &str, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
+    let kind = spec.fields.get(field);
+    if analyzer_of(kind).qdrant().is_some() {
+        let words = required_words(field, query, kind)?;
+        // Without words, `All` would match each record.
+        if words.len() > 1 {
+            let parts = words.into_iter().map(|word| {
+                leaf(field, spec, |_| Ok(Predicate::Match { words: vec![word.clone()], any: false }))
+            });
+            return parts.collect::<Result<_, _>>().map(CompiledFilter::All);
+        }
+    }
+    leaf(field, spec, |kind| Ok(Predicate::Match { words: required_words(field, query, kind)?, any: false }))
+}
+
+fn required_words(field: &str, query: &str, kind: Option<&FieldType>) -> Result<Vec<String>, Violation> {
+    needs_text(field, "match", kind)?;
+    let location = format!("filter.{field}.match");
+    query_words(&location, query, analyzer_of(kind), MatchMode::All, true).map(distinct)
+}
+
 /// Returns the tests for any of the words. A word in a script without spaces has several terms, which must be adjacent.
-fn match_any(field: &str, query: &str, kind: Option<FieldType>) -> Result<Vec<Predicate>, Violation> {
+fn match_any(field: &str, query: &str, kind: Option<&FieldType>) -> Result<Vec<Predicate>, Violation> {
     needs_text(field, "match", kind)?;
     let location = format!("filter.{field}.match");
     let mut words = Vec::new();
@@ -387,7 +404,7 @@ fn any_value(
     field: &str,
     test: &str,
     values: &[Value],
-    kind: Option<FieldType>,
+    kind: Option<&FieldType>,
 ) -> Result<Vec<Predicate>, Violation> {
     let mut scalars = Vec::with_capacity(values.len());
     let mut tests = Vec::new();
@@ -412,25 +429,25 @@ fn distinct(mut words: Vec<String>) -> Vec<String> {
 }
 
 /// Converts a pattern for a field of type `kind`: the canonical text of UUIDs is in lower case.
-fn lower_if_text(kind: Option<FieldType>, pattern: &str) -> String {
-    if kind == Some(FieldType::Uuid) { pattern.to_ascii_lowercase() } else { pattern.to_owned() }
+fn lower_if_text(kind: Option<&FieldType>, pattern: &str) -> String {
+    if kind == Some(&FieldType::Uuid) { pattern.to_ascii_lowercase() } else { pattern.to_owned() }
 }
 
 /// Rejects a pattern for a field that contains neither text nor only UUIDs.
 fn needs_pattern(
     field: &str,
     test: &str,
-    kind: Option<FieldType>,
+    kind: Option<&FieldType>,
     spec: &CollectionSpec,
 ) -> Result<(), Violation> {
-    if kind == Some(FieldType::Uuid) && !spec.lenient_fields.contains(field) {
+    if kind == Some(&FieldType::Uuid) && !spec.lenient_fields.contains(field) {
         Ok(())
     } else {
         needs_text(field, test, kind)
     }
 }
 
-fn needs_text(field: &str, test: &str, kind: Option<FieldType>) -> Result<(), Violation> {
+fn needs_text(field: &str, test: &str, kind: Option<&FieldType>) -> Result<(), Violation> {
     match kind {
         None | Some(FieldType::Keyword) => Ok(()),
         Some(kind) if kind.is_text() => Ok(()),
@@ -444,7 +461,7 @@ fn needs_text(field: &str, test: &str, kind: Option<FieldType>) -> Result<(), Vi
 fn leaf(
     field: &str,
     spec: &CollectionSpec,
-    test: impl Fn(Option<FieldType>) -> Result<Predicate, Violation>,
+    test: impl Fn(Option<&FieldType>) -> Result<Predicate, Violation>,
 ) -> Result<CompiledFilter, Violation> {
     any_leaf(field, spec, |kind| Ok(vec![test(kind)?]))
 }
@@ -453,7 +470,7 @@ fn leaf(
 fn any_leaf(
     field: &str,
     spec: &CollectionSpec,
-    tests: impl Fn(Option<FieldType>) -> Result<Vec<Predicate>, Violation>,
+    tests: impl Fn(Option<&FieldType>) -> Result<Vec<Predicate>, Violation>,
 ) -> Result<CompiledFilter, Violation> {
     let (kind, tests) = typed_tests(field, spec, tests)?;
     let mut leaves: Vec<CompiledFilter> =
@@ -462,11 +479,11 @@ fn any_leaf(
 }
 
 /// Returns the tests for a field, and the type that they use. It is the declared one, unless they do not fit a lenient field.
-fn typed_tests(
+fn typed_tests<'a>(
     field: &str,
-    spec: &CollectionSpec,
-    tests: impl Fn(Option<FieldType>) -> Result<Vec<Predicate>, Violation>,
-) -> Result<(Option<FieldType>, Vec<Predicate>), Violation> {
+    spec: &'a CollectionSpec,
+    tests: impl Fn(Option<&FieldType>) -> Result<Vec<Predicate>, Violation>,
+) -> Result<(Option<&'a FieldType>, Vec<Predicate>), Violation> {
     let kind = check_field(field, spec)?;
     match tests(kind) {
         Err(_) if spec.lenient_fields.contains(field) => Ok((None, tests(None)?)),
@@ -474,19 +491,19 @@ fn typed_tests(
     }
 }
 
-fn field_condition(field: &str, kind: Option<FieldType>, test: Predicate) -> FieldCondition {
+fn field_condition(field: &str, kind: Option<&FieldType>, test: Predicate) -> FieldCondition {
     FieldCondition {
         field: field.to_owned(),
         path: field.split('.').map(str::to_owned).collect(),
-        kind,
+        kind: kind.cloned(),
         test,
     }
 }
 
 /// Checks the path of a condition, and returns the declared type of its field.
-fn check_field(field: &str, spec: &CollectionSpec) -> Result<Option<FieldType>, Violation> {
+fn check_field<'a>(field: &str, spec: &'a CollectionSpec) -> Result<Option<&'a FieldType>, Violation> {
     check_path("filter", field)?;
-    let kind = spec.fields.get(field).copied();
+    let kind = spec.fields.get(field);
     if spec.strict && kind.is_none() && !spec.fields.keys().any(|path| path.starts_with(&format!("{field}.")))
     {
         let declared = similar_names::list(field, spec.fields.keys().map(String::as_str));

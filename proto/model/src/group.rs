@@ -45,7 +45,7 @@ impl GroupBy {
 
     /// Returns the group of a value, or `None` if the value forms no group.
     pub fn key(&self, value: &Value) -> Option<GroupKey> {
-        GroupKey::of(value, self.kind)
+        GroupKey::of(value, self.kind.as_ref())
     }
 
     /// Returns whether the field is declared, so that filters on it use an index.
@@ -90,7 +90,7 @@ impl GroupBy {
         CompiledFilter::Leaf(FieldCondition {
             field: self.field.clone(),
             path: self.path.clone(),
-            kind: self.kind,
+            kind: self.kind.clone(),
             test,
         })
     }

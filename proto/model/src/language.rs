@@ -57,54 +57,30 @@ impl Language {
 
     /// Returns the name in lower case, as in the field type `text:english`.
     pub fn name(self) -> &'static str {
-        let declared = self.field_type_name();
-        declared.split_once(':').map_or(declared, |(_, name)| name)
-    }
-
-    /// Returns the field type for texts in this language, as users write it.
-    pub fn field_type_name(self) -> &'static str {
         match self {
-            Language::Arabic => "text:arabic",
-            Language::Danish => "text:danish",
-            Language::Dutch => "text:dutch",
-            Language::English => "text:english",
-            Language::Finnish => "text:finnish",
-            Language::French => "text:french",
-            Language::German => "text:german",
-            Language::Greek => "text:greek",
-            Language::Hungarian => "text:hungarian",
-            Language::Italian => "text:italian",
-            Language::Norwegian => "text:norwegian",
-            Language::Portuguese => "text:portuguese",
-            Language::Romanian => "text:romanian",
-            Language::Russian => "text:russian",
-            Language::Spanish => "text:spanish",
-            Language::Swedish => "text:swedish",
-            Language::Turkish => "text:turkish",
+            Language::Arabic => "arabic",
+            Language::Danish => "danish",
+            Language::Dutch => "dutch",
+            Language::English => "english",
+            Language::Finnish => "finnish",
+            Language::French => "french",
+            Language::German => "german",
+            Language::Greek => "greek",
+            Language::Hungarian => "hungarian",
+            Language::Italian => "italian",
+            Language::Norwegian => "norwegian",
+            Language::Portuguese => "portuguese",
+            Language::Romanian => "romanian",
+            Language::Russian => "russian",
+            Language::Spanish => "spanish",
+            Language::Swedish => "swedish",
+            Language::Turkish => "turkish",
         }
     }
 
-    /// Returns the field type for texts in this language without regard to accents, as users write it.
-    pub fn field_type_name_ignoring_accents(self) -> &'static str {
-        match self {
-            Language::Arabic => "text:arabic/ignore_accents",
-            Language::Danish => "text:danish/ignore_accents",
-            Language::Dutch => "text:dutch/ignore_accents",
-            Language::English => "text:english/ignore_accents",
-            Language::Finnish => "text:finnish/ignore_accents",
-            Language::French => "text:french/ignore_accents",
-            Language::German => "text:german/ignore_accents",
-            Language::Greek => "text:greek/ignore_accents",
-            Language::Hungarian => "text:hungarian/ignore_accents",
-            Language::Italian => "text:italian/ignore_accents",
-            Language::Norwegian => "text:norwegian/ignore_accents",
-            Language::Portuguese => "text:portuguese/ignore_accents",
-            Language::Romanian => "text:romanian/ignore_accents",
-            Language::Russian => "text:russian/ignore_accents",
-            Language::Spanish => "text:spanish/ignore_accents",
-            Language::Swedish => "text:swedish/ignore_accents",
-            Language::Turkish => "text:turkish/ignore_accents",
-        }
+    /// Returns the language with this [name](Language::name).
+    pub fn from_name(name: &str) -> Option<Language> {
+        Language::ALL.into_iter().find(|language| language.name() == name)
     }
 
     fn algorithm(self) -> Algorithm {
@@ -129,14 +105,9 @@ impl Language {
         }
     }
 
-    /// Replaces a lowercase word by its stem. Keeps the word if the stem would be empty.
-    pub fn stem(self, word: &mut String) {
-        let stem = match Stemmer::new(self.algorithm()).stem(word) {
-            Cow::Borrowed(stem) if stem == word.as_str() => return,
-            stem => stem.into_owned(),
-        };
-        if !stem.is_empty() {
-            *word = stem;
-        }
+    /// Returns the stem of a lowercase word, or the word if the stem would be empty.
+    pub fn stem(self, word: &str) -> Cow<'_, str> {
+        let stem = Stemmer::new(self.algorithm()).stem(word);
+        if stem.is_empty() { Cow::Borrowed(word) } else { stem }
     }
 }

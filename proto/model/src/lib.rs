@@ -27,12 +27,14 @@ pub mod patch;
 pub mod payload_change;
 pub mod placement;
 pub mod projection;
+mod qdrant_rules;
 pub mod query;
 pub mod record;
 pub mod ring;
 mod scalar;
 pub mod schema;
 pub mod similar_names;
+mod stop_lists;
 pub mod tenant;
 mod violation;
 

@@ -112,10 +112,32 @@ pub const TEXT_QUERY_BYTES_MAX: usize = 4_096;
 pub const TEXT_WORDS_MAX: usize = 64;
 /// Maximum size of an indexed word, in bytes. Longer words are not indexed.
 pub const TEXT_WORD_BYTES_MAX: usize = 255;
+/// Maximum total size of the custom stop words in Qdrant's text options, in bytes.
+pub const QDRANT_STOP_WORDS_BYTES_MAX: usize = 16_384;
+/// Maximum number of fields in a full-text query.
+pub const TEXT_FIELDS_MAX: usize = 32;
+/// Minimum and maximum weight of a field in a full-text query.
+pub const FIELD_WEIGHT_RANGE: (f64, f64) = (0.001, 1_000.0);
+/// Maximum number of words that synonyms add to a full-text query, over all fields.
+pub const TEXT_SYNONYM_WORDS_MAX: usize = 1_000;
+/// Maximum number of words in an entry of a list of synonyms or stop words.
+pub const LIST_ENTRY_WORDS_MAX: usize = 16;
 /// Maximum number of terms that prefix and fuzzy matching add to a full-text query.
 pub const TEXT_EXPANSIONS_MAX: usize = 1_000;
 /// Maximum number of such terms that a partition lists for one query. It lists the most frequent ones.
 pub const TEXT_PARTITION_EXPANSIONS_MAX: usize = 20_000;
+/// Maximum size of a list of stop words or synonyms, in bytes.
+pub const TEXT_LIST_BYTES_MAX: usize = 512 << 10;
+/// Maximum size of all such lists of a collection, in bytes.
+pub const COLLECTION_LISTS_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of all such lists of a tenant, in bytes.
+pub const TENANT_LISTS_BYTES_MAX: usize = 2 << 20;
+/// Maximum size of all such lists of a cluster, in bytes. The placement map contains them, and must fit into one message.
+pub const CLUSTER_LISTS_BYTES_MAX: usize = 16 << 20;
+/// Maximum BM25 parameter `k1` of a field.
+pub const FIELD_K1_MAX: f64 = 100.0;
+/// Maximum size of a text for which a call returns the tokens, in bytes.
+pub const ANALYZED_BYTES_MAX: usize = 16 << 10;
 /// Maximum edit distance of fuzzy matching.
 pub const FUZZY_EDITS_MAX: u32 = 2;
 /// Maximum weight of a list of hits in a weighted fusion.

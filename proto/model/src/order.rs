@@ -98,7 +98,7 @@ impl OrderBy {
         }
         let mut order = OrderBy::new(field, is_descending, spec)?;
         if let Some(start) = start {
-            let encoded = Datum::of(start, order.kind).and_then(|datum| order.encode(datum));
+            let encoded = Datum::of(start, order.kind.as_ref()).and_then(|datum| order.encode(datum));
             order.start = Some(encoded.ok_or_else(|| {
                 let reason = format!(
                     "expected a single value of `{field}`, got a value of type {}",
@@ -119,7 +119,7 @@ impl OrderBy {
     pub fn value_of(&self, payload: &Payload) -> Vec<u8> {
         let mut min: Option<Vec<u8>> = None;
         visit_values(payload, &self.path, &mut |value| {
-            let bytes = Datum::of(value, self.kind).and_then(|datum| self.encode(datum));
+            let bytes = Datum::of(value, self.kind.as_ref()).and_then(|datum| self.encode(datum));
             let bytes = bytes.filter(|bytes| self.start.as_ref().is_none_or(|start| bytes >= start));
             if let Some(bytes) = bytes.filter(|bytes| min.as_ref().is_none_or(|min| bytes < min)) {
                 min = Some(bytes);

@@ -9,6 +9,7 @@ pub mod formula;
 pub mod fuse;
 pub mod matches;
 pub mod similarity;
+pub mod text;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use self::diversify::Diversity;
 use self::examples::Examples;
 use self::formula::Formula;
 use self::fuse::{Fusion, FusionMethod};
+use self::text::TextQuery;
 use crate::filter::Filter;
-use crate::fulltext::{MatchMode, TextQuery, has_too_long_word, is_run_part};
 use crate::group::GroupBy;
 use crate::limits::{DIVERSIFIED_HITS_MAX, LIMIT_MAX, QUERY_HITS_MAX};
 use crate::record::{Key, Value, Vector};
@@ -117,6 +118,8 @@ pub struct VectorField {
     pub spec: VectorSpec,
     /// How thoroughly to search its index.
     pub effort: Effort,
+    /// The records that count for inverse document frequencies; `None`: all.
+    pub statistics_filter: Option<Arc<Filter>>,
 }
 
 /// How thoroughly to search a vector index.
@@ -138,10 +141,10 @@ pub enum Effort {
 /// The words of a full-text search.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Text {
-    /// The words as the request contains them.
-    pub input: String,
     /// The analyzed words.
-    pub query: TextQuery,
+    pub query: Arc<TextQuery>,
+    /// The records that count for the statistics; `None`: all.
+    pub statistics_filter: Option<Arc<Filter>>,
 }
 
 /// The order of a scan.
@@ -252,27 +255,6 @@ impl Stage {
             input.limit = input.limit.max((input.limit * factor).min(limit_max));
             input.widen_inputs(factor, query_stages);
         }
-    }
-}
-
-impl Text {
-    /// Returns a filter for the same records, if there is one. No filter matches by prefix or by edit distance, and filters treat
-    /// scripts without spaces differently.
-    pub fn to_filter(&self) -> Option<Filter> {
-        let TextQuery { field, words, has_omitted_words, match_mode, .. } = &self.query;
-        let is_plain =
-            words.iter().all(|word| word.expansions().next().is_none() && !is_run_part(word.terms.word()));
-        if !is_plain || *has_omitted_words || has_too_long_word(&self.input) {
-            return None;
-        }
-        Some(match match_mode {
-            MatchMode::Phrase => Filter::Phrase(field.clone(), self.input.clone()),
-            _ => Filter::Match {
-                field: field.clone(),
-                query: self.input.clone(),
-                any: *match_mode == MatchMode::Any,
-            },
-        })
     }
 }
 

@@ -45,12 +45,12 @@ pub fn slot_of_shard_key(key: &[u8], delimiter: u8) -> usize {
 }
 
 /// A virtual node: one of the positions of a member on the ring.
-struct Token {
+struct RingToken {
     position: u64,
     member: usize,
 }
 
-impl Hash for Token {
+impl Hash for RingToken {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.position);
     }
@@ -75,7 +75,7 @@ impl Hasher for TokenHasher {
     }
 }
 
-type Ring = HashRing<Token, BuildHasherDefault<TokenHasher>>;
+type Ring = HashRing<RingToken, BuildHasherDefault<TokenHasher>>;
 
 /// Returns the ring position of a virtual node of member `id`.
 fn token_position(id: u64, number: u32) -> u64 {
@@ -95,7 +95,7 @@ pub fn assign_slots(members: &[(u64, f64)]) -> Vec<u16> {
     let mut tokens = Vec::new();
     for (member, (id, _)) in members.iter().enumerate() {
         let count = (f64::from(VIRTUAL_NODES) * weights[member] / mean).ceil().clamp(1.0, 1024.0) as u32;
-        tokens.extend((0..count).map(|number| Token { position: token_position(*id, number), member }));
+        tokens.extend((0..count).map(|number| RingToken { position: token_position(*id, number), member }));
     }
     let mut ring = Ring::with_hasher(BuildHasherDefault::default());
     ring.batch_add(tokens);

@@ -26,7 +26,7 @@ pub enum Scalar {
 impl Scalar {
     /// Converts `value` of a field declared as `kind` (`None`: undeclared). Returns `None` for nulls, lists and maps, and for
     /// values that are not valid in a datetime or UUID field.
-    pub fn of(value: &Value, kind: Option<FieldType>) -> Option<Scalar> {
+    pub fn of(value: &Value, kind: Option<&FieldType>) -> Option<Scalar> {
         match kind {
             Some(FieldType::Datetime) => return datetime_micros(value).map(Scalar::Time),
             Some(FieldType::Uuid) => return uuid_of(value).map(|id| Scalar::Text(uuid_text(id))),
@@ -44,8 +44,8 @@ impl Scalar {
 
     /// Returns the first and the last scalar that `value` covers in a condition on a field declared as `kind`. They differ only
     /// for datetimes without a time ([`datetime_period`]). Returns `None` in the same cases as [`Scalar::of`].
-    pub fn covered_by(value: &Value, kind: Option<FieldType>) -> Option<RangeInclusive<Scalar>> {
-        if kind == Some(FieldType::Datetime) {
+    pub fn covered_by(value: &Value, kind: Option<&FieldType>) -> Option<RangeInclusive<Scalar>> {
+        if kind == Some(&FieldType::Datetime) {
             let (first, last) = datetime_period(value)?.into_inner();
             return Some(Scalar::Time(first)..=Scalar::Time(last));
         }
@@ -101,7 +101,7 @@ pub enum GroupKey {
 
 impl GroupKey {
     /// Returns the group of `value` in a field declared as `kind` (`None`: undeclared), or `None` if the value forms no group.
-    pub fn of(value: &Value, kind: Option<FieldType>) -> Option<GroupKey> {
+    pub fn of(value: &Value, kind: Option<&FieldType>) -> Option<GroupKey> {
         match kind {
             Some(FieldType::Datetime) => return datetime_micros(value).map(GroupKey::Time),
             Some(FieldType::Uuid) => return uuid_of(value).map(|id| GroupKey::Text(uuid_text(id))),

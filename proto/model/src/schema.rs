@@ -6,7 +6,9 @@
 mod change;
 mod datetime;
 mod field;
+mod readable_only;
 mod target_recall;
+mod text_settings;
 mod vector;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +18,7 @@ pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, impla
 pub use field::{FieldType, uuid_of, uuid_text};
 use serde::{Deserialize, Serialize};
 pub use target_recall::TargetRecall;
+pub use text_settings::{StopWordChoice, TextField, TextSettings, WordList};
 pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
 
 use crate::checks::check_shape;
@@ -224,8 +227,11 @@ pub struct CollectionSpec {
     pub vector_slots: Vec<VectorSlot>,
     /// The target recall of vectors with an approximate index, by name. The others have the default: see
     /// [`CollectionSpec::target_recall`]. Binary serialization omits this field.
-    #[serde(default, with = "target_recall", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
     pub target_recalls: BTreeMap<String, TargetRecall>,
+    /// The settings of text fields that differ from the defaults, by dotted path. Binary serialization omits this field.
+    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
+    pub text_settings: BTreeMap<String, TextSettings>,
 }
 
 /// How keys are assigned to slots. Each slot belongs to one partition.
@@ -332,7 +338,7 @@ impl CollectionSpec {
     /// `path` is not a dotted path, or a strict collection does not declare it.
     pub fn declared_type(&self, location: &str, path: &str) -> Result<Option<FieldType>, Violation> {
         check_path(location, path)?;
-        let kind = self.fields.get(path).copied();
+        let kind = self.fields.get(path).cloned();
         if self.strict && kind.is_none() {
             let declared = similar_names::list(path, self.fields.keys().map(String::as_str));
             let description = format!(
@@ -368,6 +374,7 @@ impl CollectionSpec {
             }
         }
         self.check_target_recalls()?;
+        self.check_text_settings()?;
         self.check_fields()
     }
 
@@ -456,9 +463,9 @@ impl CollectionSpec {
             .map_err(|violation| violation.with_prefix(format!("{location}.payload")))?;
         for (path, kind) in self.checked_fields() {
             let mismatch = if path.contains('.') {
-                type_mismatch(*kind, payload, &path.split('.').map(str::to_owned).collect::<Vec<_>>())
+                type_mismatch(kind, payload, &path.split('.').map(str::to_owned).collect::<Vec<_>>())
             } else {
-                type_mismatch(*kind, payload, std::slice::from_ref(path))
+                type_mismatch(kind, payload, std::slice::from_ref(path))
             };
             if let Some(mismatch) = mismatch {
                 return Err(Violation::new(format!("{location}.payload.{path}"), mismatch));
@@ -496,9 +503,9 @@ fn is_nested_in(other: &str, path: &str) -> bool {
 const DATETIME_CHARS_MAX: usize = 40;
 
 /// Returns why a value at the path does not match the declared type, or `None` if all values match.
-fn type_mismatch(kind: FieldType, payload: &Payload, steps: &[String]) -> Option<String> {
+fn type_mismatch(kind: &FieldType, payload: &Payload, steps: &[String]) -> Option<String> {
     let mut mismatch = None;
-    if kind == FieldType::Geo {
+    if *kind == FieldType::Geo {
         geo::visit_points(payload, steps, &mut |point| {
             mismatch = point.err().map(|error| format!("declared as geo: {error}"));
             mismatch.is_some()
@@ -507,7 +514,7 @@ fn type_mismatch(kind: FieldType, payload: &Payload, steps: &[String]) -> Option
         crate::record::visit_values(payload, steps, &mut |value| {
             mismatch = (!kind.accepts(value)).then(|| {
                 let found = match value {
-                    Value::Text(text) if kind == FieldType::Datetime => {
+                    Value::Text(text) if *kind == FieldType::Datetime => {
                         let start: String = text.chars().take(DATETIME_CHARS_MAX).collect();
                         format!("`{start}` is not a valid date")
                     }

@@ -61,7 +61,7 @@ fn convert_level(
         }
         check_max(&location, "bytes in the name", NAME_BYTES_MAX, name.len())?;
         let field = field_from_wire(&location, &wire, spec)?;
-        let declared = field.as_ref().and_then(|field| field.kind);
+        let declared = field.as_ref().and_then(|field| field.kind.as_ref());
         let with_empty = with_empty(&wire.kind);
         let kind = kind_from_wire(&location, wire.kind, declared)?;
         let aggregation =
@@ -107,14 +107,14 @@ fn field_from_wire(
 fn kind_from_wire(
     location: &str,
     wire: Option<v1::aggregation::Kind>,
-    declared: Option<FieldType>,
+    declared: Option<&FieldType>,
 ) -> Result<AggregationKind, Violation> {
     use v1::aggregation::Kind as WireKind;
     let is_number = matches!(declared, None | Some(FieldType::Integer | FieldType::Float));
-    let is_time = declared == Some(FieldType::Datetime);
+    let is_time = declared == Some(&FieldType::Datetime);
     // For these types, a text bound represents a time or a UUID.
     let text_type = declared.filter(|kind| matches!(kind, FieldType::Datetime | FieldType::Uuid));
-    let declared = declared.map_or("undeclared", FieldType::name);
+    let declared = declared.map_or_else(|| "undeclared".to_owned(), FieldType::name);
     Ok(match wire {
         None => return reject(location, "the kind of aggregation is missing".to_owned()),
         Some(WireKind::Metric(metric)) => match metric_of(location, metric)? {
@@ -210,7 +210,7 @@ fn terms(location: &str, options: Terms) -> Result<AggregationKind, Violation> {
 fn ranges(
     location: &str,
     options: Ranges,
-    text_type: Option<FieldType>,
+    text_type: Option<&FieldType>,
 ) -> Result<AggregationKind, Violation> {
     check_max(&format!("{location}.ranges"), "ranges", RANGES_MAX, options.ranges.len())?;
     if options.ranges.is_empty() {
@@ -235,7 +235,7 @@ fn ranges(
 fn bound_from_wire(
     location: &str,
     side: &str,
-    text_type: Option<FieldType>,
+    text_type: Option<&FieldType>,
     value: Option<v1::Value>,
 ) -> Result<Option<(Scalar, Value)>, Violation> {
     let Some(value) = value else { return Ok(None) };
@@ -340,7 +340,7 @@ fn result_to_wire(
     partial: PartialAggregation,
     budget: &mut EmptyGroupBudget,
 ) -> Result<result::Kind, Violation> {
-    let kind = aggregation.field.as_ref().and_then(|field| field.kind);
+    let kind = aggregation.field.as_ref().and_then(|field| field.kind.as_ref());
     Ok(match (partial, &aggregation.kind) {
         (PartialAggregation::Moments(moments), AggregationKind::Metric(metric)) => {
             metric_result(&moments, *metric, kind)
@@ -369,7 +369,7 @@ fn result_to_wire(
     })
 }
 
-fn metric_result(moments: &Moments, metric: Metric, kind: Option<FieldType>) -> result::Kind {
+fn metric_result(moments: &Moments, metric: Metric, kind: Option<&FieldType>) -> result::Kind {
     if metric != Metric::Stats {
         return result::Kind::Value(value_to_wire(&moments.metric(metric, kind).unwrap_or(Value::Null)));
     }
@@ -381,7 +381,7 @@ fn metric_result(moments: &Moments, metric: Metric, kind: Option<FieldType>) -> 
 fn buckets_to_wire(
     aggregation: &Aggregation,
     groups: Groups,
-    kind: Option<FieldType>,
+    kind: Option<&FieldType>,
     budget: &mut EmptyGroupBudget,
 ) -> Result<result::Buckets, Violation> {
     let groups = aggregation.select_groups(groups);
@@ -396,7 +396,7 @@ fn buckets_to_wire(
 }
 
 /// Returns the value that identifies a group in a response: the name of its range, the start of its interval, or its term.
-fn bucket_value(aggregation: &Aggregation, group: &Group, kind: Option<FieldType>) -> Value {
+fn bucket_value(aggregation: &Aggregation, group: &Group, kind: Option<&FieldType>) -> Value {
     match &aggregation.kind {
         AggregationKind::Ranges(value_ranges) => {
             let GroupName::Index(index) = group.name else { return Value::Null };

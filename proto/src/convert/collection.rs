@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
-use flotilla_model::fulltext::{Analyzer, Language};
 use flotilla_model::limits::PARTITIONS_DEFAULT;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{
-    CollectionSpec, Datatype, Distance, FieldType, Hnsw, IndexKind, Lsh, PRESETS, Quantization, Strategy,
-    TargetRecall, VectorForm, VectorSpec, check_delimiter,
+    CollectionSpec, Datatype, Distance, Hnsw, IndexKind, Lsh, PRESETS, Quantization, Strategy, TargetRecall,
+    VectorForm, VectorSpec, check_delimiter,
 };
 
+use super::fields::{
+    WireFields, fields_from_wire, fields_to_wire, text_settings_from_wire, text_settings_to_wire,
+};
 use super::record::{key_from_wire, key_to_wire};
 use crate::v1;
 
@@ -28,7 +30,8 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
             Ok((name, vector))
         })
         .collect::<Result<_, Violation>>()?;
-    let fields = fields_from_wire("spec.fields", spec.fields, "spec.languages", spec.languages)?;
+    let fields = WireFields { types: spec.fields, languages: spec.languages, analyzers: spec.analyzers };
+    let fields = fields_from_wire("fields", fields).map_err(|error| error.with_prefix("spec"))?;
     let partitions = if spec.partitions == 0 { PARTITIONS_DEFAULT } else { spec.partitions };
     let splits = spec.split_points.into_iter().enumerate();
     let splits = splits.map(|(n, key)| key_from_wire(&format!("spec.split_points[{n}]"), Some(key)));
@@ -48,6 +51,7 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
         idf_vectors,
         vector_slots: Vec::new(),
         target_recalls,
+        text_settings: text_settings_from_wire(spec.text_settings)?,
     })
 }
 
@@ -91,117 +95,6 @@ fn strategy_from_wire(strategy: i32, splits: Vec<Key>, delimiter: &str) -> Resul
                 Err(_) => invalid(format!("must be one printable ASCII character, got {delimiter:?}")),
             }
         }
-    }
-}
-
-/// Converts declared fields, with the languages of text fields. `fields_location` and `languages_location` are the names of both in the
-/// request.
-///
-/// # Errors
-/// An unknown type or language, or a language for a field that is not declared as text in the same request.
-pub fn fields_from_wire(
-    fields_location: &str,
-    fields: BTreeMap<String, i32>,
-    languages_location: &str,
-    languages: BTreeMap<String, i32>,
-) -> Result<BTreeMap<String, FieldType>, Violation> {
-    let typed = fields.into_iter().map(|(path, kind)| {
-        let kind = field_type_from_wire(fields_location, &path, kind)?;
-        Ok((path, kind))
-    });
-    let mut typed: BTreeMap<String, FieldType> = typed.collect::<Result<_, Violation>>()?;
-    for (path, language) in languages {
-        let invalid = |reason: String| Violation::new(format!("{languages_location}[{path}]"), reason);
-        let language =
-            language_from_wire(language).ok_or_else(|| invalid(format!("{language} is not a language")))?;
-        match typed.get_mut(&path) {
-            Some(kind) if kind.is_text() => *kind = FieldType::text(Analyzer { language, ..kind.analyzer() }),
-            Some(kind) => {
-                return Err(invalid(format!(
-                    "requires a text field, the field is declared as {}",
-                    kind.name()
-                )));
-            }
-            None => {
-                return Err(invalid(format!("requires a field, but {fields_location} does not contain it")));
-            }
-        }
-    }
-    Ok(typed)
-}
-
-/// Converts declared fields to message fields: the types of all, and the languages of text fields.
-pub fn fields_to_wire(
-    fields: &BTreeMap<String, FieldType>,
-) -> (BTreeMap<String, i32>, BTreeMap<String, i32>) {
-    let kinds = fields.iter().map(|(path, kind)| (path.clone(), field_type_to_wire(*kind).into()));
-    let languages = fields.iter().filter_map(|(path, kind)| {
-        let language: i32 = language_to_wire(kind.analyzer().language?).into();
-        Some((path.clone(), language))
-    });
-    (kinds.collect(), languages.collect())
-}
-
-/// Converts a field type without its language. `location` is the name of the fields in the request.
-fn field_type_from_wire(location: &str, path: &str, kind: i32) -> Result<FieldType, Violation> {
-    match v1::FieldType::try_from(kind) {
-        Ok(v1::FieldType::Keyword) => Ok(FieldType::Keyword),
-        Ok(v1::FieldType::Integer) => Ok(FieldType::Integer),
-        Ok(v1::FieldType::Float) => Ok(FieldType::Float),
-        Ok(v1::FieldType::Bool) => Ok(FieldType::Bool),
-        Ok(v1::FieldType::Datetime) => Ok(FieldType::Datetime),
-        Ok(v1::FieldType::Text) => Ok(FieldType::Text),
-        Ok(v1::FieldType::TextIgnoreAccents) => Ok(FieldType::TextIgnoringAccents(None)),
-        Ok(v1::FieldType::Uuid) => Ok(FieldType::Uuid),
-        Ok(v1::FieldType::Geo) => Ok(FieldType::Geo),
-        Ok(v1::FieldType::Unspecified) | Err(_) => {
-            Err(Violation::new(format!("{location}[{path}]"), format!("{kind} is not a field type")))
-        }
-    }
-}
-
-fn field_type_to_wire(kind: FieldType) -> v1::FieldType {
-    match kind {
-        FieldType::Keyword => v1::FieldType::Keyword,
-        FieldType::Integer => v1::FieldType::Integer,
-        FieldType::Float => v1::FieldType::Float,
-        FieldType::Bool => v1::FieldType::Bool,
-        FieldType::Datetime => v1::FieldType::Datetime,
-        FieldType::Text | FieldType::TextIn(_) => v1::FieldType::Text,
-        FieldType::TextIgnoringAccents(_) => v1::FieldType::TextIgnoreAccents,
-        FieldType::Uuid => v1::FieldType::Uuid,
-        FieldType::Geo => v1::FieldType::Geo,
-    }
-}
-
-/// Converts a language. `Some(None)` means no language, `None` an invalid value.
-fn language_from_wire(language: i32) -> Option<Option<Language>> {
-    let language = v1::Language::try_from(language).ok()?;
-    if language == v1::Language::Unspecified {
-        return Some(None);
-    }
-    Some(Some(Language::ALL.into_iter().find(|candidate| language_to_wire(*candidate) == language)?))
-}
-
-fn language_to_wire(language: Language) -> v1::Language {
-    match language {
-        Language::Arabic => v1::Language::Arabic,
-        Language::Danish => v1::Language::Danish,
-        Language::Dutch => v1::Language::Dutch,
-        Language::English => v1::Language::English,
-        Language::Finnish => v1::Language::Finnish,
-        Language::French => v1::Language::French,
-        Language::German => v1::Language::German,
-        Language::Greek => v1::Language::Greek,
-        Language::Hungarian => v1::Language::Hungarian,
-        Language::Italian => v1::Language::Italian,
-        Language::Norwegian => v1::Language::Norwegian,
-        Language::Portuguese => v1::Language::Portuguese,
-        Language::Romanian => v1::Language::Romanian,
-        Language::Russian => v1::Language::Russian,
-        Language::Spanish => v1::Language::Spanish,
-        Language::Swedish => v1::Language::Swedish,
-        Language::Turkish => v1::Language::Turkish,
     }
 }
 
@@ -374,7 +267,7 @@ pub(super) fn vector_to_wire(v: &VectorSpec) -> v1::VectorParams {
 
 /// Converts a description to a message.
 pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
-    let (fields, languages) = fields_to_wire(&spec.fields);
+    let WireFields { types: fields, languages, analyzers } = fields_to_wire(&spec.fields);
     let vectors = spec.vectors.iter().map(|(name, vector)| {
         let idf = spec.idf_vectors.contains(name);
         let target_recall = spec.target_recalls.get(name).copied().map(f32::from);
@@ -386,6 +279,8 @@ pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
         lenient_fields: spec.lenient_fields.iter().cloned().collect(),
         fields,
         languages,
+        analyzers,
+        text_settings: text_settings_to_wire(&spec.text_settings),
         partitions: spec.partitions,
         strict: spec.strict,
         replication_factor: spec.replication_factor,
@@ -488,36 +383,6 @@ mod tests {
                 .to_string()
                 .contains("cannot be combined with strategy range")
         );
-    }
-
-    #[test]
-    fn field_types_survive_conversion() {
-        let fields = FieldType::all().map(|kind| (kind.name().replace([':', '/'], "_"), kind)).collect();
-        let spec = CollectionSpec { name: "c".into(), partitions: 1, fields, ..Default::default() };
-        assert_eq!(spec_from_wire(spec_to_wire(&spec)), Ok(spec));
-
-        let of = |kind: v1::FieldType, path: &str, language: i32| {
-            let fields = [("f".to_owned(), kind.into())].into();
-            fields_from_wire("add_fields", fields, "languages", [(path.to_owned(), language)].into())
-        };
-        let english = v1::Language::English.into();
-        assert_eq!(of(v1::FieldType::Text, "f", english).unwrap()["f"], FieldType::TextIn(Language::English));
-        assert_eq!(of(v1::FieldType::Text, "f", 0).unwrap()["f"], FieldType::Text);
-        for (rejected, expected) in [
-            (of(v1::FieldType::Text, "f", 99), "languages[f]: 99 is not a language"),
-            (
-                of(v1::FieldType::Text, "g", english),
-                "languages[g]: requires a field, but add_fields does not contain it",
-            ),
-            (
-                of(v1::FieldType::Keyword, "f", english),
-                "languages[f]: requires a text field, the field is declared as k",
-            ),
-            (of(v1::FieldType::Unspecified, "f", english), "add_fields[f]: 0 is not a field type"),
-        ] {
-            let rejected = rejected.unwrap_err().to_string();
-            assert!(rejected.starts_with(expected), "{rejected} is not {expected}");
-        }
     }
 
     #[test]

@@ -8,8 +8,9 @@ use flotilla_model::placement::AliasChange;
 use flotilla_model::schema::{CollectionChange, TargetRecall, check_max};
 use flotilla_model::tenant::check_collection;
 
-use super::collection::{
-    fields_from_wire, fields_to_wire, target_recalls_from_wire, vector_from_wire, vector_to_wire,
+use super::collection::{target_recalls_from_wire, vector_from_wire, vector_to_wire};
+use super::fields::{
+    WireFields, fields_from_wire, fields_to_wire, text_settings_from_wire, text_settings_to_wire,
 };
 use crate::v1;
 use crate::v1::alias_change::Action;
@@ -25,8 +26,11 @@ pub fn collection_change_from_wire(
         idf.extend(params.idf.then(|| (name.clone(), true)));
         add_vectors.insert(name.clone(), vector_from_wire(&name, params)?);
     }
+    let fields =
+        WireFields { types: request.add_fields, languages: request.languages, analyzers: request.analyzers };
     Ok(CollectionChange {
-        add_fields: fields_from_wire("add_fields", request.add_fields, "languages", request.languages)?,
+        add_fields: fields_from_wire("add_fields", fields)?,
+        text_settings: text_settings_from_wire(request.text_settings)?,
         is_lenient: request.lenient,
         drop_fields: request.drop_fields,
         add_vectors,
@@ -61,7 +65,7 @@ fn target_changes_from_wire(
 
 /// Converts the change of the collection `name` to a message.
 pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::UpdateCollectionRequest {
-    let (add_fields, languages) = fields_to_wire(&change.add_fields);
+    let WireFields { types: add_fields, languages, analyzers } = fields_to_wire(&change.add_fields);
     let add_vectors = change.add_vectors.iter().map(|(name, spec)| (name.clone(), vector_to_wire(spec)));
     let targets = change.target_recalls.iter();
     let resets = targets.clone().filter(|(_, target)| target.is_none());
@@ -69,6 +73,8 @@ pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::U
         name: name.to_owned(),
         add_fields,
         languages,
+        analyzers,
+        text_settings: text_settings_to_wire(&change.text_settings),
         lenient: change.is_lenient,
         drop_fields: change.drop_fields.clone(),
         add_vectors: add_vectors.collect(),

@@ -95,7 +95,7 @@ fn group_condition(
 fn bound_scalar(location: &str, is_time: bool, name: &str, value: v1::Value) -> Result<Scalar, Violation> {
     let location = format!("{location}.{name}");
     let value = value_from_wire(&location, value)?;
-    let covered = Scalar::covered_by(&value, is_time.then_some(FieldType::Datetime));
+    let covered = Scalar::covered_by(&value, is_time.then_some(&FieldType::Datetime));
     let covered = covered.filter(|covered| match covered.start() {
         Scalar::Int(_) | Scalar::Time(_) => true,
         Scalar::Float(float) => float.is_finite(),

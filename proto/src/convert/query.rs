@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::filter::{CompiledFilter, Filter};
-use flotilla_model::fulltext::{has_too_long_word, words};
 use flotilla_model::group::{GroupBy, group_size};
 use flotilla_model::limits::{
     DIVERSIFIED_HITS_MAX, FORMULA_CONDITIONS_MAX, FUSION_WEIGHT_MAX, INHERITED_FILTER_BYTES_MAX,
     INPUT_LIMIT_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, QUERY_DEPTH_MAX, QUERY_HITS_MAX, QUERY_STAGES_MAX,
-    STAGE_INPUTS_MAX, TEXT_WORD_BYTES_MAX, TEXT_WORDS_MAX,
+    STAGE_INPUTS_MAX,
 };
 use flotilla_model::query::diversify::{DIVERSITY_DEFAULT, Diversity};
 use flotilla_model::query::formula::Formula;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
+use flotilla_model::query::text::TextQuery;
 use flotilla_model::query::{Grouping, Operation, Page, Query, Source, Stage, Text};
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_model::{Violation, formula};
@@ -152,6 +152,8 @@ impl<'a> QueryReader<'a> {
             .ok_or_else(|| Violation::new(&path, "is empty: set a source or another kind"))?;
         let mut operation =
             self.operation(kind, &path, ancestors).map_err(|violation| violation.with_prefix(&path))?;
+        self.limit_statistics(wire.statistics_filter.as_ref(), [&mut operation])
+            .map_err(|violation| violation.with_prefix(&path))?;
         if let Operation::Rescore(source, _) = &operation {
             // The examples must not take places in the inputs.
             lineage.filters.extend(without_examples(source));
@@ -264,38 +266,58 @@ impl<'a> QueryReader<'a> {
         Ok(filter)
     }
 
+    /// Sets the filter for the statistics of the operations. At least one of them must use statistics.
+    pub(super) fn limit_statistics<'o>(
+        &self,
+        wire: Option<&v1::Filter>,
+        operations: impl IntoIterator<Item = &'o mut Operation>,
+    ) -> Result<(), Violation> {
+        let Some(wire) = wire else { return Ok(()) };
+        let filter = Arc::new(self.filter(wire).map_err(|violation| Violation {
+            field: violation.field.replacen("filter", "statistics_filter", 1),
+            ..violation
+        })?);
+        let mut is_used = false;
+        for operation in operations {
+            let (Operation::Source(source) | Operation::Rescore(source, _)) = operation else { continue };
+            match source {
+                Source::Text(text) => text.statistics_filter = Some(filter.clone()),
+                Source::Nearest(field, _) | Source::Examples(field, _)
+                    if self.spec.idf_vectors.contains(&field.name) =>
+                {
+                    field.statistics_filter = Some(filter.clone());
+                }
+                Source::Nothing => {}
+                _ => continue,
+            }
+            is_used = true;
+        }
+        let reason = "requires a search by text, or by a sparse vector with idf";
+        if is_used { Ok(()) } else { Err(Violation::new("statistics_filter", reason)) }
+    }
+
     /// Converts a full-text query, and adds warnings about the words that it ignores.
     pub(super) fn text(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
-        let text = Text { input: wire.query.clone(), query: text_query_from_wire(wire, self.spec)? };
-        self.has_text = true;
-        if text.query.has_omitted_words {
-            self.warnings.push(format!(
-                "the text query has more than {TEXT_WORDS_MAX} different words: the search used only the first ones. In Chinese, \
-                 Japanese, Korean and similar scripts, each pair of characters is a word"
-            ));
-        }
-        if has_too_long_word(&text.input) {
-            self.warnings.push(format!(
-                "the text query has a word of more than {TEXT_WORD_BYTES_MAX} bytes: the search used only the other words"
-            ));
-        }
-        if !self.texts.contains(&text) {
-            self.texts.push(text.clone());
-        }
-        Ok(Source::Text(text))
+        Ok(self.add_text(text_query_from_wire(wire, self.spec, false)?))
     }
 
     /// Like [`QueryReader::text`], for an input of another stage. A text without words finds no records instead of failing the
     /// query, because it is usually the input of a user.
     pub(super) fn text_input(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
-        if has_too_long_word(&wire.query) || words(&wire.query).next().is_some() {
-            return self.text(wire);
-        }
-        // The other options must be valid with any text.
-        text_query_from_wire(&v1::TextQuery { query: "word".to_owned(), ..wire.clone() }, self.spec)?;
+        Ok(self.add_text(text_query_from_wire(wire, self.spec, true)?))
+    }
+
+    fn add_text(&mut self, query: TextQuery) -> Source {
         self.has_text = true;
-        self.warnings.push("the text query contains no word, so it finds no records".to_owned());
-        Ok(Source::Nothing)
+        self.warnings.extend(query.warnings.iter().map(ToString::to_string));
+        if !query.has_words() {
+            return Source::Nothing;
+        }
+        let text = Text { query: Arc::new(query), statistics_filter: None };
+        if !self.texts.contains(&text) {
+            self.texts.push(text.clone());
+        }
+        Source::Text(text)
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn vector_field(
     spec: &CollectionSpec,
 ) -> Result<VectorField, Violation> {
     let (name, vector) = spec.vector(name)?;
-    Ok(VectorField { name: name.to_owned(), spec: *vector, effort })
+    Ok(VectorField { name: name.to_owned(), spec: *vector, effort, statistics_filter: None })
 }
 
 pub(super) fn checked_vector(

@@ -28,11 +28,12 @@ pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> 
     let filters: Vec<_> = filter.map(Arc::new).into_iter().collect();
     let has_vector = request.vector.is_some() || request.recommend.is_some();
     let mut inputs = Vec::new();
-    let operation = match (request.sample_seed, &request.fusion, &request.text) {
+    let mut operation = match (request.sample_seed, &request.fusion, &request.text) {
         (Some(_), _, text) if has_vector || text.is_some() => {
             return Err(Violation::new("sample_seed", "cannot be combined with vector, recommend or text"));
         }
-        (_, Some(fusion), Some(text)) if has_vector => {
+        (_, fusion, Some(text)) if has_vector => {
+            let fusion = &fusion.unwrap_or_default();
             let limit = candidates_of(fusion, request.offset + limit as u32)?;
             let by_vector = vector_source(request, effort, spec)?;
             let text_filters = filters.iter().cloned().chain(without_examples(&by_vector)).collect();
@@ -53,16 +54,12 @@ pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> 
         (_, Some(_), _) => {
             return Err(Violation::new("fusion", "requires text and also vector or recommend"));
         }
-        (_, None, Some(_)) if has_vector => {
-            return Err(Violation::new(
-                "text",
-                "cannot be combined with vector or recommend, unless fusion is set",
-            ));
-        }
         (_, None, Some(text)) => Operation::Source(reader.text(text)?),
         (Some(seed), None, None) => Operation::Source(Source::Sample(seed)),
         (None, None, None) => Operation::Source(vector_source(request, effort, spec)?),
     };
+    let operations = inputs.iter_mut().map(|input| &mut input.operation).chain([&mut operation]);
+    reader.limit_statistics(request.statistics_filter.as_ref(), operations)?;
     let root =
         Stage { path: String::new(), operation, inputs, filters, limit, threshold: request.score_threshold };
     reader.finish(root, page, request.highlight.as_ref())
@@ -132,8 +129,9 @@ fn candidates_of(fusion: &v1::Fusion, end: u32) -> Result<usize, Violation> {
 
 fn fusion_of(fusion: &v1::Fusion) -> Result<Fusion, Violation> {
     let method = match v1::FusionKind::try_from(fusion.kind) {
-        Ok(v1::FusionKind::Unspecified | v1::FusionKind::Rrf) => FusionMethod::Rank(RANK_CONSTANT_DEFAULT),
-        Ok(v1::FusionKind::Weighted) => FusionMethod::Weighted,
+        Ok(v1::FusionKind::Rrf) => FusionMethod::Rank(RANK_CONSTANT_DEFAULT),
+        // The default ranks better in `benches/scripts/relevance.py`.
+        Ok(v1::FusionKind::Unspecified | v1::FusionKind::Weighted) => FusionMethod::Weighted,
         Err(_) => return Err(Violation::range("fusion.kind", 0, 2, fusion.kind)),
     };
     let mut weights = Vec::new();

@@ -237,9 +237,19 @@ pub struct SearchRequest {
     /// log index of the view to search; 0: the current state
     #[prost(uint64, tag = "5")]
     pub view: u64,
-    /// with search.text: the words and their weights
+    /// with search.text: the form of `terms` for older versions
     #[prost(message, optional, tag = "6")]
     pub scoring: ::core::option::Option<TextScoring>,
+    /// A full-text search. With this field or `unweighted`, search.text is an empty message unless `scoring` is set, so that
+    /// older nodes reject the request.
+    #[prost(message, optional, tag = "7")]
+    pub terms: ::core::option::Option<TermQuery>,
+    /// `terms` has no statistics: the partition counts them, within search.statistics_filter
+    #[prost(bool, tag = "8")]
+    pub counts_terms: bool,
+    /// Instead of search.vector: the partition multiplies its values by their inverse document frequencies, counted in the same way.
+    #[prost(message, optional, tag = "9")]
+    pub unweighted: ::core::option::Option<crate::vector_message::VectorMessage>,
 }
 /// Up to 8 searches of the same partition, which use the same view. If one of them fails, the call fails.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -258,7 +268,123 @@ pub struct SearchBatchResponse {
     #[prost(message, repeated, tag = "1")]
     pub responses: ::prost::alloc::vec::Vec<SearchResponse>,
 }
-/// The words of a full-text query and their weights.
+/// An analyzed full-text query. The type of the same name in the crate flotilla-model describes the parts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TermQuery {
+    #[prost(message, repeated, tag = "1")]
+    pub fields: ::prost::alloc::vec::Vec<term_query::Field>,
+    #[prost(message, repeated, tag = "2")]
+    pub clauses: ::prost::alloc::vec::Vec<term_query::Clause>,
+    #[prost(uint32, tag = "3")]
+    pub matches_min: u32,
+    #[prost(enumeration = "super::super::v1::FieldCombination", tag = "4")]
+    pub combination: i32,
+}
+/// Nested message and enum types in `TermQuery`.
+pub mod term_query {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Field {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(double, tag = "2")]
+        pub weight: f64,
+        #[prost(double, tag = "3")]
+        pub k1: f64,
+        #[prost(double, tag = "4")]
+        pub b: f64,
+        /// as in SourceStats, over all partitions
+        #[prost(uint64, tag = "5")]
+        pub records: u64,
+        #[prost(uint64, tag = "6")]
+        pub words: u64,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Clause {
+        #[prost(enumeration = "Role", tag = "1")]
+        pub role: i32,
+        #[prost(double, tag = "2")]
+        pub boost: f64,
+        #[prost(bool, tag = "3")]
+        pub names_field: bool,
+        #[prost(message, repeated, tag = "4")]
+        pub variants: ::prost::alloc::vec::Vec<Variant>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Variant {
+        #[prost(double, tag = "1")]
+        pub factor: f64,
+        #[prost(message, repeated, tag = "2")]
+        pub patterns: ::prost::alloc::vec::Vec<Pattern>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Pattern {
+        /// position in `fields`
+        #[prost(uint32, tag = "1")]
+        pub field: u32,
+        #[prost(message, repeated, tag = "2")]
+        pub slots: ::prost::alloc::vec::Vec<Slot>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Slot {
+        #[prost(message, repeated, tag = "1")]
+        pub words: ::prost::alloc::vec::Vec<super::Word>,
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Role {
+        Optional = 0,
+        Bonus = 1,
+        Required = 2,
+        Excluded = 3,
+    }
+    impl Role {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Optional => "OPTIONAL",
+                Self::Bonus => "BONUS",
+                Self::Required => "REQUIRED",
+                Self::Excluded => "EXCLUDED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "OPTIONAL" => Some(Self::Optional),
+                "BONUS" => Some(Self::Bonus),
+                "REQUIRED" => Some(Self::Required),
+                "EXCLUDED" => Some(Self::Excluded),
+                _ => None,
+            }
+        }
+    }
+}
+/// An entry of the dictionary of a field.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Word {
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    /// a word before stemming
+    #[prost(bool, tag = "2")]
+    pub is_form: bool,
+    /// counted records that contain it
+    #[prost(uint64, tag = "3")]
+    pub records: u64,
+}
+/// The words of a full-text query in one field and their weights, as older versions send and expect them.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextScoring {
     /// one for each word of the query
@@ -293,7 +419,7 @@ pub struct TextTerm {
 pub struct TextStatsRequest {
     #[prost(message, optional, tag = "1")]
     pub target: ::core::option::Option<Target>,
-    /// dotted path
+    /// with `expand` and `clauses`: the form of `sources` for older versions
     #[prost(string, tag = "2")]
     pub field: ::prost::alloc::string::String,
     /// words to expand: list the terms that match them
@@ -311,6 +437,42 @@ pub struct TextStatsRequest {
     /// ascending
     #[prost(uint32, repeated, tag = "7")]
     pub indices: ::prost::alloc::vec::Vec<u32>,
+    /// Replaces the fields 2 to 4, 6 and 7. A node that predates it rejects a request without them.
+    #[prost(message, repeated, tag = "8")]
+    pub sources: ::prost::alloc::vec::Vec<StatsSource>,
+    /// with `sources`: count only the records that match
+    #[prost(message, optional, tag = "9")]
+    pub filter: ::core::option::Option<super::super::v1::Filter>,
+}
+/// A text field or a sparse vector, and the entries of its dictionary to count. A sparse vector is the only source of its request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StatsSource {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub words: ::prost::alloc::vec::Vec<Word>,
+    #[prost(message, repeated, tag = "3")]
+    pub expand: ::prost::alloc::vec::Vec<TextExpansion>,
+    #[prost(bool, tag = "4")]
+    pub is_vector: bool,
+    /// of a sparse vector, ascending
+    #[prost(uint32, repeated, tag = "5")]
+    pub indices: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SourceStats {
+    /// counted records with at least one word in the field, or with the vector
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    /// sum of their lengths, in words
+    #[prost(uint64, tag = "2")]
+    pub words: u64,
+    /// for each word or index: counted records that contain it
+    #[prost(uint64, repeated, tag = "3")]
+    pub containing: ::prost::alloc::vec::Vec<u64>,
+    /// for each word to expand: the terms that match it
+    #[prost(message, repeated, tag = "4")]
+    pub expansions: ::prost::alloc::vec::Vec<ExpandedTerms>,
 }
 /// A word, and how it matches other words.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -335,7 +497,7 @@ pub struct TextStatsResponse {
     /// live records with at least one word in the field
     #[prost(uint64, tag = "2")]
     pub records: u64,
-    /// sum of the rounded text lengths of these records, in words
+    /// sum of the text lengths of these records, in words
     #[prost(uint64, tag = "3")]
     pub words: u64,
     /// for each clause: live records that contain one of its words
@@ -344,6 +506,9 @@ pub struct TextStatsResponse {
     /// for each word to expand: the terms that match it
     #[prost(message, repeated, tag = "5")]
     pub expansions: ::prost::alloc::vec::Vec<ExpandedTerms>,
+    /// for each source of the request; replaces the fields 2 to 5
+    #[prost(message, repeated, tag = "6")]
+    pub sources: ::prost::alloc::vec::Vec<SourceStats>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExpandedTerms {

@@ -524,6 +524,69 @@ impl PartialResults {
         }
     }
 }
+/// Options for the words of a text field, in addition to its type and language. A change requires a new declaration.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TextAnalyzer {
+    /// identifiers such as ERR_DISK_FULL, camelCase and C++ are words, in addition to their parts
+    #[prost(bool, tag = "1")]
+    pub code: bool,
+    /// Output only: the version of the rules, 2. A text field without a TextAnalyzer in a response has the rules of Flotilla 0.1.0.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+    /// replaces all other rules; requires the type text without a language
+    #[prost(message, optional, tag = "3")]
+    pub qdrant: ::core::option::Option<QdrantTextRules>,
+}
+/// The options of a text index of the Qdrant API.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QdrantTextRules {
+    /// word | whitespace | prefix | code | multilingual
+    #[prost(string, tag = "1")]
+    pub tokenizer: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub case_sensitive: bool,
+    #[prost(bool, tag = "3")]
+    pub ascii_folding: bool,
+    /// languages with built-in stop words, which the index omits
+    #[prost(string, repeated, tag = "4")]
+    pub stop_languages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// further words that the index omits
+    #[prost(string, repeated, tag = "5")]
+    pub stop_words: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the language of the stemmer
+    #[prost(string, optional, tag = "6")]
+    pub stemmer: ::core::option::Option<::prost::alloc::string::String>,
+    /// in characters
+    #[prost(uint32, optional, tag = "7")]
+    pub min_token_len: ::core::option::Option<u32>,
+    /// in characters
+    #[prost(uint32, optional, tag = "8")]
+    pub max_token_len: ::core::option::Option<u32>,
+    #[prost(bool, tag = "9")]
+    pub scoring: bool,
+    #[prost(bool, tag = "10")]
+    pub phrase_matching: bool,
+}
+/// Settings of a text field for ranked search. Filters ignore them, and a change needs no new index. An update keeps absent parts.
+/// A list has at most 512 KiB; all lists together have at most 1 MiB per collection, 2 MiB per tenant and 16 MiB per cluster.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TextSettings {
+    /// BM25's saturation of repeated words, 0 to 100; default 1.2
+    #[prost(double, optional, tag = "1")]
+    pub k1: ::core::option::Option<f64>,
+    /// BM25's length normalization, 0 to 1; default 0.75
+    #[prost(double, optional, tag = "2")]
+    pub b: ::core::option::Option<f64>,
+    /// default | none | a language, such as english
+    #[prost(string, optional, tag = "3")]
+    pub stop_words: ::core::option::Option<::prost::alloc::string::String>,
+    /// instead of stop_words: your own list, one word per line
+    #[prost(string, optional, tag = "4")]
+    pub stop_word_list: ::core::option::Option<::prost::alloc::string::String>,
+    /// in Solr's format: lines such as "tv, television" or "ny => new york"; empty: none
+    #[prost(string, optional, tag = "5")]
+    pub synonyms: ::core::option::Option<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LshParams {
     /// number of hash functions that select a bucket, 1 to 20; 0: 16
@@ -626,6 +689,18 @@ pub struct CollectionSpec {
     /// Declared fields that accept values of any type. Their index contains the values of the declared type; filters also find the others.
     #[prost(string, repeated, tag = "11")]
     pub lenient_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// options of declared text fields, by dotted path
+    #[prost(btree_map = "string, message", tag = "12")]
+    pub analyzers: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        TextAnalyzer,
+    >,
+    /// search settings of declared text fields, by dotted path
+    #[prost(btree_map = "string, message", tag = "13")]
+    pub text_settings: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        TextSettings,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Collection {
@@ -733,6 +808,18 @@ pub struct UpdateCollectionRequest {
     /// New value of CollectionSpec.replication_factor: 1, 2, 3 or 5. The cluster adds or removes replicas in the background.
     #[prost(uint32, optional, tag = "12")]
     pub replication_factor: ::core::option::Option<u32>,
+    /// options of text fields in add_fields, by dotted path
+    #[prost(btree_map = "string, message", tag = "13")]
+    pub analyzers: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        TextAnalyzer,
+    >,
+    /// changes of the search settings of text fields, by dotted path
+    #[prost(btree_map = "string, message", tag = "14")]
+    pub text_settings: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        TextSettings,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollectionResponse {
@@ -902,6 +989,53 @@ pub struct CompactCollectionResponse {
     /// descriptions of the remaining work, at most 10 per node; empty: complete
     #[prost(string, repeated, tag = "2")]
     pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnalyzeRequest {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// a text field of the collection
+    #[prost(string, tag = "2")]
+    pub field: ::prost::alloc::string::String,
+    /// instead of collection and field: a type such as text:english/code; empty: text
+    #[prost(string, tag = "3")]
+    pub field_type: ::prost::alloc::string::String,
+    /// at most 16 KiB
+    #[prost(string, tag = "4")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AnalyzeResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<TextToken>,
+    /// the type that was applied
+    #[prost(string, tag = "2")]
+    pub field_type: ::prost::alloc::string::String,
+}
+/// A word that the index of a text field contains.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TextToken {
+    /// as written
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    /// offset of the first byte
+    #[prost(uint32, tag = "2")]
+    pub start: u32,
+    /// offset after the last byte
+    #[prost(uint32, tag = "3")]
+    pub end: u32,
+    /// the words of a phrase have consecutive positions
+    #[prost(uint32, tag = "4")]
+    pub position: u32,
+    /// after normalization and before stemming; prefixes refer to it
+    #[prost(string, tag = "5")]
+    pub form: ::prost::alloc::string::String,
+    /// after stemming; words with equal terms match
+    #[prost(string, tag = "6")]
+    pub term: ::prost::alloc::string::String,
+    /// whether it is a stop word of ranked searches
+    #[prost(bool, tag = "7")]
+    pub stop_word: bool,
 }
 /// How the similarity of two vectors is measured. Hit.score is larger for more similar vectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1521,6 +1655,31 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("flotilla.v1.Collections", "Compact"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the words that a text field indexes for a text. Changes nothing.
+        pub async fn analyze(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AnalyzeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AnalyzeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Collections/Analyze",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Collections", "Analyze"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Deletes a collection with all its records and aliases.
         pub async fn delete(
             &mut self,
@@ -1613,6 +1772,11 @@ pub mod collections_server {
             tonic::Response<super::CompactCollectionResponse>,
             tonic::Status,
         >;
+        /// Returns the words that a text field indexes for a text. Changes nothing.
+        async fn analyze(
+            &self,
+            request: tonic::Request<super::AnalyzeRequest>,
+        ) -> std::result::Result<tonic::Response<super::AnalyzeResponse>, tonic::Status>;
         /// Deletes a collection with all its records and aliases.
         async fn delete(
             &self,
@@ -1954,6 +2118,51 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompactSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Collections/Analyze" => {
+                    #[allow(non_camel_case_types)]
+                    struct AnalyzeSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::AnalyzeRequest>
+                    for AnalyzeSvc<T> {
+                        type Response = super::AnalyzeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AnalyzeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::analyze(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AnalyzeSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2482,8 +2691,8 @@ pub mod aggregation_result {
         Buckets(Buckets),
     }
 }
-/// The short form of a QueryRequest: a search by vector, by examples (`recommend`) or by words (`text`). With `fusion`, a hybrid
-/// search by words and by a vector or examples.
+/// The short form of a QueryRequest: a search by vector, by examples (`recommend`) or by words (`text`). With words and
+/// also a vector or examples, a hybrid search.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchRequest {
     #[prost(string, tag = "1")]
@@ -2536,10 +2745,10 @@ pub struct SearchRequest {
     /// ef, exact or oversampling.
     #[prost(float, optional, tag = "17")]
     pub target_recall: ::core::option::Option<f32>,
-    /// full-text search, instead of vector or, with fusion, in addition to it
+    /// full-text search, instead of vector or in addition to it
     #[prost(message, optional, tag = "18")]
     pub text: ::core::option::Option<TextQuery>,
-    /// hybrid search: merges the hits by vector and by text
+    /// hybrid search: how to merge the hits by vector and by text; absent: the defaults
     #[prost(message, optional, tag = "19")]
     pub fusion: ::core::option::Option<Fusion>,
     /// return passages that contain the words found
@@ -2568,11 +2777,16 @@ pub struct SearchRequest {
     /// return only these payload fields: at most 64 dotted paths; overrides with_payload
     #[prost(string, repeated, tag = "22")]
     pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only the records that match count for the weights of words and for the mean lengths of fields. It does not restrict the hits.
+    /// Requires text, or a sparse vector with inverse document frequencies. Absent: all records count.
+    #[prost(message, optional, tag = "27")]
+    pub statistics_filter: ::core::option::Option<Filter>,
 }
-/// A full-text query on a field declared as text. The score is BM25 (k1 = 1.2, b = 0.75) with statistics over all partitions.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// A full-text query on fields declared as text. The score is BM25 with statistics over all partitions. The stop words and synonyms
+/// of each field apply.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextQuery {
-    /// dotted path
+    /// dotted path; short for one entry in `fields`. Without both: all text fields
     #[prost(string, tag = "1")]
     pub field: ::prost::alloc::string::String,
     /// At most 4,096 bytes. The search uses the first 64 different words; with TEXT_OPERATOR_ALL or phrase, more than 64 are an error.
@@ -2587,9 +2801,45 @@ pub struct TextQuery {
     /// the last word also matches all words that start with it
     #[prost(bool, tag = "5")]
     pub prefix_last: bool,
-    /// words also match words within this edit distance: 0 to 2; not with phrase
+    /// Words also match words within this edit distance: 0 to 2; not with phrase. An edit inserts, deletes or replaces a character,
+    /// or swaps two adjacent ones.
     #[prost(uint32, tag = "6")]
     pub fuzzy_edits: u32,
+    /// instead of field: at most 32 fields
+    #[prost(message, repeated, tag = "7")]
+    pub fields: ::prost::alloc::vec::Vec<SearchedField>,
+    #[prost(enumeration = "FieldCombination", tag = "8")]
+    pub combination: i32,
+    /// Instead of fuzzy_edits: 1 edit in words of 4 to 7 characters, 2 in longer ones, and none in words with digits.
+    #[prost(bool, tag = "9")]
+    pub fuzzy_auto: bool,
+    /// The query is the input of a search box: "a phrase", +required, -excluded, field:word, prefix\*. No input is an error; the
+    /// search ignores parts above a limit, with a warning. Not with phrase.
+    #[prost(bool, tag = "10")]
+    pub syntax: bool,
+    /// Share of the optional words that a hit contains at least: 0 to 1. The number of words is rounded down, but not to 0. Not with
+    /// TEXT_OPERATOR_ALL or phrase.
+    #[prost(float, optional, tag = "11")]
+    pub min_match: ::core::option::Option<f32>,
+    /// search for stop words like for other words
+    #[prost(bool, tag = "12")]
+    pub keep_stop_words: bool,
+}
+/// A field of a full-text query.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchedField {
+    /// dotted path
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// 0.001 to 1,000; absent: 1
+    #[prost(float, optional, tag = "2")]
+    pub weight: ::core::option::Option<f32>,
+    /// saturation of repeated words in BM25, 0 to 100; absent: the setting of the field
+    #[prost(float, optional, tag = "3")]
+    pub k1: ::core::option::Option<f32>,
+    /// length normalization in BM25, 0 to 1; absent: the setting of the field
+    #[prost(float, optional, tag = "4")]
+    pub b: ::core::option::Option<f32>,
 }
 /// Merges the hits of a vector search and of a full-text search into one list. The filter applies to both searches. Hit.score and
 /// score_threshold refer to the merged score.
@@ -2597,7 +2847,7 @@ pub struct TextQuery {
 pub struct Fusion {
     #[prost(enumeration = "FusionKind", tag = "1")]
     pub kind: i32,
-    /// only with FUSION_KIND_WEIGHTED: 0 to 1,000,000; absent: 1
+    /// not with FUSION_KIND_RRF: 0 to 1,000,000; absent: 1
     #[prost(float, optional, tag = "2")]
     pub vector_weight: ::core::option::Option<f32>,
     /// as vector_weight; at least one of the two is above 0
@@ -2609,9 +2859,9 @@ pub struct Fusion {
     pub candidates: u32,
 }
 /// How to return passages that contain the words found. The server does not escape the text.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Highlight {
-    /// passages per hit, at most: 1 to 100; 0: 1
+    /// passages per hit and field, at most: 1 to 100; 0: 1
     #[prost(uint32, tag = "1")]
     pub fragments: u32,
     /// characters per passage, at most: 1 to 10,000; 0: 150
@@ -2667,6 +2917,9 @@ pub struct Hit {
     /// with highlight: the passages, best first
     #[prost(string, repeated, tag = "3")]
     pub highlights: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the field of each passage
+    #[prost(string, repeated, tag = "4")]
+    pub highlight_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The hits with the same value of the field group_by. A record with several values belongs to several groups.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2706,8 +2959,8 @@ pub struct SearchResponse {
     /// with with_total: the number of all matches
     #[prost(uint64, optional, tag = "8")]
     pub total: ::core::option::Option<u64>,
-    /// The total and the aggregations may lack matches, because a stage with a score threshold, a sparse vector, or words with a prefix
-    /// or edits has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
+    /// The total and the aggregations may lack matches, because a stage with a score threshold, a sparse vector, or a text that no
+    /// filter can express has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
     #[prost(bool, tag = "9")]
     pub matches_truncated: bool,
     /// with explain: each stage, followed by its inputs
@@ -2733,13 +2986,13 @@ pub struct StagePlan {
 /// Statistics of a full-text query over all partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextPlan {
-    /// records with at least one word in the field
+    /// records with at least one word in the field; the maximum of several fields
     #[prost(uint64, tag = "1")]
     pub records: u64,
-    /// mean number of words in the field of these records
+    /// mean number of words in the field of these records; the sum of several fields
     #[prost(double, tag = "2")]
     pub mean_length: f64,
-    /// one for each word of the query
+    /// one for each word or phrase of the query, without stop words
     #[prost(message, repeated, tag = "3")]
     pub words: ::prost::alloc::vec::Vec<TextWord>,
     /// a word matches more words than the search used; it used the most frequent ones
@@ -2753,7 +3006,7 @@ pub struct TextWord {
     /// number of words that it matches, including itself: see prefix_last and fuzzy_edits
     #[prost(uint32, tag = "2")]
     pub matching_words: u32,
-    /// records that contain at least one of them
+    /// records that contain the word, or the most frequent one with its prefix
     #[prost(uint64, tag = "3")]
     pub records: u64,
     /// inverse document frequency
@@ -2880,6 +3133,9 @@ pub struct QueryStage {
     /// return only hits with at least this score
     #[prost(float, optional, tag = "10")]
     pub score_threshold: ::core::option::Option<f32>,
+    /// as in SearchRequest, for a source or a rescore; does not apply to the inputs
+    #[prost(message, optional, tag = "11")]
+    pub statistics_filter: ::core::option::Option<Filter>,
     #[prost(oneof = "query_stage::Kind", tags = "1, 2, 3, 4, 5")]
     pub kind: ::core::option::Option<query_stage::Kind>,
 }
@@ -3162,10 +3418,43 @@ impl AggregationScope {
         }
     }
 }
+/// How a full-text query combines several fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FieldCombination {
+    /// bm25f
+    Unspecified = 0,
+    /// the fields count as one text; a weight multiplies the occurrences in its field
+    Bm25f = 1,
+    /// the query runs in each field alone, and the best score times its weight counts
+    BestField = 2,
+}
+impl FieldCombination {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FIELD_COMBINATION_UNSPECIFIED",
+            Self::Bm25f => "FIELD_COMBINATION_BM25F",
+            Self::BestField => "FIELD_COMBINATION_BEST_FIELD",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FIELD_COMBINATION_UNSPECIFIED" => Some(Self::Unspecified),
+            "FIELD_COMBINATION_BM25F" => Some(Self::Bm25f),
+            "FIELD_COMBINATION_BEST_FIELD" => Some(Self::BestField),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum FusionKind {
-    /// rrf
+    /// weighted
     Unspecified = 0,
     /// reciprocal rank fusion: each search contributes 1 / (60 + rank)
     Rrf = 1,

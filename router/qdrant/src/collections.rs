@@ -16,6 +16,7 @@ use crate::call::RestCall;
 use crate::failure::Failure;
 use crate::names::{shown_collection, shown_vector, stored_vector};
 use crate::target::collection_name;
+use crate::text_options::shown_options;
 
 /// The description of a new collection.
 #[derive(Debug, Default, Deserialize)]
@@ -362,7 +363,7 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
         .fields
         .iter()
         // The index of a field covers all records.
-        .map(|(path, kind)| (path, json!({"data_type": index_type(*kind), "points": status.records})))
+        .map(|(path, kind)| (path, shown_index(kind, status.records)))
         .collect();
     let state = match status.coverage.as_ref() {
         Some(coverage) if coverage.partitions_answered < coverage.partitions_total => "red",
@@ -444,9 +445,14 @@ fn sparse_configs(sparse: &[(&String, &VectorSpec)], idf_vectors: &BTreeSet<Stri
     configs.into()
 }
 
-/// Returns the type of a payload index in Qdrant.
-fn index_type(kind: FieldType) -> &'static str {
-    if kind.is_text() { "text" } else { kind.name() }
+/// Describes the payload index of a field.
+fn shown_index(kind: &FieldType, points: u64) -> Value {
+    let FieldType::Text(analyzer) = kind else { return json!({"data_type": kind.name(), "points": points}) };
+    let mut shown = json!({"data_type": "text", "points": points});
+    if let Some(rules) = analyzer.qdrant() {
+        shown["params"] = shown_options(rules);
+    }
+    shown
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ mod request;
 mod response;
 mod results;
 mod selection;
+mod text_index;
 mod values;
 mod writes;
 

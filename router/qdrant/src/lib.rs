@@ -22,6 +22,9 @@
 //! body, answer, backend                   reading and writing JSON, calls of Flotilla's services
 //! body_value, messages                    bodies of gRPC calls, the generated messages
 //! vectors, payload, ids                   values in JSON
+//! bm25_model                              sparse vectors from texts
+//! text_options                            options of that model and of text indexes
+//! text_or_object                          members with a short form
 //! metered, list_memory                    memory of parsed values, and of conditions and queries
 //! failure, names                          errors, names of collections and vectors
 //! ```
@@ -35,6 +38,7 @@
 mod aliases;
 mod answer;
 mod backend;
+mod bm25_model;
 mod body;
 mod body_value;
 mod call;
@@ -60,6 +64,8 @@ mod query;
 mod scroll;
 mod selection;
 mod target;
+mod text_options;
+mod text_or_object;
 mod vectors;
 mod write;
 

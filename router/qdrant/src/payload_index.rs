@@ -3,15 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::fulltext::QdrantRules;
 use flotilla_model::schema::FieldType;
 use flotilla_proto::convert::fields_to_wire;
 use flotilla_proto::v1;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::answer::Answer;
 use crate::call::RestCall;
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
+use crate::text_options::TextOptions;
+use crate::text_or_object::TextOrObject;
 
 /// A new index.
 #[derive(Debug, Deserialize)]
@@ -22,15 +26,18 @@ struct NewIndex {
 
 /// The type of an index, alone or with parameters.
 #[derive(Debug, Deserialize)]
-#[serde(untagged)]
-enum IndexSchema {
-    Type(IndexType),
-    Parameters {
-        r#type: IndexType,
-        stemmer: Option<Stemmer>,
-        tokenizer: Option<String>,
-        lowercase: Option<bool>,
-    },
+#[serde(transparent)]
+struct IndexSchema(TextOrObject<IndexParameters>);
+
+/// Only text indexes use the members after the type.
+#[derive(Debug, Deserialize)]
+struct IndexParameters {
+    r#type: IndexType,
+    #[serde(flatten)]
+    options: TextOptions,
+    phrase_matching: Option<bool>,
+    scoring: Option<Value>,
+    nested: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -46,11 +53,6 @@ enum IndexType {
     Uuid,
 }
 
-#[derive(Debug, Deserialize)]
-struct Stemmer {
-    language: Option<String>,
-}
-
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let NewIndex { field_name, field_schema } = call.json().await?;
@@ -58,15 +60,18 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
         .ok_or_else(|| Failure::bad_input("Can't auto-detect field type, please specify `field_schema`"))?;
     let (path, _) = field_name.with_elements(None);
     let kind = schema.field_type()?;
-    let declared = collection.fields.get(&path).copied();
-    if declared != Some(kind) {
+    let declared = collection.fields.get(&path);
+    // Applications repeat this request at each start. Without options, it must not replace the rules of a plain text field.
+    let keeps_rules = kind == FieldType::text(QdrantRules::default())
+        && declared.is_some_and(|declared| declared.is_same_type(&FieldType::TEXT));
+    if declared != Some(&kind) && !keeps_rules {
         let drop_fields = declared.map(|_| path.clone()).into_iter().collect();
-        let (add_fields, languages) = fields_to_wire(&BTreeMap::from([(path, kind)]));
+        let fields = fields_to_wire(&BTreeMap::from([(path, kind)]));
         let name = collection.name;
         let request = v1::UpdateCollectionRequest {
             name,
-            add_fields,
-            languages,
+            add_fields: fields.types,
+            analyzers: fields.analyzers,
             lenient: true,
             drop_fields,
             ..Default::default()
@@ -93,19 +98,11 @@ pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
 
 impl IndexSchema {
     fn field_type(self) -> Result<FieldType, Failure> {
-        let (kind, language) = match self {
-            IndexSchema::Type(kind) => (kind, None),
-            IndexSchema::Parameters { tokenizer: Some(tokenizer), .. } if tokenizer == "prefix" => {
-                return Err(Failure::unsupported("The tokenizer `prefix` is"));
-            }
-            IndexSchema::Parameters { lowercase: Some(false), .. } => {
-                return Err(Failure::unsupported("Case-sensitive text indexes (`lowercase: false`) are"));
-            }
-            IndexSchema::Parameters { r#type, stemmer, .. } => {
-                (r#type, stemmer.and_then(|stemmer| stemmer.language))
-            }
+        let parameters = match self.0 {
+            TextOrObject::Text(name) => IndexParameters::deserialize(json!({"type": name}))?,
+            TextOrObject::Object(parameters) => parameters,
         };
-        Ok(match kind {
+        Ok(match parameters.r#type {
             IndexType::Keyword => FieldType::Keyword,
             IndexType::Integer => FieldType::Integer,
             IndexType::Float => FieldType::Float,
@@ -113,44 +110,74 @@ impl IndexSchema {
             IndexType::Geo => FieldType::Geo,
             IndexType::Datetime => FieldType::Datetime,
             IndexType::Uuid => FieldType::Uuid,
-            IndexType::Text => {
-                let with_stemmer =
-                    language.and_then(|language| FieldType::from_name(&format!("text:{language}")));
-                with_stemmer.unwrap_or(FieldType::Text)
-            }
+            IndexType::Text => FieldType::text(parameters.text_rules()?),
         })
+    }
+}
+
+impl IndexParameters {
+    fn text_rules(self) -> Result<QdrantRules, Failure> {
+        if self.nested.is_some() {
+            return Err(Failure::unsupported("A text index with `nested` is"));
+        }
+        let has_scoring = match self.scoring {
+            None => false,
+            Some(Value::Bool(has_scoring)) => has_scoring,
+            Some(scoring) if scoring["type"] == "bm25" => true,
+            Some(_) => return Err(Failure::invalid("scoring", "must be a boolean, or have the type `bm25`")),
+        };
+        let rules = self.options.into_rules(None);
+        let rules = rules.map_err(|violation| Failure::invalid(&violation.field, violation.description))?;
+        Ok(QdrantRules { has_scoring, has_phrase_matching: self.phrase_matching == Some(true), ..rules })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use flotilla_model::fulltext::Language;
-    use serde_json::json;
-
     use super::*;
+    use crate::text_options::shown_options;
+
+    fn field_type(schema: &Value) -> Result<FieldType, Failure> {
+        IndexSchema::deserialize(schema)?.field_type()
+    }
 
     #[test]
     fn indexes_have_the_type_of_a_field() {
         for (schema, expected) in [
             (json!("keyword"), FieldType::Keyword),
             (json!({"type": "integer", "lookup": true, "range": false}), FieldType::Integer),
-            (json!({"type": "text", "tokenizer": "word", "lowercase": true}), FieldType::Text),
+            (json!("text"), FieldType::text(QdrantRules::default())),
             (
-                json!({"type": "text", "stemmer": {"type": "snowball", "language": "english"}}),
-                FieldType::TextIn(Language::English),
+                json!({"type": "text", "scoring": false, "lowercase": true}),
+                FieldType::text(QdrantRules::default()),
             ),
         ] {
-            let schema: IndexSchema = serde_json::from_value(schema).unwrap();
-            assert_eq!(schema.field_type(), Ok(expected));
+            assert_eq!(field_type(&schema), Ok(expected));
         }
-        for schema in
-            [json!({"type": "text", "tokenizer": "prefix"}), json!({"type": "text", "lowercase": false})]
-        {
-            assert_eq!(
-                serde_json::from_value::<IndexSchema>(schema).unwrap().field_type().unwrap_err().code,
-                501
-            );
+    }
+
+    #[test]
+    fn text_options_are_reported_as_given() {
+        let schema = json!({
+            "type": "text", "tokenizer": "prefix", "lowercase": false, "ascii_folding": true, "phrase_matching": true,
+            "stopwords": {"languages": ["french"], "custom": ["Inc"]}, "min_token_len": 2, "max_token_len": 9,
+            "stemmer": {"type": "snowball", "language": "tamil"}, "scoring": {"type": "bm25"},
+        });
+        assert_eq!(shown_options(field_type(&schema).unwrap().analyzer().qdrant().unwrap()), schema);
+    }
+
+    #[test]
+    fn invalid_indexes_are_rejected_with_the_reason() {
+        for (schema, code, reason) in [
+            (json!("number"), 400, "number"),
+            (json!({"type": "text", "tokenizer": "ngram"}), 400, "ngram"),
+            (json!({"type": "text", "stopwords": "latin"}), 422, "latin"),
+            (json!({"type": "text", "min_token_len": 3, "max_token_len": 2}), 422, "min_token_len"),
+            (json!({"type": "text", "scoring": {"type": "tfidf"}}), 422, "scoring"),
+            (json!({"type": "text", "nested": "offers"}), 501, "nested"),
+        ] {
+            let failure = field_type(&schema).unwrap_err();
+            assert!(failure.code == code && failure.text.contains(reason), "{failure:?}");
         }
-        assert!(serde_json::from_value::<IndexSchema>(json!("number")).is_err());
     }
 }

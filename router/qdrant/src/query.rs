@@ -10,6 +10,7 @@ mod plan;
 mod reader;
 mod request;
 mod stage;
+mod text;
 mod translate;
 
 use bytes::Bytes;

@@ -219,7 +219,7 @@ impl OrderField {
     /// Returns the first value of the record in this order, from the start on.
     fn value_of(&self, record: &Record) -> Result<Option<OrderValue>, Failure> {
         let path: Vec<String> = self.path.split('.').map(str::to_owned).collect();
-        let kind = self.has_datetimes.then_some(FieldType::Datetime);
+        let kind = self.has_datetimes.then_some(&FieldType::Datetime);
         let start = self.start.as_ref().and_then(|start| Scalar::of(start, kind));
         let mut first: Option<Scalar> = None;
         let lacks_index = visit_values(&record.payload, &path, &mut |value| match Scalar::of(value, kind) {

@@ -14,6 +14,7 @@ use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
 use crate::failure::INVALID_BODY;
 use crate::names::shown_vector;
 
@@ -131,29 +132,32 @@ impl<'de> Deserialize<'de> for FirstElement {
     }
 }
 
-/// A sparse vector, or data from which the server would have to compute a vector.
+/// A sparse vector, or data from which a model computes a vector.
 #[derive(Deserialize)]
 struct SparseJson {
     indices: Option<Vec<u32>>,
     values: Option<Vec<f32>>,
-    text: Option<IgnoredAny>,
+    text: Option<String>,
+    model: Option<String>,
+    options: Option<Bm25Model>,
     image: Option<IgnoredAny>,
     object: Option<IgnoredAny>,
 }
 
-/// Reads a sparse vector. Its indices can have any order.
-pub(crate) fn read_object<'de, A: MapAccess<'de>>(map: A) -> Result<Vector, A::Error> {
-    let SparseJson { indices, values, text, image, object } =
-        SparseJson::deserialize(MapAccessDeserializer::new(map))?;
-    let (Some(indices), Some(values)) = (indices, values) else {
-        let needs_model = text.is_some() || image.is_some() || object.is_some();
-        return Err(A::Error::custom(if needs_model {
-            "the server does not compute embeddings: send vectors instead of texts and images"
-        } else {
-            "a sparse vector has the members `indices` and `values`"
-        }));
+/// Reads or computes a sparse vector. Its indices can have any order.
+fn read_object<'de, A: MapAccess<'de>>(map: A) -> Result<Vector, A::Error> {
+    let vector = match SparseJson::deserialize(MapAccessDeserializer::new(map))? {
+        SparseJson { indices: Some(indices), values: Some(values), .. } => sparse_vector(indices, values),
+        SparseJson { text: Some(text), model: Some(model), options, .. } if is_bm25(&model) => {
+            options.unwrap_or_default().embed(&text, TextRole::Point)
+        }
+        SparseJson { text: None, image: None, object: None, .. } => {
+            Err("a sparse vector has the members `indices` and `values`".to_owned())
+        }
+        _ => Err("the server does not compute embeddings, except for the model `Qdrant/bm25`: send vectors"
+            .to_owned()),
     };
-    sparse_vector(indices, values).map_err(A::Error::custom)
+    vector.map_err(A::Error::custom)
 }
 
 /// Creates a sparse vector.

@@ -1,12 +1,13 @@
 //! Operations on collections. The router checks the request, the meta group applies it, and the router waits for the new
 //! placement map before it responds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::Violation;
+use flotilla_model::fulltext::Tokenizer;
 use flotilla_model::ids::Epoch;
-use flotilla_model::limits::EF_MAX;
-use flotilla_model::schema::{check_name, check_path};
+use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX};
+use flotilla_model::schema::{FieldType, TextField, TextSettings, check_max, check_name, check_path};
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, spec_from_wire,
@@ -33,12 +34,33 @@ pub(crate) async fn create(
         // Only the name of a tenant's collection contains the tenant as a prefix.
         check_name("spec.name", &spec.name).map_err(invalid)?;
     }
-    spec_from_wire(spec).map_err(invalid)?.check().map_err(invalid)?;
+    let spec = spec_from_wire(spec).map_err(invalid)?;
+    spec.check().map_err(invalid)?;
     let request = shard::CreateRequest { spec: request.spec, tenancy };
     let response: v1::CreateCollectionResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
+    check_text_options_applied(&spec.fields, spec.text_settings, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
+}
+
+/// Reports requested text options that the resulting collection lacks: a leader of an older version skips unknown message fields.
+fn check_text_options_applied(
+    fields: &BTreeMap<String, FieldType>,
+    settings: BTreeMap<String, TextSettings>,
+    result: Option<&v1::Collection>,
+) -> Result<(), Status> {
+    let has_options = fields.values().any(|kind| !kind.with_legacy_rules(true).analyzer().is_legacy())
+        || settings
+            .into_values()
+            .any(|given| TextSettings::default().changed(given) != TextSettings::default());
+    let spec = result.and_then(|collection| collection.spec.as_ref());
+    if has_options && spec.is_some_and(|spec| spec.analyzers.is_empty() && spec.text_settings.is_empty()) {
+        return Err(Status::failed_precondition(
+            "a node of an older version applied the request without its text options: upgrade all nodes, then set them again",
+        ));
+    }
+    Ok(())
 }
 
 fn epoch(collection: Option<&v1::Collection>) -> Epoch {
@@ -61,7 +83,7 @@ pub(crate) async fn update(
     deadline: Deadline,
 ) -> Result<v1::UpdateCollectionResponse, Status> {
     request.add_fields.keys().try_for_each(|path| check_path("add_fields", path)).map_err(invalid)?;
-    collection_change_from_wire(request.clone()).map_err(invalid)?;
+    let change = collection_change_from_wire(request.clone()).map_err(invalid)?;
     if let Some(collection) = router.placement.wait_for_map(deadline).await?.aliases.get(&request.name) {
         request.name.clone_from(collection);
     }
@@ -72,8 +94,53 @@ pub(crate) async fn update(
     }
     let response: v1::UpdateCollectionResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
+    check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
+}
+
+/// Returns the tokens of a text, for a field or for a text type.
+pub(crate) async fn analyze(
+    router: &Router,
+    request: v1::AnalyzeRequest,
+    deadline: Deadline,
+) -> Result<v1::AnalyzeResponse, Status> {
+    check_max("text", "bytes", ANALYZED_BYTES_MAX, request.text.len()).map_err(invalid)?;
+    let field = if request.collection.is_empty() && request.field.is_empty() {
+        field_of_type(&request.field_type)
+    } else if !request.field_type.is_empty() {
+        Err(Violation::new("field_type", "cannot be combined with collection and field"))
+    } else if request.collection.is_empty() || request.field.is_empty() {
+        Err(Violation::new("field", "set both collection and field, or neither"))
+    } else {
+        let placement = router.placement.sequence(&request.collection, deadline).next().await?;
+        placement.spec.text_field(&request.field).map_err(|error| error.with_prefix("field"))
+    };
+    let TextField { analyzer, stop_words, .. } = field.map_err(invalid)?;
+    let mut tokens = Vec::new();
+    Tokenizer::new(&analyzer).for_each(&request.text, |token| {
+        tokens.push(v1::TextToken {
+            text: request.text.get(token.range.clone()).unwrap_or_default().to_owned(),
+            start: token.range.start as u32,
+            end: token.range.end as u32,
+            position: token.position,
+            form: token.form.to_owned(),
+            term: analyzer.term_of_form(token.form),
+            stop_word: stop_words.contains(token.form),
+        });
+    });
+    Ok(v1::AnalyzeResponse { tokens, field_type: analyzer.to_string() })
+}
+
+/// Returns the rules of a new field of the type with this name.
+fn field_of_type(name: &str) -> Result<TextField, Violation> {
+    match FieldType::from_name(if name.is_empty() { "text" } else { name }) {
+        Some(FieldType::Text(analyzer)) => TextSettings::default().resolve(&analyzer),
+        _ => Err(Violation::new(
+            "field_type",
+            format!("must be text[:LANGUAGE][/code][/ignore_accents], got `{name}`"),
+        )),
+    }
 }
 
 /// Changes aliases. The caller needs the right for each name in the request, and the audit log lists them.

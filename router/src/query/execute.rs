@@ -30,14 +30,13 @@ mod views;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flotilla_model::fulltext::{MatchMode, TextQuery};
-use flotilla_model::limits::{MESSAGE_BYTES_MAX, TEXT_WORDS_MAX};
-use flotilla_model::query::{Candidate, Page, Text};
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::query::{Candidate, Page};
 use flotilla_model::record::Key;
 use flotilla_model::schema::check_max;
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::decode_record;
-use flotilla_proto::{passed, shard};
+use flotilla_proto::passed;
 use prost::Message as _;
 use tonic::Status;
 
@@ -95,7 +94,7 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
 }
 
 fn to_hit(hit: &Candidate, record: Bytes) -> passed::Hit {
-    passed::Hit { record, score: hit.score as f32, highlights: Vec::new() }
+    passed::Hit { record, score: hit.score as f32, ..Default::default() }
 }
 
 /// Returns the hits of all groups, each once.
@@ -130,23 +129,11 @@ fn with_records(
 /// Adds the highlights to the hits, and reduces their whole payloads to the requested parts.
 async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruption> {
     let Some(options) = execution.output.highlight.clone() else { return Ok(()) };
-    // Texts of the same field share a highlighter, so that one passage marks the words of all. Phrases need their own.
-    let mut searches: Vec<(&TextQuery, shard::TextScoring)> = Vec::new();
-    for Text { query, .. } in &execution.query.highlighted {
-        let scoring = execution.word_weights(query).await?;
-        let shared = searches.iter_mut().find(|(other, other_scoring)| {
-            let has_phrase = [query.match_mode, other.match_mode].contains(&MatchMode::Phrase);
-            other.field == query.field
-                && !has_phrase
-                && other_scoring.clauses.len() + scoring.clauses.len() <= TEXT_WORDS_MAX
-        });
-        match shared {
-            Some((_, shared)) => shared.clauses.extend(scoring.clauses),
-            None => searches.push((query, scoring)),
-        }
+    let mut queries = Vec::new();
+    for text in &execution.query.highlighted {
+        queries.push(execution.expanded_words(text).await?);
     }
-    let highlighters: Vec<_> =
-        searches.iter().map(|(query, scoring)| Highlighter::new(&options, query, scoring)).collect();
+    let highlighter = Highlighter::new(&options, &queries);
     let passed::SearchResponse { hits, groups, .. } = &mut execution.response;
     let mut all_hits: Vec<&mut passed::Hit> = hits.iter_mut().collect();
     all_hits.extend(groups.iter_mut().flat_map(|group| &mut group.hits));
@@ -155,9 +142,9 @@ async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruptio
     for hit in all_hits {
         slice.yield_if_over().await;
         let mut record = decode_record("records", &hit.record).map_err(invalid_response)?;
-        let passages = highlighters.iter().flat_map(|highlighter| highlighter.passages(&record.payload));
-        hit.highlights = passages.take(options.fragments).collect();
-        let bytes: usize = hit.highlights.iter().map(|passage| size_of::<String>() + passage.len()).sum();
+        (hit.highlight_fields, hit.highlights) = highlighter.passages(&record.payload).unzip();
+        let texts = hit.highlights.iter().chain(&hit.highlight_fields);
+        let bytes: usize = texts.map(|text| size_of::<String>() + text.len()).sum();
         total_bytes += bytes;
         check_max("highlight", "bytes of passages", MESSAGE_BYTES_MAX, total_bytes)?;
         // The response contains a copy.

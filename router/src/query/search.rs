@@ -66,7 +66,8 @@ impl QueryMessage for v1::SearchRequest {
     }
 
     fn searched_fields(&self) -> RequestFields<'_> {
-        RequestFields::of_filter(self.filter.as_ref()).and([&self.group_by])
+        let fields = RequestFields::of_filter(self.filter.as_ref()).and([&self.group_by]);
+        self.statistics_filter.iter().fold(fields, RequestFields::and_filter)
     }
 }
 
@@ -107,11 +108,19 @@ pub(crate) async fn run(
     let output = request.output();
     let mut placements = router.placement.sequence(request.collection(), deadline);
     let mut failed_attempts = 0;
+    let mut has_older_node = false;
     while failed_attempts < ATTEMPTS_MAX {
         let placement = placements.next().await?;
         let query = request.to_query(&placement.spec).map_err(invalid)?;
         let context = ReadContext { router, placement: &placement, options: &options, deadline };
-        let attempt = Attempt { context, query: &query, output, shared, is_first: failed_attempts == 0 };
+        let attempt = Attempt {
+            context,
+            query: &query,
+            output,
+            shared,
+            is_first: failed_attempts == 0,
+            has_older_node,
+        };
         match execute(attempt).await {
             Ok(mut response) => {
                 let fields =
@@ -121,6 +130,15 @@ pub(crate) async fn run(
             }
             Err(Interruption::ViewLost) => {
                 failed_attempts += 1;
+                placements.restart();
+            }
+            Err(Interruption::OlderNode) if has_older_node => {
+                let reason =
+                    "a shard node runs an older version without these text options: complete the upgrade";
+                return Err(ApiError::Unavailable(reason.to_owned()).into());
+            }
+            Err(Interruption::OlderNode) => {
+                has_older_node = true;
                 placements.restart();
             }
             Err(Interruption::StalePlacement) => {}

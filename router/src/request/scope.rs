@@ -99,7 +99,7 @@ macro_rules! impl_scoped_response {
 
 impl_scoped_response!(
     CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
-    CompactCollectionResponse,
+    AnalyzeResponse, CompactCollectionResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
     StatusResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
@@ -229,7 +229,15 @@ impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequ
 
 impl_scoped_request!(
     in v1:
-    SearchRequest.collection.filter {
+    SearchRequest.collection {
+        fn filter(&self) -> Option<&v1::Filter> {
+            self.filter.as_ref()
+        }
+
+        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
+            self.filter.iter_mut().chain(&mut self.statistics_filter).for_each(visit);
+        }
+
         fn explain_mut(&mut self) -> Option<&mut bool> {
             Some(&mut self.explain)
         }
@@ -283,7 +291,7 @@ impl_scoped_request!(
 
 fn visit_stage_filters(stage: &mut v1::QueryStage, visit: &mut dyn FnMut(&mut v1::Filter)) {
     use v1::query_stage::Kind;
-    stage.filter.iter_mut().for_each(&mut *visit);
+    stage.filter.iter_mut().chain(&mut stage.statistics_filter).for_each(&mut *visit);
     match &mut stage.kind {
         Some(Kind::Rescore(rescore)) => rescore.filter.iter_mut().for_each(&mut *visit),
         Some(Kind::Formula(formula)) => formula.conditions.values_mut().for_each(&mut *visit),
@@ -311,6 +319,20 @@ impl ScopedRequest for v1::CompactCollectionRequest {
 
     fn collection_name_mut(&mut self) -> Option<&mut String> {
         Some(&mut self.name)
+    }
+}
+
+impl ScopedRequest for v1::AnalyzeRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        if self.collection.is_empty() {
+            RequestTarget::Visible
+        } else {
+            RequestTarget::Collection(&self.collection)
+        }
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.collection).filter(|name| !name.is_empty())
     }
 }
 

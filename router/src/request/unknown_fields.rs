@@ -51,7 +51,7 @@ impl<'a> RequestFields<'a> {
         filter.into_iter().fold(RequestFields::default(), RequestFields::and_filter)
     }
 
-    fn and_filter(mut self, filter: &'a v1::Filter) -> RequestFields<'a> {
+    pub(crate) fn and_filter(mut self, filter: &'a v1::Filter) -> RequestFields<'a> {
         self.filters.push(filter);
         self.add_filter(filter, false);
         self
@@ -65,7 +65,12 @@ impl<'a> RequestFields<'a> {
             Some(Kind::Rescore(rescore)) => (rescore.by.as_ref(), rescore.filter.as_ref()),
             _ => (None, None),
         };
-        self = stage.filter.iter().chain(late_filter).fold(self, RequestFields::and_filter);
+        self = stage
+            .filter
+            .iter()
+            .chain(late_filter)
+            .chain(&stage.statistics_filter)
+            .fold(self, RequestFields::and_filter);
         if let Some(Kind::Formula(formula)) = &stage.kind {
             self = formula.conditions.values().fold(self, RequestFields::and_filter);
         }

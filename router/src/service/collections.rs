@@ -80,6 +80,16 @@ impl Collections for PublicApi {
         response.await
     }
 
+    async fn analyze(
+        &self,
+        request: Request<v1::AnalyzeRequest>,
+    ) -> Result<Response<v1::AnalyzeResponse>, Status> {
+        let response = self.0.run(Operation::read("analyze"), request, |message, deadline| {
+            collections::analyze(&self.0, message, deadline)
+        });
+        response.await
+    }
+
     async fn delete(
         &self,
         request: Request<v1::DeleteCollectionRequest>,

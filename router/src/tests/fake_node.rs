@@ -409,11 +409,12 @@ impl Shard for FakeNode {
     ) -> Result<Response<shard::SearchResponse>, Status> {
         let view = r.get_ref().view;
         let (placement, partition) = self.receive("search", &r, r.get_ref().target.as_ref(), view).await?;
-        let shard::SearchRequest { search, without, groups: wanted_groups, scoring, .. } = r.into_inner();
+        let terms = hits::term_query(self, &placement, partition, r.get_ref())?;
+        let shard::SearchRequest { search, without, groups: wanted_groups, .. } = r.into_inner();
         let search = search.unwrap();
         assert_eq!(search.recommend, None);
         let (records, log_index) = self.matching(&placement, partition, search.filter.clone())?;
-        let mut hits = hits::hits(&placement.spec, &search, scoring, &records);
+        let mut hits = hits::hits(&placement.spec, &search, terms, &records);
         hits.retain(|hit| !without.contains(&key_to_wire(&hit.1)));
         let limit = search.limit.unwrap() as usize;
         let hits = hits.into_iter().map(|(distance, key, version)| {
@@ -443,8 +444,8 @@ impl Shard for FakeNode {
         let view = r.get_ref().view;
         let (placement, partition) =
             self.receive("text_stats", &r, r.get_ref().target.as_ref(), view).await?;
-        let (records, log_index) = self.matching(&placement, partition, None)?;
-        Ok(Response::new(hits::text_stats(r.into_inner(), &records, log_index)))
+        let (records, log_index) = self.matching(&placement, partition, r.get_ref().filter.clone())?;
+        Ok(Response::new(hits::text_stats(&placement.spec, r.into_inner(), &records, log_index)))
     }
 
     async fn get(&self, r: Request<shard::GetRequest>) -> Result<Response<shard::GetResponse>, Status> {

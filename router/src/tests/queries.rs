@@ -8,7 +8,7 @@ use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
 use tonic::Code;
 
-use super::text_search::{new_harness, search_text, text_query};
+use super::text_search::{new_harness, rrf, search_text, text_query};
 use super::*;
 use crate::tests::fake_node::Fault;
 
@@ -131,7 +131,7 @@ async fn each_stage_returns_its_hits_with_any_number_of_partitions() {
 async fn hybrid_search_is_the_short_form_of_a_fusion() {
     let mut harness = new_harness(3, 300).await;
     for offset in [0, 95, 250] {
-        let fusion = Some(v1::Fusion::default());
+        let fusion = Some(rrf());
         let search =
             v1::SearchRequest { text: Some(text_query("disk host")), fusion, offset, ..nearest(60.2, 10) };
         let expected = harness.search.search(search).await.unwrap().into_inner().hits;

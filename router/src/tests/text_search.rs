@@ -27,7 +27,7 @@ pub(super) async fn new_harness(partitions: u32, count: u64) -> TestRouter {
     let mut harness = TestRouter::new().await;
     let mut spec = spec("vms");
     spec.partitions = partitions;
-    spec.fields.insert("subject".into(), FieldType::Text);
+    spec.fields.insert("subject".into(), FieldType::TEXT);
     harness
         .collections
         .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec)) })
@@ -53,7 +53,7 @@ fn keys_and_scores(response: &v1::SearchResponse) -> Vec<(u64, u32)> {
     response.hits.iter().map(|hit| (number(hit.record.as_ref().unwrap()), hit.score.to_bits())).collect()
 }
 
-fn keys(response: &v1::SearchResponse) -> Vec<u64> {
+pub(super) fn keys(response: &v1::SearchResponse) -> Vec<u64> {
     keys_and_scores(response).into_iter().map(|(key, _)| key).collect()
 }
 
@@ -106,9 +106,9 @@ async fn explain_lists_expansions_and_weights() {
     assert_eq!((plan.records, plan.truncated), (70, false));
     let words: Vec<(&str, u32, u64)> =
         plan.words.iter().map(|word| (word.word.as_str(), word.matching_words, word.records)).collect();
-    // The expansions of `dis`: dis, disc, disk, diskette.
-    assert_eq!(words, [("full", 1, 40), ("dis", 4, 50)]);
-    assert_eq!(harness.fake.seen("text_stats").len(), 6, "first the expansions, then the weights");
+    // The expansions of `dis`: dis, disc, disk, diskette. The most frequent one determines the weight.
+    assert_eq!(words, [("full", 1, 40), ("dis", 4, 30)]);
+    assert_eq!(harness.fake.seen("text_stats").len(), 3, "the expansions come with their counts");
 }
 
 #[tokio::test]
@@ -118,12 +118,7 @@ async fn hybrid_search_fuses_both_lists() {
     let text = search_text(text_query("disk host"), 100);
     let by_vector = keys(&harness.search.search(vector.clone()).await.unwrap().into_inner());
     let by_text = keys(&harness.search.search(text.clone()).await.unwrap().into_inner());
-    let hybrid = v1::SearchRequest {
-        vector: vector.vector,
-        fusion: Some(v1::Fusion::default()),
-        limit: Some(20),
-        ..text
-    };
+    let hybrid = v1::SearchRequest { vector: vector.vector, fusion: Some(rrf()), limit: Some(20), ..text };
     let response = harness.search.search(hybrid.clone()).await.unwrap().into_inner();
     let share = |list: &[u64], key| {
         list.iter().position(|other| *other == key).map_or(0.0, |position| 1.0 / (61.0 + position as f64))
@@ -143,14 +138,29 @@ async fn hybrid_search_fuses_both_lists() {
     assert_eq!(harness.search.search(few).await.unwrap().into_inner().hits.len(), 30);
 }
 
+pub(super) fn rrf() -> v1::Fusion {
+    v1::Fusion { kind: 1, ..Default::default() }
+}
+
 fn weighted(vector: f32, text: f32) -> v1::Fusion {
     v1::Fusion { kind: 2, vector_weight: Some(vector), text_weight: Some(text), ..Default::default() }
 }
 
 #[tokio::test]
+async fn default_fusion_is_weighted() {
+    let mut harness = new_harness(3, 50).await;
+    let mut rankings = Vec::new();
+    for fusion in [Some(weighted(1.0, 1.0)), Some(v1::Fusion::default()), None] {
+        let search = v1::SearchRequest { text: Some(text_query("disk")), fusion, ..nearest(9.2, 10) };
+        rankings.push(harness.search.search(search).await.unwrap().into_inner().hits);
+    }
+    assert!(rankings.iter().all(|hits| *hits == rankings[0]));
+}
+
+#[tokio::test]
 async fn hybrid_pages_are_parts_of_one_ranking() {
     let mut harness = new_harness(3, 400).await;
-    for fusion in [v1::Fusion::default(), weighted(1.0, 1.0), weighted(1.0, 0.05), weighted(0.0, 1.0)] {
+    for fusion in [rrf(), weighted(1.0, 1.0), weighted(1.0, 0.05), weighted(0.0, 1.0)] {
         let hybrid = v1::SearchRequest {
             vector: nearest(150.2, 1).vector,
             fusion: Some(fusion),
@@ -275,7 +285,6 @@ async fn invalid_text_search_is_rejected() {
             with(v1::TextQuery { fuzzy_edits: 3, ..text_query("a") }),
             "text.fuzzy_edits: must be 0 to 2, got 3",
         ),
-        (both(), "text: cannot be combined with vector or recommend"),
         (
             v1::SearchRequest { fusion: Some(v1::Fusion::default()), ..with(text_query("a")) },
             "fusion: requires text and also vector",

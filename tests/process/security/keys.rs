@@ -33,6 +33,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Cluster/Usage", ALL),
     ("flotilla.v1.Cluster/Verify", ADMIN),
     ("flotilla.v1.Cluster/Watch", ALL),
+    ("flotilla.v1.Collections/Analyze", ALL),
     ("flotilla.v1.Collections/Compact", ADMIN),
     ("flotilla.v1.Collections/Create", ADMIN),
     ("flotilla.v1.Collections/Delete", ADMIN),

@@ -119,7 +119,7 @@ impl Client {
             vector: api::search("", unit_vector(self.id << 32 | self.serial, super::DIMS), 1).vector,
             exact: true,
             filter: Some(filter_by_keys(&keys)),
-            fusion: Some(v1::Fusion::default()),
+            fusion: Some(v1::Fusion { kind: v1::FusionKind::Rrf.into(), ..Default::default() }),
             ..words.clone()
         };
         let search = match self.serial % 3 {

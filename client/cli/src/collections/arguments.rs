@@ -56,25 +56,6 @@ fn parse_option<T: ValueEnum>(kind: &str, word: &str) -> Result<T, String> {
     })
 }
 
-pub(super) fn parse_field(word: &str) -> Result<(String, FieldType), String> {
-    let (_, last) = word.rsplit_once(':').ok_or("expected PATH:TYPE")?;
-    // A type contains at most one colon, but a path may contain several.
-    let parsed = word.rmatch_indices(':').take(2).find_map(|(colon, _)| {
-        let path = word.get(..colon)?;
-        let kind = word.get(colon + 1..)?;
-        Some((path, FieldType::from_name(kind)?))
-    });
-    let (path, kind) = parsed.ok_or_else(|| {
-        let names: Vec<&str> =
-            FieldType::all().map(FieldType::name).filter(|name| !name.contains('/')).collect();
-        format!(
-            "unknown field type `{last}`; use {}; text types accept the option /ignore_accents",
-            names.join(", ")
-        )
-    })?;
-    Ok((field_arg::parse(path)?, kind))
-}
-
 pub(super) fn parse_delimiter(word: &str) -> Result<u8, String> {
     match word.as_bytes() {
         [byte] if byte.is_ascii() && !byte.is_ascii_control() => Ok(*byte),

@@ -126,7 +126,7 @@ fn unusual_spec() -> CollectionSpec {
     let fields = [
         ("n", FieldType::Integer),
         ("at", FieldType::Datetime),
-        ("about", FieldType::TextIn(Language::German)),
+        ("about", FieldType::text(Language::German)),
         ("owner.id", FieldType::Uuid),
         ("place", FieldType::Geo),
         ("key", FieldType::Keyword),

@@ -23,8 +23,8 @@ pub fn fields_table(fields: &BTreeMap<String, FieldType>) -> String {
     if fields.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(&[("field", Align::Left, 60), ("type", Align::Left, 12)]);
-    fields.iter().for_each(|(path, kind)| table.row([path.clone(), kind.name().to_owned()]));
+    let mut table = Table::new(&[("field", Align::Left, 60), ("type", Align::Left, 40)]);
+    fields.iter().for_each(|(path, kind)| table.row([path.clone(), kind.name()]));
     table.render()
 }
 

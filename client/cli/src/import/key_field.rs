@@ -21,14 +21,18 @@ pub struct KeyField {
 impl KeyField {
     /// Returns `None` if the collection does not declare the field.
     pub fn new(spec: &CollectionSpec, name: &str) -> Option<KeyField> {
-        Some(KeyField { name: name.to_owned(), kind: *spec.fields.get(name)?, has_printed_note: false })
+        Some(KeyField {
+            name: name.to_owned(),
+            kind: spec.fields.get(name)?.clone(),
+            has_printed_note: false,
+        })
     }
 
     /// Converts the value of the field to the declared type. An integer field cannot contain a text key, so such a record loses the
     /// field. Prints a note for the first one.
     pub fn convert(&mut self, record: &mut Record) {
         let Some(value) = record.payload.get_mut(&self.name) else { return };
-        match (self.kind, &*value, &record.key) {
+        match (&self.kind, &*value, &record.key) {
             (FieldType::Keyword, Value::Int(_) | Value::Unsigned(_) | Value::Float(_), key) => {
                 *value = Value::Text(key.to_string());
             }

@@ -8,7 +8,8 @@ use flotilla_client::{Client, Error};
 use flotilla_formats::read::field_types::FieldTypeInference;
 use flotilla_formats::read::row::RowPosition;
 use flotilla_formats::read::vector_encoding::VectorEncoding;
-use flotilla_model::record::Vector;
+use flotilla_model::limits::FIELDS_MAX;
+use flotilla_model::record::{Vector, names_on_path};
 use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, Lsh, PRESETS, Quantization, VectorForm,
     VectorSpec,
@@ -182,13 +183,14 @@ impl VectorSettings {
 pub struct SchemaInference {
     settings: VectorSettings,
     fields: FieldTypeInference,
-    vectors: BTreeMap<String, VectorSpec>,
+    /// The fields from the options, and all vectors.
+    declared: CollectionSpec,
 }
 
 impl SchemaInference {
-    /// Starts with vectors that are already known.
-    pub fn new(settings: VectorSettings, vectors: BTreeMap<String, VectorSpec>) -> SchemaInference {
-        SchemaInference { settings, fields: FieldTypeInference::default(), vectors }
+    /// Starts with the fields and vectors that are already known.
+    pub fn new(settings: VectorSettings, declared: CollectionSpec) -> SchemaInference {
+        SchemaInference { settings, fields: FieldTypeInference::default(), declared }
     }
 
     /// Adds the records of a batch. The first vector of each name determines its kind and dimensions.
@@ -196,26 +198,30 @@ impl SchemaInference {
         for record in &batch.records {
             self.fields.add(&record.payload);
             for (name, vector) in &record.vectors {
-                self.vectors.entry(name.clone()).or_insert_with(|| self.settings.of(vector));
+                self.declared.vectors.entry(name.clone()).or_insert_with(|| self.settings.of(vector));
             }
         }
     }
 
     /// Returns the first row of a batch that the new collection will reject, and the reason.
     pub fn first_invalid(&self, batch: &Batch) -> Option<(RowPosition, String)> {
-        // The inferred field types fit all records.
-        let spec = CollectionSpec { vectors: self.vectors.clone(), ..CollectionSpec::default() };
         let rejects = batch.rejects.iter().map(|reject| (reject.place.clone(), reject.reason.clone()));
         let violations = batch.places.iter().zip(&batch.records).filter_map(|(position, record)| {
-            let violation = spec.check_record("", record).err()?;
+            // The inferred field types fit all records.
+            let violation = self.declared.check_record("", record).err()?;
             Some((position.clone(), reason(&violation.field, &violation.description)))
         });
         rejects.chain(violations.take(1)).min_by_key(|(position, _)| position.row)
     }
 
-    /// Returns the inferred field types and vectors.
+    /// Returns all field types and vectors.
     pub fn finish(self) -> (BTreeMap<String, FieldType>, BTreeMap<String, VectorSpec>) {
-        (self.fields.types(), self.vectors)
+        let mut fields = self.declared.fields;
+        let mut inferred = self.fields.all_types();
+        inferred.retain(|(path, _)| !names_on_path(path).any(|name| fields.contains_key(name)));
+        inferred.truncate(FIELDS_MAX.saturating_sub(fields.len()));
+        fields.extend(inferred);
+        (fields, self.declared.vectors)
     }
 }
 
@@ -255,7 +261,7 @@ mod tests {
     #[test]
     fn first_vector_determines_kind_and_dimensions() {
         let settings = VectorSettings { datatype: Datatype::F16, ..VectorSettings::default() };
-        let mut schema = SchemaInference::new(settings, BTreeMap::new());
+        let mut schema = SchemaInference::new(settings, CollectionSpec::default());
         let first =
             Record::new(1).vector("text", vec![0.5, 1.0]).vector("words", vec![(7, 0.5)]).field("n", 1);
         let second = Record::new(2).vector("tokens", vec![vec![1.0], vec![2.0]]);

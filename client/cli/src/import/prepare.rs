@@ -32,7 +32,7 @@ impl ImportArgs {
         existing: Option<CollectionSpec>,
     ) -> anyhow::Result<PreparedImport> {
         let vectors = self.open_vectors()?.map(|(_, file)| file.rows());
-        let declared = &existing.as_ref().map(cell_types).unwrap_or_default();
+        let declared = &existing.as_ref().map_or_else(|| self.field_args.declared(), cell_types);
         let rows = match &mut source {
             Some(source) => source.prescan(declared)?,
             None => Some(vectors.context("nothing to import: set --records or --vectors")?),
@@ -191,7 +191,13 @@ impl ImportArgs {
         let encoding = self.form.vector_encoding.unwrap_or(VectorEncoding::Numbers);
         let vectors =
             self.open_vectors()?.map(|(name, file)| (name, settings.dense(encoding.dims(file.columns()))));
-        let mut schema = SchemaInference::new(settings, vectors.into_iter().collect());
+        let declared = CollectionSpec {
+            vectors: vectors.into_iter().collect(),
+            fields: self.field_args.declared(),
+            ..Default::default()
+        };
+        let survey = survey.map(|survey| survey.for_collection(&declared));
+        let mut schema = SchemaInference::new(settings, declared);
         let accepts_invalid_rows =
             self.run.rejects.is_some() || self.run.resume.is_some() || self.run.dry_run;
         check_rows(batches, survey, total, |batch| {
@@ -203,7 +209,8 @@ impl ImportArgs {
                 _ => Ok(()),
             }
         })?;
-        let (fields, vectors) = schema.finish();
+        let (mut fields, vectors) = schema.finish();
+        self.field_args.set_language(&mut fields)?;
         ensure!(
             !vectors.is_empty() || self.vector_args.is_empty(),
             "--distance, --datatype and --index have no effect, because the records have no vectors: set --vectors or \
@@ -234,6 +241,11 @@ impl ImportArgs {
             self.vector_args.is_empty(),
             "the file contains the settings of its vectors: remove --distance, --datatype and --index, or create the \
              collection first and import without --create"
+        );
+        ensure!(
+            self.field_args.is_empty(),
+            "the file contains the types of its fields: remove --field and --language, or create the collection first and \
+             import without --create"
         );
         let mut spec: CollectionSpec = serde_json::from_value(collection).context(
             "the file contains a schema of another version; create the collection with `flotilla collections create`, then \

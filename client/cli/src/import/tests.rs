@@ -42,7 +42,7 @@ async fn csv_import_infers_types() {
     import(&client, &args).await.unwrap();
     assert_eq!(count(&client, "c").await, 2_500);
     let spec = client.get_collection("c").await.unwrap().0.spec;
-    let kinds: Vec<(&str, &str)> =
+    let kinds: Vec<(&str, String)> =
         spec.fields.iter().map(|(path, kind)| (path.as_str(), kind.name())).collect();
     let expected = [
         ("at", "datetime"),
@@ -52,7 +52,7 @@ async fn csv_import_infers_types() {
         ("on", "bool"),
         ("owner.team", "keyword"),
     ];
-    assert_eq!(kinds, expected);
+    assert_eq!(kinds, expected.map(|(path, name)| (path, name.to_owned())));
     let found = record(&client, "vm-17").await;
     assert_eq!(
         crate::json::payload_to(&found.payload).to_string(),
@@ -394,5 +394,28 @@ async fn replacement_counts_rows_with_the_same_key_once() {
     assert!(error.contains("would delete at least 99 records"), "{error}");
     import(&client, &replace("id")).await.unwrap();
     assert_eq!(count(&client, "c").await, 100);
+    client.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn options_override_inferred_types() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = flotilla::open(dir.path().join("data")).await.unwrap();
+    let path = dir.path().join("books.csv");
+    std::fs::write(&path, format!("title,titel,body\n1984,Häuser,{}\n", "uploads fail ".repeat(10))).unwrap();
+    let base = ["--collection", "c", "--records", path.to_str().unwrap(), "--create", "--language=english"];
+    for (option, expected) in
+        [("--skip-field=body", "--language has no effect"), ("--field=titel:integer", "titel")]
+    {
+        let error = import(&client, &[&base[..], &[option]].concat()).await.unwrap_err();
+        assert!(format!("{error:#}").contains(expected), "{error:#}");
+    }
+    import(&client, &[&base[..], &["--field=title:text/code", "--field=titel:text:german"]].concat())
+        .await
+        .unwrap();
+    let spec = client.get_collection("c").await.unwrap().0.spec;
+    let fields: Vec<String> = spec.fields.iter().map(|(path, kind)| format!("{path}:{kind}")).collect();
+    assert_eq!(fields, ["body:text:english", "titel:text:german", "title:text:english/code"]);
+    assert_eq!(count(&client, "c").await, 1);
     client.close().await.unwrap();
 }

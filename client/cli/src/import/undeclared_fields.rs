@@ -75,7 +75,7 @@ impl UndeclaredFields {
 
     /// Selects the type `keyword` for numbers if existing records have text in the same field, such as the code `0042`.
     async fn find_text(&mut self, client: &Client, collection: &str) {
-        let numbers = self.types.iter().filter(|(_, kind)| is_number(**kind)).take(AGGREGATIONS_MAX);
+        let numbers = self.types.iter().filter(|(_, kind)| is_number(kind)).take(AGGREGATIONS_MAX);
         let request = numbers.fold(None, |request: Option<Aggregate>, (path, _)| {
             // Every text is at least as large as the empty one, and is not comparable with numbers.
             let texts = Aggregation::ranges(path, [(Some(Value::from("")), None)]);
@@ -118,7 +118,7 @@ impl UndeclaredFields {
             ));
         }
         // Filters on a declared number do not find existing text such as `01067`.
-        if self.types.values().any(|kind| is_number(*kind)) {
+        if self.types.values().any(is_number) {
             note.push_str(
                 "; existing records can have other types in these fields, and codes such as postal codes need the type `keyword`",
             );
@@ -127,7 +127,7 @@ impl UndeclaredFields {
     }
 }
 
-fn is_number(kind: FieldType) -> bool {
+fn is_number(kind: &FieldType) -> bool {
     matches!(kind, FieldType::Integer | FieldType::Float)
 }
 

@@ -1,13 +1,14 @@
 //! Full-text search tests with an embedded database.
 
 use clap::Parser as _;
-use flotilla_client::Collection;
 use flotilla_client::filter::{self, Combine as _};
+use flotilla_client::{Collection, Fusion, Highlight, SearchedField, TextQuery};
 use flotilla_model::fulltext::Language;
 use flotilla_model::limits::TEXT_EXPANSIONS_MAX;
 use flotilla_model::record::{Record, Value};
 use flotilla_model::schema::{CollectionSpec, Distance, FieldType, IndexKind, VectorSpec};
 
+use super::text_query_args::FusionKind;
 use super::*;
 
 const SUBJECTS: [&str; 5] =
@@ -31,8 +32,8 @@ async fn fill(client: &Client, name: &str, partitions: u32) -> anyhow::Result<Co
         name: name.to_owned(),
         vectors: [("default".to_owned(), vector)].into(),
         fields: [
-            ("subject".to_owned(), FieldType::Text),
-            ("about".to_owned(), FieldType::TextIn(Language::English)),
+            ("subject".to_owned(), FieldType::TEXT),
+            ("about".to_owned(), FieldType::text(Language::English)),
         ]
         .into(),
         partitions,
@@ -56,7 +57,12 @@ async fn text_search_is_independent_of_partitions() {
     fill(&client, "single", 1).await.unwrap();
     fill(&client, "partitioned", 4).await.unwrap();
     let text_query = |query: &str| TextQuery::new("subject", query);
+    let fields = [SearchedField::new("subject").weight(2.0), SearchedField::new("about").bm25(2.0, 0.3)];
     let searches = [
+        Search::text(TextQuery::in_fields(fields.clone(), "full host")).limit(100),
+        Search::text(TextQuery::in_fields(fields, "full host").best_field()).limit(100),
+        Search::text(TextQuery::in_fields([], "hots -upload about:cert*").syntax().fuzzy_auto()).limit(100),
+        Search::text(text_query("disk full host").min_match(0.7)).statistics_filter(filter::lt("n", 30)),
         Search::text(text_query("disk full")).limit(100),
         Search::text(text_query("full host").all()).limit(100),
         Search::text(text_query("disk full").phrase()).limit(100),
@@ -179,18 +185,22 @@ fn text_arguments_are_validated() {
         parse("--key 7 --text disk --text-field subject --fusion rrf --text-weight 0.5").unwrap();
     let error = unweighted.words.fusion().unwrap_err().to_string();
     assert_eq!(error, "--vector-weight and --text-weight require --fusion weighted");
+    assert!(parse("--key 7 --text disk").unwrap().words.fusion().unwrap().is_none());
+    assert!(parse("--key 7 --text disk --text-weight 2").unwrap().words.fusion().unwrap().is_some());
     let text_only = parse("--text disk --text-field subject --phrase --prefix").unwrap();
     assert!(!text_only.query.has_vector() && text_only.words.phrase && text_only.words.prefix);
     let negative = parse("--key -LxY --text -5 --text-field subject --score-threshold -0.5").unwrap();
     assert_eq!((negative.query.key.as_deref(), negative.query.text.as_deref()), (Some("-LxY"), Some("-5")));
     for invalid in [
-        "--text disk",
+        "--text disk --text-field subject^high",
+        "--text disk --syntax --phrase",
+        "--key 7 --best-field",
         "--key 7 --text-field subject",
         "--key 7 --phrase",
         "--text disk --text-field subject --fuzzy 3",
         "--text disk --text-field subject --fuzzy 1 --phrase",
         "--text disk --text-field subject --phrase --text-operator all",
-        "--text disk --text-field subject --text-weight 0.5",
+        "--key 7 --text-weight 0.5",
         "--text-field subject",
     ] {
         assert!(parse(invalid).is_err(), "{invalid}");

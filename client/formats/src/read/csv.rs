@@ -227,11 +227,7 @@ fn declared_type(field_type: &FieldType) -> ColumnType {
         FieldType::Bool => ColumnType::Bool,
         FieldType::Datetime => ColumnType::Datetime,
         FieldType::Geo => ColumnType::Point,
-        FieldType::Keyword
-        | FieldType::Text
-        | FieldType::TextIn(_)
-        | FieldType::TextIgnoringAccents(_)
-        | FieldType::Uuid => ColumnType::Text,
+        FieldType::Keyword | FieldType::Text(_) | FieldType::Uuid => ColumnType::Text,
     }
 }
 

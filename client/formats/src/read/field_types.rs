@@ -145,7 +145,7 @@ impl FieldStats {
             n if n == self.integers + self.floats => Some(FieldType::Float),
             n if n == self.datetimes => Some(FieldType::Datetime),
             n if n == self.uuids => Some(FieldType::Uuid),
-            n if n == self.texts && self.text_bytes / n >= PROSE_BYTES => Some(FieldType::Text),
+            n if n == self.texts && self.text_bytes / n >= PROSE_BYTES => Some(FieldType::TEXT),
             n if n == self.texts => Some(FieldType::Keyword),
             _ => None,
         }
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::tests::payload;
 
-    fn types(rows: &[&str]) -> Vec<(String, &'static str)> {
+    fn types(rows: &[&str]) -> Vec<(String, String)> {
         let mut inference = FieldTypeInference::default();
         for row in rows {
             inference.add(&payload(row));
@@ -195,7 +195,7 @@ mod tests {
             ("n.v", "integer"),
             ("t", "keyword"),
         ];
-        assert_eq!(found, expected.map(|(path, kind)| (path.to_owned(), kind)));
+        assert_eq!(found, expected.map(|(path, kind)| (path.to_owned(), kind.to_owned())));
     }
 
     #[test]
@@ -205,7 +205,7 @@ mod tests {
         ]);
         let expected =
             [("error.type", "keyword"), ("http.method", "keyword"), ("http.status_code", "integer")];
-        assert_eq!(found, expected.map(|(path, kind)| (path.to_owned(), kind)));
+        assert_eq!(found, expected.map(|(path, kind)| (path.to_owned(), kind.to_owned())));
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
             ("some", "keyword"),
             ("sum", "keyword"),
         ];
-        assert_eq!(found, expected.map(|(path, kind)| (path.to_owned(), kind)));
+        assert_eq!(found, expected.map(|(path, kind)| (path.to_owned(), kind.to_owned())));
     }
 
     #[test]

@@ -365,7 +365,7 @@ mod tests {
         let sparse = VectorSpec { dims: 0, form: VectorForm::Sparse, ..dense };
         CollectionSpec {
             vectors: [("v".to_owned(), dense), ("words".to_owned(), sparse)].into(),
-            fields: fields.iter().map(|(path, kind)| ((*path).to_owned(), *kind)).collect(),
+            fields: fields.iter().map(|(path, kind)| ((*path).to_owned(), kind.clone())).collect(),
             ..CollectionSpec::default()
         }
     }
@@ -375,7 +375,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.parquet");
         let mut fields: Vec<FieldColumn> =
-            spec.fields.iter().map(|(path, kind)| FieldColumn::new(path, *kind)).collect();
+            spec.fields.iter().map(|(path, kind)| FieldColumn::new(path, kind.clone())).collect();
         for record in records {
             fields.iter_mut().for_each(|column| column.widen(&record.payload));
         }
@@ -454,7 +454,11 @@ mod tests {
             ..Record::new(key)
         };
         for kind in [Integer, Float, Keyword, Datetime, Geo] {
-            for spec in [spec(&[("a", kind)]), spec(&[("a.b", kind)]), spec(&[("a", Geo), ("a.b", kind)])] {
+            for spec in [
+                spec(&[("a", kind.clone())]),
+                spec(&[("a.b", kind.clone())]),
+                spec(&[("a", Geo), ("a.b", kind)]),
+            ] {
                 for (index, first) in values.iter().enumerate() {
                     for second in [values[1], values[8], values[(index + 1) % values.len()]] {
                         let records = [record(1, first), record(2, second)];

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
-use flotilla_model::limits::{COLLECTIONS_MAX, PARTITIONS_MAX};
+use flotilla_model::limits::{
+    CLUSTER_LISTS_BYTES_MAX, COLLECTIONS_MAX, PARTITIONS_MAX, TENANT_LISTS_BYTES_MAX,
+};
 use flotilla_model::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
 use flotilla_model::record::Key;
-use flotilla_model::schema::{CollectionChange, CollectionSpec, Strategy};
+use flotilla_model::schema::{CollectionChange, CollectionSpec, Strategy, check_max};
+use flotilla_model::tenant::Tenancy;
 
 use super::moves::MoveKind;
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
@@ -29,6 +32,7 @@ impl Catalogue {
         }
         spec.check()?;
         let tenancy = self.tenancy(&spec.name, owner)?;
+        self.check_word_lists(&spec, tenancy.as_ref())?;
         let partitions = self.new_partitions(spec.partitions, spec.replication_factor, alive)?;
         let slots = initial_slots(&spec);
         let epoch = self.next_epoch();
@@ -39,6 +43,30 @@ impl Catalogue {
         let position = self.map.collections.partition_point(|other| other.spec.name < placement.spec.name);
         self.map.collections.insert(position, placement.clone().into());
         Ok(Outcome::Placement(placement))
+    }
+
+    /// Rejects a new description if the word lists of its tenant or of the cluster would exceed their limit.
+    fn check_word_lists(&self, spec: &CollectionSpec, tenancy: Option<&Tenancy>) -> Result<(), ChangeError> {
+        let mut cluster_bytes = spec.word_list_bytes();
+        if cluster_bytes == 0 {
+            return Ok(());
+        }
+        let mut tenant_bytes = cluster_bytes;
+        for other in self.map.collections.iter().filter(|other| other.spec.name != spec.name) {
+            let bytes = other.spec.word_list_bytes();
+            cluster_bytes += bytes;
+            if tenancy.zip(other.tenancy.as_ref()).is_some_and(|(own, other)| own.tenant == other.tenant) {
+                tenant_bytes += bytes;
+            }
+        }
+        let items = "bytes of stop words and synonyms";
+        check_max("text_settings", &format!("{items} of the tenant"), TENANT_LISTS_BYTES_MAX, tenant_bytes)?;
+        Ok(check_max(
+            "text_settings",
+            &format!("{items} in the cluster"),
+            CLUSTER_LISTS_BYTES_MAX,
+            cluster_bytes,
+        )?)
     }
 
     /// Creates `count` partitions and places their replicas on reachable nodes.
@@ -77,6 +105,7 @@ impl Catalogue {
     pub(super) fn update(&mut self, name: &str, change: CollectionChange) -> Result<Outcome, ChangeError> {
         let index = self.position(name)?;
         let spec = self.map.collections[index].spec.changed(change)?;
+        self.check_word_lists(&spec, self.map.collections[index].tenancy.as_ref())?;
         let epoch = self.next_epoch();
         let placement = &mut *self.map.collections[index];
         placement.spec = spec;
@@ -176,5 +205,32 @@ fn split(spec: &mut CollectionSpec, slots: &mut Vec<u16>, keys: Vec<Key>) {
             splits.insert(index, key);
             slots.insert(index + 1, owner);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::limits::TEXT_LIST_BYTES_MAX;
+    use flotilla_model::placement::Node;
+    use flotilla_model::schema::{FieldType, TextSettings, WordList};
+
+    use super::*;
+
+    #[test]
+    fn word_lists_of_the_cluster_are_limited() {
+        let mut catalogue = Catalogue::default();
+        catalogue.add_node(Node::new(NodeId(0), uuid::Uuid::nil(), "h:1")).unwrap();
+        let synonyms = Some(WordList::new("#".repeat(TEXT_LIST_BYTES_MAX)));
+        let text_settings = [("t".to_owned(), TextSettings { synonyms, ..Default::default() })].into();
+        let fields = [("t".to_owned(), FieldType::TEXT)].into();
+        let spec = CollectionSpec { partitions: 1, fields, text_settings, ..Default::default() };
+        let fitting = CLUSTER_LISTS_BYTES_MAX / TEXT_LIST_BYTES_MAX;
+        for n in 0..=fitting {
+            let spec = CollectionSpec { name: n.to_string(), ..spec.clone() };
+            let created = catalogue.create(CollectionId::from_u128(n as u128), spec, &[NodeId(1)], None);
+            assert_eq!(created.is_ok(), n < fitting);
+        }
+        let same_size = CollectionChange { text_settings: spec.text_settings, ..Default::default() };
+        assert!(catalogue.update("0", same_size).is_ok());
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::ids::CollectionId;
-use flotilla_model::schema::TargetRecall;
+use flotilla_model::schema::{CollectionSpec, TargetRecall, TextSettings};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -16,7 +16,7 @@ use super::{Catalogue, Change, ChangeError, Outcome};
 
 /// A value with settings that its own serialization omits.
 pub trait Extended: Serialize + DeserializeOwned {
-    /// The omitted settings. The default means that there are none.
+    /// The omitted settings: a map with target recalls, and one with text settings. The default means that there are none.
     type Extension: Default + PartialEq + Serialize + DeserializeOwned;
 
     /// Returns a copy of the omitted settings.
@@ -37,78 +37,99 @@ pub fn encode<T: Extended>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, postcar
 pub fn decode<T: Extended>(bytes: &[u8]) -> Result<T, postcard::Error> {
     let (mut value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if !rest.is_empty() {
-        value.set_extension(postcard::from_bytes(rest)?);
+        // Extensions before command set 5 end after the first map. The byte 0 is an empty second map, and is ignored otherwise.
+        value.set_extension(postcard::from_bytes(&[rest, &[0]].concat())?);
     }
     Ok(value)
 }
 
+type TargetRecalls = BTreeMap<String, TargetRecall>;
+type FieldSettings = BTreeMap<String, TextSettings>;
+
 impl Extended for Change {
-    type Extension = BTreeMap<String, Option<TargetRecall>>;
+    type Extension = (BTreeMap<String, Option<TargetRecall>>, FieldSettings);
 
     fn extension(&self) -> Self::Extension {
         match self {
             Change::Create { spec, .. } | Change::Restore(RestoredCollection { spec, .. }) => {
-                spec.target_recalls.iter().map(|(vector, target)| (vector.clone(), Some(*target))).collect()
+                let targets =
+                    spec.target_recalls.iter().map(|(vector, target)| (vector.clone(), Some(*target)));
+                (targets.collect(), spec.text_settings.clone())
             }
-            Change::Update { change, .. } => change.target_recalls.clone(),
-            _ => BTreeMap::new(),
+            Change::Update { change, .. } => (change.target_recalls.clone(), change.text_settings.clone()),
+            _ => Default::default(),
         }
     }
 
-    fn set_extension(&mut self, targets: Self::Extension) {
+    fn set_extension(&mut self, (targets, text_settings): Self::Extension) {
         match self {
             Change::Create { spec, .. } | Change::Restore(RestoredCollection { spec, .. }) => {
                 spec.target_recalls =
                     targets.into_iter().filter_map(|(vector, target)| Some((vector, target?))).collect();
+                spec.text_settings = text_settings;
             }
-            Change::Update { change, .. } => change.target_recalls = targets,
+            Change::Update { change, .. } => {
+                change.target_recalls = targets;
+                change.text_settings = text_settings;
+            }
             _ => {}
         }
     }
 }
 
 impl Extended for Result<Outcome, ChangeError> {
-    type Extension = BTreeMap<String, TargetRecall>;
+    type Extension = (TargetRecalls, FieldSettings);
 
     fn extension(&self) -> Self::Extension {
         match self {
-            Ok(Outcome::Placement(placement)) => placement.spec.target_recalls.clone(),
-            _ => BTreeMap::new(),
+            Ok(Outcome::Placement(placement)) => {
+                (placement.spec.target_recalls.clone(), placement.spec.text_settings.clone())
+            }
+            _ => Default::default(),
         }
     }
 
-    fn set_extension(&mut self, targets: Self::Extension) {
+    fn set_extension(&mut self, (targets, text_settings): Self::Extension) {
         if let Ok(Outcome::Placement(placement)) = self {
             placement.spec.target_recalls = targets;
+            placement.spec.text_settings = text_settings;
         }
     }
 }
 
 impl Extended for Catalogue {
-    type Extension = BTreeMap<CollectionId, BTreeMap<String, TargetRecall>>;
+    type Extension = (BTreeMap<CollectionId, TargetRecalls>, BTreeMap<CollectionId, FieldSettings>);
 
     fn extension(&self) -> Self::Extension {
-        let collections = self.map.collections.iter();
-        collections
-            .filter(|collection| !collection.spec.target_recalls.is_empty())
-            .map(|collection| (collection.id, collection.spec.target_recalls.clone()))
-            .collect()
+        (by_collection(self, |spec| &spec.target_recalls), by_collection(self, |spec| &spec.text_settings))
     }
 
-    fn set_extension(&mut self, mut targets: Self::Extension) {
+    fn set_extension(&mut self, (mut targets, mut text_settings): Self::Extension) {
         for collection in &mut self.map.collections {
-            if let Some(targets) = targets.remove(&collection.id) {
-                collection.spec.target_recalls = targets;
-            }
+            collection.spec.target_recalls = targets.remove(&collection.id).unwrap_or_default();
+            collection.spec.text_settings = text_settings.remove(&collection.id).unwrap_or_default();
         }
     }
+}
+
+/// Returns the settings of the collections that have any.
+fn by_collection<T: Clone>(
+    catalogue: &Catalogue,
+    settings_of: fn(&CollectionSpec) -> &BTreeMap<String, T>,
+) -> BTreeMap<CollectionId, BTreeMap<String, T>> {
+    let all = catalogue
+        .map
+        .collections
+        .iter()
+        .map(|collection| (collection.id, settings_of(&collection.spec).clone()));
+    all.filter(|(_, settings)| !settings.is_empty()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use flotilla_model::ids::NodeId;
     use flotilla_model::placement::Node;
-    use flotilla_model::schema::{CollectionChange, CollectionSpec, Distance, IndexKind, VectorSpec};
+    use flotilla_model::schema::{CollectionChange, Distance, FieldType, IndexKind, VectorSpec, WordList};
     use uuid::Uuid;
 
     use super::super::decode_outcome;
@@ -128,6 +149,36 @@ mod tests {
         let change = create(BTreeMap::new());
         assert_eq!(change.encode().unwrap(), [&head[..], &spec, &[1, 1, 0]].concat());
         assert_eq!(change.command_set(), 0);
+    }
+
+    #[test]
+    fn extension_without_text_settings_is_readable() {
+        let change = create([("v".to_owned(), "0.5".parse().unwrap())].into());
+        let older = [postcard::to_stdvec(&change).unwrap(), vec![1, 1, b'v', 1, 0, 0, 0, 63]].concat();
+        assert!(encode(&change, Vec::new()).unwrap().starts_with(&older));
+        assert_eq!(decode(&older), Ok(change));
+    }
+
+    #[test]
+    fn text_options_wait_for_upgraded_nodes_and_survive_encoding() {
+        let mut catalogue = Catalogue::default();
+        catalogue.add_node(Node::new(NodeId(0), Uuid::nil(), "h:1")).unwrap();
+        catalogue.apply_change(create(BTreeMap::new())).unwrap();
+        let synonyms = TextSettings { synonyms: Some(WordList::new("a, b")), ..Default::default() };
+        for (is_legacy, settings, command_set) in
+            [(true, None, 0), (false, None, 5), (true, Some(synonyms), 5)]
+        {
+            let text_settings = FieldSettings::from_iter(settings.map(|settings| ("t".to_owned(), settings)));
+            let add_fields = [("t".to_owned(), FieldType::TEXT.with_legacy_rules(is_legacy))].into();
+            let change =
+                CollectionChange { add_fields, text_settings: text_settings.clone(), ..Default::default() };
+            let change = Change::Update { name: "c".into(), change };
+            assert_eq!(change.command_set(), command_set);
+            let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
+            let Ok(Ok(Outcome::Placement(placement))) = decode_outcome(&reply) else { panic!("{reply:?}") };
+            assert_eq!(placement.spec.text_settings, text_settings);
+            assert_eq!(decode(&encode(&catalogue, Vec::new()).unwrap()), Ok(catalogue.clone()));
+        }
     }
 
     #[test]

@@ -45,7 +45,8 @@ impl<'a> FieldReaders<'a> {
             pending.extend(&named.aggregation.nested);
             let Some(field) = &named.aggregation.field else { continue };
             if readers.fields.iter().all(|reader| reader.field.name != field.name) {
-                let column = segment.column(&field.name)?.filter(|column| column.has_type(field.kind));
+                let column =
+                    segment.column(&field.name)?.filter(|column| column.has_type(field.kind.as_ref()));
                 let terms = column.as_ref().map_or(0, FieldColumn::terms);
                 readers.fields.push(FieldReader {
                     field,
@@ -176,7 +177,7 @@ impl FieldReader<'_> {
             }
         };
         visit_values(payload, &field.path, &mut |value| {
-            cells.extend(Datum::of(value, field.kind).map(|datum| match datum {
+            cells.extend(Datum::of(value, field.kind.as_ref()).map(|datum| match datum {
                 Datum::Truth(truth) => ColumnValue::Bool(truth),
                 Datum::Whole(integer) => match i64::try_from(integer) {
                     Ok(integer) => ColumnValue::Integer(integer),

@@ -17,7 +17,9 @@ use flotilla_proto::v1::aggregation::{
 };
 use flotilla_storage::payload_index::{PayloadIndex, VerifyMode, write};
 use flotilla_storage::row::encode_payload;
-use flotilla_storage::{Compression, FilterMatches, NearestQuery, StoredRow, TermCounts};
+use flotilla_storage::{
+    Compression, FilterMatches, NearestQuery, SparseStats, StoredRow, TermCounts, TextField, WordIndexPart,
+};
 use flotilla_tests::aggregate::aggregate_naively;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -64,7 +66,7 @@ impl TestSegment {
             let path = dir.path().join("payloads");
             let encoded: Vec<_> =
                 payloads.iter().map(|payload| Ok(encode_payload(payload).unwrap())).collect();
-            write(&path, &spec().fields, Compression::default(), &[], &mut encoded.into_iter()).unwrap();
+            write(&path, &spec().fields, Compression::default(), &mut encoded.into_iter()).unwrap();
             let index =
                 PayloadIndex::open(&path, &spec().fields, payloads.len() as u32, VerifyMode::OnFirstRead)
                     .unwrap();
@@ -143,6 +145,14 @@ impl SegmentView for TestSegment {
 
     fn nearest(&self, _: &NearestQuery<'_>, _: &mut Stats) -> Result<Vec<Neighbor>, Fault> {
         Ok(vec![])
+    }
+
+    fn add_sparse_stats(&self, _: &str, _: Option<&FilterMatches>, _: &mut SparseStats) -> Result<(), Fault> {
+        unreachable!("aggregations read no vectors")
+    }
+
+    fn words(&self, _: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
+        unreachable!("aggregations read no words")
     }
 
     fn identity(&self) -> Option<u64> {

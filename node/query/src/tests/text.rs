@@ -1,24 +1,31 @@
 //! Compares text searches over real stores (growing, frozen, sealed, compacted, with deleted rows) with a simple implementation
 //! over all records. Also checks that one partition and several return identical scores.
 
+mod exhaustive;
+mod pruning;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_index::Progress;
 use flotilla_model::filter::{Bounds, CompiledFilter, Filter};
-use flotilla_model::fulltext::{
-    Analyzer, Clause, Language, MatchMode, QueryWord, TermExpansion, TextQuery, WordSpan, bm25, words,
-};
+use flotilla_model::fulltext::{FieldCombination, Language, MatchMode};
+use flotilla_model::query::text::{FieldCounts, Fuzziness, SearchedField, TextOptions, TextQuery};
 use flotilla_model::record::{Key, Record, Value};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 use flotilla_storage::store::{Options, Store};
 use flotilla_storage::test_data::TestRandom;
-use flotilla_storage::{SegmentView, StoredRow, View};
+use flotilla_storage::{Fault, SegmentView, StoredRow, View};
 
-use crate::{PartialHit, PartitionSearch, TextSearch, TextStats, TextStatsRequest, search, text_stats};
+use self::exhaustive::Corpus;
+use crate::{
+    FieldStatsRequest, PartialHit, PartitionSearch, SearchResult, Statistics, TextStatsRequest, search,
+    text_stats,
+};
 
-const WORDS: [&str; 18] = [
+const WORDS: [&str; 19] = [
+    "diskFull",
     "disk",
     "Disks",
     "diskette",
@@ -39,14 +46,23 @@ const WORDS: [&str; 18] = [
     "!",
 ];
 
-const TEXT: FieldType = FieldType::Text;
-const ENGLISH: FieldType = FieldType::TextIn(Language::English);
-const IGNORING_ACCENTS: FieldType = FieldType::TextIgnoringAccents(None);
+const FIELDS: [&str; 2] = ["deep.text", "title"];
+const TEXT: &FieldType = &FieldType::TEXT;
 
-fn spec(kind: Option<FieldType>) -> Arc<CollectionSpec> {
+fn english() -> FieldType {
+    FieldType::text(Language::English)
+}
+
+fn text_type(name: &str) -> FieldType {
+    FieldType::from_name(name).unwrap()
+}
+
+/// `kind` is the type of the first field.
+fn spec(kind: Option<&FieldType>) -> Arc<CollectionSpec> {
     let mut spec = CollectionSpec { name: "c".into(), partitions: 1, ..Default::default() };
     spec.fields.insert("n".into(), FieldType::Integer);
-    spec.fields.extend(kind.map(|kind| ("deep.text".to_owned(), kind)));
+    spec.fields.insert("title".into(), english());
+    spec.fields.extend(kind.map(|kind| ("deep.text".to_owned(), kind.clone())));
     Arc::new(spec)
 }
 
@@ -69,7 +85,7 @@ fn text(rng: &mut TestRandom) -> Value {
 }
 
 fn record(rng: &mut TestRandom, key: Key, is_declared: bool) -> Record {
-    let record = Record::new(key).field("n", rng.below(10) as i64);
+    let record = Record::new(key).field("n", rng.below(10) as i64).field("title", text(rng));
     let value = match rng.below(8) {
         0 => return record,
         // Not a text: possible only before the field was declared.
@@ -90,7 +106,7 @@ struct TextFixture {
 }
 
 impl TextFixture {
-    fn new(kind: Option<FieldType>) -> TextFixture {
+    fn new(kind: Option<&FieldType>) -> TextFixture {
         let dir = tempfile::tempdir().unwrap();
         let options = Options { seal_rows: 1 << 30, fan_in: 2, ..Options::default() };
         let store = Store::open(dir.path(), spec(kind), options).unwrap().0;
@@ -121,7 +137,7 @@ impl TextFixture {
 }
 
 /// Applies random steps, which depend only on `rng`. The field is first declared as `before`, later as `kind`.
-fn build(rng: &mut TestRandom, before: Option<FieldType>, kind: FieldType) -> TextFixture {
+fn build(rng: &mut TestRandom, before: Option<&FieldType>, kind: &FieldType) -> TextFixture {
     let mut fixture = TextFixture::new(before);
     for step in 0..14 {
         if rng.one_in(4) {
@@ -149,218 +165,174 @@ fn views(fixtures: &[TextFixture]) -> Vec<View> {
     fixtures.iter().map(|fixture| fixture.store.view()).collect()
 }
 
-/// Merges the statistics of all partitions, like the router.
-fn weighted_clauses(partitions: &[Vec<&dyn SegmentView>], query: &TextQuery) -> (Vec<Clause>, f64) {
-    let request_stats = |expansions: Vec<TermExpansion>, clauses: &[Clause]| -> Vec<TextStats> {
-        let request = TextStatsRequest::new(&query.field, query.analyzer, expansions, 100_000, clauses);
-        partitions.iter().map(|segments| text_stats(segments, &request, &|| false).unwrap()).collect()
-    };
-    let mut clauses: Vec<Clause> = Vec::new();
-    for word in &query.words {
-        let mut clause = Clause { terms: vec![(word.terms.word().to_owned(), 0)], ..Clause::default() };
-        for expansion in word.expansions() {
-            let mut found = BTreeSet::new();
-            for stats in request_stats(vec![expansion.clone()], &[]) {
-                let (words, is_truncated) = &stats.expansions[0];
-                assert!(!is_truncated);
-                found.extend(words.iter().map(|(word, _)| word.clone()));
-            }
-            let known: BTreeSet<String> = clause.terms.iter().map(|(term, _)| term.clone()).collect();
-            let (matching, analyzer) = if expansion.matches_forms() {
-                (&mut clause.forms, query.analyzer)
-            } else {
-                (&mut clause.terms, Analyzer::default())
-            };
-            for word in found.into_iter().filter(|word| !known.contains(&analyzer.term_of_form(word))) {
-                let edits = expansion.edits_to(&word).unwrap().into();
-                matching.push((word, edits));
-            }
-        }
-        clauses.push(clause);
-    }
-    let stats = request_stats(vec![], &clauses);
-    let sum = |of: &dyn Fn(&TextStats) -> u64| stats.iter().map(of).sum::<u64>();
-    let records = sum(&|stats| stats.totals.records);
-    for (number, clause) in clauses.iter_mut().enumerate() {
-        clause.weight = bm25::weight(records, sum(&|stats| stats.totals.containing[number]));
-    }
-    (clauses, bm25::mean_length(records, sum(&|stats| stats.totals.words)))
+/// A search with its options.
+#[derive(Debug)]
+struct Case {
+    query: TextQuery,
+    filter: Option<CompiledFilter>,
+    /// The filter of the statistics.
+    counted: Option<CompiledFilter>,
+    limit: usize,
 }
 
-fn search_partitions(
-    views: &[View],
-    query: &TextQuery,
-    filter: Option<&CompiledFilter>,
-    limit: usize,
-) -> Vec<(Key, u32)> {
+impl Case {
+    fn of(query: TextQuery) -> Case {
+        Case { query, filter: None, counted: None, limit: 100 }
+    }
+}
+
+/// Returns a query for the first `fields` of [`FIELDS`].
+fn parse(kind: &FieldType, fields: usize, input: &str, options: TextOptions) -> TextQuery {
+    let spec = spec(Some(kind));
+    let fields = FIELDS[..fields].iter().map(|name| SearchedField {
+        name,
+        weight: 1.0,
+        rules: spec.text_field(name).unwrap(),
+    });
+    TextQuery::new(&spec, fields.collect(), input, options).unwrap()
+}
+
+fn listed_word(rng: &mut TestRandom) -> String {
+    WORDS[rng.below(WORDS.len() - 1)].to_owned()
+}
+
+fn random_case(
+    rng: &mut TestRandom,
+    kind: &FieldType,
+    words_max: usize,
+    word: fn(&mut TestRandom) -> String,
+) -> Case {
+    let match_mode = [MatchMode::All, MatchMode::Phrase, MatchMode::Any][rng.below(6).min(2)];
+    let is_phrase = match_mode == MatchMode::Phrase;
+    let options = TextOptions {
+        match_mode,
+        combination: if rng.one_in(3) { FieldCombination::BestField } else { FieldCombination::Bm25f },
+        fuzziness: (!is_phrase && rng.one_in(5)).then(|| Fuzziness::Edits(1 + rng.below(2) as u8)),
+        min_match: if rng.one_in(4) { rng.below(11) as f32 / 10.0 } else { 0.0 },
+        is_last_prefix: rng.one_in(4),
+        has_syntax: !is_phrase && rng.one_in(2),
+        ..TextOptions::default()
+    };
+    let count = 1 + rng.below(if match_mode == MatchMode::Any { words_max } else { 3 });
+    let parts = (0..count).map(|_| match rng.below(12) {
+        _ if !options.has_syntax => word(rng),
+        0 => format!("-{}", word(rng)),
+        1 => format!("+{}", word(rng)),
+        2 => format!("title:{}", word(rng)),
+        3 => format!("\"{} {}\"", word(rng), word(rng)),
+        4 => format!("{}*", word(rng).chars().take(3).collect::<String>()),
+        _ => word(rng),
+    });
+    let input = parts.collect::<Vec<_>>().join(" ");
+    let mut query = parse(kind, 1 + rng.below(2), &input, options);
+    for field in &mut Arc::make_mut(&mut query.terms).fields {
+        field.weight = [1.0, 0.3, 5.0][rng.below(3)];
+        field.k1 = [1.2, 1.2, 0.0, 8.0][rng.below(4)];
+        field.b = [0.75, 0.75, 0.0, 1.0][rng.below(4)];
+    }
+    Case { query, filter: filter(rng, 2), counted: filter(rng, 4), limit: 1 + rng.below(40) }
+}
+
+fn filter(rng: &mut TestRandom, one_in: usize) -> Option<CompiledFilter> {
+    let bounds = Bounds { lt: Some((rng.below(10) as i64).into()), ..Bounds::default() };
+    let below = CompiledFilter::new(&Filter::Range("n".into(), bounds), &spec(None)).unwrap();
+    rng.one_in(one_in).then_some(below)
+}
+
+fn empty_counts(query: &TextQuery, field: usize) -> FieldCounts {
+    FieldCounts {
+        containing: vec![0; query.terms.words(field).count()],
+        expansions: vec![BTreeMap::new(); query.expansions(field).count()],
+        ..FieldCounts::default()
+    }
+}
+
+/// Adds up the statistics of all partitions, like the router.
+fn field_counts(partitions: &[Vec<&dyn SegmentView>], case: &Case, field: usize) -> FieldCounts {
+    let terms = &case.query.terms;
+    let fields = vec![FieldStatsRequest {
+        name: terms.fields[field].name.clone(),
+        analyzer: terms.fields[field].analyzer.clone(),
+        words: terms.words(field).cloned().collect(),
+        expansions: case.query.expansions(field).cloned().collect(),
+    }];
+    let request = TextStatsRequest { fields, filter: case.counted.clone(), expansions_max: 100_000 };
+    let mut counts = empty_counts(&case.query, field);
+    for stats in partitions.iter().flat_map(|segments| text_stats(segments, &request, &|| false).unwrap()) {
+        counts.totals.add(stats.totals);
+        counts.containing.iter_mut().zip(stats.containing).for_each(|(sum, more)| *sum += more);
+        for (sums, (words, is_truncated)) in counts.expansions.iter_mut().zip(stats.expansions) {
+            assert!(!is_truncated);
+            words.into_iter().for_each(|(word, records)| *sums.entry(word).or_default() += records);
+        }
+    }
+    counts
+}
+
+fn search_partitions(views: &[View], case: &Case) -> Vec<(Key, u32)> {
     let partitions: Vec<Vec<&dyn SegmentView>> = views.iter().map(|view| view.segments().collect()).collect();
-    best_of_partitions(&partitions, query, filter, limit)
+    best_of_partitions(&partitions, case)
+}
+
+/// Searches the only partition of a collection, without the words that match by a prefix or by edits.
+fn search_alone(segments: &[&dyn SegmentView], case: &Case) -> Result<SearchResult, Fault> {
+    let request = PartitionSearch {
+        filter: case.filter.clone(),
+        limit: case.limit,
+        text: Some((*case.query.terms).clone()),
+        statistics: Statistics::Local(case.counted.clone()),
+        ..PartitionSearch::default()
+    };
+    search(segments, &spec(None), &request, &|| false)
 }
 
 /// Returns the best hits of all partitions: keys and the bits of their scores. A partition is a list of segments.
-fn best_of_partitions(
-    partitions: &[Vec<&dyn SegmentView>],
-    query: &TextQuery,
-    filter: Option<&CompiledFilter>,
-    limit: usize,
-) -> Vec<(Key, u32)> {
-    let (clauses, mean_length) = weighted_clauses(partitions, query);
-    let text = TextSearch::new(&query.field, query.analyzer, query.match_mode, &clauses, mean_length);
-    let request =
-        PartitionSearch { filter: filter.cloned(), limit, text: Some(text), ..PartitionSearch::default() };
+fn best_of_partitions(partitions: &[Vec<&dyn SegmentView>], case: &Case) -> Vec<(Key, u32)> {
+    let counts = (0..case.query.terms.fields.len()).map(|field| field_counts(partitions, case, field));
+    let text = Some(case.query.with_counts(counts.collect()).0);
+    let request = PartitionSearch {
+        filter: case.filter.clone(),
+        limit: case.limit,
+        text,
+        ..PartitionSearch::default()
+    };
     let mut hits: Vec<PartialHit> = Vec::new();
     for segments in partitions {
-        hits.extend(search(segments, &spec(Some(TEXT)), &request, &|| false).unwrap().hits);
+        hits.extend(search(segments, &spec(None), &request, &|| false).unwrap().hits);
+    }
+    if partitions.len() == 1 && !case.query.has_expansions() {
+        assert_eq!(search_alone(&partitions[0], case).unwrap().hits, hits, "local statistics: {case:?}");
     }
     hits.sort();
-    hits.truncate(limit);
+    hits.truncate(case.limit);
     hits.into_iter().map(|hit| (hit.key, (-hit.distance).to_bits())).collect()
 }
 
-struct RecordWord {
-    position: u32,
-    term: String,
-    form: String,
-}
-
-impl RecordWord {
-    /// Returns the edit distance to a word of a query; `None` if it does not match.
-    fn edits(&self, word: &QueryWord) -> Option<u8> {
-        word.terms.edits_to(&self.term).or_else(|| word.forms.as_ref()?.edits_to(&self.form))
-    }
-}
-
-/// Returns the words of each text of a record.
-fn texts(record: &Record, analyzer: Analyzer) -> Vec<Vec<RecordWord>> {
-    let to_word = |word: WordSpan<'_>| RecordWord {
-        position: word.position,
-        term: word.term(analyzer),
-        form: word.term(analyzer.unstemmed()),
-    };
-    let to_words = |value: &Value| match value {
-        Value::Text(text) => Some(words(text).map(to_word).collect()),
-        _ => None,
-    };
-    match record.payload.get("deep") {
-        Some(Value::Map(deep)) => match &deep["text"] {
-            Value::List(items) => items.iter().filter_map(to_words).collect(),
-            value => to_words(value).into_iter().collect(),
-        },
-        _ => vec![],
-    }
-}
-
-/// Computes BM25 directly from its definition, over all records.
-fn naive(
-    records: &[&Record],
-    query: &TextQuery,
-    filter: Option<&CompiledFilter>,
-    limit: usize,
-) -> Vec<(Key, u32)> {
-    let all: Vec<_> = records.iter().map(|r| (*r, texts(r, query.analyzer))).collect();
-    let length = |texts: &[Vec<RecordWord>]| {
-        f64::from(bm25::rounded_length(texts.iter().map(Vec::len).sum::<usize>() as u32))
-    };
-    let with_words: Vec<_> = all.iter().filter(|(_, texts)| length(texts) > 0.0).collect();
-    let n = with_words.len() as f64;
-    let mean = with_words.iter().map(|(_, texts)| length(texts)).sum::<f64>() / n;
-    let tf = |texts: &[Vec<RecordWord>], query_word: &QueryWord| {
-        let edits = texts.iter().flatten().filter_map(|word| word.edits(query_word));
-        edits.map(|edits| 1.0 / f64::from(1 << edits)).sum::<f64>()
-    };
-    let idf = |word: &QueryWord| {
-        let containing = all.iter().filter(|(_, texts)| tf(texts, word) > 0.0).count() as f64;
-        ((n - containing + 0.5) / (containing + 0.5)).ln_1p()
-    };
-    let idfs: Vec<f64> = query.words.iter().map(idf).collect();
-    let phrases = |texts: &[Vec<RecordWord>]| {
-        let positions =
-            |text: &Vec<RecordWord>| text.iter().map(|word| word.position).collect::<BTreeSet<u32>>();
-        let starts =
-            texts.iter().flat_map(|text| positions(text).into_iter().map(move |start| (text, start)));
-        let is_match = |(text, start): &(&Vec<RecordWord>, u32)| {
-            query.words.iter().zip(*start..).all(|(query_word, wanted)| {
-                text.iter().any(|word| word.position == wanted && word.edits(query_word).is_some())
-            })
-        };
-        starts.filter(is_match).count() as f64
-    };
-    let mut hits: Vec<(f32, Key)> = Vec::new();
-    for (record, texts) in &all {
-        if filter.is_some_and(|filter| !filter.matches(&record.key, &record.payload)) {
-            continue;
-        }
-        let tfs: Vec<f64> = query.words.iter().map(|word| tf(texts, word)).collect();
-        let part =
-            |idf: f64, tf: f64| idf * (tf * 2.2) / (tf + 1.2 * (1.0 - 0.75 + 0.75 * length(texts) / mean));
-        let (is_hit, score) = match query.match_mode {
-            MatchMode::Any => (tfs.iter().any(|tf| *tf > 0.0), None),
-            MatchMode::All => (tfs.iter().all(|tf| *tf > 0.0), None),
-            MatchMode::Phrase => (phrases(texts) > 0.0, Some(part(idfs.iter().sum(), phrases(texts)))),
-        };
-        let score =
-            score.unwrap_or_else(|| idfs.iter().zip(&tfs).map(|(idf, tf)| part(*idf, *tf)).sum::<f64>());
-        if is_hit {
-            hits.push((score as f32, record.key.clone()));
-        }
-    }
-    hits.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
-    hits.truncate(limit);
-    hits.into_iter().map(|(score, key)| (key, score.to_bits())).collect()
-}
-
-fn query(rng: &mut TestRandom, kind: FieldType) -> TextQuery {
-    let text: Vec<&str> = (0..1 + rng.below(4)).map(|_| WORDS[rng.below(WORDS.len() - 1)]).collect();
-    let match_mode = [MatchMode::Any, MatchMode::All, MatchMode::Phrase][rng.below(3)];
-    let edits = if match_mode == MatchMode::Phrase { 0 } else { rng.below(3) as u32 };
-    let mut text = text.join(" ");
-    let is_prefix = rng.one_in(3);
-    if is_prefix && text.is_ascii() {
-        text.truncate(text.len() - rng.below(2).min(text.split(' ').next_back().unwrap().len() - 1));
-    }
-    TextQuery::new(&spec(Some(kind)), "deep.text", &text, match_mode, is_prefix, edits).unwrap()
-}
-
-fn filter(rng: &mut TestRandom) -> Option<CompiledFilter> {
-    let bounds = Bounds { lt: Some((rng.below(9) as i64).into()), ..Bounds::default() };
-    let below = CompiledFilter::new(&Filter::Range("n".into(), bounds), &spec(Some(TEXT))).unwrap();
-    (!rng.one_in(2)).then_some(below)
-}
-
-fn check(seed: u64, before: Option<FieldType>, kind: FieldType) -> (usize, BTreeSet<String>) {
+fn check(seed: u64, before: Option<&FieldType>, kind: &FieldType) -> (usize, BTreeSet<String>) {
     let mut rng = TestRandom::new(seed);
     let fixture = build(&mut rng, before, kind);
-    let views = views(std::slice::from_ref(&fixture));
-    let records: Vec<&Record> = fixture.records.values().collect();
+    let views = [fixture.store.view()];
+    let corpus = Corpus::new(fixture.records.values(), kind);
     let mut hits = 0;
-    let mut steps = BTreeSet::new();
     for _ in 0..40 {
-        let query = query(&mut rng, kind);
-        let filter = filter(&mut rng);
-        let limit = 1 + rng.below(40);
-        let result = search_partitions(&views, &query, filter.as_ref(), limit);
-        assert_eq!(
-            result,
-            naive(&records, &query, filter.as_ref(), limit),
-            "seed {seed}: {query:?} {filter:?}"
-        );
+        let case = random_case(&mut rng, kind, 4, listed_word);
+        let result = search_partitions(&views, &case);
+        assert_eq!(result, corpus.best(&case), "seed {seed}: {case:?}");
         hits += result.len();
     }
-    let text = TextSearch::new("deep.text", kind.analyzer(), MatchMode::Any, &[Clause::default()], 1.0);
-    let request = PartitionSearch { limit: 1, text: Some(text), ..PartitionSearch::default() };
     let segments: Vec<&dyn SegmentView> = views[0].segments().collect();
-    let plan = search(&segments, &spec(Some(TEXT)), &request, &|| false).unwrap().plan;
-    steps.extend(plan.step_names().split(',').map(str::to_owned));
-    (hits, steps)
+    let plan =
+        search_alone(&segments, &Case::of(parse(kind, 1, "disk", TextOptions::default()))).unwrap().plan;
+    (hits, plan.step_names().split(',').map(str::to_owned).collect())
 }
 
 #[test]
 fn text_search_matches_bm25() {
-    for kind in [TEXT, ENGLISH, IGNORING_ACCENTS] {
+    for kind in ["text", "text:english", "text/code/ignore_accents"].map(text_type) {
         let mut hits = 0;
         let mut steps = BTreeSet::new();
         for seed in 0..12 {
-            let (new_hits, new_steps) = check(seed, Some(kind), kind);
+            let (new_hits, new_steps) = check(seed, Some(&kind), &kind);
             hits += new_hits;
             steps.extend(new_steps);
         }
@@ -371,8 +343,9 @@ fn text_search_matches_bm25() {
 
 #[test]
 fn text_search_reads_segments_without_text_index() {
+    let unaccented = text_type("text/ignore_accents");
     for (before, kind) in
-        [(None, TEXT), (None, ENGLISH), (Some(TEXT), IGNORING_ACCENTS), (Some(ENGLISH), TEXT)]
+        [(None, TEXT), (None, &english()), (Some(TEXT), &unaccented), (Some(&english()), TEXT)]
     {
         let hits: usize = (100..106).map(|seed| check(seed, before, kind).0).sum();
         assert!(hits > 300, "too few hits for a meaningful test: {hits}");
@@ -393,14 +366,16 @@ const INFLECTED_WORDS: [(Language, &str); 7] = [
 #[test]
 fn beginning_of_a_word_finds_its_records() {
     for (language, words) in INFLECTED_WORDS {
-        for kind in [FieldType::TextIn(language), FieldType::TextIgnoringAccents(Some(language))] {
-            check_beginnings(kind, &words.split(' ').collect::<Vec<&str>>());
+        for kind in
+            ["", "/ignore_accents"].map(|option| text_type(&format!("text:{}{option}", language.name())))
+        {
+            check_beginnings(&kind, &words.split(' ').collect::<Vec<&str>>());
         }
     }
 }
 
 /// Searches for all beginnings of the words, of which each record contains one. Half of the records are sealed.
-fn check_beginnings(kind: FieldType, words: &[&str]) {
+fn check_beginnings(kind: &FieldType, words: &[&str]) {
     let mut parts = [TextFixture::new(Some(kind)), TextFixture::new(Some(kind))];
     for (n, word) in words.iter().enumerate() {
         if n == words.len() / 2 {
@@ -411,29 +386,26 @@ fn check_beginnings(kind: FieldType, words: &[&str]) {
     }
     let views = views(&parts);
     let analyzer = kind.analyzer();
-    let records: Vec<&Record> = parts.iter().flat_map(|part| part.records.values()).collect();
-    let convert = |word: &str, analyzer: Analyzer| {
-        let mut term = String::new();
-        analyzer.term_into(word, &mut term);
-        term
-    };
-    let starts_with = |word: &str, beginning: &str| {
-        convert(word, analyzer.unstemmed()).starts_with(&convert(beginning, analyzer.unstemmed()))
-    };
+    let corpus = Corpus::new(parts.iter().flat_map(|part| part.records.values()), kind);
+    let form = |word: &str| analyzer.query_tokens(word).remove(0).form;
+    let starts_with = |word: &str, beginning: &str| form(word).starts_with(&form(beginning));
     for word in words {
         for beginning in word.char_indices().map(|(end, char)| &word[..end + char.len_utf8()]) {
             assert!(starts_with(word, beginning), "{kind:?}: {beginning}");
             let is_hit = |other: &str| {
-                starts_with(other, beginning) || convert(other, analyzer) == convert(beginning, analyzer)
+                starts_with(other, beginning)
+                    || analyzer.term_of_form(&form(other)) == analyzer.term_of_form(&form(beginning))
             };
             let expected: BTreeSet<Key> =
                 (0_u64..).zip(words).filter(|(_, other)| is_hit(other)).map(|(n, _)| n.into()).collect();
             for (text, mode) in
                 [(beginning.to_owned(), MatchMode::All), (format!("7 {beginning}"), MatchMode::Phrase)]
             {
-                let query = TextQuery::new(&spec(Some(kind)), "deep.text", &text, mode, true, 0).unwrap();
-                let hits = search_partitions(&views, &query, None, 100);
-                assert_eq!(hits, naive(&records, &query, None, 100), "{kind:?}: {query:?}");
+                let options =
+                    TextOptions { match_mode: mode, is_last_prefix: true, ..TextOptions::default() };
+                let case = Case::of(parse(kind, 1, &text, options));
+                let hits = search_partitions(&views, &case);
+                assert_eq!(hits, corpus.best(&case), "{kind:?}: {case:?}");
                 let found: BTreeSet<Key> = hits.into_iter().map(|(key, _)| key).collect();
                 assert_eq!(found, expected, "{kind:?}: {text}");
             }
@@ -457,11 +429,12 @@ fn scores_do_not_depend_on_partitions() {
         let one = views(std::slice::from_ref(&single));
         let four = views(&parts);
         for _ in 0..40 {
-            let query = query(&mut rng, TEXT);
-            let filter = filter(&mut rng);
-            let limit = 1 + rng.below(30);
-            let search_all = |views: &[View]| search_partitions(views, &query, filter.as_ref(), limit);
-            assert_eq!(search_all(&four), search_all(&one), "seed {seed}: {query:?}");
+            let case = random_case(&mut rng, TEXT, 4, listed_word);
+            assert_eq!(
+                search_partitions(&four, &case),
+                search_partitions(&one, &case),
+                "seed {seed}: {case:?}"
+            );
         }
     }
 }
@@ -476,17 +449,19 @@ fn hidden_records_do_not_affect_scores() {
         let fixture = build(&mut rng, Some(TEXT), TEXT);
         let mask = KeyMask::new(KeySet::of(&Default::default(), 0..512));
         let is_visible = |record: &&Record| !mask.hidden().contains(&record.key.to_bytes());
-        let records: Vec<&Record> = fixture.records.values().filter(is_visible).collect();
+        let corpus = Corpus::new(fixture.records.values().filter(is_visible), TEXT);
         let view = fixture.store.view();
         let segments: Vec<&dyn SegmentView> = view.segments().collect();
         let masked = mask.mask_segments(&segments).unwrap();
         let masked: Vec<&dyn SegmentView> =
             masked.iter().map(|segment| segment as &dyn SegmentView).collect();
         for _ in 0..20 {
-            let query = query(&mut rng, TEXT);
-            let filter = filter(&mut rng);
-            let result = best_of_partitions(std::slice::from_ref(&masked), &query, filter.as_ref(), 50);
-            assert_eq!(result, naive(&records, &query, filter.as_ref(), 50), "seed {seed}: {query:?}");
+            let case = random_case(&mut rng, TEXT, 4, listed_word);
+            assert_eq!(
+                best_of_partitions(std::slice::from_ref(&masked), &case),
+                corpus.best(&case),
+                "seed {seed}: {case:?}"
+            );
         }
     }
 }
@@ -501,19 +476,9 @@ fn ties_are_broken_by_key() {
     fixture.upsert((0..4_900).rev().map(record).collect());
     fixture.seal();
     fixture.upsert((4_900..5_000).rev().map(record).collect());
-    let query = TextQuery::new(&spec(Some(TEXT)), "deep.text", "disk", MatchMode::Any, false, 0).unwrap();
-    let hits = search_partitions(&views(&[fixture]), &query, None, 5);
+    let case = Case { limit: 5, ..Case::of(parse(TEXT, 1, "disk", TextOptions::default())) };
+    let hits = search_partitions(&views(&[fixture]), &case);
     assert_eq!(hits.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), [0, 1, 2, 3, 4].map(Key::Number));
-}
-
-#[test]
-fn text_length_rounding_matches_index() {
-    use tantivy::fieldnorm::FieldNormReader;
-    let boundaries = (0..32).flat_map(|bit| [(1_u32 << bit) - 1, 1 << bit, (1 << bit) + 1, (1 << bit) + 24]);
-    for words in (0..5_000).chain(boundaries).chain([u32::MAX]) {
-        let expected = FieldNormReader::id_to_fieldnorm(FieldNormReader::fieldnorm_to_id(words));
-        assert_eq!(bm25::rounded_length(words), expected, "{words}");
-    }
 }
 
 #[test]
@@ -527,7 +492,7 @@ fn damaged_text_index_returns_fault() {
     let mut damaged = 0;
     for file in files_of(&folder) {
         let name = file.file_name().unwrap().to_string_lossy().into_owned();
-        if !name.ends_with(".fieldnorm") && !name.ends_with(".pos") {
+        if !name.starts_with("words.") {
             continue;
         }
         let original = std::fs::read(&file).unwrap();
@@ -538,17 +503,8 @@ fn damaged_text_index_returns_fault() {
         let options = Options { seal_rows: 1 << 30, ..Options::default() };
         let is_detected = Store::open(&folder, spec(Some(TEXT)), options).map(|(store, _)| {
             let view = store.view();
-            let clause = |word: &str| Clause { terms: vec![(word.into(), 0)], forms: vec![], weight: 1.0 };
-            let text = TextSearch::new(
-                "deep.text",
-                Analyzer::default(),
-                MatchMode::Phrase,
-                &[clause("full"), clause("host")],
-                4.0,
-            );
-            let request = PartitionSearch { limit: 10, text: Some(text), ..PartitionSearch::default() };
-            let segments: Vec<&dyn SegmentView> = view.segments().collect();
-            search(&segments, &spec(Some(TEXT)), &request, &|| false).is_err()
+            let query = parse(TEXT, 2, "full host", TextOptions::default());
+            search_alone(&view.segments().collect::<Vec<_>>(), &Case::of(query)).is_err()
         });
         assert!(is_detected.unwrap_or(true), "{name}");
         damaged += 1;

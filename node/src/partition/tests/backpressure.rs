@@ -60,6 +60,9 @@ async fn writes_wait_for_index_backlog() {
         replica.indexing_progress(&replica.status()).0.is_some_and(|rate| rate > 0.0),
         "graphs were built"
     );
+    let complete = StoreStatus::default();
+    assert_eq!(replica.indexing_progress(&complete).1, Some(Duration::ZERO));
+    assert_eq!(replica.indexing_progress(&StoreStatus { stale_records: 1, ..complete }).1, None);
     drop(replica);
     node.close().await;
 }

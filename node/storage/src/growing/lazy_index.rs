@@ -7,36 +7,32 @@
 //! The results must equal [`FieldCondition::matches`] for each row; a test compares them.
 
 use std::cmp::Ordering;
-use std::convert::Infallible;
-use std::ops::{BitOr, Range};
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
 use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate, Scalar};
-use flotilla_model::fulltext::count_phrases;
 use flotilla_model::record::{is_on_path, visit_values};
 use flotilla_model::schema::FieldType;
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
 
 use super::Chunk;
 use crate::evaluate::{FilterIndex, PartialMatch};
-use crate::payload_index::TermCache;
-use crate::text::{MarkedWordsCallback, TextField, WordMarks};
+use crate::payload_index::{TextField, WordIndex, WordIndexBuilder};
 use crate::{Fault, cancellation, payload_filter};
-
-/// Maximum number of fields with stored values, and of fields with stored words. Other fields are read each time.
-const FIELDS_MAX: usize = 16;
 
 /// The field indexes of a chunk, by path and type.
 #[derive(Debug, Default)]
 pub struct LazyIndexes {
     values: IndexSet<(String, Option<FieldType>), FieldValues>,
-    words: IndexSet<TextField, FieldWords>,
+    words: IndexSet<TextField, WordIndex>,
 }
 
 /// An index of one field over some rows.
 trait FieldIndex: Sized {
+    /// Maximum number of such indexes in a chunk. Other fields are read each time.
+    const FIELDS_MAX: usize;
+
     /// Approximate memory size, in bytes.
     fn bytes(&self) -> usize;
     fn rows(&self) -> u32;
@@ -89,7 +85,7 @@ impl<K: Clone + PartialEq, T: FieldIndex> IndexSet<K, T> {
             let mut built = self.built.lock();
             match built.iter().find(|(other, _)| other == key) {
                 Some((_, slot)) => Arc::clone(slot),
-                None if built.len() < FIELDS_MAX => {
+                None if built.len() < T::FIELDS_MAX => {
                     let slot = Arc::default();
                     built.push((key.clone(), Arc::clone(&slot)));
                     slot
@@ -160,6 +156,8 @@ fn class(scalar: &Scalar) -> u8 {
 }
 
 impl FieldIndex for FieldValues {
+    const FIELDS_MAX: usize = 16;
+
     fn bytes(&self) -> usize {
         self.bytes
     }
@@ -185,7 +183,7 @@ impl FieldValues {
                     .ok()?;
             visit_values(&fields, &leaf.path, &mut |value| {
                 present.insert(row);
-                let scalar = Scalar::of(value, leaf.kind).filter(is_ordered);
+                let scalar = Scalar::of(value, leaf.kind.as_ref()).filter(is_ordered);
                 sorted.extend(scalar.map(|scalar| (scalar, row)));
                 false
             });
@@ -233,7 +231,8 @@ impl FieldValues {
                     if cancellation::is_requested() {
                         return None;
                     }
-                    if matches!(value, Scalar::Text(text) if leaf.test.matches_text(text, leaf.kind)) {
+                    if matches!(value, Scalar::Text(text) if leaf.test.matches_text(text, leaf.kind.as_ref()))
+                    {
                         matching.insert(*row);
                     }
                 }
@@ -262,204 +261,43 @@ fn text_bytes(scalar: &Scalar) -> usize {
     if let Scalar::Text(text) = scalar { text.capacity() } else { 0 }
 }
 
-/// The words of a text field.
-#[derive(Debug, Default)]
-pub struct FieldWords {
-    /// The distinct words; a word's number is its position.
-    words: Vec<Arc<str>>,
-    numbers: FxHashMap<Arc<str>, u32>,
-    /// All words row by row, each as its position in the text and its number.
-    occurrences: Vec<(u32, u32)>,
-    /// End of each row in `occurrences`.
-    ends: Vec<usize>,
-    /// The rows of all occurrences, grouped by word; `starts` contains the start of each group.
-    rows: Vec<u32>,
-    starts: Vec<usize>,
-    /// The rows with more than one text.
-    has_multiple_texts: Bitset,
-    bytes: usize,
-}
+impl FieldIndex for WordIndex {
+    const FIELDS_MAX: usize = 64;
 
-impl FieldIndex for FieldWords {
     fn bytes(&self) -> usize {
-        self.bytes
+        self.memory_bytes()
     }
 
     fn rows(&self) -> u32 {
-        self.ends.len() as u32
+        WordIndex::rows(self)
     }
 }
 
-impl FieldWords {
-    fn of(chunk: &Chunk, field: &TextField, parts: Vec<IndexPart<FieldWords>>) -> Option<FieldWords> {
-        let mut index = FieldWords { has_multiple_texts: Bitset::new(chunk.rows()), ..FieldWords::default() };
-        index.ends.reserve(chunk.rows());
-        let mut cache = TermCache::new(field.analyzer);
-        visit_rows(chunk.len(), parts, |row, part: Option<&FieldWords>| {
-            if let Some(part) = part {
-                let numbers: Vec<u32> =
-                    part.words.iter().map(|word| index.number(word, Arc::clone)).collect();
-                let before = index.occurrences.len();
-                index.occurrences.extend(
-                    part.occurrences.iter().map(|(position, word)| (*position, numbers[*word as usize])),
-                );
-                index.ends.extend(part.ends.iter().map(|end| before + end));
-                part.has_multiple_texts
-                    .iter()
-                    .for_each(|local_row| _ = index.has_multiple_texts.insert(row + local_row));
-                return Some(());
-            }
-            let fields = payload_filter::decode_fields(chunk.payload(row), |name| field.is_in(name)).ok()?;
-            let texts =
-                field.terms(&fields, &mut |word, term| cache.term_into(word, term), &mut |position, term| {
-                    let number = index.number(term, |term| Arc::from(term));
-                    index.occurrences.push((position, number));
-                });
-            if texts > 1 {
-                index.has_multiple_texts.insert(row);
-            }
-            index.ends.push(index.occurrences.len());
-            Some(())
-        })?;
-        index.list_rows();
-        // Each word is allocated once, with two reference counts, and referenced twice.
-        let word_bytes: usize = index.words.iter().map(|word| word.len() + 4 * size_of::<Arc<str>>()).sum();
-        let lists = size_of_val(&*index.rows) + size_of_val(&*index.starts);
-        index.bytes = word_bytes + lists + size_of_val(&*index.occurrences) + size_of_val(&*index.ends);
-        Some(index)
+/// Indexes the rows outside of `parts`, and merges all indexes.
+fn index_words(chunk: &Chunk, field: &TextField, parts: Vec<IndexPart<WordIndex>>) -> Option<WordIndex> {
+    if parts.is_empty() {
+        return index_rows(chunk, field, 0..chunk.len());
     }
+    let mut indexes = Vec::new();
+    let mut next = 0;
+    for (from, part) in parts {
+        indexes.push(Arc::new(index_rows(chunk, field, next..from)?));
+        next = from + part.rows();
+        indexes.push(part);
+    }
+    indexes.push(Arc::new(index_rows(chunk, field, next..chunk.len())?));
+    WordIndex::merge(&indexes).ok()
+}
 
-    /// Builds `rows` and `starts` from the words of each row.
-    fn list_rows(&mut self) {
-        let mut next = vec![0; self.words.len() + 1];
-        self.occurrences.iter().for_each(|(_, word)| next[*word as usize + 1] += 1);
-        for word in 1..next.len() {
-            next[word] += next[word - 1];
-        }
-        self.starts = next.clone();
-        self.rows = vec![0; self.occurrences.len()];
-        for row in 0..self.ends.len() as u32 {
-            for index in self.occurrence_range(row) {
-                let slot = &mut next[self.occurrences[index].1 as usize];
-                self.rows[*slot] = row;
-                *slot += 1;
-            }
-        }
+fn index_rows(chunk: &Chunk, field: &TextField, rows: Range<u32>) -> Option<WordIndex> {
+    let mut builder = WordIndexBuilder::new(field);
+    for row in rows {
+        builder.add(
+            &payload_filter::decode_fields(chunk.payload(row), |name| is_on_path(name, builder.path()))
+                .ok()?,
+        );
     }
-
-    /// Returns the number of a word. Adds the word if it is new; `create` then returns its stored form.
-    fn number<W: AsRef<str> + ?Sized>(&mut self, word: &W, create: impl FnOnce(&W) -> Arc<str>) -> u32 {
-        if let Some(number) = self.numbers.get(word.as_ref()) {
-            return *number;
-        }
-        let number = self.words.len() as u32;
-        let word = create(word);
-        self.words.push(Arc::clone(&word));
-        self.numbers.insert(word, number);
-        number
-    }
-
-    /// Returns the range of a row's words in `occurrences`.
-    fn occurrence_range(&self, row: u32) -> Range<usize> {
-        let len = self.occurrences.len();
-        let start = (row as usize).checked_sub(1).map_or(0, |row| self.ends.get(row).copied().unwrap_or(len));
-        start..self.ends.get(row as usize).copied().unwrap_or(len)
-    }
-
-    /// Implements [`SegmentView::words`](crate::SegmentView::words) for a chunk that starts at the row `base`. Requests the mark
-    /// of each word only once.
-    pub fn for_each(
-        &self,
-        base: u32,
-        rows: &[u32],
-        wanted: &mut WordMarks<'_>,
-        each: &mut MarkedWordsCallback<'_>,
-    ) -> Result<(), Fault> {
-        const UNKNOWN_MARK: u32 = u32::MAX;
-        let (mut marks, candidates) = match wanted {
-            WordMarks::Of(words) => self.values_by_word(words.iter().map(|(word, mark)| (word, *mark))),
-            WordMarks::By(_) => (vec![UNKNOWN_MARK; self.words.len()], Bitset::full(self.ends.len())),
-        };
-        let mut marked = Vec::new();
-        for row in rows {
-            cancellation::check()?;
-            let range = self.occurrence_range(row - base);
-            let count = range.len();
-            marked.clear();
-            let words = if candidates.contains(row - base) { &self.occurrences[range] } else { &[] };
-            for (position, word) in words {
-                let mark = &mut marks[*word as usize];
-                if *mark == UNKNOWN_MARK {
-                    *mark = wanted.of(&self.words[*word as usize]);
-                }
-                if *mark != 0 {
-                    marked.push((*position, *mark));
-                }
-            }
-            each(*row, count, &marked)?;
-        }
-        Ok(())
-    }
-
-    /// Returns a value for each word by number (the default for words that are not in `words`), and the rows that contain any of
-    /// `words`.
-    fn values_by_word<'a, T: Clone + Default + BitOr<Output = T>>(
-        &self,
-        words: impl Iterator<Item = (&'a String, T)>,
-    ) -> (Vec<T>, Bitset) {
-        let mut values = vec![T::default(); self.words.len()];
-        let mut containing = Bitset::new(self.ends.len());
-        for (word, value) in words {
-            let Some(number) = self.numbers.get(word.as_str()).map(|number| *number as usize) else {
-                continue;
-            };
-            values[number] = std::mem::take(&mut values[number]) | value;
-            self.rows[self.starts[number]..self.starts[number + 1]]
-                .iter()
-                .for_each(|row| _ = containing.insert(*row));
-        }
-        (values, containing)
-    }
-
-    /// Evaluates a test on words; returns `None` for other tests.
-    fn evaluate(&self, test: &Predicate) -> Option<PartialMatch> {
-        let wanted = match test {
-            Predicate::Match { words, .. } | Predicate::Phrase(words) => words,
-            _ => return None,
-        };
-        let (word_bits, mut candidates) =
-            self.values_by_word(wanted.iter().zip(0..u64::BITS).map(|(word, bit)| (word, 1_u64 << bit)));
-        if wanted.is_empty() {
-            candidates = Bitset::full(self.ends.len());
-        }
-        let all_bits = wanted.iter().zip(0..u64::BITS).fold(0_u64, |all_bits, (_, bit)| all_bits | 1 << bit);
-        let mut sure = Bitset::new(self.ends.len());
-        let mut maybe = Bitset::new(self.ends.len());
-        let mut occurrences = Vec::new();
-        for row in candidates.iter() {
-            occurrences.clear();
-            let marked = self.occurrences[self.occurrence_range(row)]
-                .iter()
-                .map(|(position, word)| (*position, word_bits[*word as usize]));
-            occurrences.extend(marked.filter(|(_, bits)| *bits != 0));
-            let row_bits = occurrences.iter().fold(0, |row_bits, (_, bits)| row_bits | bits);
-            let passes = match test {
-                Predicate::Match { any: true, .. } => row_bits != 0,
-                Predicate::Match { .. } => row_bits == all_bits,
-                _ => count_phrases(&occurrences, wanted.len()) > 0,
-            };
-            // All words must occur in the same text.
-            let is_sure = !matches!(test, Predicate::Match { any: false, .. })
-                || !self.has_multiple_texts.contains(row);
-            if passes {
-                maybe.insert(row);
-                if is_sure {
-                    sure.insert(row);
-                }
-            }
-        }
-        Some(PartialMatch::with_undecided(sure, maybe))
-    }
+    builder.finish().ok()
 }
 
 impl LazyIndexes {
@@ -476,9 +314,10 @@ impl LazyIndexes {
         self.values.bytes() + self.words.bytes()
     }
 
-    /// Returns the words of a field; `None` if there are too many indexes already, or if a row is invalid.
-    pub fn words(&self, chunk: &Chunk, field: &TextField) -> Option<Arc<FieldWords>> {
-        self.words.get(field, |parts| FieldWords::of(chunk, field, parts))
+    /// Returns the words of a field; `None` if a row is invalid.
+    pub fn words(&self, chunk: &Chunk, field: &TextField) -> Option<Arc<WordIndex>> {
+        let stored = self.words.get(field, |parts| index_words(chunk, field, parts));
+        stored.or_else(|| index_rows(chunk, field, 0..chunk.len()).map(Arc::new))
     }
 
     /// Whether the existing indexes can evaluate the filter without reading rows.
@@ -498,33 +337,30 @@ impl LazyIndexes {
 
     fn is_field_indexed(&self, leaf: &FieldCondition) -> bool {
         match leaf.test {
-            Predicate::Match { .. } | Predicate::Phrase(_) => self.words.has(&text_field(leaf)),
+            Predicate::Match { .. } | Predicate::Phrase(_) => self.words.has(&TextField::of(leaf)),
             Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) => false,
-            _ => self.values.has(&(leaf.field.clone(), leaf.kind)),
+            _ => self.values.has(&(leaf.field.clone(), leaf.kind.clone())),
         }
     }
 }
 
-fn text_field(leaf: &FieldCondition) -> TextField {
-    TextField::new(&leaf.field, leaf.kind.map(FieldType::analyzer).unwrap_or_default())
-}
-
 impl FilterIndex for Chunk {
-    type Error = Infallible;
+    type Error = Fault;
 
     fn rows(&self) -> usize {
         Chunk::rows(self)
     }
 
-    fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Infallible> {
+    fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Fault> {
         let result = match leaf.test {
-            Predicate::Match { .. } | Predicate::Phrase(_) => self
-                .lazy_indexes()
-                .words(self, &text_field(leaf))
-                .and_then(|words| words.evaluate(&leaf.test)),
+            Predicate::Match { .. } | Predicate::Phrase(_) => {
+                let field = TextField::of(leaf);
+                let words = self.lazy_indexes().words(self, &field);
+                words.map_or(Ok(None), |words| words.evaluate(&leaf.test, &field.analyzer))?
+            }
             Predicate::Within(_) | Predicate::OtherGroup(_) | Predicate::NoneOf(_) => None,
             _ => {
-                let field = (leaf.field.clone(), leaf.kind);
+                let field = (leaf.field.clone(), leaf.kind.clone());
                 let values =
                     self.lazy_indexes().values.get(&field, |parts| FieldValues::of(self, leaf, parts));
                 values.and_then(|values| values.matching_rows(leaf)).map(PartialMatch::decided)
@@ -533,7 +369,7 @@ impl FilterIndex for Chunk {
         Ok(result.unwrap_or_else(|| PartialMatch::undecided(Chunk::rows(self))))
     }
 
-    fn cost(&self, _: &FieldCondition) -> Result<u64, Infallible> {
+    fn cost(&self, _: &FieldCondition) -> Result<u64, Fault> {
         Ok(u64::from(self.len()))
     }
 }

@@ -95,9 +95,10 @@ struct ValueLocations {
 
 impl Columns {
     pub(super) fn new(reader: &SegmentReader, layout: &IndexLayout) -> Columns {
-        let fields = layout.declared.iter().filter(|(_, declared)| has_column(declared.kind));
-        let fields: Vec<_> =
-            fields.map(|(path, declared)| (path.clone(), declared.name.clone(), declared.kind)).collect();
+        let fields = layout.declared.iter().filter(|(_, declared)| has_column(&declared.kind));
+        let fields: Vec<_> = fields
+            .map(|(path, declared)| (path.clone(), declared.name.clone(), declared.kind.clone()))
+            .collect();
         let prefixes = fields.iter().map(|_| Arc::default()).collect();
         Columns { readers: reader.fast_fields().clone(), fields, prefixes }
     }
@@ -118,7 +119,7 @@ impl Columns {
             FieldType::Float => TypedColumn::Float(self.readers.column_opt(name)?),
             FieldType::Bool => TypedColumn::Bool(self.readers.column_opt(name)?),
             FieldType::Keyword | FieldType::Uuid => TypedColumn::Terms(self.readers.str(name)?),
-            FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_) | FieldType::Geo => {
+            FieldType::Text(_) | FieldType::Geo => {
                 return Ok(None);
             }
         };
@@ -126,7 +127,7 @@ impl Columns {
         let is_complete = unindexed_rows.words().iter().all(|word| *word == 0);
         let prefixes = prefixes.clone();
         Ok(Some(FieldColumn {
-            kind: *kind,
+            kind: kind.clone(),
             dir: dir.to_owned(),
             values,
             unindexed_rows,
@@ -136,9 +137,9 @@ impl Columns {
     }
 }
 
-fn has_column(kind: FieldType) -> bool {
+fn has_column(kind: &FieldType) -> bool {
     match kind {
-        FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_) | FieldType::Geo => false,
+        FieldType::Text(_) | FieldType::Geo => false,
         FieldType::Keyword
         | FieldType::Integer
         | FieldType::Float
@@ -150,8 +151,8 @@ fn has_column(kind: FieldType) -> bool {
 
 impl FieldColumn {
     /// Whether the field had this type when the segment was written. After a change of the declaration, readers must not use the column.
-    pub fn has_type(&self, kind: Option<FieldType>) -> bool {
-        Some(self.kind) == kind
+    pub fn has_type(&self, kind: Option<&FieldType>) -> bool {
+        Some(&self.kind) == kind
     }
 
     /// Whether the column lacks values of the row, so that callers must read its payload.

@@ -59,8 +59,7 @@ impl TantivyFolder {
 
     pub(super) fn map(&self, path: &Path) -> Result<VerifiedFile, OpenReadError> {
         let full_path = self.dir.join(path);
-        let map = Mmap::open(&full_path).map_err(|error| open_error(error, path))?;
-        let bytes = map.into_owned_with(OwnedBytes::new, OwnedBytes::new);
+        let bytes = VerifiedFile::unverified(&full_path).map_err(|error| open_error(error, path))?.bytes;
         let guard = match &self.checksums {
             None => None,
             Some((checksums, verify_mode)) => {
@@ -98,6 +97,18 @@ pub(super) struct VerifiedFile {
 }
 
 impl VerifiedFile {
+    pub(super) fn in_memory(bytes: Vec<u8>) -> VerifiedFile {
+        VerifiedFile { bytes: OwnedBytes::new(bytes), guard: None }
+    }
+
+    /// Maps a file without checksums.
+    pub(super) fn unverified(path: &Path) -> io::Result<VerifiedFile> {
+        Ok(VerifiedFile {
+            bytes: Mmap::open(path)?.into_owned_with(OwnedBytes::new, OwnedBytes::new),
+            guard: None,
+        })
+    }
+
     /// Returns these bytes. Verifies the checksums of their blocks on the first read.
     #[inline]
     pub(super) fn read(&self, range: std::ops::Range<usize>) -> io::Result<&[u8]> {

@@ -6,33 +6,26 @@
 //! | integer, datetime (microseconds) | column of i64; larger integers are unindexed | equality, in, range |
 //! | float | column of f64, -0 stored as 0 | equality, in, range |
 //! | bool | column of bool | equality |
-//! | text | terms with positions | match, phrase; candidates for prefix and pattern |
-//! | text of a language | the same, and forms with positions | same as text |
+//! | text | a [word index](super::word_index) in its own file | match, phrase; candidates for prefix and pattern |
 //! | uuid | canonical text, indexed like a keyword | same as keyword |
 //! | geo | columns of f64: latitudes, longitudes | within, if the row has one point; else candidates |
 //!
-//! Four more fields contain the ordinals of declared fields as terms. `exists` marks rows in which the field reaches any value.
+//! Two more fields contain the ordinals of declared fields as terms. `exists` marks rows in which the field reaches any value.
 //! `odd` marks *unindexed* rows, in which it reaches a value that the index above cannot represent. It does not mark invalid
 //! points, because no region contains them.
 //!
-//! [`flotilla_model::fulltext`] defines terms and forms. Forms find the beginnings and parts of words. Their index takes about as
-//! much space as that of the terms, and only exists if they differ.
-//!
-//! `hidden` marks rows in which a text field contains a run of letters and digits that is not a part of a form, so that a search
-//! for a part of it cannot use the forms: see [`hides_parts`](flotilla_model::fulltext::hides_parts). `several` marks rows in which
-//! a text field reaches more than one text; in other rows, words that all occur also occur in the same text.
+//! Older versions indexed texts in tantivy. Their text fields and the marks `hidden` and `several` are no longer read or filled.
 //!
 //! tantivy field names contain the ordinal (to be unique and valid) and a hash of the path (to detect a segment that is opened
 //! with other fields than it was written for).
 
 use std::collections::BTreeMap;
 
-use flotilla_model::fulltext::Analyzer;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_micros, uuid_of, uuid_text};
 use tantivy::schema::{Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions};
 
-use super::tokenizer::tokenizer_name;
+use super::word_index::TextField;
 
 /// Maximum size of a keyword that becomes a term, in bytes; rows with longer ones are unindexed. tantivy's own limit is 65,530
 /// bytes.
@@ -45,10 +38,6 @@ pub(super) struct IndexLayout {
     pub(super) exists: Field,
     /// Contains the ordinals of the fields that reach a value the index cannot represent.
     pub(super) unindexed: Field,
-    /// Contains the ordinals of the text fields with a run that is not a part of a form.
-    pub(super) hidden: Field,
-    /// Contains the ordinals of the text fields that reach more than one text.
-    pub(super) several: Field,
     /// The declared fields by dotted path.
     pub(super) declared: BTreeMap<String, DeclaredField>,
 }
@@ -65,8 +54,6 @@ pub(super) struct DeclaredField {
     pub(super) field: Field,
     /// Name and field of the longitudes; only for points.
     pub(super) lon: Option<(String, Field)>,
-    /// The field of the forms of words; only for text. Without a language, forms are terms.
-    pub(super) forms: Option<Field>,
 }
 
 impl IndexLayout {
@@ -74,7 +61,7 @@ impl IndexLayout {
     pub(super) fn new(fields: &BTreeMap<String, FieldType>) -> IndexLayout {
         let mut schema = Schema::builder();
         // These names are part of the storage format.
-        let [exists, unindexed, hidden, several] = ["exists", "odd", "hidden", "several"]
+        let [exists, unindexed, ..] = ["exists", "odd", "hidden", "several"]
             .map(|name| schema.add_u64_field(name, NumericOptions::default().set_indexed()));
         let column = NumericOptions::default().set_fast();
         let mut declared = BTreeMap::new();
@@ -83,49 +70,66 @@ impl IndexLayout {
             let field = match kind {
                 FieldType::Integer | FieldType::Datetime => schema.add_i64_field(&name, column.clone()),
                 FieldType::Keyword | FieldType::Uuid => {
-                    let terms = terms("raw", IndexRecordOption::Basic, false);
-                    schema.add_text_field(&name, terms.set_fast("raw"))
+                    let terms = TextFieldIndexing::default()
+                        .set_tokenizer("raw")
+                        .set_index_option(IndexRecordOption::Basic);
+                    let options = TextOptions::default().set_indexing_options(terms.set_fieldnorms(false));
+                    schema.add_text_field(&name, options.set_fast("raw"))
                 }
                 FieldType::Float | FieldType::Geo => schema.add_f64_field(&name, column.clone()),
                 FieldType::Bool => schema.add_bool_field(&name, column.clone()),
-                FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_) => {
-                    schema.add_text_field(&name, words(kind.analyzer(), true))
-                }
+                // The field has no values. Its name shows that the segment was written for it.
+                FieldType::Text(_) => schema.add_text_field(&name, TextOptions::default()),
             };
             let lon = (*kind == FieldType::Geo).then(|| {
                 let name = format!("{name}_lon");
                 let field = schema.add_f64_field(&name, column.clone());
                 (name, field)
             });
-            let forms = kind.is_text().then(|| match kind.analyzer().unstemmed() {
-                unstemmed if unstemmed == kind.analyzer() => field,
-                unstemmed => schema.add_text_field(&format!("{name}_forms"), words(unstemmed, false)),
-            });
             let steps = path.split('.').map(str::to_owned).collect();
-            let field = DeclaredField { path: steps, kind: *kind, ordinal, name, field, lon, forms };
+            let field = DeclaredField { path: steps, kind: kind.clone(), ordinal, name, field, lon };
             declared.insert(path.clone(), field);
         }
-        IndexLayout { schema: schema.build(), exists, unindexed, hidden, several, declared }
+        IndexLayout { schema: schema.build(), exists, unindexed, declared }
     }
-}
 
-fn words(analyzer: Analyzer, has_lengths: bool) -> TextOptions {
-    terms(&tokenizer_name(analyzer), IndexRecordOption::WithFreqsAndPositions, has_lengths)
-}
+    /// Returns the layout of a segment in which an older version indexed the same fields, and the texts in tantivy. It had a second
+    /// field for some texts, so the fields have other numbers. Returns `None` if the segment has other fields.
+    pub(super) fn with_older_texts(mut self, schema: Schema) -> Option<IndexLayout> {
+        let stored = schema.fields().filter(|(_, entry)| !entry.name().ends_with("_forms"));
+        if stored.count() != self.schema.num_fields() {
+            return None;
+        }
+        for declared in self.declared.values_mut() {
+            let expected = self.schema.get_field_entry(declared.field);
+            declared.field = schema.get_field(&declared.name).ok()?;
+            let found = schema.get_field_entry(declared.field);
+            let is_same = if declared.kind.is_text() { !found.is_fast() } else { found == expected };
+            if !is_same {
+                return None;
+            }
+            if let Some((name, lon)) = &mut declared.lon {
+                *lon = schema.get_field(name).ok()?;
+            }
+        }
+        Some(IndexLayout { schema, ..self })
+    }
 
-fn terms(tokenizer: &str, option: IndexRecordOption, has_lengths: bool) -> TextOptions {
-    TextOptions::default().set_indexing_options(
-        TextFieldIndexing::default()
-            .set_tokenizer(tokenizer)
-            .set_index_option(option)
-            .set_fieldnorms(has_lengths),
-    )
+    /// Iterates over the text fields that have a word index, each with the name of its file.
+    pub(super) fn word_files(&self) -> impl Iterator<Item = (TextField, String)> + '_ {
+        let texts = self.declared.iter().filter(|(_, declared)| {
+            declared.kind.is_text() && !self.schema.get_field_entry(declared.field).is_indexed()
+        });
+        texts.map(|(path, declared)| {
+            (TextField::new(path, &declared.kind.analyzer()), format!("words.{}", declared.ordinal))
+        })
+    }
 }
 
 /// A value as its field's index stores it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum IndexValue<'a> {
-    /// A term, or text to tokenize.
+    /// A term.
     Text(&'a str),
     /// A term that is another spelling of the value.
     Term(String),
@@ -139,11 +143,10 @@ pub(super) enum IndexValue<'a> {
 }
 
 impl IndexValue<'_> {
-    /// Returns the cell of `value` in a field of type `kind`. Not used for points, which have their own columns.
-    pub(super) fn of(kind: FieldType, value: &Value) -> IndexValue<'_> {
+    /// Returns the cell of `value` in a field of type `kind`. Not used for points and texts, which have their own structures.
+    pub(super) fn of<'a>(kind: &FieldType, value: &'a Value) -> IndexValue<'a> {
         match (kind, value) {
             (FieldType::Keyword, Value::Text(text)) if text.len() <= TERM_BYTES_MAX => IndexValue::Text(text),
-            (kind, Value::Text(text)) if kind.is_text() => IndexValue::Text(text),
             (FieldType::Uuid, value) => {
                 uuid_of(value).map_or(IndexValue::Unindexed, |id| IndexValue::Term(uuid_text(id)))
             }

@@ -1,12 +1,10 @@
 //! Evaluates single conditions with the index alone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_index::Bitset;
 use flotilla_model::filter::{FieldCondition, Predicate};
-use flotilla_model::fulltext::Analyzer;
 use flotilla_model::schema::FieldType;
 use tantivy::fastfield::Column;
 use tantivy::index::InvertedIndexReader;
@@ -15,11 +13,9 @@ use tantivy::{SegmentReader, TantivyError, Term};
 
 use super::fields::{DeclaredField, IndexLayout};
 use super::numbers::{AcceptedValues, scan};
-use super::outdated_words;
 use super::points::Points;
 use super::postings::{TERM_COST, add_term};
 use super::terms::KeywordTerms;
-use super::text_index::{TextIndex, WordMatches};
 use crate::TermCounts;
 use crate::evaluate::{FilterIndex, PartialMatch};
 
@@ -30,10 +26,6 @@ pub(super) struct FieldIndexes {
     unindexed: OrdinalField,
     /// Ordinals of the fields without unindexed rows.
     is_regular: BTreeSet<u64>,
-    hidden: OrdinalField,
-    several: OrdinalField,
-    /// By field: see [`outdated_words`].
-    pub(super) outdated_rows: BTreeMap<String, Bitset>,
     fields: BTreeMap<String, (DeclaredField, FieldStructure)>,
 }
 
@@ -55,18 +47,17 @@ enum FieldStructure {
     Integer(Option<Column<i64>>),
     Float(Option<Column<f64>>),
     Bool(Option<Column<bool>>),
-    Text(TextIndex),
+    /// The words are not in tantivy.
+    Text,
     Points(Points),
 }
 
 impl FieldIndexes {
     pub(super) fn open(
-        dir: &Path,
         reader: &SegmentReader,
         layout: IndexLayout,
         rows: u32,
     ) -> tantivy::Result<FieldIndexes> {
-        let outdated_rows = outdated_words::rows_by_field(reader, &layout)?;
         let columns = reader.fast_fields();
         let mut fields = BTreeMap::new();
         for (path, declared) in layout.declared {
@@ -80,9 +71,7 @@ impl FieldIndexes {
                 }
                 FieldType::Float => FieldStructure::Float(columns.column_opt(name)?),
                 FieldType::Bool => FieldStructure::Bool(columns.column_opt(name)?),
-                FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_) => {
-                    FieldStructure::Text(TextIndex::open(dir, reader, &declared, rows)?)
-                }
+                FieldType::Text(_) => FieldStructure::Text,
                 FieldType::Geo => FieldStructure::Points(Points {
                     lat: columns.column_opt(name)?,
                     lon: match &declared.lon {
@@ -93,8 +82,6 @@ impl FieldIndexes {
             };
             fields.insert(path, (declared, values));
         }
-        let hidden = OrdinalField::open(reader, layout.hidden)?;
-        let several = OrdinalField::open(reader, layout.several)?;
         let exists = OrdinalField::open(reader, layout.exists)?;
         let unindexed = OrdinalField::open(reader, layout.unindexed)?;
         let mut is_regular = BTreeSet::new();
@@ -104,17 +91,7 @@ impl FieldIndexes {
                 is_regular.insert(declared.ordinal);
             }
         }
-        Ok(FieldIndexes { rows, exists, unindexed, is_regular, hidden, several, outdated_rows, fields })
-    }
-
-    /// Returns the words of a field, if it is indexed as text with this analyzer.
-    pub(super) fn tokens(&self, field: &str, analyzer: Analyzer) -> Option<&TextIndex> {
-        match self.fields.get(field) {
-            Some((declared, FieldStructure::Text(tokens))) if declared.kind.analyzer() == analyzer => {
-                Some(tokens)
-            }
-            _ => None,
-        }
+        Ok(FieldIndexes { rows, exists, unindexed, is_regular, fields })
     }
 
     /// Returns the rows in which a field reaches a value that its index cannot represent; all rows if the field is not indexed.
@@ -129,7 +106,8 @@ impl FieldIndexes {
     pub(super) fn evaluates_cheaply(&self, leaf: &FieldCondition) -> bool {
         let Some((declared, values)) = self.fields.get(&leaf.field) else { return false };
         let is_word_test = matches!(leaf.test, Predicate::Match { .. } | Predicate::Phrase(_));
-        leaf.kind == Some(declared.kind) && (is_word_test || !matches!(values, FieldStructure::Text(_)))
+        leaf.kind.as_ref() == Some(&declared.kind)
+            && (is_word_test || !matches!(values, FieldStructure::Text))
     }
 
     /// Returns the number of rows for each term of a keyword field. Returns `None` if the field has more than `terms_max` terms or
@@ -165,7 +143,7 @@ impl FieldIndexes {
         let is_supported = match values {
             FieldStructure::Terms(terms) => terms.add(test, self.rows, &mut found)?,
             FieldStructure::Integer(column) => {
-                add_column(column, AcceptedValues::integers(test, declared.kind), self.rows, &mut found)
+                add_column(column, AcceptedValues::integers(test, &declared.kind), self.rows, &mut found)
             }
             FieldStructure::Float(column) => {
                 add_column(column, AcceptedValues::float(test), self.rows, &mut found)
@@ -173,26 +151,7 @@ impl FieldIndexes {
             FieldStructure::Bool(column) => {
                 add_column(column, AcceptedValues::booleans(test), self.rows, &mut found)
             }
-            FieldStructure::Text(tokens) => {
-                let words = match test {
-                    Predicate::Prefix(_) | Predicate::Glob(_) => {
-                        let hidden = self.rows_with(&self.hidden, declared.ordinal)?;
-                        tokens.maybe_matching(test, hidden)?
-                    }
-                    _ => tokens.matching(test)?,
-                };
-                let Some(WordMatches { rows, is_sure }) = words else { return Ok(None) };
-                return Ok(Some(match (is_sure, test) {
-                    (true, _) => (rows, None),
-                    // If a row has only one text, all its words are in that text.
-                    (false, Predicate::Match { .. }) => {
-                        let mut sure = rows.clone();
-                        sure.and_not(&self.rows_with(&self.several, declared.ordinal)?);
-                        (sure, Some(rows))
-                    }
-                    (false, _) => (found, Some(rows)),
-                }));
-            }
+            FieldStructure::Text => false,
             FieldStructure::Points(points) => match test {
                 Predicate::Within(region) => {
                     let (sure, maybe) = points.within(region, self.rows);
@@ -212,7 +171,8 @@ impl FieldIndexes {
     ) -> tantivy::Result<Option<Vec<u32>>> {
         match self.fields.get(&leaf.field) {
             Some((declared, FieldStructure::Terms(terms)))
-                if leaf.kind == Some(declared.kind) && self.is_regular.contains(&declared.ordinal) =>
+                if leaf.kind.as_ref() == Some(&declared.kind)
+                    && self.is_regular.contains(&declared.ordinal) =>
             {
                 terms.matching_list(&leaf.test, max)
             }
@@ -252,14 +212,10 @@ impl FilterIndex for FieldIndexes {
         if leaf.test == Predicate::Exists {
             return Ok(PartialMatch::decided(self.rows_with(&self.exists, declared.ordinal)?));
         }
-        if leaf.kind == Some(declared.kind)
+        if leaf.kind.as_ref() == Some(&declared.kind)
             && let Some((sure, possible)) = self.evaluate_regular(declared, values, &leaf.test)?
         {
-            let mut unindexed = self.unindexed_rows_if_any(declared)?;
-            if let Some(outdated) = self.outdated_rows.get(&leaf.field) {
-                unindexed.get_or_insert_with(|| Bitset::new(self.rows())).or(outdated);
-            }
-            return Ok(match (unindexed, possible) {
+            return Ok(match (self.unindexed_rows_if_any(declared)?, possible) {
                 (None, None) => PartialMatch::decided(sure),
                 (None, Some(possible)) => PartialMatch::with_undecided(sure, possible),
                 (Some(mut maybe), possible) => {
@@ -275,7 +231,7 @@ impl FilterIndex for FieldIndexes {
     fn cost(&self, leaf: &FieldCondition) -> tantivy::Result<u64> {
         let rows = u64::from(self.rows);
         let Some((declared, structure)) = self.fields.get(&leaf.field) else { return Ok(u64::MAX) };
-        if leaf.kind != Some(declared.kind) {
+        if leaf.kind.as_ref() != Some(&declared.kind) {
             return Ok(u64::MAX);
         }
         Ok(match structure {
@@ -288,23 +244,23 @@ impl FilterIndex for FieldIndexes {
             }
             FieldStructure::Bool(_) => rows / 4,
             FieldStructure::Points(_) => rows,
-            FieldStructure::Text(_) => rows * TERM_COST,
+            FieldStructure::Text => rows * TERM_COST,
         })
     }
 
     fn evaluate_among(&self, leaf: &FieldCondition, rows: &Bitset) -> tantivy::Result<Option<PartialMatch>> {
         let Some((declared, values)) = self.fields.get(&leaf.field) else { return Ok(None) };
-        if leaf.kind != Some(declared.kind) || leaf.test == Predicate::Exists {
+        if leaf.kind.as_ref() != Some(&declared.kind) || leaf.test == Predicate::Exists {
             return Ok(None);
         }
         let found = match values {
             FieldStructure::Terms(terms) => terms.among(&leaf.test, rows)?,
             FieldStructure::Integer(column) => {
-                column_among(column, AcceptedValues::integers(&leaf.test, declared.kind), rows)
+                column_among(column, AcceptedValues::integers(&leaf.test, &declared.kind), rows)
             }
             FieldStructure::Float(column) => column_among(column, AcceptedValues::float(&leaf.test), rows),
             FieldStructure::Bool(column) => column_among(column, AcceptedValues::booleans(&leaf.test), rows),
-            FieldStructure::Text(_) | FieldStructure::Points(_) => None,
+            FieldStructure::Text | FieldStructure::Points(_) => None,
         };
         let Some(sure) = found else { return Ok(None) };
         let Some(mut maybe) = self.unindexed_rows_if_any(declared)? else {

@@ -35,8 +35,8 @@ pub(super) enum AcceptedValues<T> {
 
 impl AcceptedValues<i64> {
     /// Returns the values of an integer column that `test` accepts; `None` if a column cannot evaluate the test.
-    pub(super) fn integers(test: &Predicate, kind: FieldType) -> Option<AcceptedValues<i64>> {
-        let fits = if kind == FieldType::Datetime { is_time } else { is_number };
+    pub(super) fn integers(test: &Predicate, kind: &FieldType) -> Option<AcceptedValues<i64>> {
+        let fits = if *kind == FieldType::Datetime { is_time } else { is_number };
         match test {
             Predicate::In(wanted) => {
                 let mut values: Vec<i64> = wanted.iter().filter(fits).filter_map(integer_equal).collect();
@@ -118,7 +118,7 @@ impl AcceptedValues<bool> {
             Predicate::In(_) | Predicate::Range { .. } | Predicate::OtherGroup(_) => {
                 let accepted = [false, true]
                     .into_iter()
-                    .filter(|value| test.matches(&Value::Bool(*value), Some(FieldType::Bool)));
+                    .filter(|value| test.matches(&Value::Bool(*value), Some(&FieldType::Bool)));
                 Some(AcceptedValues::Values(accepted.collect()))
             }
             Predicate::Prefix(_)

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use flotilla_env::fs;
 use flotilla_model::filter::{Bounds, Filter};
-use flotilla_model::fulltext::{Language, WordSpan, words};
+use flotilla_model::fulltext::Language;
 use flotilla_model::group::{GroupBy, GroupKey};
 use flotilla_model::record::Value;
 use flotilla_model::schema::CollectionSpec;
@@ -18,10 +18,10 @@ use super::*;
 use crate::Compression;
 
 mod filters;
-mod forms;
 mod growing;
 mod merged;
 mod values;
+mod words;
 
 fn config(cases: u32) -> ProptestConfig {
     ProptestConfig {
@@ -41,14 +41,14 @@ fn declared() -> BTreeMap<String, FieldType> {
         ("real", Float),
         ("truth", Bool),
         ("when", Datetime),
-        ("prose", Text),
+        ("prose", FieldType::TEXT),
         ("disks.name", Keyword),
         ("disks.gb", Integer),
         ("a.b.c", Float),
         ("id", Uuid),
         ("at", Geo),
         ("disks.at", Geo),
-        ("said", TextIgnoringAccents(Some(Language::English))),
+        ("said", FieldType::from_name("text:english/ignore_accents").unwrap()),
     ]
     .map(|(path, kind)| (path.to_owned(), kind))
     .into()
@@ -138,13 +138,15 @@ fn scalar() -> BoxedStrategy<Value> {
 fn value_of_type(kind: Option<FieldType>) -> BoxedStrategy<Value> {
     match kind {
         Some(FieldType::Keyword) => prop_oneof![4 => word(), 1 => text()].boxed(),
-        Some(FieldType::Text) => prop_oneof![1 => word(), 4 => text()].boxed(),
+        Some(FieldType::Text(analyzer)) if analyzer.language().is_none() => {
+            prop_oneof![1 => word(), 4 => text()].boxed()
+        }
         Some(FieldType::Integer) | Some(FieldType::Float) => prop_oneof![integer(), float()].boxed(),
         Some(FieldType::Bool) => boolean().boxed(),
         Some(FieldType::Datetime) => datetime().boxed(),
         Some(FieldType::Uuid) => prop_oneof![12 => values::uuid(), 1 => values::invalid_uuid()].boxed(),
         Some(FieldType::Geo) => prop_oneof![6 => values::point(), 1 => values::invalid_point()].boxed(),
-        Some(FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_)) => english_text().boxed(),
+        Some(FieldType::Text(_)) => english_text().boxed(),
         None => scalar(),
     }
 }
@@ -166,7 +168,8 @@ fn field(kind: FieldType) -> BoxedStrategy<Option<Value>> {
 }
 
 fn map(names: &[(&str, FieldType)]) -> BoxedStrategy<Payload> {
-    let fields: Vec<_> = names.iter().map(|(name, kind)| (Just((*name).to_owned()), field(*kind))).collect();
+    let fields: Vec<_> =
+        names.iter().map(|(name, kind)| (Just((*name).to_owned()), field(kind.clone()))).collect();
     fields
         .prop_map(|fields| fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
         .boxed()
@@ -296,35 +299,6 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(2_000))]
-
-    /// The tokenizers of segments return the same words as those of filters and queries.
-    #[test]
-    fn tokenizers_agree(
-        text in prop_oneof![
-            any::<String>(),
-            "[\\PC]{0,80}",
-            "([a-zA-ZÄäßİſΣς0-9]{1,45}[ '’_.-]){0,5}",
-            "([a-u]{1,8}(ing|ed|ness|ungen|ement|s) ){0,5}|[가나東京あｶﾞแม่ 7]{0,9}",
-        ],
-    ) {
-        let analyzers = super::tokenizer::analyzers();
-        for kind in FieldType::all().filter(|kind| kind.is_text()) {
-            let mut analyzer = analyzers.get(kind.name()).unwrap();
-            let mut theirs = Vec::new();
-            analyzer.token_stream(&text).process(&mut |token| {
-                theirs.push((token.position as u32, token.offset_from, token.offset_to, token.text.clone()));
-            });
-            let ours = words(&text);
-            let term = |word: &WordSpan<'_>| word.term(kind.analyzer());
-            let ours: Vec<_> =
-                ours.map(|word| (word.position, word.offset, word.range().end, term(&word))).collect();
-            prop_assert_eq!(ours, theirs, "{}", kind.name());
-        }
-    }
-}
-
-proptest! {
     #![proptest_config(config(12))]
 
     #[test]
@@ -432,11 +406,11 @@ fn wrong_fields_or_row_count_are_rejected() {
 fn payload_errors_abort_writing() {
     let dir = tempfile::tempdir().unwrap();
     let mut cancelled = [Ok(Bytes::from_static(&[0])), Err(Fault::Cancelled)].into_iter();
-    let written = write(dir.path(), &declared(), Compression::Lz4, &[], &mut cancelled);
+    let written = write(dir.path(), &declared(), Compression::Lz4, &mut cancelled);
     assert!(matches!(written, Err(Fault::Cancelled)));
     let dir = tempfile::tempdir().unwrap();
     let mut damaged = std::iter::once(Ok(Bytes::from_static(&[1, 200])));
-    let written = write(dir.path(), &declared(), Compression::Lz4, &[], &mut damaged);
+    let written = write(dir.path(), &declared(), Compression::Lz4, &mut damaged);
     assert!(matches!(written, Err(Fault::Damaged { .. })));
 }
 

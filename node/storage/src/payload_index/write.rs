@@ -4,16 +4,13 @@
 //! *parts* of limited size, each an index in its own folder. At the end, the parts are merged as streams. If there is only one
 //! part, its files are moved instead.
 //!
-//! If a segment consists of complete segments that index the same fields, their indexes are merged without reading the texts
-//! again. If rows are omitted, the texts are indexed again, because the merged number of words would only be an estimate and
-//! would change scores.
+//! If a segment consists of complete segments that index the same fields, their indexes are merged without reading the payloads.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flotilla_env::fs;
-use flotilla_model::fulltext::hides_parts;
 use flotilla_model::geo::visit_points;
 use flotilla_model::record::{Payload, visit_values};
 use flotilla_model::schema::FieldType;
@@ -28,19 +25,18 @@ use super::super::{Compression, Fault};
 use super::block_checksums::BlockChecksums;
 use super::directory::TantivyFolder;
 use super::fields::{DeclaredField, IndexLayout, IndexValue};
-use super::tokenizer::analyzers;
-use super::{VerifyMode, damaged, fault, io_fault, outdated_words, payload_file};
+use super::word_index::{WordIndexWriter, merge_to_file};
+use super::{VerifyMode, damaged, fault, io_fault, open_words, payload_file};
 
 /// Memory in bytes at which the next part is started.
-const PART_BYTES_MAX: usize = 24 << 20;
+pub(super) const PART_BYTES_MAX: usize = 24 << 20;
 /// tantivy uses this number to choose the size of its first hash table.
 const WRITER_BYTES: usize = 3 << 20;
 /// Bytes of payload between two checks of the writer's memory.
 const MEMORY_CHECK_BYTES: usize = 64 << 10;
 
 /// Writes the payload index of a segment to the empty folder `dir`: the payload of each row, and indexes for conditions on
-/// `fields`. `sources` contains the payload folders of the source segments in order if all their rows are kept, else nothing.
-/// When this function returns, everything is durable except the name of `dir` itself.
+/// `fields`. When this function returns, everything is durable except the name of `dir` itself.
 ///
 /// # Errors
 /// The first error of `payloads`, a payload that does not decode, or an I/O error. The folder is then unusable.
@@ -48,39 +44,41 @@ pub fn write(
     dir: &Path,
     fields: &BTreeMap<String, FieldType>,
     compression: Compression,
-    sources: &[PathBuf],
     payloads: &mut dyn Iterator<Item = Result<Bytes, Fault>>,
 ) -> Result<(), Fault> {
-    if !merge_complete(dir, &IndexLayout::new(fields), sources)? {
-        return write_parts(dir, fields, compression, payloads, PART_BYTES_MAX);
-    }
-    let mut rows = payload_file::PayloadWriter::create(dir, compression)?;
-    for payload in payloads {
-        rows.add(&payload?)?;
-    }
-    rows.finish()?;
-    BlockChecksums::seal(dir)
+    write_parts(dir, fields, compression, payloads, PART_BYTES_MAX)
 }
 
-/// Merges the indexes of complete segments into one in `dir`. Returns false and writes nothing if they do not all match the
-/// current layout, or if one may lack words.
-pub(super) fn merge_complete(dir: &Path, layout: &IndexLayout, sources: &[PathBuf]) -> Result<bool, Fault> {
-    // All files are read and verified before tantivy uses them.
+/// Like [`write`], for all rows of the folders `sources`, which must have been written for `fields`. Returns false and writes nothing
+/// if there are none, or if one has the layout of an older version.
+pub(crate) fn merge_complete(
+    dir: &Path,
+    fields: &BTreeMap<String, FieldType>,
+    compression: Compression,
+    sources: &[PathBuf],
+    check_cancelled: &dyn Fn() -> Result<(), Fault>,
+) -> Result<bool, Fault> {
+    let layout = IndexLayout::new(fields);
+    let mut folders = Vec::with_capacity(sources.len());
     let mut indices = Vec::with_capacity(sources.len());
     for from in sources {
+        // All files are read and verified before tantivy uses them.
         let folder = TantivyFolder::sealed(from, BlockChecksums::open(from)?, VerifyMode::OnOpen);
-        indices.push(Index::open(folder).map_err(|error| fault(from, error))?);
+        indices.push(Index::open(folder.clone()).map_err(|error| fault(from, error))?);
+        folders.push(folder);
     }
     let Some(first) = indices.first() else { return Ok(false) };
     if !indices.iter().all(|index| index.schema() == layout.schema && index.settings() == first.settings()) {
         return Ok(false);
     }
-    for (index, from) in indices.iter().zip(sources) {
-        if outdated_words::are_in(index, layout).map_err(|error| fault(from, error))? {
-            return Ok(false);
-        }
-    }
     merge(dir, &indices)?;
+    for (_, name) in layout.word_files() {
+        check_cancelled()?;
+        let parts = sources.iter().zip(&folders).map(|(from, folder)| open_words(from, folder, &name));
+        merge_to_file(&parts.collect::<Result<Vec<_>, _>>()?, &dir.join(&name))?;
+    }
+    payload_file::merge(dir, compression, sources, check_cancelled)?;
+    BlockChecksums::seal(dir)?;
     Ok(true)
 }
 
@@ -102,10 +100,18 @@ pub(super) fn write_parts(
     let mut parts = IndexParts { dir, layout: &layout, sealed: vec![] };
     let mut part = parts.begin()?;
     let mut rows = payload_file::PayloadWriter::create(dir, compression)?;
-    for (row, payload) in payloads.enumerate() {
-        let payload = payload?;
-        rows.add(&payload)?;
-        part.add(row, &payload)?;
+    let mut words: Vec<_> =
+        layout.word_files().map(|(field, name)| WordIndexWriter::new(field, dir.join(name))).collect();
+    for (row, bytes) in payloads.enumerate() {
+        let bytes = bytes?;
+        rows.add(&bytes)?;
+        let payload = decode_payload(&bytes)
+            .map_err(|error| damaged(dir, format!("the payload of row {row} does not decode: {error}")))?;
+        words.iter_mut().for_each(|writer| writer.add(&payload));
+        if words.iter().map(WordIndexWriter::bytes).sum::<usize>() >= part_bytes_max {
+            words.iter_mut().try_for_each(WordIndexWriter::end_part)?;
+        }
+        part.add(&payload, bytes.len())?;
         if part.is_full(part_bytes_max) {
             parts.end(part)?;
             part = parts.begin()?;
@@ -113,6 +119,7 @@ pub(super) fn write_parts(
     }
     parts.end(part)?;
     parts.join()?;
+    words.into_iter().try_for_each(|writer| writer.finish())?;
     rows.finish()?;
     BlockChecksums::seal(dir)
 }
@@ -137,7 +144,6 @@ impl<'a> IndexParts<'a> {
         let writer = IndexBuilder::new()
             .schema(self.layout.schema.clone())
             .settings(settings)
-            .tokenizers(analyzers())
             .single_segment_index_writer(folder.clone(), WRITER_BYTES)
             .map_err(|error| folder.fault(error))?;
         Ok(IndexPartWriter { dir, folder, layout: self.layout, writer, unchecked_bytes: 0, used: 0 })
@@ -178,15 +184,13 @@ struct IndexPartWriter<'a> {
 }
 
 impl IndexPartWriter<'_> {
-    fn add(&mut self, row: usize, bytes: &[u8]) -> Result<(), Fault> {
-        let payload = decode_payload(bytes).map_err(|error| {
-            damaged(&self.dir, format!("the payload of row {row} does not decode: {error}"))
-        })?;
+    /// `bytes` is the size of the stored payload.
+    fn add(&mut self, payload: &Payload, bytes: usize) -> Result<(), Fault> {
         let mut document = TantivyDocument::new();
         for declared in self.layout.declared.values() {
-            add_field(&mut document, self.layout, declared, &payload);
+            add_field(&mut document, self.layout, declared, payload);
         }
-        self.unchecked_bytes += 64 + bytes.len();
+        self.unchecked_bytes += 64 + bytes;
         self.writer.add_document(document).map_err(|error| self.folder.fault(error))
     }
 
@@ -207,25 +211,14 @@ fn add_field(
 ) {
     let mut exists = false;
     let mut is_unindexed = false;
-    let mut has_hidden = false;
-    let mut texts = 0_u32;
     visit_values(payload, &declared.path, &mut |value| {
         exists = true;
-        // Points are read below, because a point can consist of several values.
-        if declared.lon.is_some() {
-            return false;
+        // Points are read below, because a point can consist of several values. Texts have their own index.
+        if declared.lon.is_some() || declared.kind.is_text() {
+            return true;
         }
-        match IndexValue::of(declared.kind, value) {
-            IndexValue::Text(text) => {
-                document.add_text(declared.field, text);
-                if let Some(forms) = declared.forms {
-                    texts += 1;
-                    has_hidden |= hides_parts(text, declared.kind.analyzer());
-                    if forms != declared.field {
-                        document.add_text(forms, text);
-                    }
-                }
-            }
+        match IndexValue::of(&declared.kind, value) {
+            IndexValue::Text(text) => document.add_text(declared.field, text),
             IndexValue::Term(term) => document.add_text(declared.field, term),
             IndexValue::Integer(integer) => document.add_i64(declared.field, integer),
             IndexValue::Float(float) => document.add_f64(declared.field, float),
@@ -237,19 +230,10 @@ fn add_field(
     if let Some((_, lon)) = &declared.lon {
         add_points(document, declared, *lon, payload);
     }
-    let marks = [
-        (layout.exists, exists),
-        (layout.unindexed, is_unindexed),
-        (layout.hidden, has_hidden),
-        (layout.several, texts > 1),
-    ];
-    for (field, is_marked) in marks {
+    for (field, is_marked) in [(layout.exists, exists), (layout.unindexed, is_unindexed)] {
         if is_marked {
             document.add_u64(field, declared.ordinal);
         }
-    }
-    if has_hidden {
-        document.add_u64(layout.hidden, outdated_words::current_term(declared.ordinal));
     }
 }
 

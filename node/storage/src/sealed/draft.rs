@@ -229,11 +229,12 @@ impl Draft {
         writer.finish(self.rows, files)
     }
 
-    /// Returns the payload indexes of the source segments, if all sources are sealed and intact, and all their rows are kept.
-    fn complete_payload_folders(&self) -> Vec<PathBuf> {
+    /// Returns the payload indexes of the source segments, if all sources are sealed and intact, index the same fields as the new
+    /// segment, and keep all their rows.
+    fn complete_payload_folders(&self, options: &DraftOptions<'_>) -> Vec<PathBuf> {
         let folders = self.sources.iter().zip(&self.kept).map(|(source, kept)| match source {
             Source::Sealed(sealed) if sealed.rows() as usize == kept.len() && !sealed.needs_rewrite() => {
-                Some(super::payload_dir(sealed.dir()))
+                (sealed.fields() == options.fields).then(|| super::payload_dir(sealed.dir()))
             }
             _ => None,
         });
@@ -249,13 +250,12 @@ impl Draft {
             }
             self.sources[source].payload(row)
         });
-        payload_index::write(
-            &dir,
-            options.fields,
-            options.compression,
-            &self.complete_payload_folders(),
-            &mut payloads,
-        )?;
+        let DraftOptions { fields, compression, .. } = *options;
+        let sources = self.complete_payload_folders(options);
+        if !payload_index::merge_complete(&dir, fields, compression, &sources, &|| options.check_cancelled())?
+        {
+            payload_index::write(&dir, fields, compression, &mut payloads)?;
+        }
         for name in fs::read_dir(&dir).at_path(&dir)? {
             files.push(FileEntry::of(options.dir, &format!("{}/{name}", super::PAYLOAD_DIR))?);
         }

@@ -4,11 +4,10 @@ use std::collections::hash_map::Entry;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{
-    AnyIndex, Bitset, Calibration, Clusters, Effort, IndexSearch, InvertedIndex, Neighbor, RowFilter,
-    RowLists, Rows, Stats, TopK, VectorIndex as _, VectorQuery,
+    AnyIndex, Bitset, Calibration, Clusters, Effort, IndexSearch, Neighbor, RowFilter, RowLists, Rows, Stats,
+    TopK, VectorIndex as _, VectorQuery,
 };
 use flotilla_model::filter::CompiledFilter;
-use flotilla_model::fulltext::{MatchMode, TermExpansion};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
@@ -18,12 +17,10 @@ use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
 use crate::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use crate::evaluate::RowLookup;
-use crate::payload_index::{AcceptedRows, TextIndex};
 use crate::shape::ordinal;
 use crate::{
-    Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, SegmentView, SparseStats,
-    StoredRow, TermCounts, TermOccurrences, TermQuery, TermStats, TextField, TopWords, cancellation, text,
-    vectors,
+    Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, SegmentView, SparseIndex,
+    SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, cancellation, vectors,
 };
 
 /// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list size, whichever is
@@ -58,26 +55,6 @@ impl SealedView {
         })
     }
 
-    /// Searches the inverted index, or scans if that reads less. Both return the same result.
-    fn search_inverted(
-        &self,
-        inverted: &InvertedIndex,
-        column: &VectorColumn<'_>,
-        request: &NearestQuery<'_>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        let visibility = self.visibility(request.rows.map(|rows| &**rows));
-        let mut top = TopK::new(request.limit);
-        let row_cost = column.rows.len() / column.len().max(1) + request.query.len() / 2;
-        let scan_cost = request.rows.map_or(usize::MAX, |rows| rows.count().saturating_mul(row_cost));
-        if scan_cost < inverted.cost(request.query) {
-            column.scan(request.query, &visibility, &mut top, stats);
-            return top.into_sorted();
-        }
-        inverted.search(request.query, |slot| visibility.accepts(column.row_of(slot)), &mut top, stats);
-        top.into_sorted().into_iter().map(|neighbor| column.in_segment(neighbor, 0)).collect()
-    }
-
     /// Returns the columns by ordinal. Fails if one of the row's vectors does not match its checksum.
     fn verified_columns(&self, row: u32) -> Result<Vec<Option<VectorColumn<'_>>>, Fault> {
         let shapes = &self.sealed.files.header.shapes;
@@ -99,42 +76,16 @@ impl SealedView {
         Some(index)
     }
 
-    fn tokens(&self, field: &TextField) -> Option<&TextIndex> {
-        self.sealed.files.payloads.tokens(&field.name, field.analyzer)
-    }
-
-    /// Calls `work` with the accepted rows that the index of `field` contains completely. Accepts `rows`, or all live rows.
-    fn with_accepted<T>(
-        &self,
-        field: &TextField,
-        rows: Option<&FilterMatches>,
-        work: impl FnOnce(&AcceptedRows<'_>) -> T,
-    ) -> T {
-        let outdated = self.sealed.files.payloads.outdated_rows(&field.name);
-        let is_all = rows.is_none() && self.live == self.rows() && outdated.is_none();
-        work(&AcceptedRows {
-            is_accepted: &|row| {
-                self.is_accepted(rows, row) && outdated.is_none_or(|outdated| !outdated.contains(row))
-            },
-            is_all,
-        })
-    }
-
-    /// Returns the accepted rows that [`SealedView::with_accepted`] omits, if the segment has such rows.
-    fn accepted_outdated(&self, field: &TextField, rows: Option<&FilterMatches>) -> Option<FilterMatches> {
-        let outdated = self.sealed.files.payloads.outdated_rows(&field.name)?;
-        let accepted = outdated.iter().filter(|row| self.is_accepted(rows, *row));
-        Some(Bitset::with_rows(outdated.len(), accepted).into())
-    }
-
-    fn is_accepted(&self, rows: Option<&FilterMatches>, row: u32) -> bool {
-        rows.map_or_else(|| self.is_live(row), |rows| rows.contains(row))
+    /// Returns the deleted rows in any order.
+    fn unsorted_dead_rows(&self) -> Vec<u32> {
+        let logged = self.sealed.dead.log.rows(self.at, (self.rows() - self.live) as usize);
+        logged.unwrap_or_else(|| self.sealed.deleted_rows_at(self.at).collect())
     }
 
     fn dead(&self) -> Option<&Bitset> {
         let rows = self.rows();
-        let dead_rows = (0..rows).filter(|row| !self.is_live(*row));
-        (self.live < rows).then(|| self.dead.get_or_init(|| Bitset::with_rows(rows as usize, dead_rows)))
+        (self.live < rows)
+            .then(|| self.dead.get_or_init(|| Bitset::with_rows(rows as usize, self.unsorted_dead_rows())))
     }
 
     /// Searches the graph, or its quantized codes. Returns `None` if the caller must scan.
@@ -387,58 +338,22 @@ impl SegmentView for SealedView {
     }
 
     fn has_words(&self, field: &TextField) -> bool {
-        self.tokens(field).is_some()
+        self.sealed.files.payloads.stored_words(field).is_some()
     }
 
-    fn term_stats(
-        &self,
-        field: &TextField,
-        query: &TermQuery,
-        rows: Option<&FilterMatches>,
-    ) -> Result<TermStats, Fault> {
-        let Some(tokens) = self.tokens(field) else { return text::term_stats(self, field, query, rows) };
-        let stats = self.with_accepted(field, rows, |rows| tokens.term_stats(query, rows));
-        let mut stats = stats.map_err(|error| self.sealed.files.payloads.fault(error))?;
-        if let Some(outdated) = self.accepted_outdated(field, rows) {
-            stats.add(&text::term_stats(self, field, query, Some(&outdated))?);
-        }
-        Ok(stats)
+    fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
+        Ok(vec![WordIndexPart { base: 0, index: self.sealed.files.payloads.words(field)? }])
     }
 
-    fn expand_terms(
-        &self,
-        field: &TextField,
-        expansion: &TermExpansion,
-        rows: Option<&FilterMatches>,
-        top_words: &mut TopWords,
-    ) -> Result<(), Fault> {
-        let Some(tokens) = self.tokens(field) else {
-            return text::expand_terms(self, field, expansion, rows, top_words);
-        };
-        if let Some(outdated) = self.accepted_outdated(field, rows) {
-            text::expand_terms(self, field, expansion, Some(&outdated), top_words)?;
-        }
-        let result = self.with_accepted(field, rows, |rows| tokens.expand_terms(expansion, rows, top_words));
-        result.map_err(|error| self.sealed.files.payloads.fault(error))?;
-        // The index ends its work early after a cancellation.
-        cancellation::check()
-    }
-
-    fn occurrences(
-        &self,
-        field: &TextField,
-        query: &TermQuery,
-        mode: MatchMode,
-        rows: Option<&FilterMatches>,
-        each: &mut dyn FnMut(u32, &TermOccurrences<'_>) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
-        let Some(tokens) = self.tokens(field) else {
-            return text::occurrences(self, field, query, mode, rows, each);
-        };
-        if let Some(outdated) = self.accepted_outdated(field, rows) {
-            text::occurrences(self, field, query, mode, Some(&outdated), each)?;
-        }
-        self.with_accepted(field, rows, |rows| tokens.occurrences(query, mode, rows, each))
+    fn deleted_sum(&self, key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
+        let count = (self.rows() - self.live) as usize;
+        self.sealed.dead.log.sum(
+            key,
+            self.at,
+            count,
+            || self.dead().into_iter().flat_map(Bitset::iter).collect(),
+            sum_of,
+        )
     }
 
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault> {
@@ -449,9 +364,6 @@ impl SegmentView for SealedView {
             let path = self.sealed.dir().join(header::HEADER);
             return Err(Fault::damaged(path, 0, "a vector file has a wrong length"));
         };
-        if let Some(inverted) = self.sealed.inverted(ordinal) {
-            return unless_cancelled(self.search_inverted(inverted, &column, request, stats));
-        }
         let graph = self.sealed.graphs[ordinal].as_ref().map(|(_, graph)| graph);
         if let Some(graph) = graph
             && let Some(found) = self.search_graph(graph, ordinal, &column, request, stats)
@@ -473,20 +385,38 @@ impl SegmentView for SealedView {
         self.search_graph_batch(requests).map_or_else(|| crate::nearest_each(self, requests), Ok)
     }
 
-    fn add_sparse_stats(&self, vector: &str, stats: &mut SparseStats) -> Result<(), Fault> {
-        let Some(ordinal) = ordinal(&self.sealed.files.header.shapes, vector) else { return Ok(()) };
-        let Some((column, inverted)) = self.sealed.column(ordinal).zip(self.sealed.inverted(ordinal)) else {
-            return Ok(());
-        };
-        if self.live == self.rows() {
-            stats.add_counts(column.len(), |index| inverted.lists_with(index).len());
-            return Ok(());
+    fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {
+        let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
+        Some(SparseIndex {
+            index: self.sealed.inverted(ordinal)?,
+            slot_rows: self.sealed.column(ordinal)?.slot_rows,
+        })
+    }
+
+    fn add_sparse_stats(
+        &self,
+        vector: &str,
+        rows: Option<&FilterMatches>,
+        stats: &mut SparseStats,
+    ) -> Result<(), Fault> {
+        let Some(sparse) = self.sparse_index(vector) else { return Ok(()) };
+        let inverted = sparse.index;
+        if let Some(rows) = rows {
+            let slots = sparse.slots(rows.iter());
+            stats.add_counts(slots.len() as u64, |index| inverted.count_among(index, &slots) as u64);
+        } else if self.live == self.rows() {
+            stats.add_counts(inverted.len() as u64, |index| inverted.count(index) as u64);
+        } else {
+            let deleted = self.deleted_sum(SumKey::new(("vectors", vector)), &|rows| {
+                sparse.slots(rows.iter().copied()).len() as u64
+            });
+            stats.add_counts(inverted.len() as u64 - deleted, |index| {
+                let deleted = self.deleted_sum(SumKey::new(("index", vector, index)), &|rows| {
+                    inverted.count_among(index, &sparse.slots(rows.iter().copied())) as u64
+                });
+                inverted.count(index) as u64 - deleted
+            });
         }
-        let visibility = self.visibility(None);
-        let records = column.accepted_slots(&visibility).count();
-        stats.add_counts(records, |index| {
-            inverted.lists_with(index).filter(|slot| visibility.accepts(column.row_of(*slot))).count()
-        });
         Ok(())
     }
 

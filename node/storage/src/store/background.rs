@@ -124,10 +124,10 @@ impl Store {
     /// # Errors
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled. The incomplete folder is then removed.
     pub fn compact(&self, progress: &Progress) -> Result<bool, Fault> {
-        match self.claim(&self.limits(), plan::merge) {
-            Some((claim, _)) => self.merge(claim, MergeKind::Regular, progress),
-            None => Ok(false),
-        }
+        let limits = self.limits();
+        let Some((claim, _)) = self.claim(&limits, plan::merge) else { return Ok(false) };
+        self.state.lock().prefers_stale = !limits.prefers_stale;
+        self.merge(claim, MergeKind::Regular, progress)
     }
 
     /// Merges the claimed segments.
@@ -150,11 +150,15 @@ impl Store {
             0 => None,
             _ => {
                 let write = || self.write_indexed(number, &draft, progress);
-                // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at normal priority. Others
-                // run at low priority until there are too many segments.
+                // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at normal priority. So do
+                // merges that index a new field. Others run at low priority until there are too many segments.
+                let spec = self.spec();
                 let can_wait = match kind {
                     MergeKind::Regular => {
-                        !is_crowded && claim.segments.iter().all(|segment| !segment.can_have_graphs())
+                        !is_crowded
+                            && claim.segments.iter().all(|segment| {
+                                !segment.can_have_graphs() && !segment.lacks_index_of(&spec.fields)
+                            })
                     }
                     MergeKind::AtRest => true,
                     MergeKind::Reclaim => false,

@@ -19,6 +19,7 @@ const SHORT_BUILD_SEALS: usize = 16;
 /// Rows that one merge adds to an index per second, with two threads.
 const GRAPH_ROWS_PER_SECOND: u64 = 25_000;
 const CLUSTER_ROWS_PER_SECOND: u64 = 100_000;
+const POSTINGS_ROWS_PER_SECOND: u64 = 150_000;
 
 /// The recent use of a partition. Without searches, indexes are built and merged rarely, because a later merge would discard them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,7 +86,20 @@ impl Store {
         let rows_factor = if has_only_clusters { CLUSTER_ROWS_FACTOR } else { 1 };
         let rows_max =
             narrow(options.segment_rows_max).saturating_mul(rows_factor).min(narrow(rows_in_memory));
-        let is_unsearched = state.conditions.workload != Workload::Searches && state.has_graphs();
+        let is_unsearched = state.conditions.workload != Workload::Searches && state.has_search_indexes();
+        let rows_per_second = if has_only_clusters {
+            CLUSTER_ROWS_PER_SECOND
+        } else if state.has_graphs() {
+            GRAPH_ROWS_PER_SECOND
+        } else {
+            POSTINGS_ROWS_PER_SECOND
+        };
+        // Without graphs, a full seal waits for the merge at rest, so that a bulk load merges its postings once.
+        let unsearched_rows = if state.has_graphs() {
+            options.backlog_max / UNSEARCHED_BACKLOG_DIVISOR
+        } else {
+            options.seal_rows
+        };
         PlanLimits {
             fan_in: options.fan_in.max(2),
             segments_max: options.segments_max.max(1),
@@ -93,9 +107,9 @@ impl Store {
             bytes_max: options.segment_bytes_max,
             index_rows: narrow(options.seal_rows.saturating_mul(SHORT_BUILD_SEALS)),
             bulk_rows: state.is_bulk_load().then(|| narrow(options.backlog_max / BULK_BACKLOG_DIVISOR)),
-            unsearched_rows_max: is_unsearched
-                .then(|| narrow(options.backlog_max / UNSEARCHED_BACKLOG_DIVISOR)),
-            rows_per_second: if has_only_clusters { CLUSTER_ROWS_PER_SECOND } else { GRAPH_ROWS_PER_SECOND },
+            unsearched_rows_max: is_unsearched.then(|| narrow(unsearched_rows)),
+            rows_per_second,
+            prefers_stale: state.prefers_stale,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Merges at rest: after the writes have paused, all segments are merged into one, so that searches visit one graph.
+//! Merges at rest: after the writes have paused, all segments are merged into one, so that searches visit one index.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub enum RestOutcome {
 }
 
 impl Store {
-    /// Merges all segments into one graph, or into few, if no write has arrived for `pause` and this is long enough. `memory_max`
+    /// Merges all segments into one, or into few, if no write has arrived for `pause` and this is long enough. `memory_max`
     /// limits the memory of the merge, in bytes. Runs at low priority. Later writes need not cancel it, because the merged segment
     /// receives their deletions.
     ///
@@ -65,7 +65,11 @@ impl Store {
 
     /// Returns the limits of a merge at rest, which is optional: it must fit into the free disk space and into `memory_max` bytes.
     fn rest_limits(&self, memory_max: u64) -> Result<PlanLimits, Fault> {
-        let limits = self.limits_within(memory_max);
+        let mut limits = self.limits_within(memory_max);
+        if !self.state.lock().has_graphs() {
+            // The memory for postings depends on the size of the rows, not on their number.
+            limits.bytes_max = limits.bytes_max.min(memory_max);
+        }
         let disk_bytes = fs::total_bytes(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
         let free_bytes = self.free_bytes()?.saturating_sub(disk_bytes / FREE_DISK_DIVISOR);
         // The plan compares the sizes of whole segments, but linked vectors need no space.
@@ -76,9 +80,9 @@ impl Store {
 }
 
 impl State {
-    /// Whether several segments with graphs exist, the background is not working on them, and it will not seal more rows.
+    /// Whether several segments with search indexes exist, the background is not working on them, and it will not seal more rows.
     fn can_merge_at_rest(&self, options: &Options) -> bool {
         let is_idle = self.busy.is_empty() && self.frozen.is_empty() && !self.is_worth_sealing(options);
-        is_idle && self.has_graphs() && self.sealed.len() > 1
+        is_idle && self.has_search_indexes() && self.sealed.len() > 1
     }
 }

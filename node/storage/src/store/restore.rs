@@ -59,6 +59,7 @@ impl Store {
             busy: BTreeSet::new(),
             retired: Vec::new(),
             is_seal_blocked: false,
+            prefers_stale: false,
             conditions: super::WorkConditions::default(),
             presence: Arc::default(),
         };

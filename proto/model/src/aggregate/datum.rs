@@ -33,7 +33,7 @@ pub enum Datum<'a> {
 impl<'a> Datum<'a> {
     /// Converts a value of a field declared as `kind`. Returns `None` for values that are invalid in a datetime or UUID field,
     /// and for all values of a geo field.
-    pub fn of(value: &'a Value, kind: Option<FieldType>) -> Option<Datum<'a>> {
+    pub fn of(value: &'a Value, kind: Option<&FieldType>) -> Option<Datum<'a>> {
         match kind {
             Some(FieldType::Datetime) => return datetime_micros(value).map(Datum::Time),
             Some(FieldType::Uuid) => return uuid_of(value).map(Datum::Uuid),
@@ -51,9 +51,9 @@ impl<'a> Datum<'a> {
         })
     }
 
-    fn integer(int: i128, kind: Option<FieldType>) -> Datum<'a> {
+    fn integer(int: i128, kind: Option<&FieldType>) -> Datum<'a> {
         let float = int as f64;
-        let is_float = kind == Some(FieldType::Float) && float as i128 == int;
+        let is_float = kind == Some(&FieldType::Float) && float as i128 == int;
         if is_float { Datum::Float(float) } else { Datum::Whole(int) }
     }
 
@@ -124,7 +124,7 @@ impl GroupName {
     }
 
     /// Returns the name as an API value, for a field declared as `kind`.
-    pub fn value(&self, kind: Option<FieldType>) -> Value {
+    pub fn value(&self, kind: Option<&FieldType>) -> Value {
         match self {
             GroupName::Truth(boolean) => Value::Bool(*boolean),
             GroupName::Whole(int) => match Datum::integer(*int, kind) {
@@ -221,14 +221,14 @@ mod tests {
             assert_eq!(a.hash(), b.hash());
         }
         let big = Value::Int((1 << 53) + 1);
-        assert_eq!(Datum::of(&big, Some(FieldType::Float)), Some(Datum::Whole((1 << 53) + 1)));
-        assert_eq!(Datum::of(&Value::Int(3), Some(FieldType::Float)), Some(Datum::Float(3.0)));
+        assert_eq!(Datum::of(&big, Some(&FieldType::Float)), Some(Datum::Whole((1 << 53) + 1)));
+        assert_eq!(Datum::of(&Value::Int(3), Some(&FieldType::Float)), Some(Datum::Float(3.0)));
     }
 
     #[test]
     fn neighbours_above_2_to_the_63_form_different_groups() {
         let values = [(1 << 63) - 1, 1 << 63, (1 << 63) + 1, u64::MAX - 1, u64::MAX].map(Value::unsigned);
-        for kind in [None, Some(FieldType::Integer)] {
+        for kind in [None, Some(&FieldType::Integer)] {
             let data = values.each_ref().map(|value| Datum::of(value, kind).unwrap());
             let names = data.map(|datum| GroupName::of(datum, 0).unwrap());
             assert!(names.is_sorted());
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn integers_between_floats_keep_their_value_in_float_fields() {
-        let value = |integer: i64| GroupName::Whole(integer.into()).value(Some(FieldType::Float));
+        let value = |integer: i64| GroupName::Whole(integer.into()).value(Some(&FieldType::Float));
         assert_eq!(value(1 << 53), Value::Float(9_007_199_254_740_992.0));
         assert_eq!(value((1 << 53) + 1), Value::Int((1 << 53) + 1));
     }
@@ -288,14 +288,14 @@ mod tests {
             [canonical, "{0191D2A4-7B3C-7DEF-8ABC-0123456789AB}", "0191d2a47b3c7def8abc0123456789ab"]
         {
             let value = Value::from(notation);
-            let datum = Datum::of(&value, Some(FieldType::Uuid)).unwrap();
+            let datum = Datum::of(&value, Some(&FieldType::Uuid)).unwrap();
             assert_eq!(GroupName::of(datum, 0), Some(GroupName::Text(canonical.into())));
             assert_eq!(GroupName::of(datum, 4), Some(GroupName::Text("0191".into())));
             // A column stores the canonical text.
             assert_eq!(datum.hash(), Datum::Text(canonical).hash());
         }
-        assert_eq!(Datum::of(&"0191".into(), Some(FieldType::Uuid)), None);
-        assert_eq!(Datum::of(&7.into(), Some(FieldType::Geo)), None);
+        assert_eq!(Datum::of(&"0191".into(), Some(&FieldType::Uuid)), None);
+        assert_eq!(Datum::of(&7.into(), Some(&FieldType::Geo)), None);
     }
 
     #[test]

@@ -21,7 +21,7 @@ impl GroupMetric {
         let nested = &aggregation.nested.get(index)?.aggregation;
         let value = match (group.nested.get(index)?, &nested.kind) {
             (PartialAggregation::Moments(moments), AggregationKind::Metric(metric)) => {
-                moments.metric(*metric, nested.field.as_ref().and_then(|field| field.kind))?
+                moments.metric(*metric, nested.field.as_ref().and_then(|field| field.kind.as_ref()))?
             }
             (PartialAggregation::Quantiles(quantiles), AggregationKind::Percentiles(percents)) => {
                 Value::Float(quantiles.values(percents).first().copied()?)
@@ -31,7 +31,7 @@ impl GroupMetric {
             }
             _ => return None,
         };
-        let kind = nested.results_in_datetime().then_some(FieldType::Datetime);
+        let kind = nested.results_in_datetime().then_some(&FieldType::Datetime);
         // Only a damaged result contains NaN, which has no place in an order.
         Scalar::of(&value, kind).filter(|scalar| !matches!(scalar, Scalar::Float(float) if float.is_nan()))
     }

@@ -89,7 +89,7 @@ impl Moments {
     }
 
     /// Returns the result of a single metric. `None` without a result, and for [`Metric::Stats`].
-    pub fn metric(&self, metric: Metric, kind: Option<FieldType>) -> Option<Value> {
+    pub fn metric(&self, metric: Metric, kind: Option<&FieldType>) -> Option<Value> {
         match metric {
             Metric::Count => Some(Value::Int(i64::try_from(self.value_count()).unwrap_or(i64::MAX))),
             Metric::Sum => self.sum(kind),
@@ -105,12 +105,12 @@ impl Moments {
     }
 
     /// Returns the sum of the numbers. `None` for datetimes.
-    pub fn sum(&self, kind: Option<FieldType>) -> Option<Value> {
-        if kind == Some(FieldType::Datetime) {
+    pub fn sum(&self, kind: Option<&FieldType>) -> Option<Value> {
+        if kind == Some(&FieldType::Datetime) {
             return None;
         }
         match Value::from_integer(self.int_sum) {
-            Some(sum) if self.float_count == 0 && kind != Some(FieldType::Float) => Some(sum),
+            Some(sum) if self.float_count == 0 && kind != Some(&FieldType::Float) => Some(sum),
             _ => finite_value(self.total().value()),
         }
     }
@@ -122,12 +122,12 @@ impl Moments {
     }
 
     /// Returns the mean of the numbers or datetimes. `None` without values.
-    pub fn avg(&self, kind: Option<FieldType>) -> Option<Value> {
+    pub fn avg(&self, kind: Option<&FieldType>) -> Option<Value> {
         let numbers = self.number_count();
         if numbers == 0 {
             return None;
         }
-        if kind == Some(FieldType::Datetime) {
+        if kind == Some(&FieldType::Datetime) {
             let mean = self.int_sum.checked_div_euclid(i128::from(self.int_count.max(1)))?;
             return Some(time_value(i64::try_from(mean).ok()?));
         }
@@ -135,16 +135,16 @@ impl Moments {
     }
 
     /// Returns the minimum number or datetime. `None` without values.
-    pub fn min(&self, kind: Option<FieldType>) -> Option<Value> {
+    pub fn min(&self, kind: Option<&FieldType>) -> Option<Value> {
         self.extreme(kind, self.int_min, self.float_min, Ordering::Less)
     }
 
     /// Returns the maximum number or datetime. `None` without values.
-    pub fn max(&self, kind: Option<FieldType>) -> Option<Value> {
+    pub fn max(&self, kind: Option<&FieldType>) -> Option<Value> {
         self.extreme(kind, self.int_max, self.float_max, Ordering::Greater)
     }
 
-    fn extreme(&self, kind: Option<FieldType>, int: i128, float: f64, ordering: Ordering) -> Option<Value> {
+    fn extreme(&self, kind: Option<&FieldType>, int: i128, float: f64, ordering: Ordering) -> Option<Value> {
         let is_float = match (self.int_count, self.float_count) {
             (0, 0) => return None,
             (_, 0) => false,
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn datetimes_have_an_average_but_no_sum() {
-        let kind = Some(FieldType::Datetime);
+        let kind = Some(&FieldType::Datetime);
         let moments = of(&[Datum::Time(0), Datum::Time(2_000_000)]);
         assert_eq!(moments.avg(kind), Some("1970-01-01T00:00:01Z".into()));
         assert_eq!((moments.sum(kind), moments.max(kind)), (None, Some("1970-01-01T00:00:02Z".into())));

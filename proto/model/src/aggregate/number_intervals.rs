@@ -64,7 +64,7 @@ impl NumberIntervals {
     }
 
     /// Returns the start of an interval as an API value, for a field declared as `kind`.
-    pub fn start(&self, index: i128, kind: Option<FieldType>) -> Value {
+    pub fn start(&self, index: i128, kind: Option<&FieldType>) -> Value {
         match self.integers() {
             Some((width, offset)) => {
                 let start = width.saturating_mul(index).saturating_add(offset);
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(start(Datum::Whole(i64::MIN.into()), 10.0, 0.0), Value::Float(i64::MIN as f64));
         // A float field can contain integers between two floats.
         let intervals = NumberIntervals::new(1.0, 0.0);
-        assert_eq!(intervals.start(5, Some(FieldType::Float)), Value::Float(5.0));
-        assert_eq!(intervals.start((TWO_53 + 1).into(), Some(FieldType::Float)), Value::Int(TWO_53 + 1));
+        assert_eq!(intervals.start(5, Some(&FieldType::Float)), Value::Float(5.0));
+        assert_eq!(intervals.start((TWO_53 + 1).into(), Some(&FieldType::Float)), Value::Int(TWO_53 + 1));
     }
 }

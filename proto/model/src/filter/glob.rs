@@ -199,7 +199,6 @@ mod tests {
 
     use super::*;
     use crate::fulltext::fold_part;
-    use crate::language::Language;
     use crate::schema::FieldType;
 
     fn matches(pattern: &str, text: &str) -> bool {
@@ -289,13 +288,10 @@ mod tests {
     /// The text index relies on this to find the candidates of a pattern that ignores case.
     #[test]
     fn all_cases_of_a_letter_have_the_same_form() {
-        let turkish = Some(Language::Turkish);
-        let kinds = [
-            FieldType::Text,
-            FieldType::TextIn(Language::Turkish),
-            FieldType::TextIgnoringAccents(None),
-            FieldType::TextIgnoringAccents(turkish),
-        ];
+        let kinds = ["text", "text:turkish", "text/ignore_accents", "text:turkish/ignore_accents"]
+            .map(|name| FieldType::from_name(name).unwrap());
+        let analyzers = [false, true]
+            .map(|is_legacy| kinds.each_ref().map(|kind| kind.with_legacy_rules(is_legacy).analyzer()));
         for char in '\0'..=char::MAX {
             let folded = fold_char(char);
             if folded == char || !has_one_form(folded) {
@@ -303,7 +299,7 @@ mod tests {
             }
             assert!(char.is_alphanumeric(), "{char:?}");
             assert_eq!(fold_char(folded), folded);
-            for analyzer in kinds.map(FieldType::analyzer) {
+            for analyzer in analyzers.as_flattened() {
                 let form = fold_part(&char.to_string(), analyzer);
                 assert_eq!(form, fold_part(&folded.to_string(), analyzer), "{char:?}");
             }

@@ -14,9 +14,9 @@ pub(super) fn covered_scalars(
     field: &str,
     test: &str,
     value: &Value,
-    kind: Option<FieldType>,
+    kind: Option<&FieldType>,
 ) -> Result<RangeInclusive<Scalar>, Violation> {
-    if kind == Some(FieldType::Geo) {
+    if kind == Some(&FieldType::Geo) {
         let description = "the field is declared as geo, which supports only within, within_box and exists";
         return Err(invalid_test(field, test, description));
     }
@@ -36,9 +36,7 @@ pub(super) fn covered_scalars(
     }
     let has_valid_type = match kind {
         None | Some(FieldType::Datetime | FieldType::Uuid) => true,
-        Some(
-            FieldType::Keyword | FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_),
-        ) => {
+        Some(FieldType::Keyword | FieldType::Text(_)) => {
             matches!(value, Value::Text(_))
         }
         Some(FieldType::Integer | FieldType::Float) => {
@@ -52,7 +50,7 @@ pub(super) fn covered_scalars(
         _ => {
             let is_number = matches!(value, Value::Int(_) | Value::Unsigned(_) | Value::Float(_));
             let hint = match kind {
-                Some(kind) if is_number && (kind == FieldType::Keyword || kind.is_text()) => {
+                Some(kind) if is_number && (*kind == FieldType::Keyword || kind.is_text()) => {
                     " (text in quotes, also if it contains only digits)"
                 }
                 _ => kind.map_or("", FieldType::hint),
@@ -60,14 +58,14 @@ pub(super) fn covered_scalars(
             Err(type_error(
                 field,
                 test,
-                &format!("{}{hint}", kind.map_or("a single value", FieldType::name)),
+                &format!("{}{hint}", kind.map_or_else(|| "a single value".to_owned(), FieldType::name)),
                 value,
             ))
         }
     }
 }
 
-pub(super) fn range(field: &str, bounds: &Bounds, kind: Option<FieldType>) -> Result<Predicate, Violation> {
+pub(super) fn range(field: &str, bounds: &Bounds, kind: Option<&FieldType>) -> Result<Predicate, Violation> {
     if bounds.set().next().is_none() {
         return Err(invalid_test(field, "range", "needs at least one of gt, gte, lt, lte"));
     }
@@ -87,7 +85,7 @@ pub(super) fn range(field: &str, bounds: &Bounds, kind: Option<FieldType>) -> Re
 /// Returns one end of a range, and whether the range includes it.
 fn bound(
     field: &str,
-    kind: Option<FieldType>,
+    kind: Option<&FieldType>,
     [open, closed]: [(&str, &Option<Value>); 2],
 ) -> Result<Option<(Scalar, bool)>, Violation> {
     let (name, value, inclusive) = match (open, closed) {

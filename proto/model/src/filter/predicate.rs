@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::glob::Glob;
 use crate::cancellation;
-use crate::fulltext::{self, Analyzer, PhrasePositions, count_phrases};
+use crate::fulltext::{Analyzer, Tokenizer, count_phrases};
 use crate::geo::{Region, visit_points};
 use crate::limits::TEXT_WORDS_MAX;
 use crate::record::{Payload, Value, visit_values};
@@ -62,14 +62,14 @@ pub enum Predicate {
 
 impl Predicate {
     /// Returns whether `value`, of a field declared as `kind`, passes the test.
-    pub fn matches(&self, value: &Value, kind: Option<FieldType>) -> bool {
+    pub fn matches(&self, value: &Value, kind: Option<&FieldType>) -> bool {
         match self {
             Predicate::Exists => true,
             Predicate::NoneOf(tests) => !tests.iter().any(|test| test.matches(value, kind)),
             Predicate::OtherGroup(groups) => {
                 GroupKey::of(value, kind).is_some_and(|key| !groups.contains(&key))
             }
-            Predicate::Prefix(_) | Predicate::Glob(_) if kind == Some(FieldType::Uuid) => {
+            Predicate::Prefix(_) | Predicate::Glob(_) if kind == Some(&FieldType::Uuid) => {
                 uuid_of(value).is_some_and(|id| self.matches_text(&uuid_text(id), kind))
             }
             Predicate::Prefix(_) | Predicate::Glob(_) | Predicate::Match { .. } | Predicate::Phrase(_) => {
@@ -87,7 +87,7 @@ impl Predicate {
 
     /// Returns whether a text, of a field declared as `kind`, passes the test. Returns false for tests that also apply to other
     /// types.
-    pub fn matches_text(&self, text: &str, kind: Option<FieldType>) -> bool {
+    pub fn matches_text(&self, text: &str, kind: Option<&FieldType>) -> bool {
         let analyzer = analyzer_of(kind);
         match self {
             Predicate::Prefix(prefix) => text.starts_with(prefix.as_str()),
@@ -95,11 +95,11 @@ impl Predicate {
             Predicate::Match { words, any } => has_words(text, analyzer, words, *any),
             Predicate::Phrase(phrase) => {
                 let mut found = Vec::new();
-                PhrasePositions::default().for_each_word(text, analyzer, |position, word| match phrase_bits(
-                    phrase, word,
-                ) {
-                    0 => {}
-                    bits => found.push((position, bits)),
+                Tokenizer::new(analyzer).for_each(text, |token| {
+                    let bits = phrase_bits(phrase, &analyzer.stem(token.form));
+                    if bits != 0 {
+                        found.push((token.position, bits));
+                    }
                 });
                 count_phrases(&found, phrase.len()) > 0
             }
@@ -120,16 +120,13 @@ fn phrase_bits(phrase: &[String], word: &str) -> u64 {
 }
 
 /// Returns whether the text contains all words, or any of them. `words` is sorted.
-fn has_words(text: &str, analyzer: Analyzer, words: &[String], any: bool) -> bool {
+fn has_words(text: &str, analyzer: &Analyzer, words: &[String], any: bool) -> bool {
     let mut missing: BTreeSet<&str> = words.iter().map(String::as_str).collect();
-    let mut buffer = String::new();
-    for word in fulltext::words(text) {
-        analyzer.term_into(word.text, &mut buffer);
-        if missing.remove(buffer.as_str()) && (any || missing.is_empty()) {
-            return true;
-        }
-    }
-    false
+    let mut is_found = false;
+    Tokenizer::new(analyzer).for_each(text, |token| {
+        is_found = is_found || missing.remove(&*analyzer.stem(token.form)) && (any || missing.is_empty());
+    });
+    is_found
 }
 
 impl FieldCondition {
@@ -141,13 +138,16 @@ impl FieldCondition {
             });
         }
         visit_values(payload, &self.path, &mut |value| {
-            cancellation::is_requested() || self.test.matches(value, self.kind)
+            cancellation::is_requested() || self.test.matches(value, self.kind.as_ref())
         })
     }
 }
 
-pub(super) fn analyzer_of(kind: Option<FieldType>) -> Analyzer {
-    kind.map(FieldType::analyzer).unwrap_or_default()
+pub(super) fn analyzer_of(kind: Option<&FieldType>) -> &Analyzer {
+    match kind {
+        Some(FieldType::Text(analyzer)) => analyzer,
+        _ => &Analyzer::LEGACY,
+    }
 }
 
 /// Returns whether `actual` is on the given side of a bound, or equals an inclusive one. Without a bound, every value is.

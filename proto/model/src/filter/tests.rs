@@ -13,7 +13,7 @@ fn spec() -> CollectionSpec {
             ("name".into(), FieldType::Keyword),
             ("id".into(), FieldType::Uuid),
             ("at".into(), FieldType::Geo),
-            ("about".into(), FieldType::TextIn(fulltext::Language::English)),
+            ("about".into(), FieldType::text(fulltext::Language::English)),
         ]
         .into(),
         partitions: 1,

@@ -1,108 +1,118 @@
-//! The BM25 score of a text (Robertson, Walker, Jones, Hancock-Beaulieu and Gatford, "Okapi at TREC-3", 1994), with `k1` = 1.2,
-//! `b` = 0.75 and a weight that is never negative.
+//! BM25 (Robertson, Walker, Jones, Hancock-Beaulieu and Gatford, "Okapi at TREC-3", 1994), and its extension to several fields,
+//! BM25F (Zaragoza, Craswell, Taylor, Saria and Robertson, "Microsoft Cambridge at TREC-13", 2004).
 //!
 //! ```text
-//! score  = sum over the query's words:  weight * tf * (k1 + 1) / (tf + k1 * (1 - b + b * length / mean length))
-//! weight = ln(1 + (N - n + 1/2) / (n + 1/2))
+//! score of a word = weight * (k1 + 1) * x / (x + 1)
+//! x               = sum over the fields:  field weight * tf / (k1 * (1 - b + b * length / mean length))
+//! weight          = ln(1 + (N - n + 1/2) / (n + 1/2))
 //! ```
 //!
-//! `N` is the number of records with at least one word in the field, `n` the number of those that contain the query's word. The
-//! router adds up these figures and the lengths over all partitions, computes the weights once, and sends them to the nodes. The
-//! score of a record therefore does not depend on its partition, nor on the platform's logarithm.
+//! `N` is the number of records with at least one word in the field, and `n` the number of those with the word. With one field,
+//! this is the usual formula. If the fields differ in `k1`, the first line uses their mean.
 //!
-//! **Reproducibility.** All sums are sums of integers. Lengths are always rounded ([`rounded_length`]), because sealed segments
-//! store them rounded. The rest is one expression with a fixed order, computed in 64 bits and rounded to 32 bits at the end.
+//! **Reproducibility.** The statistics are integers, the logarithm does not depend on the platform, and the scores of words are
+//! rounded so that their sum is exact in any order. So a record has the same score on every replica.
 
-use crate::limits::FUZZY_EDITS_MAX;
+use super::{Clause, FieldCombination, QueryField, TermQuery, Variant};
 
-const K1: f64 = 1.2;
-const B: f64 = 0.75;
-/// Lengths up to this one are exact.
-const EXACT_LENGTH_MAX: u32 = 24;
-/// Number of leading bits that are kept of the excess over [`EXACT_LENGTH_MAX`].
-const BITS_KEPT: u32 = 4;
-/// The largest rounded length.
-const LENGTH_MAX: u32 = 2_013_265_944;
-
-/// Shares of an exact occurrence. Each edit halves the shares.
-pub const SHARES: u32 = 1 << FUZZY_EDITS_MAX;
-
-/// Returns the shares of an occurrence with this edit distance.
-pub fn edit_shares(edits: u32) -> u32 {
-    SHARES >> edits.min(FUZZY_EDITS_MAX)
-}
-
-/// Rounds the number of words of a field. Lengths up to 40 are exact; longer ones keep their leading bits.
-pub fn rounded_length(words: u32) -> u32 {
-    if words <= EXACT_LENGTH_MAX {
-        return words;
-    }
-    let excess = words - EXACT_LENGTH_MAX;
-    let dropped = (u32::BITS - excess.leading_zeros()).saturating_sub(BITS_KEPT);
-    (EXACT_LENGTH_MAX + (excess >> dropped << dropped)).min(LENGTH_MAX)
-}
+/// The default saturation of repeated words.
+pub const K1: f64 = 1.2;
+/// The default length normalization.
+pub const B: f64 = 0.75;
+/// Replaces a `k1` of 0, which would divide by zero.
+const K1_MIN: f64 = 1e-12;
+/// Adding and subtracting this number rounds to a multiple of 2^-36. Sums of such multiples are exact up to 131,072.
+const ROUNDING: f64 = 65_536.0;
 
 /// Returns the weight (inverse document frequency) of a word that `containing` of `records` contain. Always positive and finite.
 pub fn weight(records: u64, containing: u64) -> f64 {
     let containing = containing.min(records) as f64;
-    ((records as f64 - containing + 0.5) / (containing + 0.5)).ln_1p()
+    libm::log1p((records as f64 - containing + 0.5) / (containing + 0.5))
 }
 
-/// Returns the mean length of the texts. 1 without records or words.
-pub fn mean_length(records: u64, words: u64) -> f64 {
-    if records == 0 || words == 0 { 1.0 } else { words as f64 / records as f64 }
+/// Converts the occurrences in one field to their part of `x`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LengthNorm {
+    base: f64,
+    per_word: f64,
 }
 
-/// Returns the contribution of a word to the score of a text with `length` words. The word occurs `shares / SHARES` times, and
-/// `mean_length` must be above 0.
-pub fn word_score(weight: f64, shares: u32, length: u32, mean_length: f64) -> f64 {
-    let occurrences = f64::from(shares) / f64::from(SHARES);
-    let norm = K1 * (1.0 - B + B * f64::from(length) / mean_length);
-    weight * (occurrences * (K1 + 1.0)) / (occurrences + norm)
+impl LengthNorm {
+    /// Returns the norm of a field of a query with this combination.
+    pub fn new(field: &QueryField, combination: FieldCombination) -> LengthNorm {
+        let weight = if combination == FieldCombination::Bm25f { field.weight } else { 1.0 };
+        let scale = field.k1.max(K1_MIN) / weight;
+        // A statistics filter can match no record. Without a mean length, lengths have no effect.
+        let b = if field.totals.records == 0 { 0.0 } else { field.b };
+        LengthNorm { base: scale * (1.0 - b), per_word: scale * b / field.totals.mean_length() }
+    }
+
+    /// Returns the part of `x` for `count` occurrences in a text of `length` words, which must be above 0.
+    #[inline]
+    pub fn frequency(self, count: f64, length: f64) -> f64 {
+        count / (self.base + self.per_word * length)
+    }
 }
 
-/// Returns the score of a text with `length` words, from the weight and the shares of each word of the query.
-pub fn score(words: impl Iterator<Item = (f64, u32)>, length: u32, mean_length: f64) -> f32 {
-    words
-        .map(|(weight, shares)| word_score(weight, shares, length, mean_length))
-        .fold(0.0, |sum, part| sum + part) as f32
+/// Converts `x` to the score of a variant.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Saturation {
+    score_max: f64,
+}
+
+impl Saturation {
+    /// Returns the function for a variant of a clause. For the best field, `query` is the result of [`TermQuery::in_field`].
+    pub fn new(query: &TermQuery, clause: &Clause, variant: &Variant) -> Saturation {
+        let fields = variant.patterns.iter().filter_map(|pattern| query.fields.get(pattern.field));
+        let scales = fields.map(|field| match query.combination {
+            FieldCombination::Bm25f => field.k1 + 1.0,
+            FieldCombination::BestField => (field.k1 + 1.0) * field.weight,
+        });
+        let scale = scales.sum::<f64>() / variant.patterns.len().max(1) as f64;
+        Saturation { score_max: query.weight(clause, variant) * scale }
+    }
+
+    /// Returns the score for the sum of [`LengthNorm::frequency`] over the fields.
+    #[inline]
+    pub fn score(self, frequency: f64) -> f64 {
+        (self.score_max * frequency / (frequency + 1.0) + ROUNDING) - ROUNDING
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::{Analyzer, FieldTotals, Pattern, Role, Word};
     use super::*;
 
-    #[test]
-    fn long_lengths_are_rounded() {
-        for words in 0..=40 {
-            assert_eq!(rounded_length(words), words);
-        }
-        let some = [41, 42, 43, 56, 57, 59, 60, 1_000, 1_000_000, u32::MAX].map(rounded_length);
-        assert_eq!(some, [40, 42, 42, 56, 56, 56, 60, 984, 983_064, LENGTH_MAX]);
-        assert!((0..100_000).map(rounded_length).is_sorted());
+    fn score(k1: f64, b: f64, totals: FieldTotals, containing: u64, count: f64, length: f64) -> f64 {
+        let field =
+            QueryField { name: "t".into(), analyzer: Analyzer::default(), weight: 1.0, k1, b, totals };
+        let norm = LengthNorm::new(&field, FieldCombination::Bm25f);
+        let slots = vec![vec![Word { records: containing, ..Word::term("a") }]];
+        let variants = vec![Variant { factor: 1.0, patterns: vec![Pattern { field: 0, slots }] }];
+        let clause = Clause { role: Role::Optional, boost: 1.0, names_field: false, variants };
+        let query = TermQuery { fields: vec![field], ..TermQuery::default() };
+        Saturation::new(&query, &clause, &clause.variants[0]).score(norm.frequency(count, length))
     }
 
     #[test]
-    fn score_matches_the_formula() {
-        let weight = weight(10, 3);
-        assert!((weight - (1.0_f64 + 7.5 / 3.5).ln()).abs() < 1e-12);
-        let tf = 2.0;
-        let textbook = weight * tf * 2.2 / (tf + 1.2 * (0.25 + 0.75 * 12.0 / 8.0));
-        assert!((word_score(weight, 2 * SHARES, 12, 8.0) - textbook).abs() < 1e-12);
-        assert_eq!(word_score(weight, 0, 12, 8.0), 0.0);
+    fn score_in_one_field_is_the_textbook_formula() {
+        let weight = (1.0_f64 + 7.5 / 3.5).ln();
+        for (k1, b) in [(K1, B), (0.0, B), (2.0, 0.0), (0.9, 1.0)] {
+            let textbook = weight * 2.0 * (k1 + 1.0) / (2.0 + k1 * (1.0 - b + b * 12.0 / 8.0));
+            let found = score(k1, b, FieldTotals { records: 10, words: 80 }, 3, 2.0, 12.0);
+            assert!((found - textbook).abs() < 1e-10, "k1 {k1}, b {b}: {found} is not {textbook}");
+        }
     }
 
     #[test]
     fn score_is_always_finite() {
         let counts = [0, 1, 7, u64::MAX];
-        for (records, containing, words) in
-            counts.iter().flat_map(|n| counts.iter().flat_map(move |m| counts.map(|w| (*n, *m, w))))
-        {
-            let weight = weight(records, containing);
-            let mean = mean_length(records, words);
-            assert!(weight > 0.0 && weight.is_finite() && mean > 0.0 && mean.is_finite());
-            for (shares, length) in [(0, 0), (1, 1), (u32::MAX, 0), (1, u32::MAX), (u32::MAX, u32::MAX)] {
-                assert!(score([(weight, shares)].into_iter(), length, mean).is_finite());
+        for totals in counts.iter().flat_map(|&records| counts.map(|words| FieldTotals { records, words })) {
+            for (containing, k1, b) in counts.iter().flat_map(|&n| [(n, 0.0, 1.0), (n, K1, B)]) {
+                for (count, length) in [(0.0, 1.0), (4e9, 1.0), (1.0, 4e9)] {
+                    assert!(score(k1, b, totals, containing, count, length).is_finite());
+                }
             }
         }
     }

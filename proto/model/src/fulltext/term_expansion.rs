@@ -1,8 +1,21 @@
 //! Expands a word of a query to the words that it matches: itself, words with this prefix, and words within an edit distance.
 //!
-//! The edit distance is the number of inserted, deleted or replaced characters (Levenshtein 1966). It is computed incrementally
-//! for each character of the other word ([`TermExpansion::next_row`]). A search in a dictionary can thus skip a branch as
-//! soon as no word in it can match ([`TermExpansion::can_match`]).
+//! An edit inserts, deletes or replaces a character, or swaps two adjacent ones (Damerau 1964, as optimal string alignment). The
+//! distance is computed incrementally for each character of the other word ([`TermExpansion::next_row`]). A search in a
+//! dictionary can thus skip a branch as soon as no word in it can match ([`TermExpansion::can_match`]).
+
+use crate::limits::FUZZY_EDITS_MAX;
+
+/// Cells of the distance table that are farther from its diagonal always exceed the limit (Ukkonen 1985).
+const REACH: usize = FUZZY_EDITS_MAX as usize;
+const BAND: usize = 2 * REACH + 1;
+/// Replaces all distances above the limit.
+const FAR: u8 = FUZZY_EDITS_MAX as u8 + 1;
+
+/// Returns the score of a word with this edit distance, relative to that of the typed word.
+pub fn edit_factor(edits: u8) -> f64 {
+    1.0 / f64::from(1_u8 << edits.min(FAR))
+}
 
 /// A word of a query, and how it matches other words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,14 +27,21 @@ pub struct TermExpansion {
     matches_forms: bool,
 }
 
-/// A row of the Levenshtein table: the edit distances between the characters read so far and each prefix of the word. Distances
-/// above the limit are capped.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EditDistances(Box<[u8]>);
+/// A row of the distance table: the edit distances between the characters read so far and the prefixes of the word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EditDistances {
+    /// Cell `n` belongs to the prefix of `chars_read + n - REACH` characters.
+    cells: [u8; BAND],
+    /// The cells before `last_char`, for swaps.
+    previous: [u8; BAND],
+    last_char: char,
+    chars_read: usize,
+}
 
 impl TermExpansion {
     /// Matches words within `edits` edits of `word`, and with `is_prefix` also words that start with it.
     pub fn new(word: &str, is_prefix: bool, edits: u8) -> TermExpansion {
+        debug_assert!(edits < FAR, "{edits} edits exceed the limit");
         let chars = word.chars().collect();
         TermExpansion { word: word.to_owned(), chars, is_prefix, edits_max: edits, matches_forms: false }
     }
@@ -76,40 +96,42 @@ impl TermExpansion {
 
     /// Returns the row before the first character.
     pub fn first_row(&self) -> EditDistances {
-        EditDistances((0..=self.chars.len()).map(|read| self.cap(read)).collect())
+        let mut cells = [FAR; BAND];
+        (0..=REACH.min(self.chars.len())).for_each(|len| cells[REACH + len] = len as u8);
+        EditDistances { cells, previous: [FAR; BAND], last_char: '\0', chars_read: 0 }
     }
 
     /// Returns the row after one more character.
+    #[inline]
     pub fn next_row(&self, row: &EditDistances, char: char) -> EditDistances {
-        let first = row.0.first().map_or(self.above_limit(), |first| self.cap(usize::from(*first) + 1));
-        let mut next = Vec::with_capacity(row.0.len());
-        next.push(first);
-        let mut left = first;
-        for (pair, expected) in row.0.windows(2).zip(&self.chars) {
-            let diagonal = pair[0];
-            let above = pair[1];
-            let replaced = diagonal + u8::from(*expected != char);
-            left = replaced.min(above + 1).min(left + 1).min(self.above_limit());
-            next.push(left);
+        let chars_read = row.chars_read + 1;
+        let mut cells = [FAR; BAND];
+        let mut left = FAR;
+        for (n, cell) in cells.iter_mut().enumerate() {
+            let Some(prefix) = (chars_read + n).checked_sub(REACH).and_then(|len| self.chars.get(..len))
+            else {
+                continue;
+            };
+            let above = row.cells.get(n + 1).copied().unwrap_or(FAR);
+            let replaced = row.cells[n] + u8::from(prefix.last() != Some(&char));
+            let swapped =
+                if prefix.last_chunk() == Some(&[char, row.last_char]) { row.previous[n] + 1 } else { FAR };
+            left = replaced.min(swapped).min(above + 1).min(left + 1).min(FAR);
+            *cell = left;
         }
-        EditDistances(next.into())
+        EditDistances { cells, previous: row.cells, last_char: char, chars_read }
     }
 
     /// Returns the edit distance to the characters read so far, if they match.
+    #[inline]
     pub fn distance(&self, row: &EditDistances) -> Option<u8> {
-        row.0.last().copied().filter(|edits| *edits <= self.edits_max)
+        let cell = (self.chars.len() + REACH).checked_sub(row.chars_read)?;
+        row.cells.get(cell).copied().filter(|edits| *edits <= self.edits_max)
     }
 
     /// Returns whether further characters can lead to a match.
+    #[inline]
     pub fn can_match(&self, row: &EditDistances) -> bool {
-        row.0.iter().any(|edits| *edits <= self.edits_max)
-    }
-
-    fn above_limit(&self) -> u8 {
-        self.edits_max.saturating_add(1).min(u8::MAX - 1)
-    }
-
-    fn cap(&self, edits: usize) -> u8 {
-        u8::try_from(edits).unwrap_or(u8::MAX).min(self.above_limit())
+        row.cells.iter().any(|edits| *edits <= self.edits_max)
     }
 }

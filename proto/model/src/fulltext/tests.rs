@@ -3,8 +3,60 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
+fn terms(text: &str, analyzer: &Analyzer) -> Vec<(u32, String)> {
+    let mut terms = Vec::new();
+    Tokenizer::new(analyzer)
+        .for_each(text, |token| terms.push((token.position, analyzer.term_of_form(token.form))));
+    terms
+}
+
 fn words_of(text: &str) -> Vec<(u32, String)> {
-    words(text).map(|word| (word.position, word.term(Analyzer::default()))).collect()
+    let words = terms(text, &Analyzer::default());
+    assert_eq!(words, terms(text, &Analyzer::LEGACY));
+    words
+}
+
+fn analyzer(name: &str) -> Analyzer {
+    NativeRules::from_name(name).unwrap().into()
+}
+
+/// Returns each form after its position.
+fn forms(text: &str, analyzer: &Analyzer) -> String {
+    let mut forms = Vec::new();
+    Tokenizer::new(analyzer).for_each(text, |token| forms.push(format!("{}:{}", token.position, token.form)));
+    forms.join(" ")
+}
+
+#[test]
+fn possessives_suffixes_and_elisions_are_omitted() {
+    for (name, text, expected) in [
+        ("text", "patient's CAFÉ’S dogs' U.S.'s", "0:patient 1:café 2:dogs 3:u 4:s"),
+        ("text:english", "key 's' O'Shea l'eau", "0:key 1:s 2:o 3:shea 4:l 5:eau"),
+        ("text:french", "L’été d'aujourd'hui l'", "0:été 1:aujourd 2:hui 3:l"),
+        ("text:italian", "dell'arte", "0:arte"),
+        ("text:turkish", "IĞDIR'da 3'te O'Brien", "0:ığdır 1:3 2:o 3:brien"),
+        ("text", "a \u{640}\u{640} b", "0:a 1:b"),
+    ] {
+        assert_eq!(forms(text, &analyzer(name)), expected);
+    }
+    assert_eq!(forms("patient's bed", &Analyzer::LEGACY), "0:patient 1:s 2:bed");
+}
+
+#[test]
+fn identifiers_have_a_whole_and_parts() {
+    for (text, expected) in [
+        ("ERR_DISK_FULL x", "0:err_disk_full 0:err 1:disk 2:full 3:x"),
+        ("camelCase's XMLParser2Go", "0:camelcase 0:camel 1:case 2:xmlparser2go 2:xml 3:parser2 4:go"),
+        ("C++17, C# C", "0:c++ 0:c 1:17 2:c# 2:c 3:c"),
+        ("__init__ URLs I2C page#top", "0:init 1:urls 2:i2c 3:page 4:top"),
+        ("größeÄndern用C#写", "0:grösseändern 0:grösse 1:ändern 2:用 3:c# 3:c 4:写"),
+    ] {
+        assert_eq!(forms(text, &analyzer("text/code")), expected);
+    }
+    let code = analyzer("text/code");
+    for (match_mode, expected) in [(MatchMode::All, "c++ a_b x"), (MatchMode::Phrase, "c++ a b x")] {
+        assert_eq!(query_words("q", "C++ a_b x", &code, match_mode, true).unwrap().join(" "), expected);
+    }
 }
 
 #[test]
@@ -32,11 +84,12 @@ fn runs_without_spaces_contain_characters_and_pairs() {
     );
     assert_eq!(terms("ｶﾞｽ"), expect(&[(0, "ガ"), (0, "ガス"), (1, "ス")]), "half-width characters");
     let query =
-        |text: &str, match_mode| query_words("q", text, Analyzer::default(), match_mode, false).unwrap();
+        |text: &str, match_mode| query_words("q", text, &Analyzer::default(), match_mode, false).unwrap();
     assert_eq!(query("東京都", MatchMode::Any), ["東京", "京都"]);
     assert_eq!(query("東京都 tower", MatchMode::Phrase), ["東京", "京都", "都", "tower"]);
+    assert_eq!(query("a 猫\u{200e}", MatchMode::All), ["a", "猫"], "an invisible character ends the run");
     assert_eq!(query("猫", MatchMode::All), ["猫"]);
-    assert_eq!(query_runs("q", "東京都 猫 a", Analyzer::default()).unwrap().len(), 3);
+    assert_eq!(query_runs("q", "東京都 猫 a", &Analyzer::default()).unwrap().len(), 3);
 }
 
 #[test]
@@ -48,7 +101,7 @@ fn long_words_are_skipped_but_counted() {
         [(0, "x".into()), (2, longest), (3, "y".into())]
     );
     let query_words =
-        |query: &str, needs_all| query_words("q", query, Analyzer::default(), MatchMode::Any, needs_all);
+        |query: &str, needs_all| query_words("q", query, &Analyzer::default(), MatchMode::Any, needs_all);
     assert!(query_words(&format!("x {too_long} y"), false).is_ok());
     for query in [format!("x {too_long} y"), format!("{too_long} y"), format!("x {too_long}")] {
         let error = query_words(&query, true).unwrap_err().to_string();
@@ -59,7 +112,7 @@ fn long_words_are_skipped_but_counted() {
 #[test]
 fn texts_with_hidden_parts_are_recognised() {
     let long = "a".repeat(TEXT_WORD_BYTES_MAX + 1);
-    let hides_parts = |text: &str| hides_parts(text, Analyzer::default());
+    let hides_parts = |text: &str| hides_parts(text, &Analyzer::default());
     for text in ["re\u{301}sume\u{301}", "a 東京", "猫", "oﬃce e\u{301}", &long] {
         assert!(hides_parts(text), "{text}");
     }
@@ -72,7 +125,7 @@ fn texts_with_hidden_parts_are_recognised() {
 #[test]
 fn invalid_queries_are_rejected() {
     let query_words =
-        |query: &str, match_mode| query_words("text.query", query, Analyzer::default(), match_mode, false);
+        |query: &str, match_mode| query_words("text.query", query, &Analyzer::default(), match_mode, false);
     let error_of = |query: &str| query_words(query, MatchMode::Any).unwrap_err().to_string();
     for query in ["", "   ", "?!…"] {
         assert!(error_of(query).contains("text.query: at least one word is needed"), "{query}");
@@ -90,7 +143,7 @@ fn invalid_queries_are_rejected() {
 #[test]
 fn language_words_are_stemmed() {
     let stems = |language: Language, text: &str| -> Vec<String> {
-        words(text).map(|word| word.term(language.into())).collect()
+        terms(text, &language.into()).into_iter().map(|(_, term)| term).collect()
     };
     for (language, text, expected) in [
         (
@@ -106,11 +159,13 @@ fn language_words_are_stemmed() {
     }
     for language in Language::ALL {
         assert!(stems(language, "7 07 日本").iter().all(|stem| !stem.is_empty()), "{language:?}");
-        assert_eq!(language.field_type_name(), format!("text:{}", language.name()));
+        assert_eq!(Analyzer::from(language).to_string(), format!("text:{}", language.name()));
     }
-    let query = |query: &str, analyzer| query_words("q", query, analyzer, MatchMode::Phrase, true).unwrap();
-    assert_eq!(query("uploads uploading", Language::English.into()), ["upload", "upload"]);
-    assert_eq!(query("uploads", Analyzer::default()), ["uploads"]);
+    let query = |query: &str, analyzer: &Analyzer| {
+        query_words("q", query, analyzer, MatchMode::Phrase, true).unwrap()
+    };
+    assert_eq!(query("uploads uploading", &Language::English.into()), ["upload", "upload"]);
+    assert_eq!(query("uploads", &Analyzer::default()), ["uploads"]);
 }
 
 /// Counts how often the words are adjacent in one of the texts.
@@ -119,8 +174,8 @@ fn count_naively(values: &[String], phrase: &[&str]) -> usize {
     rows.map(|row| row.windows(phrase.len()).filter(|window| *window == phrase).count()).sum()
 }
 
-/// Computes the edit distance with the full Levenshtein table.
-fn levenshtein(a: &str, b: &str) -> usize {
+/// Computes the edit distance with the full table.
+fn edit_distance(a: &str, b: &str) -> usize {
     let a: Vec<char> = a.chars().collect();
     let b: Vec<char> = b.chars().collect();
     let mut table = vec![vec![0; b.len() + 1]; a.len() + 1];
@@ -130,7 +185,9 @@ fn levenshtein(a: &str, b: &str) -> usize {
                 (0, distance) | (distance, 0) => distance,
                 _ => {
                     let replaced = table[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-                    replaced.min(table[i - 1][j] + 1).min(table[i][j - 1] + 1)
+                    let is_swap = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
+                    let swapped = if is_swap { table[i - 2][j - 2] + 1 } else { usize::MAX };
+                    replaced.min(swapped).min(table[i - 1][j] + 1).min(table[i][j - 1] + 1)
                 }
             };
         }
@@ -152,21 +209,22 @@ proptest! {
         phrase in "[ab]( [ab]){0,3}",
     ) {
         let phrase: Vec<&str> = phrase.split(' ').collect();
-        let mut positions = PhrasePositions::default();
+        let mut start = 0;
         let mut found = Vec::new();
-        for value in &values {
-            positions.for_each_word(value, Analyzer::default(), |position, word| {
-                let matching = phrase.iter().enumerate().filter(|(_, other)| **other == word);
+        for words in values.iter().map(|value| words_of(value)) {
+            for (position, word) in &words {
+                let matching = phrase.iter().enumerate().filter(|(_, other)| *other == word);
                 let bits: u64 = matching.map(|(position, _)| 1 << position).sum();
-                found.extend((bits != 0).then_some((position, bits)));
-            });
+                found.extend((bits != 0).then_some((start + position, bits)));
+            }
+            start += words.len() as u32 + 1;
         }
         prop_assert_eq!(count_phrases(&found, phrase.len()) as usize, count_naively(&values, &phrase));
     }
 
     #[test]
-    fn edit_distance_matches_the_levenshtein_table(word in "[abä]{0,6}", other in "[abä]{0,8}", edits_max in 0_u8..3) {
-        let distance = levenshtein(&word, &other);
+    fn edit_distance_matches_the_full_table(word in "[abä]{0,6}", other in "[abä]{0,8}", edits_max in 0_u8..3) {
+        let distance = edit_distance(&word, &other);
         let expected = (distance <= usize::from(edits_max)).then_some(distance as u8);
         prop_assert_eq!(TermExpansion::new(&word, false, edits_max).edits_to(&other), expected);
         let is_prefix = other.starts_with(&word);
@@ -176,12 +234,11 @@ proptest! {
     #[test]
     fn words_contain_all_letters_and_digits(text in prop_oneof![any::<String>(), "[a-zß東京アｶﾞ서울แมว\u{301} 1-9.-]{0,20}"]) {
         let mut next = 0;
-        for word in super::words::spans(&text) {
-            prop_assert_eq!(&text[word.range()], word.text);
-            prop_assert!(word.text.starts_with(char::is_alphanumeric));
+        for word in Analyzer::LEGACY.query_tokens(&text) {
+            prop_assert!(text[word.range.clone()].starts_with(char::is_alphanumeric));
             if word.part != RunPart::Pair {
-                prop_assert!(!text[next..word.offset].contains(char::is_alphanumeric));
-                next = word.range().end;
+                prop_assert!(!text[next..word.range.start].contains(char::is_alphanumeric));
+                next = word.range.end;
             }
         }
         prop_assert!(!text[next..].contains(char::is_alphanumeric));
@@ -189,17 +246,17 @@ proptest! {
 
     #[test]
     fn parts_of_a_text_are_parts_of_its_words(
-        text in prop_oneof![any::<String>(), "[a-zA-ZßĲﬁΣςİı東é\u{627}\u{640}\u{64e}\u{301}\u{ad} .-]{0,12}"],
+        text in prop_oneof![any::<String>(), "[a-zA-ZßĲﬁΣςİı東é\u{627}\u{640}\u{64e}\u{301}\u{ad} .-]{0,12}", "[slLquйи'’_+# ]{0,12}"],
         start in any::<prop::sample::Index>(),
         len in 1_usize..6,
     ) {
         let chars: Vec<char> = text.chars().collect();
         let part: String = chars.iter().skip(start.index(chars.len().max(1))).take(len).collect();
-        for analyzer in Analyzer::all().filter(|analyzer| !hides_parts(&text, *analyzer)) {
-            let forms: Vec<String> = words(&text).map(|word| word.term(analyzer.unstemmed())).collect();
+        for analyzer in Analyzer::all().filter(|analyzer| !hides_parts(&text, analyzer)) {
+            let forms = forms(&text, &analyzer);
             for run in part.split(|char: char| !char.is_alphanumeric()).filter(|run| !run.is_empty()) {
-                let folded = fold_part(run, analyzer);
-                prop_assert!(forms.iter().any(|form| form.contains(&folded)), "{:?}: {}", analyzer, run);
+                let folded = fold_part(run, &analyzer);
+                prop_assert!(forms.contains(&folded), "{:?}: {}", analyzer, run);
             }
         }
     }
@@ -225,11 +282,9 @@ proptest! {
         ],
     ) {
         for language in Language::ALL {
-            for word in words(&text) {
-                for ignores_accents in [false, true] {
-                    let stem = word.term(Analyzer { ignores_accents, ..language.into() });
-                    prop_assert!(!stem.is_empty());
-                }
+            for ignores_accents in [false, true] {
+                let rules = NativeRules { language: Some(language), ignores_accents, ..NativeRules::PLAIN };
+                prop_assert!(terms(&text, &rules.into()).iter().all(|(_, stem)| !stem.is_empty()));
             }
         }
     }

@@ -5,6 +5,9 @@
 //! each character and, in addition, one for each pair of adjacent characters. This is the usual way to index these scripts, as in
 //! Lucene's `CJKBigramFilter`. A character is a grapheme cluster: see
 //! [Unicode Standard Annex 29](https://www.unicode.org/reports/tr29/).
+//!
+//! Some words at an apostrophe are omitted and have no position: the `s` of `patient's`, Turkish suffixes (`Ankara'da`), and
+//! elided articles and pronouns in French and Italian (`l'avion`).
 
 use std::ops::Range;
 
@@ -12,32 +15,48 @@ use unicode_normalization::char::is_combining_mark;
 use unicode_normalization::{IsNormalized, is_nfkc_quick};
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use super::Analyzer;
-use crate::analyzer::{is_accent, is_ignorable};
+use crate::analyzer::{Analyzer, NativeRules, TATWEEL, is_accent, is_ignorable};
+use crate::language::Language;
 use crate::limits::TEXT_WORD_BYTES_MAX;
 
 /// Maximum length of a short word, in characters without their marks. Version 0.1.0 indexed only short words.
 const SHORT_WORD_CHARS_MAX: usize = 39;
 /// Maximum size of a short word in bytes, with its marks.
 const SHORT_WORD_BYTES_MAX: usize = SHORT_WORD_CHARS_MAX * 16;
+const APOSTROPHES: [char; 3] = ['\'', '’', '＇'];
 
-/// A word in a text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WordSpan<'a> {
-    /// The word as written.
-    pub text: &'a str,
-    /// Byte offset in the text.
-    pub offset: usize,
-    /// Position: the number of runs before it, or of characters in runs without spaces.
+/// A word in the text of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token<'a> {
+    /// The word before stemming. Never empty.
+    pub form: &'a str,
+    /// The bytes of the written word in the text.
+    pub range: Range<usize>,
+    /// The number of words before it, or of characters in runs without spaces.
     pub position: u32,
-    /// Whether the word is a whole run or a character of it.
+    /// The relation of the word to its run.
     pub part: RunPart,
+}
+
+/// A word in a query: see [`Token`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueryToken {
+    /// The word before stemming. Never empty.
+    pub form: String,
+    /// The bytes of the written word in the query.
+    pub range: Range<usize>,
+    /// The number of words before it, or of characters in runs without spaces.
+    pub position: u32,
+    /// The relation of the word to its run.
+    pub part: RunPart,
+    /// Whether the word is too long to be indexed.
+    pub is_too_long: bool,
 }
 
 /// The part of a word in a run of letters and digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunPart {
-    /// The whole run.
+    /// The whole run, or a part of an identifier.
     Whole,
     /// A character of a run without spaces.
     Character {
@@ -46,85 +65,87 @@ pub enum RunPart {
     },
     /// Two adjacent characters of a run without spaces. The pair has the position of the first one.
     Pair,
+    /// A whole identifier. It has the position of its first part. Under native rules, its parts follow it.
+    Compound,
 }
 
-impl WordSpan<'_> {
-    /// Returns the byte range in the text.
-    pub fn range(&self) -> Range<usize> {
-        self.offset..self.offset + self.text.len()
-    }
+/// A word as written.
+pub(super) struct WordSpan {
+    pub range: Range<usize>,
+    pub position: u32,
+    pub part: RunPart,
+    /// True only if the written word equals its form.
+    pub is_folded: bool,
+}
 
-    /// Returns the indexed term: the word as the analyzer converts it.
-    pub fn term(&self, analyzer: Analyzer) -> String {
-        let mut term = String::with_capacity(self.text.len());
-        analyzer.term_into(self.text, &mut term);
-        term
-    }
+/// Whether a word is too long to be indexed. A short word with many marks can exceed the limit: older segments contain it.
+#[inline]
+pub(super) fn is_too_long(word: &str) -> bool {
+    word.len() > TEXT_WORD_BYTES_MAX && !is_short(word)
+}
 
-    /// Whether the word is too long to be indexed. A short word with many marks can exceed the limit: older segments contain it.
-    pub(super) fn is_too_long(&self) -> bool {
-        self.text.len() > TEXT_WORD_BYTES_MAX && !self.is_short()
-    }
-
-    fn is_short(&self) -> bool {
-        let chars = self.text.chars().filter(|char| class_of(*char) != Some(CharClass::Mark));
-        self.text.len() <= SHORT_WORD_BYTES_MAX && chars.count() <= SHORT_WORD_CHARS_MAX
-    }
+fn is_short(word: &str) -> bool {
+    let chars = word.chars().filter(|char| class_of(*char) != Some(CharClass::Mark));
+    word.len() <= SHORT_WORD_BYTES_MAX && chars.count() <= SHORT_WORD_CHARS_MAX
 }
 
 /// Returns a query without the words that version 0.1.0 ignored. Returns `None` if the query contains no such word.
 pub fn without_long_words(query: &str) -> Option<String> {
     let mut shortened: Option<String> = None;
-    for word in spans(query).filter(|word| !word.is_short()) {
-        let blanks = " ".repeat(word.text.len());
-        shortened.get_or_insert_with(|| query.to_owned()).replace_range(word.range(), &blanks);
+    let spans = Spans::new(query, NativeRules { is_legacy: true, ..NativeRules::PLAIN });
+    for span in spans.filter(|span| !is_short(&query[span.range.clone()])) {
+        let blanks = " ".repeat(span.range.len());
+        shortened.get_or_insert_with(|| query.to_owned()).replace_range(span.range, &blanks);
     }
     shortened
 }
 
-/// Returns the words of a text in order.
-pub fn words(text: &str) -> impl Iterator<Item = WordSpan<'_>> {
-    spans(text).filter(|word| !word.is_too_long())
+/// Converts a part of a word so that it is a part of the word's form. See [`hides_parts`] for the exceptions. Returns an empty
+/// text if the part may belong to an omitted word.
+pub fn fold_part(part: &str, analyzer: &Analyzer) -> String {
+    let Analyzer::Native(rules) = analyzer else { return String::new() };
+    let folded = fold_chars(part, *rules);
+    let may_be_omitted = folded == "s" || elisions(*rules).iter().any(|word| word.contains(&folded));
+    if may_be_omitted && !rules.is_legacy { String::new() } else { folded }
 }
 
-/// Returns the words of a text in order, including those that are too long.
-pub(super) fn spans(text: &str) -> Spans<'_> {
-    Spans { text, offset: 0, end: 0, position: 0, is_unspaced: false, pair: None }
-}
-
-/// Converts a part of a word so that it is a part of the word's form, which [`Analyzer::unstemmed`] defines. See [`hides_parts`]
-/// for the exceptions.
-pub fn fold_part(part: &str, analyzer: Analyzer) -> String {
-    let analyzer = analyzer.unstemmed();
-    let mut folded = String::with_capacity(part.len());
+fn fold_chars(word: &str, rules: NativeRules) -> String {
+    let mut folded = String::with_capacity(word.len());
     let mut buffer = String::new();
-    for char in part.chars() {
-        analyzer.term_into(char.encode_utf8(&mut [0; 4]), &mut buffer);
+    for char in word.chars() {
+        rules.fold_into(char.encode_utf8(&mut [0; 4]), &mut buffer);
         folded.push_str(&buffer);
     }
     folded
 }
 
 /// Returns whether the forms of the text's words may lack some of its parts. If not, each run of letters and digits in the text,
-/// converted by [`fold_part`], is a part of the form of a word.
-pub fn hides_parts(text: &str, analyzer: Analyzer) -> bool {
-    if text.is_ascii() && text.len() <= TEXT_WORD_BYTES_MAX {
+/// converted by [`fold_part`], is empty or a part of the form of a word.
+pub fn hides_parts(text: &str, analyzer: &Analyzer) -> bool {
+    let Analyzer::Native(rules) = analyzer else { return true };
+    if rules.language == Some(Language::Turkish) && !rules.is_legacy && text.contains(APOSTROPHES) {
+        return true;
+    }
+    // A word that is too long covers a whole block.
+    let mut blocks = text.as_bytes().chunks_exact(TEXT_WORD_BYTES_MAX / 2);
+    if text.is_ascii() && blocks.all(|block| block.contains(&b' ')) {
         return false;
     }
-    let analyzer = analyzer.unstemmed();
     let mut form = String::new();
-    spans(text).any(|word| {
-        word.part != RunPart::Whole
-            || word.text.chars().next().is_some_and(is_unspaced)
-            || word.is_too_long()
-            || !has_separate_chars(word.text) && folds_differently(word.text, analyzer, &mut form)
+    Spans::new(text, *rules).any(|span| {
+        let word = &text[span.range];
+        is_too_long(word)
+            || !span.is_folded
+                && (matches!(span.part, RunPart::Character { .. })
+                    || is_run_part(word)
+                    || !has_separate_chars(word) && folds_differently(word, *rules, &mut form))
     })
 }
 
-/// Returns whether the term of a word differs from the word folded character by character. `form` is a buffer.
-fn folds_differently(word: &str, analyzer: Analyzer, form: &mut String) -> bool {
-    analyzer.term_into(word, form);
-    *form != fold_part(word, analyzer)
+/// Returns whether the form of a word differs from the word folded character by character. `form` is a buffer.
+fn folds_differently(word: &str, rules: NativeRules, form: &mut String) -> bool {
+    rules.fold_into(word, form);
+    *form != fold_chars(word, rules)
 }
 
 /// Returns true only if the characters of the word do not affect each other, so that its form consists of their forms. This is
@@ -138,20 +159,6 @@ fn has_separate_chars(word: &str) -> bool {
 /// Whether a term is a character or a pair of characters from a run without spaces.
 pub(crate) fn is_run_part(term: &str) -> bool {
     term.chars().next().is_some_and(is_unspaced)
-}
-
-/// Iterates over the words of a text.
-pub(super) struct Spans<'a> {
-    text: &'a str,
-    /// Start of the next word.
-    offset: usize,
-    /// End of the current run.
-    end: usize,
-    position: u32,
-    /// Whether the current run has no spaces between words.
-    is_unspaced: bool,
-    /// The pair that follows its first character.
-    pair: Option<WordSpan<'a>>,
 }
 
 /// What a character means for the limits of a run.
@@ -176,7 +183,7 @@ fn class_of(char: char) -> Option<CharClass> {
 }
 
 /// Whether the character belongs to a block of Thai, Lao, Myanmar, Khmer, Korean, Japanese or Chinese.
-fn is_unspaced(char: char) -> bool {
+pub(super) fn is_unspaced(char: char) -> bool {
     matches!(
         char,
         '\u{e00}'..='\u{eff}' | '\u{1000}'..='\u{109f}' | '\u{1100}'..='\u{11ff}' | '\u{1780}'..='\u{17ff}'
@@ -186,56 +193,222 @@ fn is_unspaced(char: char) -> bool {
     )
 }
 
-impl<'a> Spans<'a> {
-    /// Finds the next run. It ends before a character of another class, except for marks.
-    fn next_run(&mut self) -> Option<()> {
-        let rest = self.text.get(self.end..)?;
-        let start = rest.find(char::is_alphanumeric)?;
-        let mut chars = rest.get(start..)?.char_indices();
-        let class = chars.next().and_then(|(_, first)| class_of(first));
-        self.is_unspaced = class == Some(CharClass::Unspaced);
-        let other = chars.find(|(_, char)| match class_of(*char) {
-            None => true,
-            Some(CharClass::Mark) => false,
-            Some(class) => (class == CharClass::Unspaced) != self.is_unspaced,
-        });
-        let len = other.map_or(rest.len() - start, |(len, _)| len);
-        self.offset = self.end + start;
-        self.end = self.offset + len;
-        Some(())
-    }
-
-    fn span(&self, len: usize, part: RunPart) -> Option<WordSpan<'a>> {
-        let text = self.text.get(self.offset..self.offset + len)?;
-        Some(WordSpan { text, offset: self.offset, position: self.position, part })
+/// Returns the words that the language omits before an apostrophe.
+fn elisions(rules: NativeRules) -> &'static [&'static str] {
+    const FRENCH: &[&str] = &["c", "d", "j", "l", "m", "n", "qu", "s", "t"];
+    const ITALIAN: &[&str] =
+        &["all", "c", "d", "dall", "dell", "l", "m", "nell", "s", "sull", "t", "un", "v"];
+    match rules.language {
+        Some(Language::French) => FRENCH,
+        Some(Language::Italian) => ITALIAN,
+        _ => &[],
     }
 }
 
-impl<'a> Iterator for Spans<'a> {
-    type Item = WordSpan<'a>;
+/// Returns the length of the run at the start of `text`, in bytes. It ends before a character of another class, except for marks.
+fn run_len(text: &str, class: CharClass) -> usize {
+    let end = text.find(|char| class_of(char).is_none_or(|other| other != class && other != CharClass::Mark));
+    end.unwrap_or(text.len())
+}
 
-    fn next(&mut self) -> Option<WordSpan<'a>> {
-        if let Some(pair) = self.pair.take() {
-            return Some(pair);
+fn is_spaced(char: char) -> bool {
+    class_of(char) == Some(CharClass::Spaced)
+}
+
+/// Returns the length of the identifier at the start of `text`, in bytes: runs with underscores between them, and a final `++` or `#`.
+fn identifier_len(text: &str) -> usize {
+    let mut rest = &text[run_len(text, CharClass::Spaced)..];
+    while let Some(next) = Some(rest.trim_start_matches('_')).filter(|next| next.starts_with(is_spaced)) {
+        rest = &next[run_len(next, CharClass::Spaced)..];
+    }
+    // A version can follow (`C++17`), but no word (`page#top`).
+    let after_symbol = rest.strip_prefix("++").or_else(|| rest.strip_prefix('#'));
+    let after_symbol =
+        after_symbol.filter(|after| !after.starts_with(|char| is_spaced(char) && !char.is_numeric()));
+    text.len() - after_symbol.unwrap_or(rest).len()
+}
+
+/// Returns the length of the first part of an identifier, in bytes: `camel` of `camelCase`, and `XML` of `XMLParser`.
+fn first_part_len(identifier: &str) -> usize {
+    let mut chars = identifier.char_indices().filter(|(_, char)| class_of(*char) != Some(CharClass::Mark));
+    let mut follows_lower_case = false;
+    while let Some((offset, char)) = chars.next() {
+        if !char.is_alphanumeric() {
+            return offset;
         }
-        let is_start = self.offset >= self.end;
-        if is_start {
-            self.next_run()?;
-        }
-        let run = self.text.get(self.offset..self.end)?;
-        let mut char_lens = run.graphemes(true).map(str::len);
-        let (first, second) =
-            if self.is_unspaced { (char_lens.next(), char_lens.next()) } else { (None, None) };
-        let word = match (first, second) {
-            (Some(first), Some(second)) => {
-                self.pair = self.span(first + second, RunPart::Pair);
-                self.span(first, RunPart::Character { is_last: false })
+        if offset > 0 && char.is_uppercase() {
+            let mut lower_case = chars.clone().map(|(_, next)| next).take_while(|next| next.is_lowercase());
+            // The plural of an abbreviation, such as `URLs`, is one part.
+            let starts_word =
+                lower_case.next().is_some_and(|next| next != 's' || lower_case.next().is_some());
+            if follows_lower_case || starts_word {
+                return offset;
             }
-            (Some(last), None) if !is_start => self.span(last, RunPart::Character { is_last: true }),
-            _ => self.span(run.len(), RunPart::Whole),
-        }?;
-        self.offset += word.text.len();
+        }
+        follows_lower_case = char.is_lowercase();
+    }
+    identifier.len()
+}
+
+/// Iterates over the words of a text under native rules, including those that are too long.
+pub(super) struct Spans<'a> {
+    text: &'a str,
+    rules: NativeRules,
+    /// The end of the last word, or the start of the next part of the current run.
+    offset: usize,
+    position: u32,
+    /// The end of the last run with several parts.
+    run_end: usize,
+    /// Whether that run has no spaces between words. Otherwise it is an identifier.
+    is_unspaced: bool,
+    /// The pair that follows its first character.
+    pair: Option<WordSpan>,
+}
+
+impl<'a> Spans<'a> {
+    pub fn new(text: &'a str, rules: NativeRules) -> Spans<'a> {
+        Spans { text, rules, offset: 0, position: 0, run_end: 0, is_unspaced: false, pair: None }
+    }
+
+    /// Returns the next word if it is in ASCII and no special rule can apply to it.
+    #[inline(always)]
+    fn next_plain(&mut self) -> Option<WordSpan> {
+        let bytes = self.text.as_bytes();
+        let start = self.offset + bytes[self.offset..].iter().position(|byte| !is_plain_separator(*byte))?;
+        let mut end = start;
+        let mut is_folded = true;
+        loop {
+            let (len, is_lower_case) = leading_letters(&bytes[end..]);
+            is_folded &= is_lower_case;
+            end += len;
+            if len < BLOCK_BYTES {
+                break;
+            }
+        }
+        self.offset = start;
+        let next = bytes.get(end).copied().unwrap_or(b' ');
+        let may_have_parts = self.rules.splits_identifiers && (!is_folded || b"_+#".contains(&next));
+        if !next.is_ascii() || next == b'\'' || may_have_parts {
+            return None;
+        }
+        Some(WordSpan { is_folded, ..self.advance(end - start, RunPart::Whole) })
+    }
+
+    /// Returns the word in the next `len` bytes, and continues after it.
+    #[inline]
+    fn advance(&mut self, len: usize, part: RunPart) -> WordSpan {
+        let span = self.span(len, part);
+        self.offset += len;
         self.position = self.position.saturating_add(1);
-        Some(word)
+        span
+    }
+
+    #[inline]
+    fn span(&self, len: usize, part: RunPart) -> WordSpan {
+        WordSpan { range: self.offset..self.offset + len, position: self.position, part, is_folded: false }
+    }
+
+    /// Returns the next word of any kind.
+    fn next_word(&mut self) -> Option<WordSpan> {
+        if self.offset < self.run_end && self.is_unspaced {
+            return self.pair.take().or_else(|| self.next_character(RunPart::Character { is_last: true }));
+        }
+        loop {
+            self.offset += self.text[self.offset..].find(char::is_alphanumeric)?;
+            if self.offset < self.run_end {
+                let len = first_part_len(&self.text[self.offset..self.run_end]);
+                return Some(self.advance(len, RunPart::Whole));
+            }
+            let rest = &self.text[self.offset..];
+            self.is_unspaced = rest.starts_with(|char| class_of(char) == Some(CharClass::Unspaced));
+            if self.is_unspaced {
+                self.run_end = self.offset + run_len(rest, CharClass::Unspaced);
+                return self.next_character(RunPart::Whole);
+            }
+            let is_code = self.rules.splits_identifiers;
+            let len = if is_code { identifier_len(rest) } else { run_len(rest, CharClass::Spaced) };
+            if self.omits(len) {
+                self.offset += len;
+            } else if is_code && first_part_len(&rest[..len]) < len {
+                self.run_end = self.offset + len;
+                return Some(self.span(len, RunPart::Compound));
+            } else {
+                return Some(self.advance(len, RunPart::Whole));
+            }
+        }
+    }
+
+    /// Returns the next character of a run without spaces. If it ends the run, it has the part `last_part`.
+    fn next_character(&mut self, last_part: RunPart) -> Option<WordSpan> {
+        let mut char_lens = self.text[self.offset..self.run_end].graphemes(true).map(str::len);
+        let first = char_lens.next()?;
+        self.pair = char_lens.next().map(|second| self.span(first + second, RunPart::Pair));
+        let part = if self.pair.is_some() { RunPart::Character { is_last: false } } else { last_part };
+        Some(self.advance(first, part))
+    }
+
+    /// Returns whether the rules omit the word in the next `len` bytes.
+    fn omits(&self, len: usize) -> bool {
+        if self.rules.is_legacy {
+            return false;
+        }
+        let (before, rest) = self.text.split_at(self.offset);
+        let (word, after) = rest.split_at(len);
+        let is_suffix = before.strip_suffix(APOSTROPHES).is_some_and(|head| {
+            let letters = head.chars().rev().take(2).map_while(class_of).count();
+            // After a single letter, the apostrophe belongs to a name such as `O'Brien`.
+            let is_turkish_suffix = self.rules.language == Some(Language::Turkish)
+                && (letters > 1 || head.ends_with(char::is_numeric));
+            is_turkish_suffix
+                || word.eq_ignore_ascii_case("s") && (letters > 0 || head.ends_with(['.', '+', '#', ')']))
+        });
+        let is_elided = after.strip_prefix(APOSTROPHES).is_some_and(|next| next.starts_with(is_spaced))
+            && elisions(self.rules).iter().any(|elision| word.eq_ignore_ascii_case(elision));
+        is_suffix || is_elided || word.chars().all(|char| char == TATWEEL)
+    }
+}
+
+/// Number of bytes that [`leading_letters`] tests at once.
+const BLOCK_BYTES: usize = 16;
+
+/// Counts the ASCII letters and digits at the start of the first block, and returns whether none of them is in upper case.
+///
+/// Tests all bytes in one integer, because the processor would mispredict the end of a loop once per word.
+#[inline(always)]
+fn leading_letters(bytes: &[u8]) -> (usize, bool) {
+    const EACH: u128 = u128::MAX / 0xff;
+    /// Sets the high bit of each byte that is in the range. The bytes must have 7 bits.
+    #[inline]
+    fn in_range(block: u128, first: u8, last: u8) -> u128 {
+        (block + EACH * u128::from(0x80 - first)) & !(block + EACH * u128::from(0x7f - last))
+    }
+    let block = u128::from_le_bytes(bytes.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; BLOCK_BYTES];
+        padded[..bytes.len()].copy_from_slice(bytes);
+        padded
+    }));
+    // Lower case letters and digits have the bit 0x20, and upper case letters do not.
+    let ascii = block & (EACH * 0x7f);
+    let letters = in_range(ascii | (EACH * 0x20), b'a', b'z') | in_range(ascii, b'0', b'9');
+    let len = ((block | !letters) & (EACH * 0x80)).trailing_zeros() / 8;
+    (len as usize, (!block & (EACH * 0x20)).trailing_zeros() / 8 >= len)
+}
+
+#[inline]
+fn is_plain_separator(byte: u8) -> bool {
+    byte == b' ' || byte.is_ascii() && !byte.is_ascii_alphanumeric() && byte != b'\''
+}
+
+impl Iterator for Spans<'_> {
+    type Item = WordSpan;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<WordSpan> {
+        if self.offset >= self.run_end
+            && let Some(span) = self.next_plain()
+        {
+            return Some(span);
+        }
+        self.next_word()
     }
 }

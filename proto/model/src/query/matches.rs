@@ -57,7 +57,7 @@ fn conditions_of(source: &Source) -> Option<Vec<Filter>> {
         Source::Examples(field, examples) => {
             vec![Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))]
         }
-        Source::Text(text) => vec![text.to_filter()?],
+        Source::Text(text) => vec![text.query.to_filter()?],
         Source::Scan(_) | Source::Sample(_) => Vec::new(),
         Source::Nothing => vec![Filter::Any(Vec::new())],
     })

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CollectionSpec, FieldType, TargetRecall, VectorSpec};
+use super::{CollectionSpec, FieldType, TargetRecall, TextSettings, VectorSpec};
 use crate::Violation;
 use crate::limits::VECTOR_SLOTS_MAX;
 
@@ -56,6 +56,9 @@ pub struct CollectionChange {
     /// New target recall, by vector name: see [`CollectionSpec::set_target_recall`]. Serialization omits this field.
     #[serde(skip)]
     pub target_recalls: BTreeMap<String, Option<TargetRecall>>,
+    /// Settings of text fields, by dotted path. Absent parts keep their values. Serialization omits this field.
+    #[serde(skip)]
+    pub text_settings: BTreeMap<String, TextSettings>,
     /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the background. Serialization
     /// omits this field, and [`CollectionSpec::changed`] ignores it.
     #[serde(skip)]
@@ -125,6 +128,9 @@ impl CollectionSpec {
         for (vector, target) in change.target_recalls {
             spec.set_target_recall(&vector, target)?;
         }
+        for (path, settings) in change.text_settings {
+            spec.change_text_settings(path, settings)?;
+        }
         spec.check()?;
         Ok(spec)
     }
@@ -142,10 +148,9 @@ impl CollectionSpec {
             self.lenient_fields.remove(path);
         }
         for (path, kind) in &change.add_fields {
-            match self.fields.insert(path.clone(), *kind) {
-                Some(declared) if declared != *kind => {
-                    let declared = declared.name();
-                    let kind = kind.name();
+            // A field that is declared again keeps the version of its text rules.
+            match self.fields.entry(path.clone()).or_insert_with(|| kind.clone()) {
+                declared if !declared.is_same_type(kind) => {
                     let reason = format!(
                         "is declared as {declared} and cannot become {kind}; drop the field in the same request"
                     );
@@ -155,6 +160,7 @@ impl CollectionSpec {
                 _ => drop(self.lenient_fields.remove(path)),
             }
         }
+        self.text_settings.retain(|path, _| self.fields.get(path).is_some_and(FieldType::is_text));
         Ok(())
     }
 
@@ -239,11 +245,14 @@ mod tests {
         let lenient =
             spec().changed(CollectionChange { is_lenient: true, ..add(FieldType::Integer) }).unwrap();
         assert_eq!(lenient.checked_fields().count(), 0);
-        assert!(lenient.changed(add(FieldType::Text)).is_err());
+        assert!(lenient.changed(add(FieldType::TEXT)).is_err());
         assert_eq!(lenient.changed(add(FieldType::Integer)).unwrap().checked_fields().count(), 1);
         let checked = lenient
-            .changed(CollectionChange { drop_fields: vec!["f".into()], ..add(FieldType::Text) })
+            .changed(CollectionChange { drop_fields: vec!["f".into()], ..add(FieldType::TEXT) })
             .unwrap();
-        assert_eq!(checked.checked_fields().map(|(_, kind)| *kind).collect::<Vec<_>>(), [FieldType::Text]);
+        assert_eq!(
+            checked.checked_fields().map(|(_, kind)| kind.clone()).collect::<Vec<_>>(),
+            [FieldType::TEXT]
+        );
     }
 }

@@ -6,18 +6,21 @@
 //!   Compared by 16 bytes ([`uuid_of`]) or by the canonical text ([`uuid_text`]).
 //! - `geo`: `{"lat": .., "lon": ..}` or `[lon, lat]`. See [`crate::geo`].
 
+use std::fmt;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::datetime::datetime_micros;
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, NativeRules};
 use crate::language::Language;
+use crate::qdrant_rules::QdrantRules;
 use crate::record::{FLOAT_INTEGERS_END, Value};
 
 /// The type of a declared field. The field contains one value of this type, a list of them, or null.
-///
-/// Stored as the index of the variant: add new types at the end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredType", into = "StoredType")]
 pub enum FieldType {
     /// Text that is compared as a whole.
     Keyword,
@@ -29,81 +32,153 @@ pub enum FieldType {
     Bool,
     /// A date or a date and time as text, a year, or integer milliseconds since 1970: see [`datetime_micros`].
     Datetime,
-    /// Text for full-text search, without stemming.
-    Text,
+    /// Text for full-text search.
+    Text(Analyzer),
     /// A UUID in any notation.
     Uuid,
     /// A point on the earth.
     Geo,
-    /// Text for full-text search, with the stemmer of a language.
-    TextIn(Language),
-    /// Like `Text` or `TextIn`, but letters with and without accents are equal.
-    TextIgnoringAccents(Option<Language>),
 }
 
-impl FieldType {
-    /// Returns all types, including the text types of every language.
-    pub fn all() -> impl Iterator<Item = FieldType> {
-        use FieldType::{Bool, Datetime, Float, Geo, Integer, Keyword, Text, Uuid};
-        let plain = [Keyword, Integer, Float, Bool, Datetime, Text, Uuid, Geo];
-        let languages = std::iter::once(None).chain(Language::ALL.map(Some));
-        let ignoring_accents = languages.map(FieldType::TextIgnoringAccents);
-        plain.into_iter().chain(Language::ALL.map(FieldType::TextIn)).chain(ignoring_accents)
-    }
+/// A type in logs and files. Stored as the index of the variant: add new ones at the end.
+#[derive(Serialize, Deserialize)]
+enum StoredType {
+    Keyword,
+    Integer,
+    Float,
+    Bool,
+    Datetime,
+    Text,
+    Uuid,
+    Geo,
+    TextIn(Language),
+    TextIgnoringAccents(Option<Language>),
+    /// The text types above have the legacy rules.
+    NativeText(NativeRules),
+    QdrantText(Arc<QdrantRules>),
+}
 
-    /// Returns the name used in messages, files and the command line.
-    pub fn name(self) -> &'static str {
-        match self {
+impl From<FieldType> for StoredType {
+    fn from(kind: FieldType) -> StoredType {
+        match kind {
+            FieldType::Keyword => StoredType::Keyword,
+            FieldType::Integer => StoredType::Integer,
+            FieldType::Float => StoredType::Float,
+            FieldType::Bool => StoredType::Bool,
+            FieldType::Datetime => StoredType::Datetime,
+            FieldType::Uuid => StoredType::Uuid,
+            FieldType::Geo => StoredType::Geo,
+            FieldType::Text(Analyzer::Qdrant(rules)) => StoredType::QdrantText(rules),
+            FieldType::Text(Analyzer::Native(rules)) => match rules.language {
+                _ if !rules.is_legacy => StoredType::NativeText(rules),
+                language if rules.ignores_accents => StoredType::TextIgnoringAccents(language),
+                language => language.map_or(StoredType::Text, StoredType::TextIn),
+            },
+        }
+    }
+}
+
+impl From<StoredType> for FieldType {
+    fn from(stored: StoredType) -> FieldType {
+        let legacy = NativeRules { is_legacy: true, ..NativeRules::PLAIN };
+        match stored {
+            StoredType::Keyword => FieldType::Keyword,
+            StoredType::Integer => FieldType::Integer,
+            StoredType::Float => FieldType::Float,
+            StoredType::Bool => FieldType::Bool,
+            StoredType::Datetime => FieldType::Datetime,
+            StoredType::Uuid => FieldType::Uuid,
+            StoredType::Geo => FieldType::Geo,
+            StoredType::Text => FieldType::text(legacy),
+            StoredType::TextIn(language) => {
+                FieldType::text(NativeRules { language: Some(language), ..legacy })
+            }
+            StoredType::TextIgnoringAccents(language) => {
+                FieldType::text(NativeRules { language, ignores_accents: true, ..legacy })
+            }
+            StoredType::NativeText(rules) => FieldType::text(rules),
+            StoredType::QdrantText(rules) => FieldType::Text(Analyzer::Qdrant(rules)),
+        }
+    }
+}
+
+impl fmt::Display for FieldType {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
             FieldType::Keyword => "keyword",
             FieldType::Integer => "integer",
             FieldType::Float => "float",
             FieldType::Bool => "bool",
             FieldType::Datetime => "datetime",
-            FieldType::Text => "text",
             FieldType::Uuid => "uuid",
             FieldType::Geo => "geo",
-            FieldType::TextIn(language) => language.field_type_name(),
-            FieldType::TextIgnoringAccents(None) => "text/ignore_accents",
-            FieldType::TextIgnoringAccents(Some(language)) => language.field_type_name_ignoring_accents(),
-        }
+            FieldType::Text(analyzer) => return analyzer.fmt(formatter),
+        })
+    }
+}
+
+impl FieldType {
+    /// The type `text`, without a language or options.
+    pub const TEXT: FieldType = FieldType::Text(Analyzer::Native(NativeRules::PLAIN));
+
+    /// Returns all types that [`FieldType::from_name`] can return.
+    pub fn all() -> impl Iterator<Item = FieldType> {
+        use FieldType::{Bool, Datetime, Float, Geo, Integer, Keyword, Text, Uuid};
+        let plain = [Keyword, Integer, Float, Bool, Datetime, FieldType::TEXT, Uuid, Geo];
+        let others =
+            Analyzer::all().filter(|analyzer| !analyzer.is_legacy() && *analyzer != Analyzer::default());
+        plain.into_iter().chain(others.map(Text))
     }
 
-    /// Returns the type with this name, such as `text:english`, or `None` if it does not exist.
+    /// Returns the name used in messages, files and the command line. It does not show the version of the text rules.
+    pub fn name(&self) -> String {
+        self.to_string()
+    }
+
+    /// Returns the type with this name, such as `text:english/code`, or `None` if it does not exist.
     pub fn from_name(name: &str) -> Option<FieldType> {
-        FieldType::all().find(|kind| kind.name() == name)
+        let text = NativeRules::from_name(name).map(FieldType::text);
+        text.or_else(|| FieldType::all().find(|kind| kind.name() == name))
     }
 
     /// Returns whether the type supports full-text search.
-    pub fn is_text(self) -> bool {
-        matches!(self, FieldType::Text | FieldType::TextIn(_) | FieldType::TextIgnoringAccents(_))
+    pub fn is_text(&self) -> bool {
+        matches!(self, FieldType::Text(_))
     }
 
-    /// Returns the text type for the language of the analyzer and for its handling of accents.
-    pub fn text(analyzer: Analyzer) -> FieldType {
-        match (analyzer.language, analyzer.ignores_accents) {
-            (language, true) => FieldType::TextIgnoringAccents(language),
-            (Some(language), false) => FieldType::TextIn(language),
-            (None, false) => FieldType::Text,
-        }
+    /// Returns the text type for an analyzer, for its rules, or for a language.
+    pub fn text(analyzer: impl Into<Analyzer>) -> FieldType {
+        FieldType::Text(analyzer.into())
     }
 
-    /// Returns the analyzer of a text type, or the default one for other types.
-    pub fn analyzer(self) -> Analyzer {
+    /// Returns the analyzer of a text type, or [`Analyzer::LEGACY`] for other types.
+    pub fn analyzer(&self) -> Analyzer {
         match self {
-            FieldType::TextIn(language) => language.into(),
-            FieldType::TextIgnoringAccents(language) => {
-                Analyzer { language, ignores_accents: true, is_unstemmed: false }
-            }
-            _ => Analyzer::default(),
+            FieldType::Text(analyzer) => analyzer.clone(),
+            _ => Analyzer::LEGACY,
         }
+    }
+
+    /// Returns the type with the legacy or the current text rules. A type that exists in only one version stays as it is.
+    pub fn with_legacy_rules(&self, is_legacy: bool) -> FieldType {
+        match self {
+            FieldType::Text(Analyzer::Native(rules)) if !rules.splits_identifiers => {
+                FieldType::text(NativeRules { is_legacy, ..*rules })
+            }
+            other => other.clone(),
+        }
+    }
+
+    /// Returns whether the types differ at most in the version of their text rules.
+    pub fn is_same_type(&self, other: &FieldType) -> bool {
+        self.with_legacy_rules(false) == other.with_legacy_rules(false)
     }
 
     /// Returns whether a single value is valid for this type. [`crate::geo`] checks points.
-    pub(super) fn accepts(self, value: &Value) -> bool {
+    pub(super) fn accepts(&self, value: &Value) -> bool {
         match (self, value) {
             (_, Value::Null) => true,
-            (FieldType::Keyword, Value::Text(_)) => true,
-            (kind, Value::Text(_)) if kind.is_text() => true,
+            (FieldType::Keyword | FieldType::Text(_), Value::Text(_)) => true,
             (FieldType::Integer, Value::Int(_) | Value::Unsigned(_)) => true,
             // Programs such as pandas write integers as floats if other values are missing.
             (FieldType::Integer, Value::Float(float)) => {
@@ -118,7 +193,7 @@ impl FieldType {
     }
 
     /// Returns a description of the valid values for error messages, or an empty text if the name of the type is sufficient.
-    pub(crate) fn hint(self) -> &'static str {
+    pub(crate) fn hint(&self) -> &'static str {
         match self {
             FieldType::Datetime => {
                 " (RFC 3339 text, 2026-01-31 08:00:00, 2026-01-31, 2026-01, a year, or integer milliseconds)"
@@ -208,17 +283,27 @@ mod tests {
 
     #[test]
     fn field_type_order_and_names_are_stable() {
-        let stored: Vec<Vec<u8>> = FieldType::all().map(|kind| postcard::to_stdvec(&kind).unwrap()).collect();
+        let legacy = FieldType::all().map(|kind| kind.with_legacy_rules(true));
+        let stored: Vec<Vec<u8>> = legacy
+            .filter(|kind| kind.analyzer().is_legacy())
+            .map(|kind| postcard::to_stdvec(&kind).unwrap())
+            .collect();
         let plain: Vec<Vec<u8>> = (0..8).map(|index| vec![index]).collect();
         let texts: Vec<Vec<u8>> = (0..Language::ALL.len() as u8).map(|index| vec![8, index]).collect();
         let languages = (0..Language::ALL.len() as u8).map(|index| vec![9, 1, index]);
         let ignoring_accents: Vec<Vec<u8>> = std::iter::once(vec![9, 0]).chain(languages).collect();
         assert_eq!(stored, [plain, texts, ignoring_accents].concat());
         for kind in FieldType::all() {
-            assert_eq!(FieldType::from_name(kind.name()), Some(kind));
+            assert_eq!(FieldType::from_name(&kind.name()), Some(kind.clone()));
             assert_eq!(kind.is_text(), FieldType::text(kind.analyzer()) == kind);
         }
-        assert_eq!(FieldType::from_name("text:english"), Some(FieldType::TextIn(Language::English)));
+        assert_eq!(FieldType::from_name("text:english"), Some(FieldType::text(Language::English)));
+        let code = FieldType::from_name("text:english/ignore_accents/code").unwrap();
+        assert_eq!(postcard::to_stdvec(&code).unwrap(), [10, 1, 3, 1, 1]);
+        for kind in Analyzer::all().chain([QdrantRules::default().into()]).map(FieldType::Text) {
+            assert_eq!(serde_json::from_value::<FieldType>(serde_json::json!(kind)).unwrap(), kind);
+            assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&kind).unwrap()), Ok(kind));
+        }
         assert_eq!(FieldType::from_name("english"), None);
     }
 }

@@ -1,10 +1,9 @@
 //! The target recall of a vector: the share of the nearest records that searches without options must return.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::{CollectionSpec, IndexKind};
 use crate::Violation;
@@ -114,25 +113,6 @@ impl CollectionSpec {
             )),
             None => Ok(()),
         }
-    }
-}
-
-/// Writes the targets only to text formats. A binary format has no field names, so it must keep the layout of version 0.1.0.
-pub(super) fn serialize<S: Serializer>(
-    targets: &BTreeMap<String, TargetRecall>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    if serializer.is_human_readable() { targets.serialize(serializer) } else { serializer.serialize_unit() }
-}
-
-/// Reads the output of [`serialize`].
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<BTreeMap<String, TargetRecall>, D::Error> {
-    if deserializer.is_human_readable() {
-        BTreeMap::deserialize(deserializer)
-    } else {
-        <()>::deserialize(deserializer).map(|()| BTreeMap::new())
     }
 }
 

@@ -12,7 +12,7 @@ fn spec() -> CollectionSpec {
             ("made".into(), FieldType::Datetime),
             ("id".into(), FieldType::Uuid),
             ("site.at".into(), FieldType::Geo),
-            ("about".into(), FieldType::TextIn(crate::fulltext::Language::German)),
+            ("about".into(), FieldType::text(crate::fulltext::Language::German)),
         ]
         .into(),
         partitions: 4,

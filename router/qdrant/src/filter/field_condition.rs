@@ -118,10 +118,10 @@ pub(super) enum Flag {
 }
 
 /// A field in a condition.
-struct TestedField {
+struct TestedField<'a> {
     path: String,
     /// The type of all values. `None` for undeclared and lenient fields.
-    kind: Option<FieldType>,
+    kind: Option<&'a FieldType>,
 }
 
 impl FieldTests {
@@ -164,8 +164,7 @@ impl FieldTests {
         });
         let key = key.ok_or_else(|| Failure::invalid("filter", "a condition lacks the member `key`"))?;
         let (path, elements) = scope.resolve(&key)?;
-        let kind =
-            scope.spec.fields.get(&path).copied().filter(|_| !scope.spec.lenient_fields.contains(&path));
+        let kind = scope.spec.fields.get(&path).filter(|_| !scope.spec.lenient_fields.contains(&path));
         let field = TestedField { kind, path };
         let mut tests = Vec::new();
         if let Some(test) = self.r#match {
@@ -243,7 +242,7 @@ impl GeoLine {
     }
 }
 
-impl TestedField {
+impl TestedField<'_> {
     fn exists(&self) -> v1::Filter {
         filter(Kind::Exists(v1::filter::Exists { field: self.path.clone() }))
     }
@@ -253,7 +252,7 @@ impl TestedField {
     }
 
     fn test_texts(&self, test: Kind) -> v1::Filter {
-        let has_texts = self.kind.is_none_or(|kind| kind == FieldType::Keyword || kind.is_text());
+        let has_texts = self.kind.is_none_or(|kind| *kind == FieldType::Keyword || kind.is_text());
         if has_texts { filter(test) } else { never() }
     }
 
@@ -318,7 +317,7 @@ fn never() -> v1::Filter {
 }
 
 impl Match {
-    fn convert(self, field: &TestedField) -> Result<v1::Filter, Failure> {
+    fn convert(self, field: &TestedField<'_>) -> Result<v1::Filter, Failure> {
         let is_present = [
             self.value.is_some(),
             self.any.is_some(),
@@ -366,7 +365,7 @@ impl Match {
 
 impl Range {
     /// `has_datetimes`: whether the field has an index of datetimes.
-    fn convert(self, field: &TestedField, has_datetimes: bool) -> v1::Filter {
+    fn convert(self, field: &TestedField<'_>, has_datetimes: bool) -> v1::Filter {
         let [gt, gte, lt, lte] = [self.gt, self.gte, self.lt, self.lte]
             .map(|bound| if has_datetimes { bound.map(Bound::with_microseconds) } else { bound });
         let from = stricter(gt, gte, Ordering::Greater);

@@ -25,7 +25,7 @@ fn points() -> Vec<(Key, Payload)> {
 }
 
 fn spec(fields: &[(&str, FieldType)]) -> CollectionSpec {
-    let fields = fields.iter().map(|(path, kind)| ((*path).to_owned(), *kind)).collect();
+    let fields = fields.iter().map(|(path, kind)| ((*path).to_owned(), kind.clone())).collect();
     CollectionSpec { fields, ..CollectionSpec::default() }
 }
 

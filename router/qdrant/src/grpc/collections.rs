@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::request::{EndpointRequest, RequestMessage, enum_name};
 use super::response::{ResponseMessage, enum_number};
+use super::text_index::{text_index_message, text_index_schema};
 use super::values::payload;
 use crate::body_value::BodyValue;
 use crate::call::Parameters;
@@ -14,7 +15,6 @@ use crate::messages::alias_operations::Action;
 use crate::messages::create_vector_name_request::VectorConfig as NewVectorConfig;
 use crate::messages::payload_index_params::IndexParams;
 use crate::messages::quantization_config::Quantization;
-use crate::messages::stemming_algorithm::StemmingParams;
 use crate::messages::vectors_config::Config;
 use crate::messages::{
     AliasDescription, ChangeAliases, CollectionConfig, CollectionDescription, CollectionExists,
@@ -24,8 +24,8 @@ use crate::messages::{
     GetCollectionInfoRequest, GetCollectionInfoResponse, HnswConfigDiff, ListAliasesRequest,
     ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest, ListCollectionsResponse,
     MultiVectorConfig, OptimizerStatus, OptimizersConfigDiff, PayloadIndexParams, PayloadSchemaInfo,
-    QuantizationConfig, SparseVectorConfig, SparseVectorParams, StrictModeConfig, TokenizerType,
-    UpdateCollection, VectorParams, VectorParamsMap, VectorsConfig, WalConfigDiff,
+    QuantizationConfig, SparseVectorConfig, SparseVectorParams, StrictModeConfig, UpdateCollection,
+    VectorParams, VectorParamsMap, VectorsConfig, WalConfigDiff,
 };
 
 /// The names of the enums' values, by number.
@@ -225,18 +225,7 @@ fn index_schema(params: PayloadIndexParams) -> Option<BodyValue> {
         IndexParams::BoolIndexParams(_) => "bool",
         IndexParams::DatetimeIndexParams(_) => "datetime",
         IndexParams::UuidIndexParams(_) => "uuid",
-        IndexParams::TextIndexParams(text) => {
-            let tokenizer = (text.tokenizer() == TokenizerType::Prefix).then(|| "prefix".into());
-            let stemmer = text.stemmer.and_then(|stemmer| stemmer.stemming_params);
-            let stemmer = stemmer
-                .map(|StemmingParams::Snowball(stemmer)| BodyValue::member("language", stemmer.language));
-            return Some(BodyValue::object([
-                ("type", Some("text".into())),
-                ("stemmer", stemmer),
-                ("tokenizer", tokenizer),
-                ("lowercase", text.lowercase.map(BodyValue::from)),
-            ]));
-        }
+        IndexParams::TextIndexParams(text) => return Some(text_index_schema(text)),
     };
     Some(kind.into())
 }
@@ -359,6 +348,7 @@ fn collection_info(result: &Value) -> CollectionInfo {
         payload_schema: members(&result["payload_schema"], |index| PayloadSchemaInfo {
             // The first number means an unknown type.
             data_type: enum_number(&index["data_type"], INDEX_TYPES).map_or(0, |kind| kind + 1),
+            params: index.get("params").map(text_index_message),
             points: index["points"].as_u64(),
         }),
         points_count: u64_at(result, "/points_count"),
@@ -411,6 +401,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::messages::stemming_algorithm::StemmingParams;
     use crate::messages::{
         Datatype, Distance, FieldType, Modifier, PayloadSchemaType, SnowballParams, StemmingAlgorithm,
         TextIndexParams,
@@ -518,7 +509,8 @@ mod tests {
         }));
         assert_eq!(described.status(), crate::messages::CollectionStatus::Yellow);
         assert_eq!((described.points_count, described.indexed_vectors_count), (Some(7), Some(5)));
-        let schema = PayloadSchemaInfo { data_type: PayloadSchemaType::Integer.into(), points: Some(7) };
+        let schema =
+            PayloadSchemaInfo { data_type: PayloadSchemaType::Integer.into(), params: None, points: Some(7) };
         assert_eq!(described.payload_schema["a"], schema);
         let config = described.config.unwrap();
         assert_eq!(config.hnsw_config.unwrap().m, Some(16));

@@ -80,8 +80,12 @@ fn current_vector(vector: VectorKind) -> BodyValue {
         VectorKind::Dense(dense) => dense.data.into(),
         VectorKind::Sparse(sparse) => sparse_vector(sparse.indices, sparse.values),
         VectorKind::MultiDense(multi) => BodyValue::list(multi.vectors, |member| member.data.into()),
+        VectorKind::Document(document) => BodyValue::object([
+            ("text", Some(document.text.into())),
+            ("model", Some(document.model.into())),
+            ("options", Some(payload(document.options))),
+        ]),
         // Without their content, because the server rejects them.
-        VectorKind::Document(_) => BodyValue::member("text", String::new()),
         VectorKind::Image(_) => BodyValue::member("image", String::new()),
         VectorKind::Object(_) => BodyValue::member("object", String::new()),
     }

@@ -10,11 +10,15 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::examples::{Example, ExampleKind, ExampleQuery};
+use super::text::TextInput;
+use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
+use crate::failure::Failure;
 use crate::filter::OneOrMany;
 use crate::ids::PointId;
 use crate::payload::PayloadJson;
 use crate::scroll::OrderBy;
-use crate::vectors::{VectorJson, read_list, sparse_vector};
+use crate::text_or_object::TextOrObject;
+use crate::vectors::{read_list, sparse_vector};
 
 /// The parameter `k` of reciprocal rank fusion if the request has none.
 const RANK_CONSTANT_DEFAULT: u32 = 2;
@@ -28,6 +32,7 @@ pub(super) enum QueryInput {
     /// The vector of this point, without the point itself.
     Point(PointId),
     Examples(ExampleQuery),
+    Text(TextInput),
     OrderBy(OrderBy),
     /// Random points.
     Sample,
@@ -65,6 +70,7 @@ impl<'de> Deserialize<'de> for Example {
         match QueryInput::deserialize(deserializer)? {
             QueryInput::Vector(vector) => Ok(Example::Vector(vector)),
             QueryInput::Point(id) => Ok(Example::Point(id)),
+            QueryInput::Unsupported(feature) => Err(D::Error::custom(Failure::unsupported(feature).text)),
             _ => Err(D::Error::custom("expected a vector or a point ID")),
         }
     }
@@ -87,7 +93,10 @@ struct QueryObject {
     defaults: Option<PayloadJson>,
     sample: Option<SampleName>,
     relevance_feedback: Option<IgnoredAny>,
-    text: Option<IgnoredAny>,
+    /// With `model`, the source of a vector. Otherwise a query in a text index.
+    text: Option<TextOrObject<TextInput>>,
+    model: Option<String>,
+    options: Option<Box<Bm25Model>>,
     image: Option<IgnoredAny>,
     object: Option<IgnoredAny>,
 }
@@ -176,7 +185,6 @@ impl QueryObject {
     fn unsupported(&self) -> Option<&'static str> {
         let kinds = [
             (&self.relevance_feedback, "The query `relevance_feedback` is"),
-            (&self.text, "The query by `text` is"),
             (&self.image, "The query by `image` is"),
             (&self.object, "The query by `object` is"),
         ];
@@ -197,6 +205,13 @@ impl QueryObject {
             }
             QueryObject { nearest: Some(Example::Vector(vector)), .. } => Ok(QueryInput::Vector(vector)),
             QueryObject { nearest: Some(Example::Point(id)), .. } => Ok(QueryInput::Point(id)),
+            QueryObject { text: Some(text), model: None, .. } => Ok(QueryInput::Text(text.into())),
+            QueryObject { text: Some(TextOrObject::Text(text)), model: Some(model), options, .. } => {
+                if !is_bm25(&model) {
+                    return Ok(QueryInput::Unsupported("A `text` with another model than `Qdrant/bm25` is"));
+                }
+                options.unwrap_or_default().embed(&text, TextRole::Query).map(QueryInput::Vector)
+            }
             QueryObject { recommend: Some(input), .. } => Ok(input.into()),
             QueryObject { discover: Some(input), .. } => Ok(input.into()),
             QueryObject { context, .. } if context.is_some() => {
@@ -265,7 +280,7 @@ impl<'de> Deserialize<'de> for SearchedVector {
         #[derive(Deserialize)]
         struct NamedVector {
             name: String,
-            vector: VectorJson,
+            vector: Example,
         }
         struct SearchVisitor;
         impl<'de> Visitor<'de> for SearchVisitor {
@@ -281,7 +296,10 @@ impl<'de> Deserialize<'de> for SearchedVector {
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<SearchedVector, A::Error> {
                 let NamedVector { name, vector } = NamedVector::deserialize(MapAccessDeserializer::new(map))?;
-                Ok(SearchedVector { name, vector: vector.0 })
+                let Example::Vector(vector) = vector else {
+                    return Err(A::Error::custom("expected a vector"));
+                };
+                Ok(SearchedVector { name, vector })
             }
         }
         deserializer.deserialize_any(SearchVisitor)

@@ -66,6 +66,7 @@ impl QueryRequest {
                     vector_name: nearest.vector_name,
                     vector: nearest.vector,
                     filter: stage.wire.filter,
+                    statistics_filter: stage.wire.statistics_filter,
                     limit: Some(limit),
                     offset: u32::try_from(offset).unwrap_or(u32::MAX),
                     score_threshold: stage.wire.score_threshold,

@@ -1,14 +1,17 @@
 //! The bodies of queries, and of the older searches, which only differ in their form.
 
+use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::v1;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::examples::LookupLocation;
 use super::input::{DiscoverInput, QueryInput, RecommendInput, SearchedVector};
 use crate::call::{NoMisnamedFilter, NoShardKey};
+use crate::failure::Failure;
 use crate::filter::{FilterJson, OneOrMany};
 use crate::json_path::JsonPath;
 use crate::selection::{WithPayload, WithVectors};
+use crate::text_or_object::TextOrObject;
 
 /// A query, or a prefetch of one.
 #[derive(Debug, Default, Deserialize)]
@@ -44,7 +47,32 @@ pub(super) struct SearchParams {
     pub(super) hnsw_ef: Option<u32>,
     pub(super) exact: Option<bool>,
     pub(super) quantization: Option<QuantizationParams>,
-    pub(super) idf: Option<IgnoredAny>,
+    pub(super) idf: Option<Box<IdfScope>>,
+}
+
+/// The points that count for the weights of terms: `global`, or those that match a filter.
+#[derive(Debug, Deserialize)]
+#[serde(transparent)]
+pub(super) struct IdfScope(TextOrObject<IdfCorpus>);
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IdfCorpus {
+    corpus: Option<FilterJson>,
+}
+
+impl IdfScope {
+    /// Returns `None` if all points count.
+    pub(super) fn into_filter(self, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
+        match self.0 {
+            TextOrObject::Object(IdfCorpus { corpus }) => corpus.unwrap_or_default().convert(spec),
+            TextOrObject::Text(name) if name == "global" => Ok(None),
+            TextOrObject::Text(name) => Err(Failure::invalid(
+                "params.idf",
+                format!("value {name:?} invalid, must be `global` or a corpus"),
+            )),
+        }
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -18,6 +18,8 @@ fn all_forms_of_a_query_are_read() {
         r#"{"query": {"nearest": [1.0, 0.0]}}"#,
         r#"{"query": {"nearest": {"indices": [7], "values": [1]}}}"#,
         r#"{"query": {"indices": [7], "values": [1]}}"#,
+        r#"{"query": {"text": "fox", "model": "Qdrant/bm25", "options": null}}"#,
+        r#"{"query": {"nearest": {"text": "fox", "model": "qdrant/BM25", "options": {"k": 1}}}}"#,
     ] {
         assert!(matches!(request(json).query, Some(QueryInput::Vector(_))), "{json}");
     }
@@ -25,6 +27,9 @@ fn all_forms_of_a_query_are_read() {
         assert!(matches!(request(json).query, Some(QueryInput::Point(_))), "{json}");
     }
     assert!(matches!(request(r#"{"query": {"order_by": "n"}}"#).query, Some(QueryInput::OrderBy(_))));
+    for json in [r#"{"query": {"text": "fox"}}"#, r#"{"query": {"text": {"query": "fox"}}}"#] {
+        assert!(matches!(request(json).query, Some(QueryInput::Text(_))), "{json}");
+    }
     let diverse = request(r#"{"query": {"nearest": 7, "mmr": {"diversity": 0.5}}}"#).query;
     assert!(matches!(diverse, Some(QueryInput::Diverse(Example::Point(_), _))));
     for (json, k, weights) in [
@@ -67,7 +72,7 @@ fn all_forms_of_a_query_are_read() {
     let boost = request(r#"{"query": {"formula": {"sum": ["$score", 1]}, "defaults": {"a": 1}}}"#).query;
     assert!(matches!(boost, Some(QueryInput::Formula { defaults: Some(_), .. })));
     assert!(matches!(request(r#"{"query": {"sample": "random"}}"#).query, Some(QueryInput::Sample)));
-    for kind in ["relevance_feedback", "text"] {
+    for kind in ["relevance_feedback", "image"] {
         let query = request(&format!(r#"{{"query": {{"{kind}": {{"x": 1}}}}}}"#)).query;
         assert!(matches!(query, Some(QueryInput::Unsupported(feature)) if feature.contains(kind)), "{kind}");
     }

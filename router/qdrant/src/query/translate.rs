@@ -59,7 +59,17 @@ struct VectorOptions<'a> {
     field: VectorField<'a>,
     effort: v1::Effort,
     lookup: Option<LookupLocation>,
+    scoring: ScoringOptions,
+}
+
+/// The members of a query that apply to searches by vector and by text.
+#[derive(Clone)]
+struct ScoringOptions {
     threshold: Option<f32>,
+    /// Whether the query has the parameter `idf`.
+    needs_idf: bool,
+    /// The points that count for the weights of terms. `None`: all.
+    corpus: Option<v1::Filter>,
 }
 
 impl<'a> Translator<'a> {
@@ -88,7 +98,14 @@ impl<'a> Translator<'a> {
         let filter_bytes = inherited_bytes + filter.as_ref().map_or(0, Message::encoded_len);
         let inputs =
             self.prefetches(prefetch.map_or_else(Vec::new, |prefetches| prefetches.0), filter_bytes)?;
-        let options = VectorOptions::new(self.collection, using.as_deref(), params, lookup_from, threshold);
+        let mut params = params.unwrap_or_default();
+        let scoring = ScoringOptions {
+            threshold,
+            needs_idf: params.idf.is_some(),
+            corpus: params.idf.take().map_or(Ok(None), |scope| scope.into_filter(self.collection))?,
+        };
+        let options =
+            VectorOptions::new(self.collection, using.as_deref(), params, lookup_from, scoring.clone());
         let mut stage = match query {
             None if !inputs.is_empty() => {
                 return Err(Failure::bad_input("cannot have prefetches without a query"));
@@ -130,6 +147,10 @@ impl<'a> Translator<'a> {
                 } else {
                     among(inputs, options.nearest(vector)?, end, FilterPlace::InInputs)
                 }
+            }
+            Some(QueryInput::Text(text)) => {
+                let text = SourceKind::Text(text.translate(self.collection, using.as_deref())?);
+                among(inputs, scoring.source(text, ScoreForm::Same), end, FilterPlace::InInputs)
             }
             Some(QueryInput::Point(id)) => {
                 let source = options?.examples(ExampleQuery::nearest(Example::Point(id)), self.collection)?;
@@ -211,14 +232,16 @@ impl<'a> VectorOptions<'a> {
     fn new(
         collection: &'a TargetCollection,
         using: Option<&str>,
-        params: Option<SearchParams>,
+        params: SearchParams,
         lookup: Option<LookupLocation>,
-        threshold: Option<f32>,
+        scoring: ScoringOptions,
     ) -> Result<VectorOptions<'a>, Failure> {
         let field = collection.vector(using.unwrap_or_default())?;
-        let SearchParams { hnsw_ef, exact, quantization, idf } = params.unwrap_or_default();
-        if idf.is_some() {
-            return Err(Failure::unsupported("The parameter `idf` is"));
+        let SearchParams { hnsw_ef, exact, quantization, .. } = params;
+        if scoring.needs_idf && !collection.idf_vectors.contains(field.stored) {
+            return Err(Failure::bad_input(
+                "search param `idf` requires a sparse vector with the `idf` modifier",
+            ));
         }
         if hnsw_ef == Some(0) {
             return Err(Failure::invalid("params.hnsw_ef", "value 0 invalid, must be 1 or larger"));
@@ -232,7 +255,7 @@ impl<'a> VectorOptions<'a> {
                 oversampling: oversampling.map(|times| times.clamp(1.0, OVERSAMPLING_MAX)),
             }),
         };
-        Ok(VectorOptions { field, effort: v1::Effort { kind: Some(kind) }, lookup, threshold })
+        Ok(VectorOptions { field, effort: v1::Effort { kind: Some(kind) }, lookup, scoring })
     }
 
     fn nearest(self, vector: Vector) -> Result<Stage<'a>, Failure> {
@@ -240,10 +263,18 @@ impl<'a> VectorOptions<'a> {
         let vector_name = self.field.stored.to_owned();
         let nearest =
             v1::Nearest { vector_name, vector: Some(vector_to_wire(vector)), effort: Some(self.effort) };
-        Ok(self.source(SourceKind::Nearest(nearest), ScoreForm::of(self.field)))
+        Ok(self.scoring.source(SourceKind::Nearest(nearest), ScoreForm::of(self.field)))
     }
 
-    fn examples(self, query: ExampleQuery, collection: &TargetCollection) -> Result<Stage<'a>, Failure> {
+    fn examples(self, mut query: ExampleQuery, collection: &TargetCollection) -> Result<Stage<'a>, Failure> {
+        for example in &mut query.examples {
+            // Flotilla rejects an empty vector, such as that of a text without terms. This one has the same scores.
+            if let Example::Vector(Vector::Sparse(pairs)) = example
+                && pairs.is_empty()
+            {
+                pairs.push((u32::MAX, 0.0));
+            }
+        }
         query.check(self.field)?;
         let scores = if query.averaged().is_some() { ScoreForm::of(self.field) } else { ScoreForm::Same };
         let examples = v1::Examples {
@@ -253,9 +284,9 @@ impl<'a> VectorOptions<'a> {
         };
         if self.lookup.is_none() && !query.depends_on_lengths(self.field) {
             let examples = v1::Examples { objective: Some(query.into_wire()), ..examples };
-            return Ok(self.source(SourceKind::Examples(examples), scores));
+            return Ok(self.scoring.source(SourceKind::Examples(examples), scores));
         }
-        let mut stage = self.source(SourceKind::Examples(examples), scores);
+        let mut stage = self.scoring.source(SourceKind::Examples(examples), scores);
         // Flotilla receives only vectors, so it cannot exclude their points.
         let points: Vec<v1::Key> = query.points().map(PointId::to_wire).collect();
         if !points.is_empty() && !self.lookup.as_ref().is_some_and(|lookup| lookup.is_outside(collection)) {
@@ -269,11 +300,15 @@ impl<'a> VectorOptions<'a> {
         });
         Ok(stage)
     }
+}
 
-    fn source(&self, kind: SourceKind, scores: ScoreForm) -> Stage<'a> {
+impl ScoringOptions {
+    fn source<'a>(&self, kind: SourceKind, scores: ScoreForm) -> Stage<'a> {
         // Qdrant omits points with exactly this score, except in fusions and formulas.
         let threshold = self.threshold.map(|threshold| scores.convert(threshold).next_up().min(f32::MAX));
-        with_threshold(Stage::source(kind, scores), threshold)
+        let mut stage = with_threshold(Stage::source(kind, scores), threshold);
+        stage.wire.statistics_filter.clone_from(&self.corpus);
+        stage
     }
 }
 
@@ -359,6 +394,9 @@ fn diverse<'a>(
     }
     let vector_name = options.field.stored.to_owned();
     let source = match example {
+        Example::Vector(vector @ Vector::Sparse(_)) if options.field.is_left_out(&vector) => {
+            return Ok(no_points());
+        }
         Example::Vector(vector) => options.nearest(vector)?,
         point => options.examples(ExampleQuery::nearest(point), collection)?,
     };

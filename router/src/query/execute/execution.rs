@@ -1,19 +1,20 @@
 //! The state that the steps of one attempt share.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::fulltext::TextQuery;
+use flotilla_model::fulltext::TermQuery;
 use flotilla_model::ids::PartitionId;
-use flotilla_model::query::Query;
+use flotilla_model::query::{Query, Text};
 use flotilla_model::record::Key;
-use flotilla_proto::{passed, shard, v1};
+use flotilla_proto::{passed, v1};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::output::{CheckedOutput, Output};
-use super::text::compute_word_weights;
+use super::text::{count_words, text_plan};
 use super::views::{Interruption, PinnedViews};
 use crate::query::shared_calls::SharedCalls;
 use crate::request::read_context::ReadContext;
@@ -32,6 +33,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) shared: Option<&'a SharedCalls>,
     /// Whether no earlier attempt has lost a view.
     pub(crate) is_first: bool,
+    /// See [`Interruption::OlderNode`].
+    pub(crate) has_older_node: bool,
 }
 
 /// A running attempt.
@@ -48,7 +51,7 @@ pub(super) struct Execution<'a> {
     /// Whether an input, or a search for the candidates of examples, has reached its limit.
     pub(super) has_cut_input: bool,
     /// The word weights of each full-text query so far.
-    word_weights: Vec<(&'a TextQuery, shard::TextScoring)>,
+    word_weights: Vec<(&'a Text, Arc<TermQuery>)>,
     /// The number of stages that have begun and not ended.
     depth: u32,
 }
@@ -65,7 +68,7 @@ impl<'a> Execution<'a> {
         Ok(Execution {
             query: attempt.query,
             output: CheckedOutput::new(attempt.output, &attempt.context.placement.spec)?,
-            views: PinnedViews::new(attempt.context),
+            views: PinnedViews::new(attempt.context, attempt.has_older_node),
             shared: attempt.shared,
             records: HashMap::new(),
             response: passed::SearchResponse::default(),
@@ -77,22 +80,29 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the expanded words of a full-text query with their weights. Only the first use of a query calls the partitions.
-    pub(super) async fn word_weights(
-        &mut self,
-        query: &'a TextQuery,
-    ) -> Result<shard::TextScoring, Interruption> {
-        if let Some((_, scoring)) = self.word_weights.iter().find(|(known, _)| *known == query) {
-            return Ok(scoring.clone());
+    pub(super) async fn word_weights(&mut self, text: &'a Text) -> Result<Arc<TermQuery>, Interruption> {
+        if let Some((_, terms)) = self.word_weights.iter().find(|(known, _)| *known == text) {
+            return Ok(terms.clone());
         }
-        let statistics = compute_word_weights(&mut self.views, query).await?;
-        if statistics.plan.truncated {
+        let (terms, is_cut) = count_words(&mut self.views, text).await?;
+        if is_cut {
             self.warnings.push(OMITTED_WORDS.to_owned());
         }
         if self.output.requested.explain {
-            self.response.text_plan.get_or_insert(statistics.plan);
+            self.response.text_plan.get_or_insert_with(|| text_plan(&terms, is_cut));
         }
-        self.word_weights.push((query, statistics.scoring.clone()));
-        Ok(statistics.scoring)
+        let terms = Arc::new(terms);
+        self.word_weights.push((text, terms.clone()));
+        Ok(terms)
+    }
+
+    /// Like [`Execution::word_weights`], for a caller that ignores the statistics.
+    pub(super) async fn expanded_words(&mut self, text: &'a Text) -> Result<Arc<TermQuery>, Interruption> {
+        if !text.query.has_expansions() {
+            return Ok(text.query.terms.clone());
+        }
+        let searched = self.word_weights.iter().find(|(known, _)| known.query == text.query);
+        self.word_weights(searched.map_or(text, |(known, _)| known)).await
     }
 
     /// Adds a stage to the plan. The stages that begin before its end are its inputs. Returns `None` without `explain`.

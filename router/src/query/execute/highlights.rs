@@ -6,23 +6,24 @@
 //! overlap. The text between the marks is that of the record, without escaping.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
+use std::sync::Arc;
 
 use flotilla_model::Violation;
-use flotilla_model::fulltext::{Analyzer, MatchMode, TextQuery, phrase_ends, words};
+use flotilla_model::fulltext::{Pattern, QueryField, Role, TermQuery, Tokenizer, phrase_ends};
 use flotilla_model::limits::{
     HIGHLIGHT_CHARS_DEFAULT, HIGHLIGHT_CHARS_MAX, HIGHLIGHT_FRAGMENTS_MAX, HIGHLIGHT_MARK_BYTES_MAX,
 };
 use flotilla_model::record::{Payload, Value, is_on_path, visit_values};
 use flotilla_model::schema::check_max;
 use flotilla_proto::convert::value_from_wire;
-use flotilla_proto::{shard, v1};
+use flotilla_proto::v1;
 
 /// The checked highlight options.
 #[derive(Clone, Debug)]
 pub(super) struct HighlightOptions {
-    pub(super) fragments: usize,
+    fragments: usize,
     length: usize,
     before: String,
     after: String,
@@ -53,18 +54,28 @@ fn mark_or_default(name: &str, text: &Option<String>, default: &str) -> Result<S
     Ok(text)
 }
 
-/// Marks the words of one query.
-pub(super) struct Highlighter {
-    options: HighlightOptions,
+/// Marks the words of all full-text queries of a request, so that one passage shows the words of all of them.
+pub(super) struct Highlighter<'a> {
+    fields: Vec<FieldHighlighter<'a>>,
+}
+
+/// Marks the words in one field. The marks show words as the text contains them.
+struct FieldHighlighter<'a> {
+    options: &'a HighlightOptions,
+    field: &'a QueryField,
     path: Vec<String>,
-    /// The analyzer of the field. The marks show words as the text contains them.
-    analyzer: Analyzer,
-    /// For each matching term, a bit set of its query clauses.
-    terms: HashMap<String, u64>,
-    /// The same for the matching forms.
-    forms: HashMap<String, u64>,
-    /// Number of words of the phrase, in a phrase search.
-    phrase: Option<usize>,
+    /// For each term and form of the queries, its position in `clause_bits`.
+    word_ids: HashMap<(&'a str, bool), usize>,
+    /// For each of these words, a bit set of the clauses that it matches alone.
+    clause_bits: Vec<u64>,
+    phrases: Vec<Phrase>,
+}
+
+/// A pattern of several words.
+struct Phrase {
+    /// For the id of each word, a bit set of its positions in the phrase.
+    slot_bits: BTreeMap<usize, u64>,
+    len: usize,
 }
 
 /// A matching word in a text.
@@ -72,6 +83,7 @@ struct Mark {
     bytes: Range<usize>,
     chars: Range<usize>,
     position: u32,
+    word_id: usize,
     bits: u64,
 }
 
@@ -88,27 +100,75 @@ impl Passage {
     }
 }
 
-impl Highlighter {
-    /// Creates a highlighter for `query`, with the weighted terms of the search.
-    pub(super) fn new(
-        options: &HighlightOptions,
-        query: &TextQuery,
-        scoring: &shard::TextScoring,
-    ) -> Highlighter {
-        let (mut terms, mut forms): (HashMap<String, u64>, HashMap<String, u64>) = Default::default();
-        for (number, clause) in scoring.clauses.iter().enumerate() {
-            let bit = 1_u64.checked_shl(number as u32).unwrap_or(0);
-            for (bits, words) in [(&mut terms, &clause.terms), (&mut forms, &clause.forms)] {
-                words.iter().for_each(|word| *bits.entry(word.word.clone()).or_default() |= bit);
+impl<'a> Highlighter<'a> {
+    /// Creates a highlighter for expanded queries.
+    pub(super) fn new(options: &'a HighlightOptions, queries: &'a [Arc<TermQuery>]) -> Highlighter<'a> {
+        let mut fields: Vec<FieldHighlighter<'a>> = Vec::new();
+        // The bits only rank passages, so long queries can repeat them. Phrases use the lowest ones.
+        let mut bit = 1_u64 << 63;
+        for query in queries {
+            for clause in query.clauses.iter().filter(|clause| clause.role != Role::Excluded) {
+                for pattern in clause.variants.iter().flat_map(|variant| &variant.patterns) {
+                    let field = &query.fields[pattern.field];
+                    let position =
+                        fields.iter().position(|known| known.field.name == field.name).unwrap_or_else(|| {
+                            fields.push(FieldHighlighter::new(options, field));
+                            fields.len() - 1
+                        });
+                    fields[position].add(pattern, bit);
+                }
+                bit = bit.rotate_right(1);
             }
         }
-        let path = query.field.split('.').map(str::to_owned).collect();
-        let phrase = (query.match_mode == MatchMode::Phrase).then_some(scoring.clauses.len());
-        Highlighter { options: options.clone(), path, analyzer: query.analyzer, terms, forms, phrase }
+        Highlighter { fields }
     }
 
-    /// Returns the passages of a record, or none if it contains no word of the query.
-    pub(super) fn passages(&self, payload: &std::collections::BTreeMap<String, v1::Value>) -> Vec<String> {
+    /// Returns the field and the text of each passage of a record, best first.
+    pub(super) fn passages(
+        &self,
+        payload: &BTreeMap<String, v1::Value>,
+    ) -> impl Iterator<Item = (String, String)> {
+        let mut passages = Vec::new();
+        for field in &self.fields {
+            passages.extend(
+                field.passages(payload).into_iter().map(|(different, text)| (different, field.field, text)),
+            );
+        }
+        passages.sort_by_key(|(different, ..)| Reverse(*different));
+        passages.into_iter().map(|(_, field, text)| (field.name.clone(), text))
+    }
+}
+
+impl<'a> FieldHighlighter<'a> {
+    fn new(options: &'a HighlightOptions, field: &'a QueryField) -> FieldHighlighter<'a> {
+        let path = field.name.split('.').map(str::to_owned).collect();
+        FieldHighlighter {
+            options,
+            field,
+            path,
+            word_ids: HashMap::new(),
+            clause_bits: Vec::new(),
+            phrases: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, pattern: &'a Pattern, clause_bit: u64) {
+        let mut slot_bits = BTreeMap::new();
+        for (position, slot) in pattern.slots.iter().enumerate() {
+            for word in slot {
+                let id = *self.word_ids.entry((&word.text, word.is_form)).or_insert(self.clause_bits.len());
+                self.clause_bits.resize(self.word_ids.len(), 0);
+                *slot_bits.entry(id).or_default() |= 1 << position;
+            }
+        }
+        match pattern.slots.len() {
+            1 => slot_bits.keys().for_each(|id| self.clause_bits[*id] |= clause_bit),
+            len => self.phrases.push(Phrase { slot_bits, len }),
+        }
+    }
+
+    /// Returns the passages of a record, each with its number of different query words.
+    fn passages(&self, payload: &BTreeMap<String, v1::Value>) -> Vec<(u32, String)> {
         let texts = self.texts(payload);
         let marks: Vec<Vec<Mark>> = texts.iter().map(|text| self.marks(text)).collect();
         let mut candidates: Vec<Passage> = Vec::new();
@@ -129,12 +189,13 @@ impl Highlighter {
         chosen
             .into_iter()
             .filter_map(|passage| {
-                Some(self.render(texts.get(passage.text)?, marks.get(passage.text)?.get(passage.marks)?))
+                let marks = marks.get(passage.text)?.get(passage.marks)?;
+                Some((passage.different, self.render(texts.get(passage.text)?, marks)))
             })
             .collect()
     }
 
-    fn texts(&self, payload: &std::collections::BTreeMap<String, v1::Value>) -> Vec<String> {
+    fn texts(&self, payload: &BTreeMap<String, v1::Value>) -> Vec<String> {
         let mut texts = Vec::new();
         let searched = payload.iter().filter(|(name, _)| is_on_path(name, &self.path));
         let searched: Payload = searched
@@ -149,37 +210,35 @@ impl Highlighter {
         texts
     }
 
-    /// Returns the matching words of a text; in a phrase search, only those of whole phrases.
+    /// Returns the matching words of a text, and those of whole phrases.
     fn marks(&self, text: &str) -> Vec<Mark> {
         let mut marks = Vec::new();
+        Tokenizer::new(&self.field.analyzer).for_each(text, |token| {
+            let term = self.field.analyzer.stem(token.form);
+            for key in [(&*term, false), (token.form, true)] {
+                let Some(&word_id) = self.word_ids.get(&key) else { continue };
+                let bits = self.clause_bits[word_id];
+                marks.push(Mark {
+                    bytes: token.range.clone(),
+                    chars: 0..0,
+                    position: token.position,
+                    word_id,
+                    bits,
+                });
+            }
+        });
+        self.phrases.iter().for_each(|phrase| phrase.mark_occurrences(&mut marks));
+        marks.retain(|mark| mark.bits != 0);
+        let mut marks = join_overlapping(marks);
         let mut byte = 0;
         let mut char = 0;
-        let mut buffer = String::new();
-        for token in words(text) {
-            let bits = self.clauses_of(token.text, &mut buffer);
-            if bits == 0 {
-                continue;
-            }
-            char += text.get(byte..token.offset).map_or(0, |between| between.chars().count());
-            byte = token.offset;
-            let chars = char..char + token.text.chars().count();
-            marks.push(Mark { bytes: token.range(), chars, position: token.position, bits });
+        for mark in &mut marks {
+            let start = char + text.get(byte..mark.bytes.start).map_or(0, |between| between.chars().count());
+            char = start + text.get(mark.bytes.clone()).map_or(0, |word| word.chars().count());
+            byte = mark.bytes.end;
+            mark.chars = start..char;
         }
-        join_overlapping(match self.phrase {
-            Some(words) => only_phrases(marks, words),
-            None => marks,
-        })
-    }
-
-    /// Returns a bit set of the query clauses that match the word.
-    fn clauses_of(&self, word: &str, buffer: &mut String) -> u64 {
-        self.analyzer.term_into(word, buffer);
-        let bits = self.terms.get(buffer.as_str()).copied().unwrap_or(0);
-        if self.forms.is_empty() {
-            return bits;
-        }
-        self.analyzer.unstemmed().term_into(word, buffer);
-        bits | self.forms.get(buffer.as_str()).copied().unwrap_or(0)
+        marks
     }
 
     /// Returns the passage around these marks. Requires at least one mark.
@@ -205,30 +264,31 @@ impl Highlighter {
     }
 }
 
-/// Returns the marks that belong to an occurrence of a phrase of `words` words.
-fn only_phrases(mut marks: Vec<Mark>, words: usize) -> Vec<Mark> {
-    let found: Vec<(u32, u64)> = marks.iter().map(|mark| (mark.position, mark.bits)).collect();
-    let ends: Vec<u32> = phrase_ends(&found, words).collect();
-    marks.retain(|mark| {
-        let following = ends.get(ends.partition_point(|end| *end < mark.position)..).unwrap_or_default();
-        // The number of phrase words from this one to the last.
-        let distances = following.iter().map(|end| (end - mark.position) as usize);
-        distances.take_while(|distance| *distance < words).any(|distance| {
-            let word = (words - 1 - distance) as u32;
-            mark.bits.checked_shr(word).unwrap_or(0) & 1 == 1
-        })
-    });
-    marks
+impl Phrase {
+    /// Sets bits in the marks that belong to an occurrence of the phrase.
+    fn mark_occurrences(&self, marks: &mut [Mark]) {
+        let found =
+            marks.iter().map(|mark| (mark.position, self.slot_bits.get(&mark.word_id).copied().unwrap_or(0)));
+        let found: Vec<(u32, u64)> = found.collect();
+        let ends: Vec<u32> = phrase_ends(&found, self.len).collect();
+        for (mark, (position, slot_bits)) in marks.iter_mut().zip(found) {
+            let following = &ends[ends.partition_point(|end| *end < position)..];
+            for slot in
+                following.iter().map_while(|end| (self.len - 1).checked_sub((end - position) as usize))
+            {
+                mark.bits |= slot_bits & 1 << slot;
+            }
+        }
+    }
 }
 
-/// Joins marks that overlap: pairs of characters in scripts without spaces between words.
+/// Joins marks that overlap: identifiers and their parts, and pairs of characters in scripts without spaces between words.
 fn join_overlapping(marks: Vec<Mark>) -> Vec<Mark> {
     let mut joined: Vec<Mark> = Vec::with_capacity(marks.len());
     for mark in marks {
         match joined.last_mut().filter(|last| mark.bytes.start < last.bytes.end) {
             Some(last) => {
                 last.bytes.end = last.bytes.end.max(mark.bytes.end);
-                last.chars.end = last.chars.end.max(mark.chars.end);
                 last.bits |= mark.bits;
             }
             None => joined.push(mark),
@@ -297,7 +357,7 @@ fn expand_right(text: &str, anchor: usize, chars: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_model::fulltext::{Language, QueryWord, TermExpansion};
+    use flotilla_model::fulltext::{Analyzer, Clause, FieldTotals, Language, MatchMode, Variant, Word};
 
     use super::*;
 
@@ -313,20 +373,31 @@ mod tests {
         text: Value,
     ) -> Vec<String> {
         // A word with a hyphen at the end is a form.
-        let clause = |word: &str| {
-            let words = |word: &str| vec![shard::TextTerm { word: word.into(), edits: 0 }];
-            match word.strip_suffix('-') {
-                Some(form) => shard::TextClause { forms: words(form), ..Default::default() },
-                None => shard::TextClause { terms: words(word), ..Default::default() },
-            }
+        let slots = query.split(' ').map(|word| {
+            vec![Word { is_form: word.ends_with('-'), ..Word::term(word.trim_end_matches('-')) }]
+        });
+        let slots: Vec<_> = slots.collect();
+        let clauses =
+            slots.chunks(if match_mode == MatchMode::Phrase { slots.len() } else { 1 }).map(|slots| {
+                let variants = vec![Variant {
+                    factor: 1.0,
+                    patterns: vec![Pattern { field: 0, slots: slots.to_vec() }],
+                }];
+                Clause { role: Role::Optional, boost: 1.0, names_field: false, variants }
+            });
+        let field = QueryField {
+            name: "t".into(),
+            analyzer,
+            weight: 1.0,
+            k1: 1.0,
+            b: 1.0,
+            totals: FieldTotals::default(),
         };
-        let scoring =
-            shard::TextScoring { clauses: query.split(' ').map(clause).collect(), mean_length: 1.0 };
-        let word = |word| QueryWord { terms: TermExpansion::new(word, false, 0), forms: None };
-        let words = query.split(' ').map(word).collect();
-        let query = TextQuery { field: "t".into(), analyzer, words, match_mode, has_omitted_words: false };
-        let highlighter = Highlighter::new(&HighlightOptions::new(options).unwrap(), &query, &scoring);
-        highlighter.passages(&[("t".to_owned(), flotilla_proto::convert::value_to_wire(&text))].into())
+        let queries =
+            [Arc::new(TermQuery { fields: vec![field], clauses: clauses.collect(), ..Default::default() })];
+        let options = HighlightOptions::new(options).unwrap();
+        let payload = [("t".to_owned(), flotilla_proto::convert::value_to_wire(&text))].into();
+        Highlighter::new(&options, &queries).passages(&payload).map(|(_, passage)| passage).collect()
     }
 
     fn highlight(fragments: u32, length: u32) -> v1::Highlight {
@@ -381,10 +452,10 @@ mod tests {
     #[test]
     fn stemmed_match_marks_original_word() {
         let text = "Uploads failed while uploading; the Connection was lost.";
-        let english = Language::English.into();
         // The query contains stems, as in a search request.
-        let show =
-            |query: &str, match_mode| marked_in(english, query, match_mode, &highlight(1, 80), text.into());
+        let show = |query: &str, match_mode| {
+            marked_in(Language::English.into(), query, match_mode, &highlight(1, 80), text.into())
+        };
         let expected = ["[Uploads] failed while [uploading]; the [Connection] was lost."];
         assert_eq!(show("upload connect", MatchMode::Any), expected);
         assert_eq!(

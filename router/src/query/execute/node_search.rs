@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::filter::Filter;
-use flotilla_model::fulltext::MatchMode;
+use flotilla_model::fulltext::TermQuery;
 use flotilla_model::limits::{FILTER_VALUES_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_model::query::{Candidate, Effort, Text, VectorField};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::VectorSpec;
-use flotilla_proto::convert::{filter_to_wire, key_from_wire, key_to_wire, vector_to_wire};
-use flotilla_proto::{shard, v1};
+use flotilla_proto::convert::{
+    filter_to_wire, key_from_wire, key_to_wire, term_query_to_wire, vector_to_wire,
+};
+use flotilla_proto::{legacy_text, shard, v1};
 use tonic::Status;
 
 use super::execution::Execution;
@@ -90,7 +92,13 @@ pub(super) struct NodeSearch {
     pub(super) without: Vec<v1::Key>,
     /// Only these groups; empty: the best ones.
     pub(super) groups: Vec<v1::Value>,
+    terms: Option<Arc<TermQuery>>,
+    /// The [older form](legacy_text) of `terms`.
     scoring: Option<shard::TextScoring>,
+    /// Whether the partition counts the statistics of the words or of the sparse vector.
+    counts_locally: bool,
+    /// The records that it then counts.
+    statistics_filter: Option<Arc<Filter>>,
     /// The searched vector; `None` for words and samples.
     vector: Option<VectorSpec>,
 }
@@ -102,8 +110,10 @@ impl NodeSearch {
         vector: Vector,
     ) -> Result<NodeSearch, Interruption> {
         let mut vector = vector_to_wire(vector);
-        if let Some(column) = execution.views.context.placement.spec.idf_vectors.get(&field.name).cloned() {
-            Box::pin(weigh_sparse_query(&mut execution.views, column, &mut vector)).await?;
+        let has_idf = execution.views.context.placement.spec.idf_vectors.contains(&field.name);
+        let counts_locally = has_idf && execution.views.can_count_locally();
+        if has_idf && !counts_locally {
+            Box::pin(weigh_sparse_query(&mut execution.views, field, &mut vector)).await?;
         }
         let mut search =
             v1::SearchRequest { vector_name: field.name.clone(), vector: Some(vector), ..Default::default() };
@@ -115,29 +125,35 @@ impl NodeSearch {
             Effort::TargetRecall(share) => search.target_recall = Some(share),
             Effort::Exact => search.exact = true,
         }
-        Ok(NodeSearch { search, vector: Some(field.spec), ..NodeSearch::default() })
+        Ok(NodeSearch {
+            search,
+            vector: Some(field.spec),
+            counts_locally,
+            statistics_filter: field.statistics_filter.clone(),
+            ..NodeSearch::default()
+        })
     }
 
     pub(super) async fn text<'a>(
         execution: &mut Execution<'a>,
         text: &'a Text,
     ) -> Result<NodeSearch, Interruption> {
-        let operator = if text.query.match_mode == MatchMode::All {
-            v1::TextOperator::All
+        let counts_locally = execution.views.can_count_locally()
+            && !text.query.has_expansions()
+            && !execution.output.requested.explain;
+        let terms = if counts_locally {
+            text.query.terms.clone()
         } else {
-            v1::TextOperator::Any
+            Box::pin(execution.word_weights(text)).await?
         };
-        let wire = v1::TextQuery {
-            field: text.query.field.clone(),
-            query: text.input.clone(),
-            operator: operator.into(),
-            phrase: text.query.match_mode == MatchMode::Phrase,
-            ..Default::default()
-        };
-        let search = v1::SearchRequest { text: Some(wire), ..Default::default() };
+        let (wire, scoring) =
+            execution.views.has_older_node.then(|| legacy_text::downgrade_search(&terms)).flatten().unzip();
         Ok(NodeSearch {
-            search,
-            scoring: Some(execution.word_weights(&text.query).await?),
+            search: v1::SearchRequest { text: wire, ..Default::default() },
+            terms: Some(terms),
+            scoring,
+            counts_locally,
+            statistics_filter: text.statistics_filter.clone(),
             ..NodeSearch::default()
         })
     }
@@ -171,12 +187,20 @@ impl NodeSearch {
 
     /// Returns the request to a partition, without target and view.
     fn request(&self, partition: usize, explain: bool) -> shard::SearchRequest {
+        let mut search =
+            v1::SearchRequest { filter: self.scope.filter_for(partition), explain, ..self.search.clone() };
+        if self.counts_locally {
+            search.statistics_filter = self.statistics_filter.as_deref().map(filter_to_wire);
+        }
+        if self.counts_locally || self.terms.is_some() {
+            // An older node rejects an empty text with an error that the router recognizes.
+            search.text.get_or_insert_default();
+        }
         shard::SearchRequest {
-            search: Some(v1::SearchRequest {
-                filter: self.scope.filter_for(partition),
-                explain,
-                ..self.search.clone()
-            }),
+            terms: self.terms.as_deref().map(term_query_to_wire),
+            counts_terms: self.counts_locally && self.terms.is_some(),
+            unweighted: search.vector.take_if(|_| self.counts_locally),
+            search: Some(search),
             without: self.without.clone(),
             groups: self.groups.clone(),
             scoring: self.scoring.clone(),

@@ -1,9 +1,8 @@
-//! The first phase of a full-text search: expands the query words and computes their weights over all partitions.
+//! The first phase of a full-text search: one call to each partition counts the words of all fields, and lists the words that
+//! match by a prefix or by edits.
 //!
-//! Each partition counts its live records per word, in the view that the search then uses too. The weights therefore do not
-//! depend on the distribution of the records. For words with expansions (a prefix or edits), each partition first lists its
-//! matching words. The router keeps those with the most records, ties sorted by word, and then counts their records in the same
-//! views. In a field with a language, a word can have two lists: matching terms and matching forms.
+//! Each partition counts its live records, in the view that the search then uses too. The weights therefore do not depend on the
+//! distribution of the records. A single partition needs this phase only for expansions and for `explain`.
 //!
 //! A partition lists at most [`TEXT_PARTITION_EXPANSIONS_MAX`](flotilla_model::limits::TEXT_PARTITION_EXPANSIONS_MAX) words.
 //! Only if it has more expansions of a word, the selection depends on the distribution of the records. The plan then reports
@@ -11,210 +10,129 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::fulltext::{Analyzer, Clause, QueryWord, TermExpansion, TextQuery, bm25};
-use flotilla_model::limits::TEXT_EXPANSIONS_MAX;
-use flotilla_proto::convert::{clause_to_wire, expansion_to_wire};
-use flotilla_proto::{shard, v1};
+use flotilla_model::filter::Filter;
+use flotilla_model::fulltext::{Clause, FieldTotals, TermQuery, bm25};
+use flotilla_model::query::text::FieldCounts;
+use flotilla_model::query::{Text, VectorField};
+use flotilla_proto::convert::{expansion_to_wire, filter_to_wire, word_to_wire};
+use flotilla_proto::{legacy_text, shard, v1};
 
 use super::views::{Interruption, PinnedViews};
 
-/// The result of the first phase.
-#[derive(Clone)]
-pub(super) struct TextStatistics {
-    /// The word weights for the search.
-    pub(super) scoring: shard::TextScoring,
-    /// The plan for `explain`.
-    pub(super) plan: v1::TextPlan,
-}
-
-/// Expands and weighs the words of `query`.
-pub(super) async fn compute_word_weights(
+/// Returns the expanded words of a text with their statistics, and whether further words match.
+pub(super) async fn count_words(
     views: &mut PinnedViews<'_>,
-    query: &TextQuery,
-) -> Result<TextStatistics, Interruption> {
-    let mut clauses: Vec<Clause> = query.words.iter().map(exact_clause).collect();
-    let mut request = shard::TextStatsRequest { field: query.field.clone(), ..Default::default() };
-    let mut cut = false;
-    // The expansions, each with its clause.
-    let expanded: Vec<(usize, &TermExpansion)> =
-        (0..).zip(&query.words).flat_map(|(n, word)| word.expansions().map(move |part| (n, part))).collect();
-    if !expanded.is_empty() {
-        let expansions = expanded.iter().map(|(_, expansion)| expansion_to_wire(expansion)).collect();
-        let list_request = shard::TextStatsRequest { expand: expansions, ..request.clone() };
-        let responses = call_partitions(views, &list_request).await?;
-        for (position, (n, expansion)) in expanded.iter().enumerate() {
-            let lists = responses.iter().filter_map(|response| response.expansions.get(position));
-            let max = TEXT_EXPANSIONS_MAX / expanded.len();
-            cut |= select_expansions(expansion, query.analyzer, lists, max, &mut clauses[*n]);
-        }
-    }
-    request.clauses = clauses.iter().map(clause_to_wire).collect();
-    let responses = call_partitions(views, &request).await?;
-    let totals = WordTotals::new(&responses, clauses.len());
-    for (clause, containing) in clauses.iter_mut().zip(&totals.containing) {
-        clause.weight = bm25::weight(totals.records, *containing);
-    }
-    let mean_length = bm25::mean_length(totals.records, totals.words);
-    let words = query.words.iter().zip(&clauses).zip(&totals.containing);
-    let words = words.map(|((word, clause), records)| v1::TextWord {
-        word: word.terms.word().to_owned(),
-        matching_words: u32::try_from(clause.terms.len() + clause.forms.len()).unwrap_or(u32::MAX),
-        records: *records,
-        weight: clause.weight,
+    text: &Text,
+) -> Result<(TermQuery, bool), Interruption> {
+    let query = &text.query;
+    let sources = query.terms.fields.iter().enumerate().map(|(position, field)| shard::StatsSource {
+        name: field.name.clone(),
+        words: query.terms.words(position).map(word_to_wire).collect(),
+        expand: query.expansions(position).map(expansion_to_wire).collect(),
+        ..Default::default()
     });
-    let plan = v1::TextPlan { records: totals.records, mean_length, words: words.collect(), truncated: cut };
-    let scoring = shard::TextScoring { clauses: clauses.iter().map(clause_to_wire).collect(), mean_length };
-    Ok(TextStatistics { scoring, plan })
+    let (counts, has_cut_list) =
+        call_partitions(views, sources.collect(), text.statistics_filter.as_deref()).await?;
+    let (terms, is_cut) = query.with_counts(counts);
+    Ok((terms, is_cut || has_cut_list))
 }
 
 /// Multiplies each value of a sparse query by the inverse document frequency of its index, over all partitions.
 pub(super) async fn weigh_sparse_query(
     views: &mut PinnedViews<'_>,
-    vector: String,
+    field: &VectorField,
     query: &mut v1::Vector,
 ) -> Result<(), Interruption> {
     let mut indices = query.indices.clone();
     indices.sort_unstable();
-    let request = shard::TextStatsRequest { vector, indices, ..Default::default() };
-    let responses = call_partitions(views, &request).await?;
-    let totals = WordTotals::new(&responses, request.indices.len());
+    let source = shard::StatsSource {
+        name: field.name.clone(),
+        is_vector: true,
+        indices: indices.clone(),
+        ..Default::default()
+    };
+    let (counts, _) = call_partitions(views, vec![source], field.statistics_filter.as_deref()).await?;
     for (index, value) in query.indices.iter().zip(&mut query.values) {
-        let containing =
-            request.indices.binary_search(index).map_or(0, |position| totals.containing[position]);
-        *value *= bm25::weight(totals.records, containing) as f32;
+        let containing = indices.binary_search(index).map_or(0, |position| counts[0].containing[position]);
+        *value *= bm25::weight(counts[0].totals.records, containing) as f32;
     }
     Ok(())
 }
 
-fn exact_clause(word: &QueryWord) -> Clause {
-    Clause { terms: vec![(word.terms.word().to_owned(), 0)], ..Clause::default() }
-}
-
-/// Adds the expansions with the most records to `clause`, at most `max`. Omits words that its terms already match. Returns whether
-/// there are more.
-fn select_expansions<'a>(
-    expansion: &TermExpansion,
-    analyzer: Analyzer,
-    lists: impl Iterator<Item = &'a shard::ExpandedTerms>,
-    max: usize,
-    clause: &mut Clause,
-) -> bool {
-    let mut cut = false;
-    let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
-    for list in lists {
-        cut |= list.truncated;
-        for word in &list.words {
-            let sum = sums.entry(&word.word).or_default();
-            *sum = sum.saturating_add(word.records);
-        }
-    }
-    let mut ranked: Vec<(&str, u64)> = sums.into_iter().collect();
-    ranked.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(b.0)));
-    let terms: BTreeSet<String> = clause.terms.iter().map(|(term, _)| term.clone()).collect();
-    // The default analyzer does not change a term.
-    let (matching, analyzer) = if expansion.matches_forms() {
-        (&mut clause.forms, analyzer)
-    } else {
-        (&mut clause.terms, Analyzer::default())
-    };
-    let mut new_words =
-        ranked.into_iter().map(|(word, _)| word).filter(|word| !terms.contains(&analyzer.term_of_form(word)));
-    for word in new_words.by_ref().take(max) {
-        matching.extend(expansion.edits_to(word).map(|edits| (word.to_owned(), u32::from(edits))));
-    }
-    cut | new_words.next().is_some()
-}
-
-/// Totals over all partitions.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct WordTotals {
-    records: u64,
-    words: u64,
-    containing: Vec<u64>,
-}
-
-impl WordTotals {
-    fn new(responses: &[shard::TextStatsResponse], clauses: usize) -> WordTotals {
-        let mut totals = WordTotals { containing: vec![0; clauses], ..WordTotals::default() };
-        for response in responses {
-            totals.records = totals.records.saturating_add(response.records);
-            totals.words = totals.words.saturating_add(response.words);
-            for (sum, more) in totals.containing.iter_mut().zip(&response.containing) {
-                *sum = sum.saturating_add(*more);
-            }
-        }
-        totals
-    }
-}
-
+/// Returns the sums for each source, and whether a partition has cut a list of expansions.
 async fn call_partitions(
     views: &mut PinnedViews<'_>,
-    request: &shard::TextStatsRequest,
-) -> Result<Vec<shard::TextStatsResponse>, Interruption> {
-    let requests = views.for_each_partition(request);
+    sources: Vec<shard::StatsSource>,
+    filter: Option<&Filter>,
+) -> Result<(Vec<FieldCounts>, bool), Interruption> {
+    let mut request =
+        shard::TextStatsRequest { sources, filter: filter.map(filter_to_wire), ..Default::default() };
+    if views.has_older_node {
+        legacy_text::downgrade_stats_request(&mut request);
+    }
+    let requests = views.for_each_partition(&request);
     let responses = views.call("text_stats", &requests, |request, view, mut shard, call| {
         let message =
             call.request(shard::TextStatsRequest { target: call.target(), view, ..(*request).clone() });
         async move { shard.text_stats(message).await }
     });
-    Ok(responses.await?.into_iter().flatten().collect())
+    let mut sums: Vec<FieldCounts> = request.sources.iter().map(zero_counts).collect();
+    let mut is_cut = false;
+    for response in responses.await?.into_iter().flatten() {
+        for (sum, stats) in sums.iter_mut().zip(legacy_text::upgrade_stats_response(response)) {
+            is_cut |= stats.expansions.iter().any(|list| list.truncated);
+            add_counts(sum, stats);
+        }
+    }
+    Ok((sums, is_cut))
 }
 
-#[cfg(test)]
-mod tests {
-    use flotilla_model::fulltext::Language;
-
-    use super::*;
-
-    fn list(words: &[(&str, u64)], cut: bool) -> shard::ExpandedTerms {
-        let word =
-            |(word, records): &(&str, u64)| shard::ExpandedTerm { word: (*word).into(), records: *records };
-        shard::ExpandedTerms { words: words.iter().map(word).collect(), truncated: cut }
+fn zero_counts(source: &shard::StatsSource) -> FieldCounts {
+    FieldCounts {
+        totals: FieldTotals::default(),
+        containing: vec![0; source.words.len() + source.indices.len()],
+        expansions: vec![BTreeMap::new(); source.expand.len()],
     }
+}
 
-    #[test]
-    fn expansions_are_ranked_by_total_records() {
-        let word = QueryWord::new("disk", Analyzer::default(), true, 1);
-        let lists = [
-            list(&[("disk", 9), ("disks", 2), ("disko", 1), ("risk", 1)], false),
-            list(&[("diskette", 2), ("disko", 1), ("risk", 2)], false),
-        ];
-        let choose = |max: usize| {
-            let mut clause = exact_clause(&word);
-            let cut = select_expansions(&word.terms, Analyzer::default(), lists.iter(), max, &mut clause);
-            (clause.terms, cut)
-        };
-        let all = [("disk", 0), ("risk", 1), ("diskette", 0), ("disko", 0), ("disks", 0)];
-        let all: Vec<(String, u32)> = all.map(|(word, edits)| (word.to_owned(), edits)).into();
-        assert_eq!(choose(4), (all.clone(), false));
-        assert_eq!(choose(2), (all[..3].to_vec(), true));
-        let mut clause = exact_clause(&word);
-        let cut_lists = [list(&[], true)];
-        let cut = select_expansions(&word.terms, Analyzer::default(), cut_lists.iter(), 4, &mut clause);
-        assert!(cut, "one partition cut its list");
-        assert_eq!(clause.terms.len(), 1);
+fn add_counts(counts: &mut FieldCounts, stats: shard::SourceStats) {
+    counts.totals.add(FieldTotals { records: stats.records, words: stats.words });
+    for (sum, more) in counts.containing.iter_mut().zip(stats.containing) {
+        *sum = sum.saturating_add(more);
     }
+    for (sums, list) in counts.expansions.iter_mut().zip(stats.expansions) {
+        for word in list.words {
+            let sum = sums.entry(word.word).or_default();
+            *sum = sum.saturating_add(word.records);
+        }
+    }
+}
 
-    #[test]
-    fn forms_with_a_term_of_the_clause_are_omitted() {
-        let english = Analyzer::from(Language::English);
-        let word = QueryWord::new("connect", english, true, 1);
-        let terms = [list(&[("connect", 9), ("convect", 1)], false)];
-        let forms = [
-            list(&[("connected", 5), ("connectome", 1), ("connectomics", 2)], false),
-            list(&[("connections", 9), ("connectome", 2), ("convect", 1)], false),
-        ];
-        let select = |max: usize| {
-            let mut clause = exact_clause(&word);
-            let mut cut = false;
-            for (expansion, lists) in word.expansions().zip([&terms[..], &forms[..]]) {
-                cut |= select_expansions(expansion, english, lists.iter(), max, &mut clause);
-            }
-            assert_eq!(clause.terms, [("connect".to_owned(), 0), ("convect".to_owned(), 1)]);
-            (clause.forms, cut)
-        };
-        let both = [("connectome".to_owned(), 0), ("connectomics".to_owned(), 0)];
-        assert_eq!(select(2), (both.to_vec(), false), "omitted words do not count");
-        assert_eq!(select(1), (both[..1].to_vec(), true));
+/// Describes the result of [`count_words`] for `explain`.
+pub(super) fn text_plan(query: &TermQuery, truncated: bool) -> v1::TextPlan {
+    v1::TextPlan {
+        records: query.fields.iter().map(|field| field.totals.records).max().unwrap_or(0),
+        mean_length: query.fields.iter().map(|field| field.totals.mean_length()).sum(),
+        words: query.clauses.iter().filter_map(|clause| clause_plan(query, clause)).collect(),
+        truncated,
     }
+}
+
+fn clause_plan(query: &TermQuery, clause: &Clause) -> Option<v1::TextWord> {
+    let typed = clause.variants.first()?;
+    let typed_words =
+        typed.patterns.first()?.slots.iter().filter_map(|slot| Some(slot.first()?.text.as_str()));
+    let patterns = clause.variants.iter().flat_map(|variant| &variant.patterns);
+    let matching: BTreeSet<_> =
+        patterns.filter_map(|pattern| pattern.slots.last()).flatten().map(|word| &word.text).collect();
+    // The rarest word of a phrase limits its records.
+    let records = typed.patterns.iter().filter_map(|pattern| {
+        pattern.slots.iter().filter_map(|slot| slot.iter().map(|word| word.records).max()).min()
+    });
+    Some(v1::TextWord {
+        word: typed_words.collect::<Vec<_>>().join(" "),
+        matching_words: matching.len() as u32,
+        records: records.max()?,
+        weight: query.weight(clause, typed),
+    })
 }

@@ -4,7 +4,7 @@
 use flotilla_model::Violation;
 use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::{shard, v1};
+use flotilla_proto::{legacy_text, shard, v1};
 use tonic::{Code, Response, Status};
 
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
@@ -19,6 +19,8 @@ pub(crate) enum Interruption {
     StalePlacement,
     /// A node no longer has a pinned view: repeat the query.
     ViewLost,
+    /// A node needs the [older form](legacy_text) of a request: repeat the query with it.
+    OlderNode,
     /// Return this status to the caller.
     Failed(Status),
 }
@@ -73,18 +75,25 @@ enum PartitionState {
 /// The views of all partitions. A partition is identified by its position in the collection.
 pub(super) struct PinnedViews<'a> {
     pub(super) context: ReadContext<'a>,
+    /// Whether an earlier attempt ended with [`Interruption::OlderNode`].
+    pub(super) has_older_node: bool,
     partitions: Vec<PartitionState>,
     has_changed: bool,
 }
 
 impl<'a> PinnedViews<'a> {
-    pub(super) fn new(context: ReadContext<'a>) -> PinnedViews<'a> {
+    pub(super) fn new(context: ReadContext<'a>, has_older_node: bool) -> PinnedViews<'a> {
         let partitions = vec![PartitionState::NotCalled; context.placement.partitions.len()];
-        PinnedViews { context, partitions, has_changed: false }
+        PinnedViews { context, has_older_node, partitions, has_changed: false }
     }
 
     pub(super) fn partition_count(&self) -> usize {
         self.partitions.len()
+    }
+
+    /// Whether a search can count its own statistics, which saves a call.
+    pub(super) fn can_count_locally(&self) -> bool {
+        self.partitions.len() == 1 && !self.has_older_node
     }
 
     /// Returns the error of a partition that did not answer a call.
@@ -147,6 +156,7 @@ impl<'a> PinnedViews<'a> {
             {
                 Interruption::ViewLost
             }
+            CallError::Failed(status) if legacy_text::is_rejection(&status) => Interruption::OlderNode,
             CallError::Failed(status) => Interruption::Failed(status),
         })?;
         let mut responses: Vec<Option<T>> = requests.iter().map(|_| None).collect();

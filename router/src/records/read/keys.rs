@@ -226,7 +226,7 @@ impl_contains_keys!(
     QueryRequest { stage },
     Recommend { positive, negative },
     Rescore { by, filter },
-    SearchRequest { filter, recommend },
+    SearchRequest { filter, recommend, statistics_filter },
 );
 
 impl ContainsKeys for v1::ScanRequest {
@@ -242,6 +242,7 @@ impl ContainsKeys for v1::QueryStage {
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
         use v1::query_stage::Kind;
         self.filter.visit_uuids(visit);
+        self.statistics_filter.visit_uuids(visit);
         match &mut self.kind {
             Some(Kind::Source(source)) => source.visit_uuids(visit),
             Some(Kind::Rescore(rescore)) => rescore.visit_uuids(visit),

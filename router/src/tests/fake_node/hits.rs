@@ -1,12 +1,17 @@
 //! A simple reference implementation of vector search, full-text search and word statistics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::fulltext::{Analyzer, Clause, bm25, words};
+use flotilla_model::fulltext::bm25::{LengthNorm, Saturation};
+use flotilla_model::fulltext::{
+    Analyzer, Clause, FieldCombination, FieldTotals, Role, TermQuery, Variant, Word,
+};
+use flotilla_model::ids::PartitionId;
+use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::record::{Key, Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, Distance, IndexKind};
-use flotilla_proto::convert::{clauses_from_wire, expansions_from_wire};
-use flotilla_proto::{shard, v1};
+use flotilla_proto::convert::{expansions_from_wire, term_query_from_wire, word_to_wire, words_from_wire};
+use flotilla_proto::{legacy_text, shard, v1};
 
 /// An approximate search for fewer hits misses some records.
 const COMPLETE_LIMIT: u32 = 40;
@@ -15,11 +20,14 @@ const COMPLETE_LIMIT: u32 = 40;
 pub(super) fn hits(
     spec: &CollectionSpec,
     search: &v1::SearchRequest,
-    scoring: Option<shard::TextScoring>,
+    terms: Option<TermQuery>,
     records: &[Record],
 ) -> Vec<(f32, Key, u64)> {
-    let mut hits: Vec<(f32, Key, u64)> = match &search.text {
-        Some(text) => by_words(text, scoring.unwrap(), records),
+    let mut hits: Vec<(f32, Key, u64)> = match &terms {
+        Some(terms) => records
+            .iter()
+            .filter_map(|r| Some((-score(terms, r)? as f32, r.key.clone(), r.version)))
+            .collect(),
         None => {
             let kind = spec.vectors[&search.vector_name].distance;
             let query = &search.vector.as_ref().unwrap().values;
@@ -49,91 +57,145 @@ fn distance(kind: Distance, a: &[f32], b: &[f32]) -> f32 {
     }
 }
 
+/// The term and the form of a word in a text.
+type TextWord = [String; 2];
+
 /// Returns the words of each text of a record.
-fn texts(record: &Record, field: &str) -> Vec<Vec<String>> {
+fn texts(record: &Record, field: &str, analyzer: &Analyzer) -> Vec<Vec<TextWord>> {
     let path: Vec<String> = field.split('.').map(str::to_owned).collect();
     let mut texts = Vec::new();
     visit_values(&record.payload, &path, &mut |value| {
         if let Value::Text(text) = value {
-            texts.push(words(text).map(|word| word.term(Analyzer::default())).collect());
+            let tokens = analyzer.query_tokens(text).into_iter();
+            texts.push(tokens.map(|token| [analyzer.term_of_form(&token.form), token.form]).collect());
         }
         false
     });
     texts
 }
 
-fn edits(clause: &Clause, word: &str) -> Option<u32> {
-    clause.terms.iter().find(|(term, _)| term == word).map(|(_, edits)| *edits)
+fn is_match(word: &Word, found: &TextWord) -> bool {
+    word.text == found[usize::from(word.is_form)]
 }
 
-fn by_words(text: &v1::TextQuery, scoring: shard::TextScoring, records: &[Record]) -> Vec<(f32, Key, u64)> {
-    let clauses = clauses_from_wire("clauses", scoring.clauses).unwrap();
-    let mut hits = Vec::new();
-    for record in records {
-        let texts = texts(record, &text.field);
-        let all: Vec<&String> = texts.iter().flatten().collect();
-        let length = bm25::rounded_length(all.len() as u32);
-        let shares = |clause: &Clause| {
-            all.iter().filter_map(|word| edits(clause, word)).map(bm25::edit_shares).sum::<u32>()
-        };
-        let weighted_shares: Vec<(f64, u32)> =
-            clauses.iter().map(|clause| (clause.weight, shares(clause))).collect();
-        let is_phrase = |row: &&[String]| row.iter().zip(&clauses).all(|(word, c)| edits(c, word).is_some());
-        let phrases: usize =
-            texts.iter().map(|row| row.windows(clauses.len()).filter(is_phrase).count()).sum();
-        let weighted_shares = match text.phrase {
-            true if phrases == 0 => continue,
-            true => vec![(clauses.iter().map(|c| c.weight).sum(), phrases as u32 * bm25::SHARES)],
-            false => weighted_shares,
-        };
-        let is_matched = |(_, shares): &(f64, u32)| *shares > 0;
-        let is_all = text.operator() == v1::TextOperator::All;
-        let is_hit = if is_all {
-            weighted_shares.iter().all(is_matched)
-        } else {
-            weighted_shares.iter().any(is_matched)
-        };
-        if is_hit {
-            let score = bm25::score(weighted_shares.into_iter(), length, scoring.mean_length);
-            hits.push((-score, record.key.clone(), record.version));
+/// Returns the words of a search with their statistics. Prefers the older form, so that tests can check it.
+pub(super) fn term_query(
+    node: &super::FakeNode,
+    placement: &CollectionPlacement,
+    partition: PartitionId,
+    request: &shard::SearchRequest,
+) -> Result<Option<TermQuery>, tonic::Status> {
+    let search = request.search.as_ref().unwrap();
+    let older = request
+        .scoring
+        .as_ref()
+        .map(|scoring| legacy_text::upgrade_search(search.text.as_ref().unwrap(), scoring));
+    let Some(wire) = older.or(request.terms.clone()) else { return Ok(None) };
+    let mut query = term_query_from_wire(wire, &placement.spec).unwrap();
+    if request.counts_terms {
+        let (records, _) = node.matching(placement, partition, search.statistics_filter.clone())?;
+        for field in 0..query.fields.len() {
+            let words = query.words(field).map(word_to_wire).collect();
+            let source =
+                shard::StatsSource { name: query.fields[field].name.clone(), words, ..Default::default() };
+            let stats = field_stats(&placement.spec, source, &records);
+            query.fields[field].totals = FieldTotals { records: stats.records, words: stats.words };
+            query.words_mut(field).zip(stats.containing).for_each(|(word, records)| word.records = records);
         }
     }
-    hits
+    Ok(Some(query))
 }
 
-/// Returns the word statistics of these records.
+/// Returns `None` if the record does not match.
+fn score(query: &TermQuery, record: &Record) -> Option<f64> {
+    match query.combination {
+        FieldCombination::Bm25f => sum_of_clauses(query, record),
+        FieldCombination::BestField => (0..query.fields.len())
+            .filter_map(|field| sum_of_clauses(&query.in_field(field), record))
+            .reduce(f64::max),
+    }
+}
+
+fn sum_of_clauses(query: &TermQuery, record: &Record) -> Option<f64> {
+    let mut scores = Vec::new();
+    let mut optional = 0;
+    for clause in &query.clauses {
+        let score = clause
+            .variants
+            .iter()
+            .filter_map(|variant| variant_score(query, clause, variant, record))
+            .reduce(f64::max);
+        match (clause.role, score) {
+            (Role::Required, None) | (Role::Excluded, Some(_)) => return None,
+            (Role::Optional, Some(_)) => optional += 1,
+            _ => {}
+        }
+        scores.extend(score);
+    }
+    (optional >= query.matches_min && !scores.is_empty()).then(|| scores.iter().sum())
+}
+
+fn variant_score(query: &TermQuery, clause: &Clause, variant: &Variant, record: &Record) -> Option<f64> {
+    let mut frequency = 0.0;
+    for pattern in &variant.patterns {
+        let field = &query.fields[pattern.field];
+        let texts = texts(record, &field.name, &field.analyzer);
+        let occurrences = texts.iter().flat_map(|text| text.windows(pattern.slots.len())).filter(|window| {
+            window
+                .iter()
+                .zip(&pattern.slots)
+                .all(|(found, slot)| slot.iter().any(|word| is_match(word, found)))
+        });
+        let length = texts.iter().flatten().count().max(1);
+        frequency +=
+            LengthNorm::new(field, query.combination).frequency(occurrences.count() as f64, length as f64);
+    }
+    (frequency > 0.0).then(|| Saturation::new(query, clause, variant).score(frequency))
+}
+
+/// Returns the word statistics of these records. Prefers the older form.
 pub(super) fn text_stats(
+    spec: &CollectionSpec,
     request: shard::TextStatsRequest,
     records: &[Record],
     log_index: u64,
 ) -> shard::TextStatsResponse {
-    let clauses = clauses_from_wire("clauses", request.clauses).unwrap();
-    let expansions = expansions_from_wire("expand", request.expand).unwrap();
-    let mut response =
-        shard::TextStatsResponse { log_index, containing: vec![0; clauses.len()], ..Default::default() };
-    let mut lists: Vec<BTreeMap<String, u64>> = vec![BTreeMap::new(); expansions.len()];
-    for record in records {
-        let mut words: Vec<String> = texts(record, &request.field).concat();
-        response.records += u64::from(!words.is_empty());
-        response.words += u64::from(bm25::rounded_length(words.len() as u32));
-        words.sort();
-        words.dedup();
-        for (clause, count) in clauses.iter().zip(&mut response.containing) {
-            *count += u64::from(words.iter().any(|word| edits(clause, word).is_some()));
-        }
-        for (expansion, list) in expansions.iter().zip(&mut lists) {
-            for word in words.iter().filter(|word| expansion.edits_to(word).is_some()) {
-                *list.entry(word.clone()).or_default() += 1;
+    let mut response = shard::TextStatsResponse { log_index, ..Default::default() };
+    if request.field.is_empty() {
+        response.sources =
+            request.sources.into_iter().map(|source| field_stats(spec, source, records)).collect();
+    } else {
+        response.sources = vec![field_stats(spec, legacy_text::upgrade_stats_request(&request), records)];
+        legacy_text::downgrade_stats_response(&request.clauses, &mut response);
+    }
+    response
+}
+
+fn field_stats(spec: &CollectionSpec, source: shard::StatsSource, records: &[Record]) -> shard::SourceStats {
+    let analyzer = spec.text_analyzer(&source.name).unwrap();
+    let rows: Vec<_> = records.iter().map(|record| texts(record, &source.name, analyzer).concat()).collect();
+    let containing = words_from_wire(source.words)
+        .unwrap()
+        .into_iter()
+        .map(|word| rows.iter().filter(|row| row.iter().any(|found| is_match(&word, found))).count() as u64);
+    let expansions = expansions_from_wire("expand", source.expand).unwrap().into_iter().map(|expansion| {
+        let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+        for row in &rows {
+            let words: BTreeSet<_> =
+                row.iter().map(|found| &found[usize::from(expansion.matches_forms())]).collect();
+            for word in words.into_iter().filter(|word| expansion.edits_to(word).is_some()) {
+                *counts.entry(word.clone()).or_default() += 1;
             }
         }
+        let words = counts.into_iter().map(|(word, records)| shard::ExpandedTerm { word, records }).collect();
+        shard::ExpandedTerms { words, truncated: false }
+    });
+    shard::SourceStats {
+        records: rows.iter().filter(|row| !row.is_empty()).count() as u64,
+        words: rows.iter().flatten().count() as u64,
+        containing: containing.collect(),
+        expansions: expansions.collect(),
     }
-    let word = |(word, records)| shard::ExpandedTerm { word, records };
-    let list = |list: BTreeMap<String, u64>| shard::ExpandedTerms {
-        words: list.into_iter().map(word).collect(),
-        truncated: false,
-    };
-    response.expansions = lists.into_iter().map(list).collect();
-    response
 }
 
 /// Records the call, and then runs each search like a call of its own.

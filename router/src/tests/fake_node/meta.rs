@@ -117,9 +117,7 @@ impl Meta for FakeNode {
             map.epoch.0 += 1;
             let epoch = map.epoch;
             if let Some(c) = map.collections.iter_mut().find(|c| c.spec.name == message.name) {
-                let fields = message.add_fields.clone();
-                let languages = message.languages.clone();
-                c.spec.fields.extend(fields_from_wire("f", fields, "l", languages).unwrap());
+                c.spec.fields.extend(collection_change_from_wire(message.clone()).unwrap().add_fields);
                 c.epoch = epoch;
                 updated = Ok(collection_to_wire(c));
             }

@@ -8,7 +8,7 @@ fn input(text: &str) -> Input {
 }
 
 fn open(text: &str, declared: &[(&str, FieldType)]) -> CsvRecordReader {
-    let declared = declared.iter().map(|(path, kind)| ((*path).to_owned(), *kind)).collect();
+    let declared = declared.iter().map(|(path, kind)| ((*path).to_owned(), kind.clone())).collect();
     let mut kinds = ColumnTypes::declared(&declared);
     kinds.infer(input(text), b',').unwrap();
     CsvRecordReader::open(input(text), b',', kinds, 0).unwrap()
@@ -99,7 +99,7 @@ fn integer_fields_accept_floats_without_fraction() {
 #[test]
 fn json_lists_are_parsed_if_unambiguous() {
     let text = "n;tags;note;disks;said\n[1,2];\"[\"\"a\"\",\"\"b\"\"]\";[1];\"[{\"\"gb\"\":5}]\";[x]\n3;[];;[];\"[\"\"x\"\"]\"\n";
-    let declared = [("n", FieldType::Integer), ("tags", FieldType::Keyword), ("note", FieldType::Text)];
+    let declared = [("n", FieldType::Integer), ("tags", FieldType::Keyword), ("note", FieldType::TEXT)];
     let mut kinds = ColumnTypes::declared(&declared.map(|(path, kind)| (path.to_owned(), kind)).into());
     kinds.infer(input(text), b';').unwrap();
     let got = rows(CsvRecordReader::open(input(text), b';', kinds, 0).unwrap());
@@ -242,7 +242,7 @@ fn inferred(
     delimiter: u8,
     declared: &[(&str, FieldType)],
 ) -> Result<(Vec<String>, Vec<String>), String> {
-    let declared = declared.iter().map(|(path, kind)| ((*path).to_owned(), *kind)).collect();
+    let declared = declared.iter().map(|(path, kind)| ((*path).to_owned(), kind.clone())).collect();
     let mut kinds = ColumnTypes::declared(&declared);
     kinds.infer(input(text), delimiter).map_err(|error| error.to_string())?;
     let notes = kinds.notes().to_vec();

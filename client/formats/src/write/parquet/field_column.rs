@@ -92,11 +92,7 @@ impl FieldColumn {
             FieldType::Datetime => ElementType::Datetime,
             // Keeps the original form of the point.
             FieldType::Geo => ElementType::Json,
-            FieldType::Keyword
-            | FieldType::Text
-            | FieldType::TextIn(_)
-            | FieldType::TextIgnoringAccents(_)
-            | FieldType::Uuid => ElementType::Text,
+            FieldType::Keyword | FieldType::Text(_) | FieldType::Uuid => ElementType::Text,
         };
         FieldColumn {
             path: path.to_owned(),

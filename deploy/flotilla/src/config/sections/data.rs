@@ -30,8 +30,8 @@ pub struct Storage {
     #[default(32 * MIB)]
     #[schemars(range(min = 64 * KIB, max = 4 * GIB), extend("unit" = "bytes"))]
     pub seal_bytes: u64,
-    /// Compression of payloads of 256 bytes or more, each separately. Existing segments keep their
-    /// compression.
+    /// Compression of payloads of 256 bytes or more, each separately. Except with `none`, short texts use
+    /// shared symbol tables (FSST) if these save more. Existing segments keep their compression.
     pub(crate) compression: CompressionMethod,
     /// Compression level of zstd. Higher levels save more space and make writes slower.
     #[default(3)]

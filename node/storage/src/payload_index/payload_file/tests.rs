@@ -5,7 +5,8 @@ use super::super::VerifyMode;
 use super::super::block_checksums::BlockChecksums;
 use super::*;
 use crate::row::{encode_expiring, encode_payload};
-use crate::test_data;
+use crate::test_data::TestRandom;
+use crate::{Compression, test_data};
 
 const COMPRESSIONS: [Compression; 3] = [Compression::None, Compression::Lz4, Compression::Zstd(3)];
 
@@ -32,7 +33,7 @@ fn open_file(dir: &Path, rows: usize) -> Result<PayloadFile, Fault> {
 }
 
 fn payloads(count: usize) -> Vec<Bytes> {
-    let mut rng = test_data::TestRandom::new(5);
+    let mut rng = TestRandom::new(5);
     let long =
         |n: usize| Payload::from([("long".to_owned(), Value::from("lorem ipsum ".repeat(n).as_str()))]);
     let payload = |n: usize| match n % 7 {
@@ -120,5 +121,128 @@ fn damage_is_detected_without_panic() {
             BlockChecksums::seal(dir.path()).unwrap();
         }
         assert!(open_file(dir.path(), 41).is_err());
+    }
+}
+
+/// Returns texts with `words` words in the field `name`. The vocabulary depends on the seed.
+fn passages(seed: u64, name: &str, words: usize, count: usize) -> Vec<Bytes> {
+    let mut rng = TestRandom::new(seed);
+    let vocabulary: Vec<String> =
+        (0..100).map(|_| (0..6).map(|_| char::from(b'a' + rng.below(26) as u8)).collect()).collect();
+    let payloads = (0..count).map(|_| {
+        let text: Vec<&str> = (0..words).map(|_| vocabulary[rng.below(100)].as_str()).collect();
+        encode_payload(&Payload::from([(name.to_owned(), text.join(" ").into())])).unwrap()
+    });
+    payloads.collect()
+}
+
+fn open_and_compare(dir: &Path, payloads: &[Bytes]) -> PayloadFile {
+    let file = open_file(dir, payloads.len()).unwrap();
+    for (row, payload) in payloads.iter().enumerate() {
+        assert_eq!(file.get(row as u32).unwrap(), payload, "row {row}");
+    }
+    file
+}
+
+fn format_version(dir: &Path) -> u8 {
+    std::fs::read(dir.join("checks")).unwrap()[8]
+}
+
+#[test]
+fn only_short_texts_get_symbol_table_and_new_version() {
+    let cases = [
+        (Compression::Lz4, 50, 1_000, true),
+        (Compression::Zstd(3), 50, 1_000, true),
+        (Compression::None, 50, 1_000, false),
+        (Compression::Lz4, 50, 100, false),
+        (Compression::Lz4, 25, 2_000, false),
+        (Compression::Lz4, 1_000, 50, false),
+    ];
+    for (compression, words, count, has_table) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let payloads = passages(1, "text", words, count);
+        write_file(dir.path(), compression, &payloads);
+        let file = open_and_compare(dir.path(), &payloads);
+        assert_eq!(file.tables.count(), usize::from(has_table), "{compression:?}, {count} of {words} words");
+        assert_eq!(format_version(dir.path()), if has_table { 7 } else { 6 });
+        assert!(!has_table || file.total_bytes() < payloads.concat().len() / 2);
+    }
+}
+
+#[test]
+fn word_index_requires_new_version() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("words.0"), b"x").unwrap();
+    write_file(dir.path(), Compression::Lz4, &[]);
+    assert_eq!(format_version(dir.path()), 7);
+}
+
+#[test]
+fn each_run_has_its_own_table() {
+    let dir = tempfile::tempdir().unwrap();
+    let all = [passages(1, "text", 50, 20_000), payloads(500), passages(2, "text", 50, 5_000)].concat();
+    write_file(dir.path(), Compression::Lz4, &all);
+    assert_eq!(open_and_compare(dir.path(), &all).tables.count(), 2);
+}
+
+#[test]
+fn binary_payloads_round_trip_with_symbol_table() {
+    for seed in 1..20 {
+        let mut rng = TestRandom::new(seed);
+        // Zeros pad the symbols, and 255 is the escape code.
+        let alphabet = [0, 0, 255, 1, 2, 3, rng.below(256) as u8];
+        let mut all: Vec<Bytes> =
+            (0..500).map(|n| (0..256 + n % 90).map(|_| alphabet[rng.below(7)]).collect()).collect();
+        for last in 0..=255 {
+            all.push([&all[0][..], &[last; 3]].concat().into());
+        }
+        let dir = tempfile::tempdir().unwrap();
+        write_file(dir.path(), Compression::Lz4, &all);
+        assert_eq!(open_and_compare(dir.path(), &all).tables.count(), 1);
+    }
+}
+
+#[test]
+fn merge_copies_large_files_with_same_shapes() {
+    let parts = [
+        passages(1, "text", 50, 10),
+        [passages(2, "text", 50, 16_000), payloads(500)].concat(),
+        passages(3, "text", 50, 500),
+        passages(3, "text", 50, 500),
+        Vec::new(),
+        passages(4, "text", 50, 16_000),
+        passages(5, "other", 50, 16_000),
+    ];
+    let dirs = parts.each_ref().map(|payloads| {
+        let dir = tempfile::tempdir().unwrap();
+        write_file(dir.path(), Compression::Lz4, payloads);
+        dir
+    });
+    let sources = dirs.each_ref().map(|dir| dir.path().to_owned());
+    // The two small files share a new table. Without copies, the rows would form three runs.
+    for (compression, tables) in [(Compression::Lz4, 4), (Compression::None, 0)] {
+        let dir = tempfile::tempdir().unwrap();
+        merge(dir.path(), compression, &sources, &|| Ok(())).unwrap();
+        BlockChecksums::seal(dir.path()).unwrap();
+        assert_eq!(open_and_compare(dir.path(), &parts.concat()).tables.count(), tables);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let result = merge(dir.path(), Compression::Lz4, &sources[1..2], &|| Err(Fault::Cancelled));
+    assert!(matches!(result, Err(Fault::Cancelled)));
+}
+
+#[test]
+fn invalid_tables_and_codes_cause_no_panic() {
+    let mut rng = TestRandom::new(3);
+    let mut stored = 5_u64.to_le_bytes().to_vec();
+    stored.extend((0..255 * 8).map(|_| rng.below(3) as u8));
+    assert!(SymbolTables::of(&stored[1..], 9).is_none() && SymbolTables::of(&stored, 5).is_none());
+    let tables = SymbolTables::of(&stored, 9).unwrap();
+    assert_eq!(tables.decompress(4, &[1]), None, "the row precedes the table");
+    assert_eq!(tables.decompress(5, &[255, 255]), Some(vec![255]));
+    assert_eq!(tables.decompress(5, &[255, 255, 255]), None);
+    for n in 0..20_000 {
+        let codes: Vec<u8> = (0..n % 40).map(|_| rng.below(512).min(255) as u8).collect();
+        assert!(tables.decompress(5, &codes).is_none_or(|packed| packed.len() <= 8 * codes.len()));
     }
 }

@@ -63,7 +63,7 @@ impl Vocabulary for IndexedArguments {
     }
 
     fn value(&mut self, path: &str) -> Value {
-        self.draw(value_of_type(declared().get(path).copied()))
+        self.draw(value_of_type(declared().get(path).cloned()))
     }
 
     fn key(&mut self) -> Key {

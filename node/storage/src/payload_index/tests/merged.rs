@@ -7,7 +7,7 @@ fn segments(fields: &BTreeMap<String, FieldType>, runs: &[&[Payload]]) -> (tempf
     let root = tempfile::tempdir().unwrap();
     let write = |(n, payloads): (usize, &&[Payload])| {
         let dir = root.path().join(n.to_string());
-        write(&dir, fields, Compression::Lz4, &[], &mut encoded(payloads)).unwrap();
+        write(&dir, fields, Compression::Lz4, &mut encoded(payloads)).unwrap();
         dir
     };
     let dirs = runs.iter().enumerate().map(write).collect();
@@ -15,22 +15,11 @@ fn segments(fields: &BTreeMap<String, FieldType>, runs: &[&[Payload]]) -> (tempf
 }
 
 /// Writes the payloads of complete segments to a new folder with this name.
-fn write_merged(
-    root: &tempfile::TempDir,
-    name: &str,
-    sources: &[PathBuf],
-    payloads: &[Payload],
-) -> (PathBuf, Result<(), Fault>) {
+fn write_merged(root: &tempfile::TempDir, name: &str, sources: &[PathBuf]) -> (PathBuf, Result<bool, Fault>) {
     let dir = root.path().join(name);
     std::fs::create_dir(&dir).unwrap();
-    let result = write(&dir, &declared(), Compression::Lz4, sources, &mut encoded(payloads));
+    let result = merge_complete(&dir, &declared(), Compression::Lz4, sources, &|| Ok(()));
     (dir, result)
-}
-
-/// Returns the total number of words in a field's texts, as used by scores.
-fn words_in(dir: &Path, field: &str, rows: usize) -> u64 {
-    let (reader, layout, _) = open_segment(dir, &declared(), rows as u32, VerifyMode::OnFirstRead).unwrap();
-    reader.inverted_index(layout.declared[field].field).unwrap().total_num_tokens()
 }
 
 proptest! {
@@ -44,38 +33,47 @@ proptest! {
         filters in prop::collection::vec(filter(), 60),
     ) {
         let (root, sources) = segments(&declared(), &payloads.chunks(run).collect::<Vec<_>>());
-        let layout = IndexLayout::new(&declared());
-        let merge_dir = root.path().join("apart");
-        std::fs::create_dir(&merge_dir).unwrap();
-        prop_assert!(write::merge_complete(&merge_dir, &layout, &sources).unwrap(), "the indexes are merged");
-        let (dir, result) = write_merged(&root, "all", &sources, &payloads);
-        result.unwrap();
+        let (dir, result) = write_merged(&root, "all", &sources);
+        prop_assert!(result.unwrap(), "the indexes are merged");
         let index = PayloadIndex::open(&dir, &declared(), payloads.len() as u32, VerifyMode::OnFirstRead).unwrap();
         agree(&index, &filters, &payloads)?;
         groups_agree(&index, &payloads)?;
         for (row, payload) in (0..).zip(&payloads) {
             prop_assert_eq!(&index.payload(row).unwrap(), payload);
         }
-        let (rewritten, _) = write_index(&declared(), &payloads, 1 << 30);
-        for field in ["prose", "said"] {
-            let [merged, rewritten] = [&dir, rewritten.path()].map(|dir| words_in(dir, field, payloads.len()));
-            prop_assert_eq!(merged, rewritten, "{}", field);
-        }
     }
 }
 
 #[test]
-fn segments_with_other_fields_are_reindexed() {
+fn word_index_has_the_same_bytes_after_any_merges() {
+    let payloads: Vec<Payload> = (0..700).map(record).collect();
+    let (root, sources) = segments(&declared(), &[&payloads[..1], &payloads[1..300], &payloads[300..]]);
+    let (merged, result) = write_merged(&root, "all", &sources);
+    assert!(result.unwrap());
+    let [whole, in_parts] =
+        [1 << 30, 60_000].map(|bytes_max| write_index(&declared(), &payloads, bytes_max).0);
+    let names: Vec<String> = fs::read_dir(in_parts.path())
+        .unwrap()
+        .into_iter()
+        .filter(|name| name.starts_with("words."))
+        .collect();
+    assert_eq!(names.len(), 2, "no temporary file remains: {names:?}");
+    for name in names {
+        let [whole, merged, in_parts] =
+            [whole.path(), &merged, in_parts.path()].map(|dir| fs::read(&dir.join(&name)).unwrap());
+        assert!(whole == merged && whole == in_parts, "{name}");
+    }
+}
+
+#[test]
+fn segments_with_other_fields_are_not_merged() {
     let payloads: Vec<Payload> = (0..20).map(record).collect();
     let mut old_fields = declared();
     old_fields.remove("whole");
     let (root, sources) = segments(&old_fields, &[&payloads[..7], &payloads[7..]]);
-    let (dir, result) = write_merged(&root, "all", &sources, &payloads);
-    result.unwrap();
-    let index = PayloadIndex::open(&dir, &declared(), 20, VerifyMode::OnFirstRead).unwrap();
-    let filter = CompiledFilter::new(&Filter::Equal("whole".into(), 3.into()), &spec(declared())).unwrap();
-    assert!(index.evaluates_cheaply(&filter));
-    assert_eq!(index.matching(&filter, &row_of).unwrap().iter().collect::<Vec<_>>(), [3]);
+    let (dir, result) = write_merged(&root, "all", &sources);
+    assert!(!result.unwrap());
+    assert!(fs::read_dir(&dir).unwrap().is_empty());
 }
 
 #[test]
@@ -96,11 +94,11 @@ fn damage_is_detected_before_merge() {
         let mut damaged = intact.clone();
         damaged[intact.len() / 2] ^= 4;
         std::fs::write(&path, damaged).unwrap();
-        let (dir, result) = write_merged(&root, &format!("damaged-{n}"), &sources, &payloads);
+        let (dir, result) = write_merged(&root, &format!("damaged-{n}"), &sources);
         let name = path.file_name().unwrap().to_str().unwrap();
         match result {
             // Merging does not read every file, and damage in an unread file has no effect.
-            Ok(()) => assert!(read_all(&dir, &payloads).is_ok(), "{name}"),
+            Ok(_) => assert!(read_all(&dir, &payloads).is_ok(), "{name}"),
             Err(fault) => {
                 assert!(matches!(fault, Fault::Damaged { .. }), "{name}: {fault}");
                 files += 1;

@@ -1,10 +1,17 @@
 //! Test values of types with several spellings, and similar invalid values.
 
-use flotilla_model::fulltext::Language;
+use flotilla_model::fulltext::{Analyzer, Language, NativeRules};
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::schema::FieldType;
 use proptest::prelude::*;
 use proptest::sample::select;
+
+const ENGLISH: NativeRules = NativeRules {
+    language: Some(Language::English),
+    ignores_accents: false,
+    splits_identifiers: false,
+    is_legacy: false,
+};
 
 /// The top-level fields of the test payloads. Paths such as `disks.name` also lead into the maps of other fields.
 pub(super) const TOP_LEVEL_FIELDS: &[(&str, FieldType)] = &[
@@ -13,10 +20,10 @@ pub(super) const TOP_LEVEL_FIELDS: &[(&str, FieldType)] = &[
     ("real", FieldType::Float),
     ("truth", FieldType::Bool),
     ("when", FieldType::Datetime),
-    ("prose", FieldType::Text),
+    ("prose", FieldType::TEXT),
     ("id", FieldType::Uuid),
     ("at", FieldType::Geo),
-    ("said", FieldType::TextIn(Language::English)),
+    ("said", FieldType::Text(Analyzer::Native(ENGLISH))),
     ("other", FieldType::Keyword),
     ("more", FieldType::Integer),
     ("disks.name", FieldType::Keyword),

@@ -3,10 +3,10 @@
 use std::sync::Weak;
 
 use flotilla_model::filter::text;
-use flotilla_model::fulltext::{Analyzer, Clause};
+use flotilla_model::fulltext::Analyzer;
 
 use super::*;
-use crate::{SegmentView, TermQuery, TextField, cancellation};
+use crate::{SegmentView, TextField, cancellation};
 
 /// Returns the results of a filter, an exact search and a text search.
 fn reads(segment: &dyn SegmentView) -> [Result<(), Fault>; 3] {
@@ -20,12 +20,11 @@ fn reads(segment: &dyn SegmentView) -> [Result<(), Fault>; 3] {
         rerank_count: None,
         rows: None,
     };
-    let words = TermQuery::new(&[Clause { terms: vec![("a".to_owned(), 0)], ..Clause::default() }]);
     let passing = segment.matching(&filter).map(|rows| assert_eq!(rows.count(), segment.live() as usize));
     [
         passing,
         segment.nearest(&nearest, &mut Stats::default()).map(drop),
-        segment.term_stats(&TextField::new("undeclared", Analyzer::default()), &words, None).map(drop),
+        segment.words(&TextField::new("undeclared", &Analyzer::default())).map(drop),
     ]
 }
 

@@ -13,8 +13,8 @@ pub(super) fn declared() -> Arc<CollectionSpec> {
     let fields = [
         ("id", FieldType::Uuid),
         ("at", FieldType::Geo),
-        ("said", FieldType::TextIn(Language::English)),
-        ("prose", FieldType::Text),
+        ("said", FieldType::text(Language::English)),
+        ("prose", FieldType::TEXT),
     ];
     spec.fields.extend(fields.map(|(path, kind)| (path.to_owned(), kind)));
     Arc::new(spec)
@@ -123,4 +123,44 @@ fn late_fields_match_in_old_and_new_segments() {
     drop(store);
     let store = Store::open(dir.path(), declared(), options()).unwrap().0;
     check(&store, &records);
+}
+
+/// Writes and seals a segment with `count` records.
+fn write_segment(store: &Store, count: u64) {
+    let index = store.durable_index() + 1;
+    let mut rng = TestRandom::new(index);
+    let records: Vec<Record> = (0..count).map(|n| record(&mut rng, index * 1_000 + n)).collect();
+    store.upsert(index, rows(&records)).unwrap();
+    store.publish(index);
+    assert!(store.freeze(index, Vec::new()));
+    store.seal().unwrap();
+}
+
+#[test]
+fn progress_is_incomplete_until_new_fields_are_indexed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open(dir.path());
+    write_segment(&store, 300);
+    write_segment(&store, 100);
+    store.set_spec(declared());
+    for progress in [0.0, 0.25] {
+        assert_eq!(store.status().index_progress, progress);
+        assert!(store.compact(&Progress::new()).unwrap());
+    }
+    assert_eq!(store.status().index_progress, 1.0);
+    store.set_spec(spec());
+    assert_eq!(store.status().index_progress, 1.0, "dropped fields need no index");
+}
+
+#[test]
+fn new_fields_are_indexed_although_other_merges_are_always_due() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open(dir.path());
+    write_segment(&store, 300);
+    store.set_spec(declared());
+    for _ in 0..2 {
+        (0..options().fan_in).for_each(|_| write_segment(&store, 2));
+        assert!(store.compact(&Progress::new()).unwrap());
+    }
+    assert_eq!(store.status().stale_records, 0);
 }

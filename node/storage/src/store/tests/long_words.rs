@@ -5,11 +5,11 @@
 //! The other 94 rows contain `other`.
 
 use flotilla_model::filter::text;
-use flotilla_model::fulltext::{Analyzer, Clause, MatchMode, TermExpansion};
+use flotilla_model::fulltext::{Analyzer, FieldTotals, TermExpansion};
 use flotilla_model::schema::FieldType;
 
 use super::*;
-use crate::{TermQuery, TermStats, TextField, TopWords};
+use crate::TextField;
 
 const HASH: &str = "0123456789abcdef0123456789abcdef01234567";
 
@@ -25,30 +25,23 @@ fn assert_long_words_are_found(store: &Store, spec: &CollectionSpec) {
         let compiled = CompiledFilter::new(&text::parse(&filter).unwrap(), spec).unwrap();
         assert_eq!(segment.matching(&compiled).unwrap().iter().collect::<Vec<_>>(), expected, "{filter}");
     }
-    let field = TextField::new("t", Analyzer::default());
-    let clauses =
-        ["commit", HASH].map(|word| Clause { terms: vec![(word.to_owned(), 0)], ..Clause::default() });
-    let query = TermQuery::new(&clauses);
-    let stats = segment.term_stats(&field, &query, None).unwrap();
-    assert_eq!(stats, TermStats { records: 100, words: 108, containing: vec![5, 2] });
-    let mut lengths = BTreeMap::new();
-    segment
-        .occurrences(&field, &query, MatchMode::Any, None, &mut |row, found| {
-            assert_eq!(lengths.insert(row, found.length), None, "row {row} occurs once");
-            Ok(())
+    let index = segment.words(&TextField::new("t", &Analyzer::LEGACY)).unwrap().remove(0).index;
+    assert_eq!(index.totals(), FieldTotals { records: 100, words: 108 });
+    assert_eq!([0, 1, 2, 3, 4, 5].map(|row| index.lengths().unwrap().of(row)), [2, 2, 3, 2, 4, 1]);
+    let mut words = Vec::new();
+    index
+        .expand(&TermExpansion::new("0123", true, 0), &mut |word, list| {
+            words.push((word.to_owned(), list.count()))
         })
         .unwrap();
-    assert_eq!(lengths, [(0, 2), (1, 2), (2, 3), (3, 2), (4, 4), (5, 1)].into());
-    let mut words = TopWords::new(10);
-    segment.expand_terms(&field, &TermExpansion::new("0123", true, 0), None, &mut words).unwrap();
-    assert_eq!(words.finish().0, [(HASH.to_owned(), 2), (format!("{}8", &HASH[..39]), 1)]);
+    assert_eq!(words, [(HASH.to_owned(), 2), (format!("{}8", &HASH[..39]), 1)]);
 }
 
 #[test]
 fn long_words_are_found_before_and_after_the_rewrite_of_an_old_segment() {
     let dir = tempfile::tempdir().unwrap();
     compat::copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/short-words"), dir.path());
-    let fields = [("t".to_owned(), FieldType::Text)].into();
+    let fields = [("t".to_owned(), FieldType::Text(Analyzer::LEGACY))].into();
     let spec = Arc::new(CollectionSpec { fields, ..CollectionSpec::default() });
     let (store, _) = Store::open(dir.path(), spec.clone(), options()).unwrap();
     assert_long_words_are_found(&store, &spec);

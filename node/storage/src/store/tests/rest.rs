@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use flotilla_model::schema::FieldType;
+
 use super::*;
 
 /// Writes and seals records with these keys.
@@ -74,4 +76,26 @@ fn one_graph_remains_at_rest() {
     drop((view, store));
     let (store, _) = open(dir.path());
     assert_eq!((store.status().segments, store.status().records), (1, 340));
+}
+
+#[test]
+fn segments_without_vectors_are_merged_at_rest_only_for_text() {
+    for (kind, segments) in [(FieldType::TEXT, 1), (FieldType::Keyword, 2)] {
+        let dir = tempfile::tempdir().unwrap();
+        let fields = BTreeMap::from([("t".to_owned(), kind)]);
+        let spec = Arc::new(CollectionSpec { name: "c".into(), fields, ..Default::default() });
+        let (store, _) = Store::open(dir.path(), Arc::clone(&spec), options()).unwrap();
+        for index in 1..=2_u64 {
+            let mut row = rows(&[Record::new(index)]).remove(0);
+            row.vectors.clear();
+            store.upsert(index, vec![row]).unwrap();
+            store.publish(index);
+            assert!(store.freeze(index, Vec::new()));
+            store.seal().unwrap();
+        }
+        store.merge_at_rest(Duration::MAX, 0, &Progress::new()).unwrap();
+        assert_eq!(store.status().segments, 2, "there is no memory");
+        store.merge_at_rest(Duration::MAX, u64::MAX, &Progress::new()).unwrap();
+        assert_eq!(store.status().segments, segments);
+    }
 }

@@ -367,7 +367,7 @@ impl<'a> Parser<'a> {
         let query_offset = self.advance()?.at;
         let query = literal::text(query_offset + 1, content)?;
         // Report an invalid query at its own position.
-        let analyzer = Analyzer::default();
+        let analyzer = &Analyzer::LEGACY;
         let any = quantifier == Some("any");
         let match_mode = if is_phrase { MatchMode::Phrase } else { MatchMode::All };
         let checked = if any {

@@ -1,4 +1,25 @@
-//! Statistics of a sparse vector, for inverse document frequencies.
+//! The index of a sparse vector, and its statistics for inverse document frequencies.
+
+use flotilla_index::InvertedIndex;
+
+/// The index of a sparse vector in a sealed segment. It numbers the rows that have the vector by *slots*.
+#[derive(Clone, Copy, Debug)]
+pub struct SparseIndex<'a> {
+    /// Also contains the deleted rows.
+    pub index: &'a InvertedIndex,
+    /// The row of each slot, ascending; `None` if every row has the vector.
+    pub slot_rows: Option<&'a [u32]>,
+}
+
+impl SparseIndex<'_> {
+    /// Returns the slots of those rows that have the vector.
+    pub fn slots(&self, rows: impl Iterator<Item = u32>) -> Vec<u32> {
+        match self.slot_rows {
+            Some(map) => rows.filter_map(|row| Some(map.binary_search(&row).ok()? as u32)).collect(),
+            None => rows.collect(),
+        }
+    }
+}
 
 /// Numbers of live records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,10 +47,10 @@ impl SparseStats {
     }
 
     /// Adds this number of records. `containing` returns how many of them have an index.
-    pub(super) fn add_counts(&mut self, records: usize, containing: impl Fn(u32) -> usize) {
-        self.records += records as u64;
+    pub(super) fn add_counts(&mut self, records: u64, containing: impl Fn(u32) -> u64) {
+        self.records += records;
         for (sum, index) in self.containing.iter_mut().zip(&self.indices) {
-            *sum += containing(*index) as u64;
+            *sum += containing(*index);
         }
     }
 }

@@ -1,0 +1,81 @@
+//! `flotilla analyze`: shows how a text field splits a text into tokens.
+
+use clap::Args;
+use flotilla_client::{AnalyzeResponse, Client, FieldType};
+use serde_json::json;
+
+use crate::field_arg;
+use crate::output::{self, OutputFormat};
+use crate::table::{Align, Table};
+use crate::target::{self, Target};
+
+/// Arguments of `flotilla analyze`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  flotilla analyze --collection docs --field title 'The uploads are failing'
+  flotilla analyze --type text:english/code 'ERR_DISK_FULL in parseHeader'
+  flotilla analyze --type text:french/ignore_accents 'Les résumés' --output json
+
+Two words match if they have the same term. Prefixes and typing errors also use the form, which is the word before stemming.")]
+pub struct AnalyzeArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Text to split into tokens
+    #[arg(value_name = "TEXT")]
+    text: String,
+    /// Collection that contains --field
+    #[arg(long, value_name = "NAME", requires = "field")]
+    collection: Option<String>,
+    /// Use the rules and the stop words of this text field
+    #[arg(long, value_name = "FIELD", requires = "collection", value_parser = field_arg::parse)]
+    field: Option<String>,
+    /// Instead of a field, use the rules of this type, as in `flotilla collections create`
+    #[arg(long = "type", value_name = "TYPE", default_value = "text", conflicts_with_all = ["collection", "field"], value_parser = field_arg::parse_type)]
+    field_type: FieldType,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    output: OutputFormat,
+}
+
+impl AnalyzeArgs {
+    /// Prints the tokens.
+    pub fn run(self) -> anyhow::Result<()> {
+        target::run(0, async {
+            let analysis = self.analyze(&self.target.client().await?).await?;
+            output::print(self.output, &table(&analysis), &document(&analysis))
+        })
+    }
+
+    pub(crate) async fn analyze(&self, client: &Client) -> flotilla_client::Result<AnalyzeResponse> {
+        match (&self.collection, &self.field) {
+            (Some(collection), Some(field)) => client.analyze(collection, field, &self.text).await,
+            _ => client.analyze_as(&self.field_type, &self.text).await,
+        }
+    }
+}
+
+pub(crate) fn table(analysis: &AnalyzeResponse) -> String {
+    let mut table = Table::new(&[
+        ("position", Align::Right, 8),
+        ("text", Align::Left, 40),
+        ("form", Align::Left, 40),
+        ("term", Align::Left, 40),
+        ("stop word", Align::Left, 9),
+    ]);
+    for token in analysis.tokens.iter().cloned() {
+        let stop_word = if token.stop_word { "yes" } else { "no" };
+        table.row([token.position.to_string(), token.text, token.form, token.term, stop_word.to_owned()]);
+    }
+    let tokens = output::counted(analysis.tokens.len() as u64, "token");
+    format!("{}{tokens} with the type {}", table.render(), analysis.field_type)
+}
+
+fn document(analysis: &AnalyzeResponse) -> serde_json::Value {
+    let tokens = analysis.tokens.iter().map(|token| {
+        json!({
+            "position": token.position, "start": token.start, "end": token.end,
+            "text": token.text, "form": token.form, "term": token.term, "stop_word": token.stop_word,
+        })
+    });
+    json!({"field_type": analysis.field_type, "tokens": tokens.collect::<Vec<_>>()})
+}

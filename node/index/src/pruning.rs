@@ -1,0 +1,404 @@
+//! Finds the rows with the highest sums of scores in several sorted lists, without reading most postings. The result is exact.
+//!
+//! The *threshold* is the lowest score that can still be a hit. Lists with upper bounds that add up to less cannot produce a hit by
+//! themselves. So the search reads only the other, *essential* lists, and looks up their rows in the rest. This is MAXSCORE (Turtle
+//! and Flood, "Query evaluation: strategies and optimizations", 1995). A search has two phases:
+//!
+//! 1. **Short lists first.** The rows of the rarest list are scored completely, and the list leaves the query; then the next one. The
+//!    best rows usually contain a rare word, so the threshold rises early. Many searches end here.
+//! 2. **Windows.** The remaining lists are read in windows of rows, with the bounds of their blocks in each window (Chakrabarti,
+//!    Chaudhuri and Ganti, "Interval-based pruning for top-k processing over compressed lists", 2011).
+//!
+//! Both phases handle one list at a time for many rows, because such runs cost much less per posting than a merge of all lists.
+
+use std::ops::Range;
+
+use crate::Bitset;
+
+/// The row after the end of each list.
+pub const NO_ROW: u32 = u32::MAX;
+/// Number of rows per window. Their sums fit into the first-level cache.
+const WINDOW: u32 = 4_096;
+/// Expected number of rows in the first batch of a list, which has no threshold yet. Each further batch doubles, up to a window.
+const FIRST_BATCH: u64 = 32;
+/// Cost of looking up a row in a list, in postings read.
+const LOOKUP_COST: u64 = 16;
+/// The first phase may always make this number of lookups.
+const LOOKUPS_MIN: u64 = 512;
+/// The bounds of the lists that are not essential add up to at most this share of the threshold. Near 1, almost every row of the
+/// essential lists would need lookups, which cost more than reading another list.
+const SKIPPED_SHARE: f64 = 0.8;
+/// The votes of a required list: more than those of all optional lists, which have one each.
+const REQUIRED_VOTES: u32 = 1 << 16;
+
+/// Ascending rows, each with a score. The methods may be called for any rows in any order.
+pub trait ScoredList {
+    /// Returns an upper bound for the number of rows.
+    fn count(&self) -> usize;
+    /// Returns an upper bound for all scores, at least 0.
+    fn bound(&self) -> f64;
+    /// Returns an upper bound for the scores of these rows, at least 0.
+    fn bound_in(&mut self, range: Range<u32>) -> f64;
+    /// Returns a row from `from` on that is not after the next row of the list, or [`NO_ROW`].
+    fn next_row(&mut self, from: u32) -> u32;
+    /// Passes each of its rows in `range` to `visit`, ascending, with its score.
+    fn for_each(&mut self, range: Range<u32>, visit: impl FnMut(u32, f64));
+    /// Calls `visit` for each of `rows` (ascending) that the list contains, with its position in `rows` and its score.
+    fn look_up(&mut self, rows: &[u32], visit: impl FnMut(usize, f64));
+}
+
+/// Receives the rows of a search.
+pub trait Collector {
+    /// Ends the search.
+    type Error;
+    /// Returns the score below which rows are not needed. It must never fall, and must allow for rounding errors.
+    fn threshold(&self) -> f64;
+    /// Whether the row may be a hit.
+    fn accepts(&self, row: u32) -> bool;
+    /// Returns all accepted rows, ascending, if there are at most `max` and they are known.
+    fn few_rows(&self, _max: usize) -> Option<Vec<u32>> {
+        None
+    }
+    /// Receives ascending rows with their scores, each row at most once in a search. It is called for each batch, also without
+    /// rows, so that it can cancel the search.
+    fn collect(&mut self, rows: &[u32], scores: &[f64]) -> Result<(), Self::Error>;
+}
+
+/// The lists of a search. The score of a row is the sum over the lists that contain it. Lists with negative scores are allowed, but
+/// the collector can then also receive rows below the threshold with too high a score, and must score them again.
+#[derive(Debug)]
+pub struct ListQuery<L> {
+    /// A hit is in all of these.
+    pub required: Vec<L>,
+    /// A hit is in at least `matches_min` of these.
+    pub optional: Vec<L>,
+    /// These only add their scores.
+    pub bonus: Vec<L>,
+    /// A hit is in none of these.
+    pub excluded: Vec<L>,
+    /// See `optional`.
+    pub matches_min: u16,
+}
+
+impl<L> Default for ListQuery<L> {
+    fn default() -> ListQuery<L> {
+        ListQuery { required: vec![], optional: vec![], bonus: vec![], excluded: vec![], matches_min: 0 }
+    }
+}
+
+impl<L: ScoredList> ListQuery<L> {
+    /// Passes each accepted row below `rows` that reaches the threshold to the collector. Returns the number of postings that the
+    /// search has read or looked up.
+    ///
+    /// # Errors
+    /// Those of the collector.
+    pub fn search<C: Collector>(mut self, rows: u32, collector: &mut C) -> Result<u64, C::Error> {
+        self.optional.retain(|list| list.count() > 0);
+        if usize::from(self.matches_min) == self.optional.len() && self.matches_min > 1 {
+            self.required.append(&mut self.optional);
+            self.matches_min = 0;
+        }
+        let mut search = ListSearch {
+            rows,
+            votes_min: self.required.len() as u32 * REQUIRED_VOTES + u32::from(self.matches_min),
+            excluded: self.excluded,
+            collector,
+            candidates: Candidates::default(),
+            collected: Vec::new(),
+            visited: 0,
+        };
+        let kinds = [(self.required, REQUIRED_VOTES), (self.optional, 1), (self.bonus, 0)];
+        let lists = kinds
+            .into_iter()
+            .flat_map(|(lists, votes)| lists.into_iter().map(move |list| Entry::new(list, votes)));
+        let mut entries: Vec<Entry<L>> = lists.filter(|entry| entry.count > 0).collect();
+        entries.sort_by(|a, b| b.priority().total_cmp(&a.priority()));
+        search.run(&mut entries)?;
+        Ok(search.visited)
+    }
+}
+
+/// Returns the position of the first item from `from` on that is not below a target. Near items are found fastest.
+#[inline]
+pub(crate) fn skip_below<T>(items: &[T], mut from: usize, is_below: impl Fn(&T) -> bool) -> usize {
+    if !items.get(from).is_some_and(&is_below) {
+        return from;
+    }
+    let mut step = 8;
+    while items.get(from + step).is_some_and(&is_below) {
+        from += step;
+        step *= 2;
+    }
+    from + items[from..items.len().min(from + step)].partition_point(is_below)
+}
+
+/// A list in a search.
+struct Entry<L> {
+    list: L,
+    count: u64,
+    /// The upper bound of the whole list.
+    list_bound: f64,
+    /// The upper bound for the current candidates.
+    bound: f64,
+    /// A row needs [`ListSearch::votes_min`] votes of its lists.
+    votes: u32,
+}
+
+impl<L: ScoredList> Entry<L> {
+    fn new(list: L, votes: u32) -> Entry<L> {
+        let bound = list.bound();
+        Entry { count: list.count() as u64, list, list_bound: bound, bound, votes }
+    }
+
+    /// Lists that can add much to a score for few postings are read first, and skipped last.
+    fn priority(&self) -> f64 {
+        self.list_bound / self.count as f64
+    }
+}
+
+/// Ascending rows with their sums over the lists so far.
+#[derive(Default)]
+struct Candidates {
+    rows: Vec<u32>,
+    scores: Vec<f64>,
+    votes: Vec<u32>,
+}
+
+impl Candidates {
+    #[inline]
+    fn push(&mut self, row: u32, score: f64, votes: u32) {
+        self.rows.push(row);
+        self.scores.push(score);
+        self.votes.push(votes);
+    }
+
+    /// Copies every candidate instead of branching, because the result of the test is unpredictable.
+    #[inline]
+    fn retain(&mut self, keeps: impl Fn(u32, f64, u32) -> bool) {
+        let Candidates { rows, scores, votes } = self;
+        let mut kept = 0;
+        for position in 0..rows.len() {
+            let is_kept = keeps(rows[position], scores[position], votes[position]);
+            rows[kept] = rows[position];
+            scores[kept] = scores[position];
+            votes[kept] = votes[position];
+            kept += usize::from(is_kept);
+        }
+        self.truncate(kept);
+    }
+
+    fn truncate(&mut self, len: usize) {
+        self.rows.truncate(len);
+        self.scores.truncate(len);
+        self.votes.truncate(len);
+    }
+}
+
+/// The sums of the essential lists, by the offset of a row in its window.
+struct Window {
+    scores: Vec<f64>,
+    votes: Vec<u32>,
+    /// The offsets with a posting.
+    touched: Bitset,
+}
+
+impl Window {
+    fn new(len: usize) -> Window {
+        Window { scores: vec![0.0; len], votes: vec![0; len], touched: Bitset::new(len) }
+    }
+
+    #[inline]
+    fn add(&mut self, offset: u32, score: f64, votes: u32) {
+        if let Some((sum, vote_sum)) =
+            self.scores.get_mut(offset as usize).zip(self.votes.get_mut(offset as usize))
+        {
+            *sum += score;
+            *vote_sum += votes;
+            self.touched.insert(offset);
+        }
+    }
+
+    /// Moves the rows with at least `score_min` to `candidates`, and clears the window.
+    #[inline]
+    fn drain(&mut self, row_of: impl Fn(u32) -> u32, score_min: f64, candidates: &mut Candidates) {
+        for offset in self.touched.iter() {
+            let score = std::mem::take(&mut self.scores[offset as usize]);
+            let votes = std::mem::take(&mut self.votes[offset as usize]);
+            if score >= score_min {
+                candidates.push(row_of(offset), score, votes);
+            }
+        }
+        self.touched = Bitset::new(self.scores.len());
+    }
+}
+
+/// A running search.
+struct ListSearch<'a, L, C> {
+    rows: u32,
+    votes_min: u32,
+    excluded: Vec<L>,
+    collector: &'a mut C,
+    candidates: Candidates,
+    /// The rows that the collector received for lists that have left the query, sorted. Other rows of these lists were no hits, and
+    /// cannot become hits with fewer lists.
+    collected: Vec<u32>,
+    visited: u64,
+}
+
+impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
+    fn run(&mut self, mut entries: &mut [Entry<L>]) -> Result<(), C::Error> {
+        let lookups_max = entries.iter().map(|entry| entry.count).sum::<u64>() / LOOKUP_COST + LOOKUPS_MIN;
+        let required = (0..entries.len()).filter(|position| entries[*position].votes == REQUIRED_VOTES);
+        if let Some(shortest) = required.min_by_key(|position| entries[*position].count) {
+            // No hit remains after this list, so it is the only one to read.
+            entries[..=shortest].rotate_right(1);
+        }
+        while self.essential_count(entries, 1.0, |entry| entry.list_bound) > 0 {
+            let first = &entries[0];
+            let is_short = first.votes == REQUIRED_VOTES || self.visited + 2 * first.count <= lookups_max;
+            let rows_max = if is_short { first.count / 2 } else { lookups_max } / entries.len() as u64;
+            if let Some(rows) = self.collector.few_rows(rows_max as usize) {
+                return self.search_among(&rows, entries);
+            }
+            if !is_short {
+                return self.search_windows(entries);
+            }
+            let (first, rest) = entries.split_at_mut(1);
+            self.search_list(&mut first[0], rest)?;
+            entries = rest;
+        }
+        Ok(())
+    }
+
+    /// Returns how many of the first lists must be read, so that the others have too few votes, or less than `share` of the threshold.
+    fn essential_count(
+        &self,
+        entries: &[Entry<L>],
+        share: f64,
+        bound_of: impl Fn(&Entry<L>) -> f64,
+    ) -> usize {
+        let score_min = self.collector.threshold() * share;
+        let mut bounds = 0.0;
+        let mut votes = 0;
+        let last = entries.iter().rposition(|entry| {
+            bounds += bound_of(entry);
+            votes += entry.votes;
+            bounds >= score_min && votes >= self.votes_min
+        });
+        last.map_or(0, |position| position + 1)
+    }
+
+    /// Returns the score that a candidate needs before these lists add theirs.
+    fn score_min(&self, remaining: &[Entry<L>]) -> f64 {
+        self.collector.threshold() - remaining.iter().map(|entry| entry.bound).sum::<f64>()
+    }
+
+    /// Scores all rows of `first`.
+    fn search_list(&mut self, first: &mut Entry<L>, rest: &mut [Entry<L>]) -> Result<(), C::Error> {
+        let mut collected = Vec::new();
+        let mut batch = FIRST_BATCH;
+        let mut start = first.list.next_row(0);
+        while start < self.rows {
+            let span = (u64::from(self.rows) * batch).div_ceil(first.count);
+            let end = (u64::from(start) + span).min(self.rows.into()) as u32;
+            self.read_list(first, start..end, self.score_min(rest));
+            self.complete(rest, |rows| collected.extend_from_slice(rows))?;
+            batch = (2 * batch).min(WINDOW.into());
+            start = first.list.next_row(end);
+        }
+        self.collected.append(&mut collected);
+        self.collected.sort();
+        Ok(())
+    }
+
+    fn read_list(&mut self, entry: &mut Entry<L>, range: Range<u32>, score_min: f64) {
+        entry.list.for_each(range, |row, score| {
+            self.visited += 1;
+            if score >= score_min {
+                self.candidates.push(row, score, entry.votes);
+            }
+        });
+    }
+
+    /// Scores only these rows.
+    fn search_among(&mut self, rows: &[u32], entries: &mut [Entry<L>]) -> Result<(), C::Error> {
+        let mut window = Window::new(rows.len().min(WINDOW as usize));
+        for rows in rows.chunks(16 * FIRST_BATCH as usize) {
+            let essential_count = self.essential_count(entries, 1.0, |entry| entry.bound);
+            let (essential, rest) = entries.split_at_mut(essential_count);
+            for entry in essential {
+                self.visited += rows.len() as u64;
+                entry.list.look_up(rows, |position, score| window.add(position as u32, score, entry.votes));
+            }
+            window.drain(|position| rows[position as usize], self.score_min(rest), &mut self.candidates);
+            self.complete(rest, |_| {})?;
+        }
+        Ok(())
+    }
+
+    fn search_windows(&mut self, entries: &mut [Entry<L>]) -> Result<(), C::Error> {
+        let mut window = Window::new(self.rows.min(WINDOW) as usize);
+        let mut end = 0;
+        loop {
+            let leading = self.essential_count(entries, 1.0, |entry| entry.list_bound);
+            let starts = entries[..leading].iter_mut().map(|entry| entry.list.next_row(end));
+            let Some(start) = starts.min().filter(|start| *start < self.rows) else { return Ok(()) };
+            end = start.saturating_add(WINDOW).min(self.rows);
+            for entry in entries.iter_mut() {
+                entry.bound = entry.list.bound_in(start..end);
+            }
+            let (essential, rest) = entries.split_at_mut(self.read_count(entries));
+            if let [only] = essential {
+                self.read_list(only, start..end, self.score_min(rest));
+            } else {
+                for entry in essential {
+                    entry.list.for_each(start..end, |row, score| {
+                        self.visited += 1;
+                        window.add(row.wrapping_sub(start), score, entry.votes);
+                    });
+                }
+                window.drain(|offset| start + offset, self.score_min(rest), &mut self.candidates);
+            }
+            self.complete(rest, |_| {})?;
+        }
+    }
+
+    /// Returns how many of the first lists to read in a window: the essential ones, and further ones of a similar length.
+    fn read_count(&self, entries: &[Entry<L>]) -> usize {
+        let essential = self.essential_count(entries, 1.0, |entry| entry.bound);
+        let useful = self.essential_count(entries, SKIPPED_SHARE, |entry| entry.bound);
+        let postings: u64 = entries[..essential].iter().map(|entry| entry.count).sum();
+        let further = entries[..useful].iter().skip(essential);
+        essential + further.take_while(|entry| entry.count <= 2 * postings).count()
+    }
+
+    /// Adds the scores of the remaining lists to the candidates, and passes those that are hits to the collector and to `on_hits`.
+    fn complete(&mut self, remaining: &mut [Entry<L>], on_hits: impl FnOnce(&[u32])) -> Result<(), C::Error> {
+        let mut score_min = self.score_min(remaining);
+        let mut possible_votes: u32 = remaining.iter().map(|entry| entry.votes).sum();
+        let ListSearch { candidates, collector, collected, votes_min, .. } = self;
+        candidates.retain(|row, _, votes| votes + possible_votes >= *votes_min && collector.accepts(row));
+        for entry in remaining {
+            if candidates.rows.is_empty() {
+                break;
+            }
+            self.visited += candidates.rows.len() as u64;
+            entry.list.look_up(&candidates.rows, |position, score| {
+                candidates.scores[position] += score;
+                candidates.votes[position] += entry.votes;
+            });
+            score_min += entry.bound;
+            possible_votes -= entry.votes;
+            candidates
+                .retain(|_, score, votes| (score >= score_min) & (votes + possible_votes >= *votes_min));
+        }
+        for list in &mut self.excluded {
+            list.look_up(&candidates.rows, |position, _| candidates.scores[position] = f64::NAN);
+        }
+        candidates.retain(|row, score, _| !score.is_nan() && collected.binary_search(&row).is_err());
+        on_hits(&candidates.rows);
+        collector.collect(&candidates.rows, &candidates.scores)?;
+        candidates.truncate(0);
+        Ok(())
+    }
+}

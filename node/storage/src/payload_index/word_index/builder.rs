@@ -1,0 +1,176 @@
+//! Inverts texts in memory. Each word costs one lookup in a hash table, and each different word is stemmed once.
+
+use flotilla_model::filter::FieldCondition;
+use flotilla_model::fulltext::{Analyzer, Tokenizer, hides_parts};
+use flotilla_model::record::{Payload, Value, visit_values};
+use flotilla_model::schema::FieldType;
+use rustc_hash::FxHashMap;
+
+use super::sections::{ByteSink, SectionWriter};
+use crate::Fault;
+
+/// Peak memory for an occurrence, and for a form apart from its text, in bytes.
+const OCCURRENCE_BYTES: usize = 16;
+const FORM_BYTES: usize = 128;
+
+/// A field with the rules that split its texts into words.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct TextField {
+    /// Dotted path.
+    pub name: String,
+    /// An index with another analyzer is not an index of this field.
+    pub analyzer: Analyzer,
+}
+
+impl TextField {
+    /// Copies both arguments.
+    pub fn new(name: &str, analyzer: &Analyzer) -> TextField {
+        TextField { name: name.to_owned(), analyzer: analyzer.clone() }
+    }
+
+    /// Returns the field in which a condition compares words.
+    pub(crate) fn of(leaf: &FieldCondition) -> TextField {
+        TextField::new(&leaf.field, &leaf.kind.as_ref().map_or(Analyzer::LEGACY, FieldType::analyzer))
+    }
+}
+
+/// Collects the words of a field, row by row.
+pub(crate) struct WordIndexBuilder {
+    path: Vec<String>,
+    analyzer: Analyzer,
+    tokenizer: Tokenizer,
+    /// Forms are numbered by their first occurrence.
+    numbers: FxHashMap<Box<str>, u32>,
+    form_bytes: usize,
+    /// The number of the form and the position of each word.
+    occurrences: Vec<[u32; 2]>,
+    /// The number of occurrences of each row.
+    lengths: Vec<u32>,
+    /// The rows of the sections with these names.
+    several: Vec<u32>,
+    hidden: Vec<u32>,
+}
+
+impl WordIndexBuilder {
+    pub(crate) fn new(field: &TextField) -> WordIndexBuilder {
+        WordIndexBuilder {
+            path: field.name.split('.').map(str::to_owned).collect(),
+            analyzer: field.analyzer.clone(),
+            tokenizer: Tokenizer::new(&field.analyzer),
+            numbers: FxHashMap::default(),
+            form_bytes: 0,
+            occurrences: Vec::new(),
+            lengths: Vec::new(),
+            several: Vec::new(),
+            hidden: Vec::new(),
+        }
+    }
+
+    /// The steps of the field's path.
+    pub(crate) fn path(&self) -> &[String] {
+        &self.path
+    }
+
+    /// Estimates the memory that writing the index needs, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.occurrences.len() * OCCURRENCE_BYTES + self.form_bytes + size_of_val(&*self.lengths)
+    }
+
+    /// Adds the next row. Values other than texts have no words.
+    pub(crate) fn add(&mut self, payload: &Payload) {
+        let row = self.lengths.len() as u32;
+        let before = self.occurrences.len();
+        let mut texts = 0;
+        let mut has_hidden = false;
+        visit_values(payload, &self.path, &mut |value| {
+            let Value::Text(text) = value else { return false };
+            texts += 1;
+            has_hidden |= hides_parts(text, &self.analyzer);
+            let base =
+                self.occurrences[before..].last().map_or(0, |[_, position]| position.saturating_add(2));
+            self.tokenizer.for_each(text, |token| {
+                let number = self.numbers.get(token.form).copied().unwrap_or_else(|| {
+                    let next = self.numbers.len() as u32;
+                    self.numbers.insert(token.form.into(), next);
+                    self.form_bytes += FORM_BYTES + 2 * token.form.len();
+                    next
+                });
+                self.occurrences.push([number, base.saturating_add(token.position)]);
+            });
+            false
+        });
+        self.lengths.push((self.occurrences.len() - before) as u32);
+        self.several.extend((texts > 1).then_some(row));
+        self.hidden.extend(has_hidden.then_some(row));
+    }
+
+    /// Writes the index of the rows so far.
+    pub(super) fn write(&self, sink: &mut ByteSink<'_>) -> Result<(), Fault> {
+        let lengths: Vec<u16> =
+            self.lengths.iter().map(|length| u16::try_from(*length).unwrap_or(u16::MAX)).collect();
+        let mut sections = SectionWriter::new(&lengths, sink);
+        for rows in [&self.several, &self.hidden] {
+            rows.iter().for_each(|row| sections.list.add_count(*row, 1));
+            sections.end_marks();
+        }
+        let (inverted, starts) = self.invert();
+        let forms = self.numbers.iter().map(|(form, &number)| {
+            (&**form, &inverted[starts[number as usize]..starts[number as usize + 1]])
+        });
+        let mut forms: Vec<(&str, &[[u32; 2]])> = forms.collect();
+        forms.sort_unstable_by_key(|(form, _)| *form);
+        for (form, occurrences) in &forms {
+            occurrences.iter().for_each(|[row, position]| sections.list.add_occurrence(*row, *position));
+            sections.end_form(form.as_bytes())?;
+        }
+        sections.end_dictionary()?;
+        if self.analyzer.has_forms() {
+            self.write_terms(&forms, &mut sections)?;
+        }
+        sections.end_dictionary()?;
+        sections.finish()
+    }
+
+    /// Returns the row and the position of all occurrences, by the number of their form, and the start of each form and of the end.
+    fn invert(&self) -> (Vec<[u32; 2]>, Vec<usize>) {
+        // A counting sort, which keeps the order within a form.
+        let mut starts = vec![0; self.numbers.len() + 1];
+        self.occurrences.iter().for_each(|[number, _]| starts[*number as usize + 1] += 1);
+        for number in 1..starts.len() {
+            starts[number] += starts[number - 1];
+        }
+        let mut next = starts.clone();
+        let mut inverted = vec![[0; 2]; self.occurrences.len()];
+        let mut occurrences = self.occurrences.iter();
+        for (row, length) in (0..).zip(&self.lengths) {
+            for [number, position] in occurrences.by_ref().take(*length as usize) {
+                inverted[next[*number as usize]] = [row, *position];
+                next[*number as usize] += 1;
+            }
+        }
+        (inverted, starts)
+    }
+
+    /// `forms` are sorted, each with its occurrences.
+    fn write_terms(
+        &self,
+        forms: &[(&str, &[[u32; 2]])],
+        sections: &mut SectionWriter<'_, '_>,
+    ) -> Result<(), Fault> {
+        let mut terms: Vec<(String, u32)> =
+            forms.iter().map(|(form, _)| self.analyzer.term_of_form(form)).zip(0..).collect();
+        // Here and below, the stable sort is faster, because it merges sorted runs.
+        terms.sort();
+        for group in terms.chunk_by(|(a, _), (b, _)| a == b) {
+            let ordinals: Vec<u32> = group.iter().map(|(_, ordinal)| *ordinal).collect();
+            if ordinals.len() > 1 {
+                let occurrences = ordinals.iter().flat_map(|ordinal| forms[*ordinal as usize].1);
+                let mut rows: Vec<u32> = occurrences.map(|[row, _]| *row).collect();
+                rows.sort();
+                rows.into_iter().for_each(|row| sections.list.add_count(row, 1));
+            }
+            sections.end_term(group[0].0.as_bytes(), &ordinals)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! Writes the sections of a word index in their order, as a stream. Only the lengths, one list and the words of one dictionary stay
+//! in memory.
+
+use flotilla_index::postings::{PostingsWriter, push_varint};
+
+use crate::Fault;
+
+pub(super) const LENGTHS: usize = 0;
+pub(super) const SEVERAL: usize = 1;
+pub(super) const HIDDEN: usize = 2;
+/// The first of the three sections of the dictionary of forms.
+pub(super) const FORMS: usize = 3;
+/// The same for terms.
+pub(super) const TERMS: usize = 6;
+pub(super) const SECTIONS: usize = 9;
+
+/// The sink receives about this number of bytes at a time.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Receives the bytes of an index.
+pub(super) type ByteSink<'a> = dyn FnMut(&[u8]) -> Result<(), Fault> + 'a;
+
+pub(super) struct SectionWriter<'a, 'b> {
+    /// The next list.
+    pub(super) list: PostingsWriter,
+    lengths: &'a [u16],
+    sink: &'a mut ByteSink<'b>,
+    buffer: Vec<u8>,
+    flushed_bytes: u64,
+    ends: Vec<u64>,
+    /// The last two sections of the current dictionary.
+    offsets: Vec<u8>,
+    texts: Vec<u8>,
+}
+
+impl<'a, 'b> SectionWriter<'a, 'b> {
+    pub(super) fn new(lengths: &'a [u16], sink: &'a mut ByteSink<'b>) -> Self {
+        let buffer: Vec<u8> = lengths.iter().flat_map(|length| length.to_le_bytes()).collect();
+        let ends = vec![buffer.len() as u64];
+        let list = PostingsWriter::default();
+        SectionWriter { list, lengths, sink, buffer, flushed_bytes: 0, ends, offsets: vec![], texts: vec![] }
+    }
+
+    fn position(&self) -> u64 {
+        self.flushed_bytes + self.buffer.len() as u64
+    }
+
+    /// Writes the list as a section of its own.
+    pub(super) fn end_marks(&mut self) {
+        self.list.finish(self.lengths, &mut self.buffer);
+        self.ends.push(self.position());
+    }
+
+    /// Writes the list as that of the next form.
+    pub(super) fn end_form(&mut self, form: &[u8]) -> Result<(), Fault> {
+        self.begin_value(form)?;
+        self.list.finish(self.lengths, &mut self.buffer);
+        Ok(())
+    }
+
+    /// Writes the next term with the ordinals of its forms. With one form, the list must be empty.
+    pub(super) fn end_term(&mut self, term: &[u8], forms: &[u32]) -> Result<(), Fault> {
+        self.begin_value(term)?;
+        push_varint(&mut self.buffer, forms.len() as u32);
+        forms.iter().for_each(|form| push_varint(&mut self.buffer, *form));
+        if forms.len() != 1 {
+            self.list.finish(self.lengths, &mut self.buffer);
+        }
+        Ok(())
+    }
+
+    fn begin_value(&mut self, word: &[u8]) -> Result<(), Fault> {
+        self.offsets.extend((self.texts.len() as u64).to_le_bytes());
+        self.offsets.extend(self.position().to_le_bytes());
+        self.texts.extend_from_slice(word);
+        if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    pub(super) fn end_dictionary(&mut self) -> Result<(), Fault> {
+        // The last offsets are the ends of the last word and value.
+        self.begin_value(&[])?;
+        self.ends.push(self.position());
+        for section in [std::mem::take(&mut self.offsets), std::mem::take(&mut self.texts)] {
+            self.flush()?;
+            self.buffer = section;
+            self.ends.push(self.position());
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), Fault> {
+        (self.sink)(&self.buffer)?;
+        self.flushed_bytes = self.position();
+        self.buffer.clear();
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), Fault> {
+        debug_assert_eq!(self.ends.len(), SECTIONS);
+        let records = self.lengths.iter().filter(|length| **length > 0).count() as u64;
+        let words = self.lengths.iter().map(|length| u64::from(*length)).sum();
+        self.buffer.extend(self.ends.iter().chain(&[records, words]).flat_map(|number| number.to_le_bytes()));
+        self.flush()
+    }
+}

@@ -1,0 +1,329 @@
+//! Converts the parts of an input to clauses.
+//!
+//! Fields can split the input differently: `diskFull` has one word in prose and two in code. The finest split determines the
+//! clauses, and each field contributes its word that covers the clause's bytes.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::syntax::InputPart;
+use super::{ClauseSource, SearchedField, TextOptions, TextWarning};
+use crate::fulltext::{
+    Analyzer, Clause, MatchMode, Pattern, QueryToken, Role, RunPart, TermExpansion, Variant, Word,
+    is_run_part, word_tokens,
+};
+use crate::limits::{TEXT_SYNONYM_WORDS_MAX, TEXT_WORDS_MAX};
+
+/// The score of a synonym relative to that of the typed word.
+const SYNONYM_FACTOR: f64 = 0.5;
+
+/// Collects the clauses of a query within its limits.
+#[derive(Default)]
+pub(super) struct ClauseBuilder<'a> {
+    fields: &'a [SearchedField<'a>],
+    options: TextOptions,
+    pub(super) clauses: Vec<Clause>,
+    pub(super) sources: Vec<ClauseSource>,
+    pub(super) warnings: BTreeSet<TextWarning>,
+    /// The typed words in the clauses, including each word of a phrase.
+    word_count: usize,
+    synonym_word_count: usize,
+}
+
+/// A word of the input.
+struct TypedWord {
+    token: QueryToken,
+    term: String,
+}
+
+/// The words of a part in one field. Fields with the same analyzer share them.
+struct FieldWords {
+    field: usize,
+    words: Rc<[TypedWord]>,
+}
+
+/// The effect of a field's lists on a word.
+#[derive(Clone, Default)]
+struct ListEffect {
+    is_stop_word: bool,
+    /// The positions of the words that form an entry of the synonyms, including this one.
+    entry: Option<Range<usize>>,
+}
+
+/// The typed variant of a clause that is not added yet.
+#[derive(Default)]
+struct ClauseDraft {
+    patterns: Vec<Pattern>,
+    spellings: Vec<String>,
+    expansions: Vec<(usize, TermExpansion)>,
+}
+
+impl<'a> ClauseBuilder<'a> {
+    pub(super) fn build(
+        fields: &'a [SearchedField<'a>],
+        parts: &[InputPart<'_>],
+        options: TextOptions,
+    ) -> ClauseBuilder<'a> {
+        let mut builder = ClauseBuilder { fields, options, ..ClauseBuilder::default() };
+        let default_role = if options.match_mode == MatchMode::All { Role::Required } else { Role::Optional };
+        for part in parts {
+            let role = part.role.unwrap_or(default_role);
+            if part.is_phrase { builder.add_phrase(part, role) } else { builder.add_words(part, role) }
+        }
+        parts.iter().filter(|part| !part.is_phrase).for_each(|part| builder.add_identifiers(part));
+        builder
+    }
+
+    /// Whether a word remains besides exclusions and stop words.
+    pub(super) fn has_searched_word(&self) -> bool {
+        self.clauses.iter().any(|clause| matches!(clause.role, Role::Optional | Role::Required))
+    }
+
+    fn analyzer(&self, field: usize) -> &'a Analyzer {
+        &self.fields[field].rules.analyzer
+    }
+
+    /// Returns the words of each field that the part applies to.
+    fn analyze(
+        &mut self,
+        part: &InputPart<'_>,
+        tokenize: impl Fn(&Analyzer) -> Vec<QueryToken>,
+    ) -> Vec<FieldWords> {
+        let mut analyzed: Vec<FieldWords> = Vec::new();
+        for field in part.field.map_or(0..self.fields.len(), |field| field..field + 1) {
+            let analyzer = self.analyzer(field);
+            let same = analyzed.iter().find(|other| self.analyzer(other.field) == analyzer);
+            let words = same.map(|other| other.words.clone()).unwrap_or_else(|| {
+                let mut tokens = tokenize(analyzer);
+                self.warnings
+                    .extend(tokens.extract_if(.., |token| token.is_too_long).map(|_| TextWarning::LongWord));
+                with_terms(tokens, analyzer)
+            });
+            analyzed.push(FieldWords { field, words });
+        }
+        analyzed
+    }
+
+    fn add_phrase(&mut self, part: &InputPart<'_>, role: Role) {
+        let mut draft = ClauseDraft::default();
+        for FieldWords { field, words } in
+            self.analyze(part, |analyzer| word_tokens(part.text, analyzer, true))
+        {
+            let kept = &words[..words.len().min(TEXT_WORDS_MAX - self.word_count)];
+            self.warnings.extend((kept.len() < words.len()).then_some(TextWarning::ManyWords));
+            let Some(last) = kept.last() else { continue };
+            draft.add(field, kept, part.text);
+            draft.expansions.extend(self.expansions(field, last, part, part.is_last_prefix));
+        }
+        self.add_clause(draft, part, role);
+    }
+
+    fn add_words(&mut self, part: &InputPart<'_>, role: Role) {
+        let analyzed = self.analyze(part, |analyzer| word_tokens(part.text, analyzer, false));
+        let effects: Vec<_> = analyzed.iter().map(|words| self.list_effects(words, part)).collect();
+        let ranges = finest_ranges(&analyzed);
+        for range in &ranges {
+            let is_prefix = part.is_last_prefix && ranges.last() == Some(range);
+            let mut draft = ClauseDraft::default();
+            let mut role = role;
+            let mut entries = Vec::new();
+            for (FieldWords { field, words }, effects) in analyzed.iter().zip(&effects) {
+                let Some(position) = covering(words, range) else { continue };
+                if effects[position].is_stop_word && !is_prefix {
+                    // A record that has all words in this field must match, so the other fields cannot require the word.
+                    role = Role::Bonus;
+                    continue;
+                }
+                draft.add(*field, &words[position..=position], part.text);
+                draft.expansions.extend(self.expansions(*field, &words[position], part, is_prefix));
+                entries.extend(effects[position].entry.clone().map(|entry| (*field, &words[entry])));
+            }
+            if let Some(clause) = self.add_clause(draft, part, role) {
+                entries.into_iter().for_each(|(field, entry)| self.add_synonyms(clause, field, entry));
+            } else if self.warnings.contains(&TextWarning::ManyWords) {
+                return;
+            }
+        }
+    }
+
+    /// Adds each whole identifier, so that records with it precede those with only its parts.
+    fn add_identifiers(&mut self, part: &InputPart<'_>) {
+        let analyzed = self.analyze(part, |analyzer| {
+            analyzer
+                .query_tokens(part.text)
+                .into_iter()
+                .filter(|token| token.part == RunPart::Compound)
+                .collect()
+        });
+        for range in finest_ranges(&analyzed) {
+            let mut draft = ClauseDraft::default();
+            for FieldWords { field, words } in &analyzed {
+                if let Some(position) = covering(words, &range) {
+                    draft.add(*field, &words[position..=position], part.text);
+                }
+            }
+            self.add_clause(draft, part, Role::Bonus);
+        }
+    }
+
+    fn list_effects(
+        &self,
+        FieldWords { field, words }: &FieldWords,
+        part: &InputPart<'_>,
+    ) -> Vec<ListEffect> {
+        let rules = &self.fields[*field].rules;
+        let omits_stop_words = part.is_plain() && !self.options.keeps_stop_words;
+        let mut effects = Vec::with_capacity(words.len());
+        // An entry such as `don't` has several words without white space between them.
+        for joined in words.chunk_by(|a, b| {
+            !part
+                .text
+                .get(a.token.range.end..b.token.range.start)
+                .unwrap_or_default()
+                .contains(char::is_whitespace)
+        }) {
+            let forms = joined.iter().map(|word| word.token.form.as_str());
+            let is_entry =
+                joined.len() > 1 && rules.stop_words.contains(&forms.clone().collect::<Vec<_>>().join(" "));
+            effects.extend(forms.map(|form| ListEffect {
+                is_stop_word: omits_stop_words && (is_entry || rules.stop_words.contains(form)),
+                entry: None,
+            }));
+        }
+        let Some(synonyms) = &rules.synonyms else { return effects };
+        let mut start = 0;
+        while start < words.len() {
+            let len = synonyms.longest_match(terms_of(&words[start..])).map_or(0, |(len, _)| len);
+            let entry = start..start + len;
+            // An entry such as `IT` needs a clause for its synonyms.
+            let has_other_word = effects[entry.clone()].iter().any(|effect| !effect.is_stop_word);
+            for effect in &mut effects[entry.clone()] {
+                effect.is_stop_word &= has_other_word;
+                effect.entry = Some(entry.clone());
+            }
+            start += len.max(1);
+        }
+        effects
+    }
+
+    /// Returns the ways in which a word matches other words. A stem need not start like its words, so prefixes refer to forms.
+    fn expansions(
+        &self,
+        field: usize,
+        word: &TypedWord,
+        part: &InputPart<'_>,
+        is_prefix: bool,
+    ) -> Vec<(usize, TermExpansion)> {
+        let form = &word.token.form;
+        let fuzziness = self.options.fuzziness.filter(|_| !part.is_phrase);
+        // Pairs of characters match within longer words anyway, and are too short for edits.
+        if !is_prefix && fuzziness.is_none() || is_run_part(form) {
+            return Vec::new();
+        }
+        let [term_edits, form_edits] =
+            [&word.term, form].map(|text| fuzziness.map_or(0, |fuzziness| fuzziness.edits(text)));
+        let has_forms = self.analyzer(field).has_forms();
+        let mut expansions =
+            vec![(field, TermExpansion::new(&word.term, is_prefix && !has_forms, term_edits))];
+        expansions.extend(has_forms.then(|| (field, TermExpansion::of_forms(form, is_prefix, form_edits))));
+        expansions.retain(|(_, expansion)| expansion.has_expansions());
+        expansions
+    }
+
+    /// Returns the position of the clause, or of an earlier one for the same word. Returns `None` if it is empty or does not fit.
+    fn add_clause(&mut self, draft: ClauseDraft, part: &InputPart<'_>, role: Role) -> Option<usize> {
+        let ClauseDraft { patterns, spellings, expansions } = draft;
+        let words = patterns.iter().map(|pattern| pattern.slots.len()).max()?;
+        let repeated = self.clauses.iter().zip(&self.sources).position(|(clause, source)| {
+            let covers_role = clause.role == role || clause.role == Role::Required || role == Role::Bonus;
+            covers_role
+                && clause.variants[0].patterns == patterns
+                && prefixes(&source.expansions).eq(prefixes(&expansions))
+        });
+        if repeated.is_some() {
+            return repeated;
+        }
+        if self.word_count + words > TEXT_WORDS_MAX {
+            self.warnings.insert(TextWarning::ManyWords);
+            return None;
+        }
+        self.word_count += words;
+        let variants = vec![Variant { factor: 1.0, patterns }];
+        self.clauses.push(Clause { role, boost: 1.0, names_field: part.field.is_some(), variants });
+        self.sources.push(ClauseSource { spellings: vec![spellings], expansions });
+        Some(self.clauses.len() - 1)
+    }
+
+    /// Adds the synonyms of an entry to the clause of one of its words. A record with a synonym thus matches each of the words.
+    fn add_synonyms(&mut self, clause: usize, field: usize, entry: &[TypedWord]) {
+        let rules = &self.fields[field].rules;
+        let found = rules.synonyms.as_ref().and_then(|synonyms| synonyms.longest_match(terms_of(entry)));
+        let variants = &mut self.clauses[clause].variants;
+        let spellings = &mut self.sources[clause].spellings;
+        for synonym in found.into_iter().flat_map(|(_, synonyms)| synonyms) {
+            let words = with_terms(word_tokens(synonym, &rules.analyzer, true), &rules.analyzer);
+            // Repeated synonyms count too, which bounds the time.
+            self.synonym_word_count += words.len();
+            if self.synonym_word_count > TEXT_SYNONYM_WORDS_MAX {
+                self.warnings.insert(TextWarning::ManySynonyms);
+                return;
+            }
+            let pattern = pattern_of(field, &words);
+            if terms_of(&words).eq(terms_of(entry))
+                || variants.iter().any(|variant| variant.patterns.contains(&pattern))
+            {
+                continue;
+            }
+            // All fields with this synonym share a variant.
+            let position =
+                (1..variants.len()).find(|other| spellings[*other][0] == *synonym).unwrap_or_else(|| {
+                    variants.push(Variant { factor: SYNONYM_FACTOR, patterns: Vec::new() });
+                    spellings.push(Vec::new());
+                    variants.len() - 1
+                });
+            variants[position].patterns.push(pattern);
+            spellings[position].push(synonym.clone());
+        }
+    }
+}
+
+impl ClauseDraft {
+    /// Adds one or more adjacent words of `text`.
+    fn add(&mut self, field: usize, words: &[TypedWord], text: &str) {
+        self.patterns.push(pattern_of(field, words));
+        self.spellings
+            .push(text[words[0].token.range.start..words[words.len() - 1].token.range.end].to_owned());
+    }
+}
+
+fn with_terms(tokens: Vec<QueryToken>, analyzer: &Analyzer) -> Rc<[TypedWord]> {
+    tokens.into_iter().map(|token| TypedWord { term: analyzer.term_of_form(&token.form), token }).collect()
+}
+
+fn terms_of(words: &[TypedWord]) -> impl Iterator<Item = &str> {
+    words.iter().map(|word| word.term.as_str())
+}
+
+fn pattern_of(field: usize, words: &[TypedWord]) -> Pattern {
+    Pattern { field, slots: terms_of(words).map(|term| vec![Word::term(term)]).collect() }
+}
+
+fn prefixes(expansions: &[(usize, TermExpansion)]) -> impl Iterator<Item = &str> {
+    expansions.iter().filter(|(_, expansion)| expansion.is_prefix()).map(|(_, expansion)| expansion.word())
+}
+
+/// Returns the byte ranges of the words that contain no shorter word of another field, in order.
+fn finest_ranges(analyzed: &[FieldWords]) -> Vec<Range<usize>> {
+    let words = analyzed.iter().flat_map(|field| field.words.iter());
+    let mut ranges: Vec<_> = words.map(|word| word.token.range.clone()).collect();
+    ranges.sort_unstable_by_key(|range| (range.end, range.len()));
+    ranges.dedup_by(|later, kept| later.start <= kept.start);
+    ranges
+}
+
+/// Returns the position of the word that contains these bytes.
+fn covering(words: &[TypedWord], range: &Range<usize>) -> Option<usize> {
+    let position = words.partition_point(|word| word.token.range.start <= range.start).checked_sub(1)?;
+    (words[position].token.range.end >= range.end).then_some(position)
+}
