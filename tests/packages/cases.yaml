@@ -119,8 +119,16 @@ cases:
         with: {collection: $vms, text: {field: note, query: full}, highlight: {}}
         returns: {hits: [{record: {key: 1}, highlights: [disk is <em>full</em>]}]}
       - call: search/search
-        with: {collection: $vms, vector: [0, 1], text: {field: note, query: slow}, fusion: {}, limit: 2}
+        with: {collection: $vms, vector: [0, 1], text: {field: note, query: slow}, limit: 2}
         returns: {hits: [{record: {key: 2}}, {record: {key: 3}}]}
+    search in all text fields with the syntax of a search box:
+      - call: search/search
+        with: {collection: $vms, text: {query: disk -ordered, syntax: true}, highlight: {}}
+        returns: {hits: [{record: {key: 1}, highlight_fields: [note]}]}
+    tokens of a text:
+      - call: collections/analyze
+        with: {collection: $vms, field: note, text: Full Disks}
+        returns: [{term: full, position: 0}, {term: disks, position: 1}]
     batch of searches:
       - call: search/search_batch
         with:

@@ -12,8 +12,10 @@ from flotilla_db import (
     Highlight,
     InvalidArgumentError,
     NotFoundError,
+    SearchedField,
     Stats,
     Text,
+    TextSettings,
     agg,
     stage,
 )
@@ -200,3 +202,30 @@ def test_none_does_not_widen_a_filter():
         F.path.starts_with(None)
     with pytest.raises(InvalidArgumentError, match="range condition.*got None"):
         F.n.between(5, None)
+
+
+def test_text_fields_and_settings(db):
+    fields = {"title": "text:english", "body": "text:english/code/ignore_accents"}
+    docs = db.create_collection("manuals", fields=fields, text_settings={"title": TextSettings(k1=2)})
+    db.create_collection("manuals", fields=fields, exist_ok=True)
+    docs.upsert({"key": [1, 2], "title": ["Full disk", "The printer"], "body": ["No space", "diskError"]})
+    assert {hit.key: hit.highlight_fields for hit in docs.search(text="disk", highlight=True)} == {
+        1: ["title"],
+        2: ["body"],
+    }
+    assert keys(docs.search(text=Text("disk", fields={"title": 9, "body": 1}))) == [1, 2]
+    best = stage.text("disk", fields=["title", SearchedField("body", 9)], combination="best_field")
+    assert keys(docs.query(best.statistics_filter("true"))) == [2, 1]
+    assert keys(docs.search(text=Text("disk -printer", syntax=True))) == [1]
+    assert keys(docs.search(text=Text("pritner disk", fuzzy_auto=True, min_match=1))) == [2]
+    assert len(docs.search(text="the space")) == 1
+    assert len(docs.search(text=Text("the space", keep_stop_words=True))) == 2
+    assert docs.search(text="full", statistics_filter="key = 1")[0].score < docs.search(text="full")[0].score
+
+    settings = docs.alter(text_settings={"title": TextSettings(synonyms="drive, disk")}).text_settings
+    assert (settings["title"].k1, settings["title"].synonyms) == (2, "drive, disk")
+    with pytest.raises(InvalidArgumentError, match="line 2"):
+        docs.alter(text_settings={"title": TextSettings(synonyms="a, b\nc =>")})
+    assert keys(docs.search(text=Text("drive", "title"))) == [1]
+    tokens = docs.analyze("The printers", "title")
+    assert [(token.term, token.stop_word) for token in tokens] == [("the", True), ("printer", False)]

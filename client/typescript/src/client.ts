@@ -167,4 +167,7 @@ function checkSchema(requested: v1.CollectionSpecInput, existing: v1.CollectionS
       compare(`${part}.${name}`, value, existing[part][name]);
     }
   }
+  for (const [name, analyzer] of Object.entries(requested.analyzers ?? {})) {
+    compare(`analyzers.${name}.code`, analyzer.code, existing.analyzers[name]?.code ?? false);
+  }
 }

@@ -45,11 +45,17 @@ export class Collection<P extends object = Payload> {
     return this.#call("collections/get", options);
   }
 
-  /** Adds and drops fields and vectors, and changes search defaults. Keeps everything else. */
+  /** Adds and drops fields and vectors, and changes search defaults and `text_settings`. Keeps the rest. */
   async update(
     change: Omit<v1.UpdateCollectionRequest, "name"> & CallOptions,
   ): Promise<v1.UpdateCollectionResponse> {
     return this.#call("collections/update", change);
+  }
+
+  /** Splits a text into tokens, with the rules and the stop words of a text field. */
+  async analyze(text: string, field: string, options: CallOptions = {}): Promise<v1.TextToken[]> {
+    const request = { collection: this.name, field, text };
+    return (await this.#dispatcher.call("collections/analyze", request, options)).tokens;
   }
 
   /** Starts to remove deleted data from disk. Repeat it with the `log_indexes` until `pending` is empty. */
@@ -214,7 +220,7 @@ export class Collection<P extends object = Payload> {
     return (await this.#call("records/aggregate", options, { aggregations })) as AggregateResult<N>;
   }
 
-  /** Searches by `vector`, by `text`, by both with `fusion`, or by the examples of `recommend`. */
+  /** Searches by `vector`, by `text`, by both (hybrid search), or by the examples of `recommend`. */
   async search<F extends string = string>(
     request: Read<v1.SearchRequest, F> & CallOptions,
   ): Promise<SearchResult<Selected<P, F>>> {

@@ -40,6 +40,7 @@ export const RULES: Record<Method, "read" | "write" | "idempotent" | "once"> = {
   "cluster/usage": "idempotent",
   "cluster/verify": "once",
   "cluster/watch": "idempotent",
+  "collections/analyze": "idempotent",
   "collections/compact": "once",
   "collections/create": "once",
   "collections/delete": "once",

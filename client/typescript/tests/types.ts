@@ -18,6 +18,9 @@ await db.call("records/upsert_stream", [{ collection: "vms", records: [{ key: 1 
 await vms.patch([{ key: 1, set: { cpu: 2, "power.state": "on" } }]);
 await vms.upsert(vms.scan({ with_vectors: true }));
 await vms.count({ all: ["cpu > 1", { range: { field: "created", gt: new Date() } }] });
+await vms.update({ text_settings: { name: { k1: 2, synonyms: "vm, virtual machine" } } });
+await vms.search({ text: { query: "web", fields: [{ name: "name", weight: 2 }], fuzzy_auto: true } });
+(await vms.analyze("web-1", "name"))[0]!.term satisfies string;
 
 const { payload } = (await vms.search({ vector: [1], fields: ["cpu", "power.state"] })).hits[0]!.record;
 payload satisfies { cpu: number; power?: { state?: string } };

@@ -61,6 +61,8 @@ def call_collections(db, method, request):
             return wait(db.update_aliases({item["alias"]: item["collection"] for item in request["changes"]}))
         case "collections/compact":
             return wait(db[request["name"]].compact())
+        case "collections/analyze":
+            return wait(db[request["collection"]].analyze(request["text"], request["field"]))
         case "collections/delete":
             return wait(db.delete_collection(request["name"]))
     raise ValueError(f"unknown method {method}")
@@ -93,7 +95,6 @@ def call_records(collection, method, request):
         case "search/search":
             if "text" in request:
                 request["text"] = Text(**request["text"])
-            request.pop("fusion", None)
             request["highlight"] = "highlight" in request
             return search_result(wait(collection.search(**request)))
         case "search/query":
@@ -151,7 +152,7 @@ def aggregation_result(result):
 
 
 def search_result(hits):
-    return {"hits": [{"record": hit, "score": hit.score, "highlights": hit.highlights} for hit in hits]}
+    return {"hits": [{"record": hit, **msgspec.structs.asdict(hit)} for hit in hits]}
 
 
 def failure(error):

@@ -45,6 +45,7 @@ const METHODS = {
   "collections/update_aliases": ({ changes }) =>
     db.updateAliases(Object.fromEntries(changes.map(({ alias, collection }) => [alias, collection]))),
   "collections/compact": ({ name }) => db.collection(name).compact(),
+  "collections/analyze": ({ collection, field, text }) => db.collection(collection).analyze(text, field),
   "collections/delete": ({ name }) => db.deleteCollection(name),
   "records/upsert": ({ collection, records, ...rest }) => db.collection(collection).upsert(records, rest),
   "records/get": ({ collection, keys, ...rest }) => db.collection(collection).get(keys, rest),

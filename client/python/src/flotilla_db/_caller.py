@@ -28,7 +28,7 @@ _RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch veri
 _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
     backups="cut keep describe read stage commit",
     cluster="describe plan moves status nodes operate usage",
-    collections="get list",
+    collections="get list analyze",
 )
 TIMEOUT_S_MAX = 99_999
 _TOKENS_MAX = 1024

@@ -11,7 +11,7 @@ from ._collection import AsyncCollection, Collection
 from ._errors import AlreadyExistsError, NotFoundError, invalid
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
 from ._local_server import LocalServer
-from ._models import Distance, VectorParams
+from ._models import Distance, TextSettings, VectorParams
 from ._runtime import BlockingRuntime, Runtime, blocking, converted, iterate, run
 from ._schema import differences, fields_to_json, spec_from_json, vector_params
 from ._transport import Transport
@@ -43,6 +43,7 @@ class AsyncClient:
         distance: Distance | None = None,
         vectors: Mapping[str, int | VectorParams] | None = None,
         fields: Mapping[str, str] | None = None,
+        text_settings: Mapping[str, TextSettings] | None = None,
         exist_ok: bool = False,
         strict: bool = False,
         lenient_fields: Sequence[str] | None = None,
@@ -58,7 +59,8 @@ class AsyncClient:
             dims: The dimensions of the vector `default`, with `distance` (default: cosine).
             vectors: Further vectors by name: their dimensions or their parameters.
             fields: The payload fields to index, with their types: keyword, integer, float, bool, datetime,
-                uuid, geo or text. Text can have a stemmer and ignore accents: `text:french/ignore_accents`.
+                uuid, geo or text. Text can have a language and options: `text:french/code/ignore_accents`.
+            text_settings: Stop words, synonyms and BM25 parameters, by text field.
             exist_ok: Returns an existing collection if it has these vectors and fields.
             strict: Rejects payload fields that are not declared.
             lenient_fields: Declared fields that also accept values of other types.
@@ -74,11 +76,11 @@ class AsyncClient:
             if "default" in declared:
                 raise invalid("vectors", "must not contain 'default' together with dims or distance")
             declared["default"] = VectorParams(dims, distance)
-        types, languages = fields_to_json(fields or {})
-        schema = present(fields=types, languages=languages, strict=strict or None)
+        schema = fields_to_json(fields or {}, "fields") | present(strict=strict or None)
         spec = present(
             name=name,
             vectors=declared,
+            text_settings=text_settings,
             lenient_fields=lenient_fields,
             partitions=partitions,
             replication_factor=replication_factor,

@@ -22,6 +22,8 @@ from ._models import (
     Patch,
     Record,
     Text,
+    TextSettings,
+    Token,
     VectorParams,
     WriteMode,
     WriteResult,
@@ -91,6 +93,7 @@ class AsyncCollection:
         add_fields: Mapping[str, str] | None = None,
         lenient: bool = False,
         drop_fields: Sequence[str] | None = None,
+        text_settings: Mapping[str, TextSettings] | None = None,
         add_vectors: Mapping[str, int | VectorParams] | None = None,
         drop_vectors: Sequence[str] | None = None,
         target_recall: Mapping[str, float] | None = None,
@@ -101,14 +104,14 @@ class AsyncCollection:
     ) -> CollectionSpec:
         """Changes the schema and returns it. The server indexes existing records in the background.
 
-        Fields and vectors are as in `Client.create_collection`; the other dicts are by vector name. Dropped
-        fields keep their values, but dropped vectors are deleted. `lenient` fields accept all types.
+        Fields, vectors and `text_settings` are as in `Client.create_collection`; the other dicts are by
+        vector name. Dropped fields keep their values, but dropped vectors are deleted. `lenient` fields
+        accept all types.
         """
-        types, languages = fields_to_json(add_fields or {})
         request = present(
             name=self.name,
-            add_fields=types,
-            languages=languages,
+            **fields_to_json(add_fields or {}, "add_fields"),
+            text_settings=text_settings,
             lenient=lenient,
             drop_fields=drop_fields,
             add_vectors=vector_params(add_vectors or {}),
@@ -295,17 +298,10 @@ class AsyncCollection:
         request = self._request(aggregations=aggregations, filter=filter)
         return aggregations_from_json((await self._caller.call("records/aggregate", request))["results"])
 
-    async def _text_query(self, text: str | Text) -> Text:
-        query = text if isinstance(text, Text) else Text(text)
-        if query.field:
-            return query
-        names = sorted(name for name, kind in (await self._spec()).fields.items() if kind.startswith("text"))
-        if len(names) != 1:
-            advice = (
-                "pass Text(query, field)" if names else "declare one with alter(add_fields={NAME: 'text'})"
-            )
-            raise invalid("text", f"the collection has the text fields {names}; {advice}")
-        return msgspec.structs.replace(query, field=names[0])
+    async def analyze(self, text: str, field: str) -> list[Token]:
+        """Splits a text into tokens, with the rules and the stop words of a text field."""
+        response = await self._caller.call("collections/analyze", self._request(field=field, text=text))
+        return msgspec.convert(response["tokens"], list[Token])
 
     async def _query_vector(self, vector: Any, name: str | None) -> Any:
         if isinstance(vector, str):
@@ -334,6 +330,7 @@ class AsyncCollection:
         with_vectors: bool = False,
         highlight: bool | Highlight = False,
         fusion: Fusion | None = None,
+        statistics_filter: FilterLike | None = None,
         score_threshold: float | None = None,
         group_by: str | None = None,
         group_size: int | None = None,
@@ -350,11 +347,12 @@ class AsyncCollection:
 
         Args:
             vector: The shape (dims,) or (1, dims), for a multivector (members, dims), or a `SparseVector`.
-            text: Words to find in the only text field, or a `Text` with a field and options.
+            text: Words to find in all text fields, or a `Text` with fields and options.
             limit: The number of hits or groups. `offset + limit` is at most 10,000.
             vector_name: Default: the only vector, or `default`.
             fields: Dotted paths of the payload to return. Default: all. An empty list omits the payload.
             highlight: Returns the passages with the words found, as `Hit.highlights`.
+            statistics_filter: Only these records count for the weights of words. It does not restrict hits.
             group_by: Returns `Hits.groups` by this field, with `group_size` hits each (default: 3).
             aggregations: Computed over all matches, or with `aggregation_scope` only over the hits.
             target_recall: The share of the true nearest records to find, above 0 and at most 1.
@@ -366,17 +364,19 @@ class AsyncCollection:
             InvalidArgumentError: The vector has a wrong shape or dtype or NaN, or an option is invalid.
         """
         if fusion is None and vector is not None and text is not None:
+            # Older routers require the message.
             fusion = Fusion()
         request = present(
             collection=self.name,
             vector=await self._query_vector(vector, vector_name),
-            text=None if text is None else await self._text_query(text),
+            text=text if text is None or isinstance(text, Text) else Text(text),
             filter=filter,
             limit=limit,
             offset=offset,
             vector_name=vector_name,
             highlight=Highlight() if highlight is True else highlight or None,
             fusion=fusion,
+            statistics_filter=statistics_filter,
             score_threshold=score_threshold,
             group_by=group_by,
             group_size=group_size,
@@ -467,8 +467,8 @@ class AsyncCollection:
 class Collection:
     """The records of a collection. All methods raise `NotFoundError` if it does not exist.
 
-    The object caches the names of the vectors and of the text fields. `info` reloads them, for example after
-    another client has changed the schema.
+    The object caches the names of the vectors. `info` reloads them, for example after another client has
+    changed the schema.
     """
 
     def __init__(self, inner: AsyncCollection) -> None:
@@ -494,6 +494,7 @@ class Collection:
     search = blocking(AsyncCollection.search)
     search_batch = blocking(AsyncCollection.search_batch)
     query = blocking(AsyncCollection.query)
+    analyze = blocking(AsyncCollection.analyze)
     info = blocking(AsyncCollection.info)
     alter = blocking(AsyncCollection.alter)
     compact = blocking(AsyncCollection.compact)

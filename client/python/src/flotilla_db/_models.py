@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from ._values import Key, Vector
 
@@ -32,6 +33,8 @@ class Hit(Record):
     """Larger is better. Distances are negated."""
     highlights: list[str] = []
     """With `highlight`: the passages with the words found, best first. They are not escaped for HTML."""
+    highlight_fields: list[str] = []
+    """The field of each passage."""
 
 
 class Patch(Struct, frozen=True):
@@ -68,24 +71,85 @@ class WriteResult(Struct, repr_omit_defaults=True):
     """For a patch by filter, only the first 1,000."""
 
 
+class SearchedField(Struct, frozen=True):
+    """A field of a full-text query. `k1` and `b` override its `TextSettings`."""
+
+    name: str
+    weight: float | None = None
+    """0.001 to 1,000. Default: 1."""
+    k1: float | None = None
+    b: float | None = None
+
+
+SearchedFields: TypeAlias = Mapping[str, float] | Sequence[str | SearchedField]
+
+
 class Text(Struct, frozen=True):
     """A full-text query, scored by BM25."""
 
     query: str
     field: str | None = None
-    """`search` uses the only text field of the collection by default."""
+    """Without `field` and `fields`, the query covers all text fields."""
     operator: Literal["any", "all"] | None = None
     phrase: bool = False
     prefix_last: bool = False
     """The last word also matches the words that start with it."""
     fuzzy_edits: int | None = None
     """Words also match within this edit distance, 0 to 2."""
+    fuzzy_auto: bool | None = None
+    """Instead of `fuzzy_edits`, chooses the distance by the length of each word. Numbers match exactly."""
+    fields: SearchedFields | None = None
+    """Up to 32 fields: a list, or weights by name such as `{"title": 2, "body": 1}`."""
+    combination: Literal["bm25f", "best_field"] | None = None
+    """By default, the fields count as one text. With `best_field`, the best score of one field counts."""
+    syntax: bool | None = None
+    """Accepts any input of a search box, with `"a phrase"`, `+word`, `-word`, `field:word` and `prefix*`."""
+    min_match: float | None = None
+    """The share of the words that a hit contains at least, 0 to 1."""
+    keep_stop_words: bool | None = None
+
+    def __post_init__(self) -> None:
+        if isinstance(self.fields, Mapping):
+            force_setattr(self, "fields", tuple(SearchedField(*item) for item in self.fields.items()))
+        elif self.fields is not None:
+            names = [self.fields] if isinstance(self.fields, str) else self.fields
+            fields = tuple(SearchedField(each) if isinstance(each, str) else each for each in names)
+            force_setattr(self, "fields", fields)
+
+
+class TextSettings(Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
+    """How searches rank by a text field. A change applies at once. In `alter`, `None` keeps a setting."""
+
+    k1: float | None = None
+    """The saturation of repeated words in BM25, 0 to 100. Default: 1.2."""
+    b: float | None = None
+    """The length normalization in BM25, 0 to 1. Default: 0.75."""
+    stop_words: str | None = None
+    """A language such as `english`, `none`, or `default` for the language of the field."""
+    stop_word_list: str | None = None
+    """Instead of `stop_words`: words separated by spaces, commas or line breaks."""
+    synonyms: str | None = None
+    """Lines in Solr's format, such as `tv, television` or `ssd => disk`. An empty text removes them."""
+
+
+class Token(Struct):
+    """A word of a text, from `Collection.analyze`. Words with the same `term` match."""
+
+    text: str
+    form: str
+    """The word before stemming."""
+    term: str
+    position: int
+    stop_word: bool
+    start: int
+    """The offset in the UTF-8 bytes of the text, like `end`."""
+    end: int
 
 
 class Fusion(Struct, frozen=True):
-    """How a hybrid search merges its hits: by rank (`rrf`), or by normalized scores (`weighted`)."""
+    """How a hybrid search merges its hits: by normalized scores (`weighted`, the default) or by rank."""
 
-    kind: Literal["rrf", "weighted"] = "rrf"
+    kind: Literal["rrf", "weighted"] | None = None
     vector_weight: float | None = None
     text_weight: float | None = None
     candidates: int | None = None
@@ -93,14 +157,14 @@ class Fusion(Struct, frozen=True):
 
 
 class Highlight(Struct, frozen=True, kw_only=True):
-    """Returns up to `fragments` passages of `length` characters, with marks around the words found."""
+    """Returns up to `fragments` passages of `length` characters per field, with marks around the words."""
 
     fragments: int = 1
     length: int = 150
     before: str = "<em>"
     after: str = "</em>"
     text: Text | None = None
-    """The words to mark, with their field. Default: those of the query."""
+    """The words to mark. Default: those of the query."""
 
 
 class HnswParams(Struct, frozen=True, repr_omit_defaults=True):
@@ -151,6 +215,9 @@ class CollectionSpec(Struct):
     strategy: str
     split_points: list[int | str]
     shard_delimiter: str
+    analyzers: dict[str, dict[str, Any]] = {}
+    """Further options of text fields: the message `TextAnalyzer`."""
+    text_settings: dict[str, TextSettings] = {}
 
 
 class CollectionInfo(Struct):

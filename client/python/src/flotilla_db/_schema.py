@@ -8,17 +8,19 @@ import msgspec
 from ._models import CollectionSpec, VectorParams
 
 
-def fields_to_json(fields: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
-    """Splits declarations such as `text:english/ignore_accents` into the types and the languages."""
-    types: dict[str, str] = {}
-    languages: dict[str, str] = {}
+def fields_to_json(fields: Mapping[str, str], types_name: str) -> dict[str, Any]:
+    """Splits declarations such as `text:english/code` into the types, the languages and the analyzers."""
+    message: dict[str, Any] = {types_name: {}}
     for name, declaration in fields.items():
-        base, _, modifier = str(declaration).partition("/")
+        base, *options = str(declaration).split("/")
         kind, _, language = base.partition(":")
-        types[name] = f"{kind}_{modifier}" if modifier else kind
+        if "code" in options:
+            options.remove("code")
+            message.setdefault("analyzers", {})[name] = {"code": True}
         if language:
-            languages[name] = language
-    return types, languages
+            message.setdefault("languages", {})[name] = language
+        message[types_name][name] = "_".join([kind, *options])
+    return message
 
 
 def vector_params(vectors: Mapping[str, int | VectorParams]) -> dict[str, VectorParams]:

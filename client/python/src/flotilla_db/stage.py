@@ -5,7 +5,7 @@ from typing import Any, Literal, TypeAlias
 
 from ._errors import invalid
 from ._filters import FilterLike
-from ._models import Text
+from ._models import SearchedFields, Text
 from ._scan import order_to_json
 from ._values import (
     Expression,
@@ -31,6 +31,10 @@ class Stage(Expression):
         if "filter" in self.message:
             filter = {"all": [self.message["filter"], filter]}
         return Stage({**self.message, "filter": filter})
+
+    def statistics_filter(self, filter: FilterLike) -> "Stage":
+        """Weights words, or a sparse vector with IDF, only by these records. Does not apply to the inputs."""
+        return Stage({**self.message, "statistics_filter": filter})
 
     def limit(self, limit: int) -> "Stage":
         """1 to 10,000 hits. Default: 10 for the last stage, and 100 for an input."""
@@ -77,15 +81,35 @@ def nearest(vector: Vector, *, vector_name: str | None = None) -> VectorStage:
 
 def text(
     query: str,
-    field: str,
+    field: str | None = None,
     *,
+    fields: SearchedFields | None = None,
+    combination: Literal["bm25f", "best_field"] | None = None,
     operator: Literal["any", "all"] | None = None,
     phrase: bool = False,
     prefix_last: bool = False,
     fuzzy_edits: int | None = None,
+    fuzzy_auto: bool | None = None,
+    syntax: bool | None = None,
+    min_match: float | None = None,
+    keep_stop_words: bool | None = None,
 ) -> Stage:
     """A full-text search. See `Text`."""
-    return Stage({"source": {"text": Text(query, field, operator, phrase, prefix_last, fuzzy_edits)}})
+    source = Text(
+        query,
+        field,
+        fields=fields,
+        combination=combination,
+        operator=operator,
+        phrase=phrase,
+        prefix_last=prefix_last,
+        fuzzy_edits=fuzzy_edits,
+        fuzzy_auto=fuzzy_auto,
+        syntax=syntax,
+        min_match=min_match,
+        keep_stop_words=keep_stop_words,
+    )
+    return Stage({"source": {"text": source}})
 
 
 def scan(

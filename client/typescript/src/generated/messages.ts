@@ -293,6 +293,22 @@ export type AliasChange = {
   rename_to?: string;
 };
 
+export type AnalyzeRequest = {
+  collection?: string;
+  /** a text field of the collection */
+  field?: string;
+  /** instead of collection and field: a type such as text:english/code; empty: text */
+  field_type?: string;
+  /** at most 16 KiB */
+  text?: string;
+};
+
+export type AnalyzeResponse = {
+  /** the type that was applied */
+  field_type: string;
+  tokens: TextToken[];
+};
+
 export type ApplyRequest = {
   /**
    * PlanResponse.epoch; 0: apply to whatever the placement map contains now
@@ -394,6 +410,10 @@ export type CollectionSchemaInput = {
 };
 
 export type CollectionSpec = {
+  /** options of declared text fields, by dotted path */
+  analyzers: {
+    [key: string]: TextAnalyzer;
+  };
   /** declared payload fields, by dotted path; at most 256 */
   fields: {
     [key: string]: FieldType;
@@ -425,6 +445,10 @@ export type CollectionSpec = {
   strategy: Strategy;
   /** reject undeclared payload fields, in records and in filters */
   strict: boolean;
+  /** search settings of declared text fields, by dotted path */
+  text_settings: {
+    [key: string]: TextSettings;
+  };
   /** by vector name; at most 16; empty: records without vectors */
   vectors: {
     [key: string]: VectorParams;
@@ -432,6 +456,10 @@ export type CollectionSpec = {
 };
 
 export type CollectionSpecInput = {
+  /** options of declared text fields, by dotted path */
+  analyzers?: {
+    [key: string]: TextAnalyzerInput;
+  };
   /** declared payload fields, by dotted path; at most 256 */
   fields?: {
     [key: string]: FieldType;
@@ -463,6 +491,10 @@ export type CollectionSpecInput = {
   strategy?: Strategy;
   /** reject undeclared payload fields, in records and in filters */
   strict?: boolean;
+  /** search settings of declared text fields, by dotted path */
+  text_settings?: {
+    [key: string]: TextSettingsInput;
+  };
   /** by vector name; at most 16; empty: records without vectors */
   vectors?: {
     [key: string]: VectorParamsInput;
@@ -867,6 +899,13 @@ export type Failure = {
   retry_after_ms?: number;
 };
 
+/** How a full-text query combines several fields.
+ *
+ * - `unspecified`: bm25f
+ * - `bm25f`: the fields count as one text; a weight multiplies the occurrences in its field
+ * - `best_field`: the query runs in each field alone, and the best score times its weight counts */
+export type FieldCombination = "unspecified" | "bm25f" | "best_field";
+
 /** The type of a declared payload field. The field contains one value of this type, a list of them, or null.
  *
  * - `keyword`: text that is compared as a whole, by bytes
@@ -1149,11 +1188,11 @@ export type Fusion = {
   kind?: FusionKind;
   /** as vector_weight; at least one of the two is above 0 */
   text_weight?: number;
-  /** only with FUSION_KIND_WEIGHTED: 0 to 1,000,000; absent: 1 */
+  /** not with FUSION_KIND_RRF: 0 to 1,000,000; absent: 1 */
   vector_weight?: number;
 };
 
-/** - `unspecified`: rrf
+/** - `unspecified`: weighted
  * - `rrf`: reciprocal rank fusion: each search contributes 1 / (60 + rank)
  * - `weighted`: each search contributes its weight times its score, normalized to 0 to 1 */
 export type FusionKind = "unspecified" | "rrf" | "weighted";
@@ -1213,7 +1252,7 @@ export type Highlight = {
   /** text to insert before each word found, at most 64 bytes; absent: `<em>` */
   before?: string;
   /**
-   * passages per hit, at most: 1 to 100; 0: 1
+   * passages per hit and field, at most: 1 to 100; 0: 1
    */
   fragments?: number;
   /**
@@ -1237,6 +1276,8 @@ export type HistoryPositionInput = {
 };
 
 export type Hit = {
+  /** the field of each passage */
+  highlight_fields: string[];
   /** with highlight: the passages, best first */
   highlights: string[];
   /** key and version; payload and vectors on request */
@@ -1948,6 +1989,54 @@ export type PlanResponse = {
   warnings: string[];
 };
 
+/** The options of a text index of the Qdrant API. */
+export type QdrantTextRules = {
+  ascii_folding: boolean;
+  case_sensitive: boolean;
+  /**
+   * in characters
+   */
+  max_token_len?: number;
+  /**
+   * in characters
+   */
+  min_token_len?: number;
+  phrase_matching: boolean;
+  scoring: boolean;
+  /** the language of the stemmer */
+  stemmer?: string;
+  /** languages with built-in stop words, which the index omits */
+  stop_languages: string[];
+  /** further words that the index omits */
+  stop_words: string[];
+  /** word | whitespace | prefix | code | multilingual */
+  tokenizer: string;
+};
+
+/** The options of a text index of the Qdrant API. */
+export type QdrantTextRulesInput = {
+  ascii_folding?: boolean;
+  case_sensitive?: boolean;
+  /**
+   * in characters
+   */
+  max_token_len?: number;
+  /**
+   * in characters
+   */
+  min_token_len?: number;
+  phrase_matching?: boolean;
+  scoring?: boolean;
+  /** the language of the stemmer */
+  stemmer?: string;
+  /** languages with built-in stop words, which the index omits */
+  stop_languages?: string[];
+  /** further words that the index omits */
+  stop_words?: string[];
+  /** word | whitespace | prefix | code | multilingual */
+  tokenizer?: string;
+};
+
 /** How a graph index compresses vectors. A search ranks candidates by the compressed vectors, then re-ranks the best ones with the
  * full vectors.
  *
@@ -2021,6 +2110,8 @@ export type QueryStage = {
    * At most one of: source, fuse, formula, rescore, diversify.
    */
   source?: Source;
+  /** as in SearchRequest, for a source or a rescore; does not apply to the inputs */
+  statistics_filter?: Filter;
 };
 
 /** Reciprocal rank fusion (Cormack et al., SIGIR 2009): each input contributes 1 / (k + rank / weight). Ranks start at 1. */
@@ -2324,8 +2415,8 @@ export type SearchBatchResponse = {
   responses: SearchResponse[];
 };
 
-/** The short form of a QueryRequest: a search by vector, by examples (`recommend`) or by words (`text`). With `fusion`, a hybrid
- * search by words and by a vector or examples. */
+/** The short form of a QueryRequest: a search by vector, by examples (`recommend`) or by words (`text`). With words and
+ * also a vector or examples, a hybrid search. */
 export type SearchRequest = {
   /** the records that the aggregations cover */
   aggregation_scope?: AggregationScope;
@@ -2346,7 +2437,7 @@ export type SearchRequest = {
   fields?: string[];
   /** return only records that match */
   filter?: Filter;
-  /** hybrid search: merges the hits by vector and by text */
+  /** hybrid search: how to merge the hits by vector and by text; absent: the defaults */
   fusion?: Fusion;
   /** Dotted path of a field: return groups of hits with the same value instead of single hits. Not with offset. */
   group_by?: string;
@@ -2380,11 +2471,16 @@ export type SearchRequest = {
   /** return only hits with at least this score */
   score_threshold?: number;
   /**
+   * Only the records that match count for the weights of words and for the mean lengths of fields. It does not restrict the hits.
+   * Requires text, or a sparse vector with inverse document frequencies. Absent: all records count.
+   */
+  statistics_filter?: Filter;
+  /**
    * Share of the true nearest records to find, above 0 and at most 1. The server chooses the search effort accordingly. Not with
    * ef, exact or oversampling.
    */
   target_recall?: number;
-  /** full-text search, instead of vector or, with fusion, in addition to it */
+  /** full-text search, instead of vector or in addition to it */
   text?: TextQuery;
   /** the query vector */
   vector?: VectorInput;
@@ -2407,8 +2503,8 @@ export type SearchResponse = {
   /** by descending score, then by key; empty with group_by */
   hits: Hit[];
   /**
-   * The total and the aggregations may lack matches, because a stage with a score threshold, a sparse vector, or words with a prefix
-   * or edits has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
+   * The total and the aggregations may lack matches, because a stage with a score threshold, a sparse vector, or a text that no
+   * filter can express has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
    */
   matches_truncated: boolean;
   /** with explain: one for each partition */
@@ -2425,6 +2521,18 @@ export type SearchResponse = {
    * with with_total: the number of all matches
    */
   total?: Int64;
+};
+
+/** A field of a full-text query. */
+export type SearchedField = {
+  /** length normalization in BM25, 0 to 1; absent: the setting of the field */
+  b?: number;
+  /** saturation of repeated words in BM25, 0 to 100; absent: the setting of the field */
+  k1?: number;
+  /** dotted path */
+  name?: string;
+  /** 0.001 to 1,000; absent: 1 */
+  weight?: number;
 };
 
 /** The resource usage of a shard node. */
@@ -2762,6 +2870,30 @@ export type TenantUsage = {
   vectors: Int64;
 };
 
+/** Options for the words of a text field, in addition to its type and language. A change requires a new declaration. */
+export type TextAnalyzer = {
+  /** identifiers such as ERR_DISK_FULL, camelCase and C++ are words, in addition to their parts */
+  code: boolean;
+  /** replaces all other rules; requires the type text without a language */
+  qdrant?: QdrantTextRules;
+  /**
+   * Output only: the version of the rules, 2. A text field without a TextAnalyzer in a response has the rules of Flotilla 0.1.0.
+   */
+  version: number;
+};
+
+/** Options for the words of a text field, in addition to its type and language. A change requires a new declaration. */
+export type TextAnalyzerInput = {
+  /** identifiers such as ERR_DISK_FULL, camelCase and C++ are words, in addition to their parts */
+  code?: boolean;
+  /** replaces all other rules; requires the type text without a language */
+  qdrant?: QdrantTextRulesInput;
+  /**
+   * Output only: the version of the rules, 2. A text field without a TextAnalyzer in a response has the rules of Flotilla 0.1.0.
+   */
+  version?: number;
+};
+
 /** - `unspecified`: any
  * - `any`: at least one of the words
  * - `all`: all words; they may be spread over several texts of the field */
@@ -2769,26 +2901,40 @@ export type TextOperator = "unspecified" | "any" | "all";
 
 /** Statistics of a full-text query over all partitions. */
 export type TextPlan = {
-  /** mean number of words in the field of these records */
+  /** mean number of words in the field of these records; the sum of several fields */
   mean_length: number | ("NaN" | "Infinity" | "-Infinity");
   /**
-   * records with at least one word in the field
+   * records with at least one word in the field; the maximum of several fields
    */
   records: Int64;
   /** a word matches more words than the search used; it used the most frequent ones */
   truncated: boolean;
-  /** one for each word of the query */
+  /** one for each word or phrase of the query, without stop words */
   words: TextWord[];
 };
 
-/** A full-text query on a field declared as text. The score is BM25 (k1 = 1.2, b = 0.75) with statistics over all partitions. */
+/** A full-text query on fields declared as text. The score is BM25 with statistics over all partitions. The stop words and synonyms
+ * of each field apply. */
 export type TextQuery = {
-  /** dotted path */
+  combination?: FieldCombination;
+  /** dotted path; short for one entry in `fields`. Without both: all text fields */
   field?: string;
+  /** instead of field: at most 32 fields */
+  fields?: SearchedField[];
+  /** Instead of fuzzy_edits: 1 edit in words of 4 to 7 characters, 2 in longer ones, and none in words with digits. */
+  fuzzy_auto?: boolean;
   /**
-   * words also match words within this edit distance: 0 to 2; not with phrase
+   * Words also match words within this edit distance: 0 to 2; not with phrase. An edit inserts, deletes or replaces a character,
+   * or swaps two adjacent ones.
    */
   fuzzy_edits?: number;
+  /** search for stop words like for other words */
+  keep_stop_words?: boolean;
+  /**
+   * Share of the optional words that a hit contains at least: 0 to 1. The number of words is rounded down, but not to 0. Not with
+   * TEXT_OPERATOR_ALL or phrase.
+   */
+  min_match?: number;
   operator?: TextOperator;
   /** find the words only as a phrase: adjacent and in this order */
   phrase?: boolean;
@@ -2799,6 +2945,65 @@ export type TextQuery = {
    * In scripts without spaces, each pair of adjacent characters is a word.
    */
   query?: string;
+  /**
+   * The query is the input of a search box: "a phrase", +required, -excluded, field:word, prefix*. No input is an error; the
+   * search ignores parts above a limit, with a warning. Not with phrase.
+   */
+  syntax?: boolean;
+};
+
+/** Settings of a text field for ranked search. Filters ignore them, and a change needs no new index. An update keeps absent parts.
+ * A list has at most 512 KiB; all lists together have at most 1 MiB per collection, 2 MiB per tenant and 16 MiB per cluster. */
+export type TextSettings = {
+  /** BM25's length normalization, 0 to 1; default 0.75 */
+  b?: number | ("NaN" | "Infinity" | "-Infinity");
+  /** BM25's saturation of repeated words, 0 to 100; default 1.2 */
+  k1?: number | ("NaN" | "Infinity" | "-Infinity");
+  /** instead of stop_words: your own list, one word per line */
+  stop_word_list?: string;
+  /** default | none | a language, such as english */
+  stop_words?: string;
+  /** in Solr's format: lines such as "tv, television" or "ny => new york"; empty: none */
+  synonyms?: string;
+};
+
+/** Settings of a text field for ranked search. Filters ignore them, and a change needs no new index. An update keeps absent parts.
+ * A list has at most 512 KiB; all lists together have at most 1 MiB per collection, 2 MiB per tenant and 16 MiB per cluster. */
+export type TextSettingsInput = {
+  /** BM25's length normalization, 0 to 1; default 0.75 */
+  b?: number;
+  /** BM25's saturation of repeated words, 0 to 100; default 1.2 */
+  k1?: number;
+  /** instead of stop_words: your own list, one word per line */
+  stop_word_list?: string;
+  /** default | none | a language, such as english */
+  stop_words?: string;
+  /** in Solr's format: lines such as "tv, television" or "ny => new york"; empty: none */
+  synonyms?: string;
+};
+
+/** A word that the index of a text field contains. */
+export type TextToken = {
+  /**
+   * offset after the last byte
+   */
+  end: number;
+  /** after normalization and before stemming; prefixes refer to it */
+  form: string;
+  /**
+   * the words of a phrase have consecutive positions
+   */
+  position: number;
+  /**
+   * offset of the first byte
+   */
+  start: number;
+  /** whether it is a stop word of ranked searches */
+  stop_word: boolean;
+  /** after stemming; words with equal terms match */
+  term: string;
+  /** as written */
+  text: string;
 };
 
 export type TextWord = {
@@ -2807,7 +3012,7 @@ export type TextWord = {
    */
   matching_words: number;
   /**
-   * records that contain at least one of them
+   * records that contain the word, or the most frequent one with its prefix
    */
   records: Int64;
   /** inverse document frequency */
@@ -2831,6 +3036,10 @@ export type UpdateCollectionRequest = {
   /** new vectors, by name; existing records lack them */
   add_vectors?: {
     [key: string]: VectorParamsInput;
+  };
+  /** options of text fields in add_fields, by dotted path */
+  analyzers?: {
+    [key: string]: TextAnalyzerInput;
   };
   /** declarations to remove, before add_fields applies; the values remain */
   drop_fields?: string[];
@@ -2860,6 +3069,10 @@ export type UpdateCollectionRequest = {
   /** New value of VectorParams.target_recall, by vector name. The empty name selects all vectors with an approximate index. */
   target_recall?: {
     [key: string]: number;
+  };
+  /** changes of the search settings of text fields, by dotted path */
+  text_settings?: {
+    [key: string]: TextSettingsInput;
   };
 };
 

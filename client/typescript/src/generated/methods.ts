@@ -136,6 +136,13 @@ export interface Methods {
     response: v1.PlacementMap;
     isResponseStream: true;
   };
+  /** Returns the words that a text field indexes for a text. Changes nothing. */
+  "collections/analyze": {
+    request: v1.AnalyzeRequest;
+    isRequestStream: false;
+    response: v1.AnalyzeResponse;
+    isResponseStream: false;
+  };
   /** Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
    * continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
    * node's id if a node does not respond, and DATA_LOSS if a replica is quarantined. */

@@ -36,6 +36,11 @@ pub async fn collections(client: &Client, method: &str, request: &Json) -> Resul
             json!(client.update_aliases(changes).await?)
         }
         "compact" => json!({"pending": client.compact_collection(Some(name), None).await?.pending}),
+        "analyze" => {
+            let analysis =
+                client.analyze(text(&request["collection"]), text(&request["field"]), text(&request["text"]));
+            array(&analysis.await?.tokens, |token| json!({"term": token.term, "position": token.position}))
+        }
         "delete" => json!(client.delete_collection(name).await?),
         _ => panic!("unknown method `{method}`"),
     })

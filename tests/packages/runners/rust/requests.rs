@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use flotilla_client::{
     Aggregation, CollectionSpec, Distance, FieldType, Filter, Fusion, Highlight, IndexKind, Key, Patch,
-    PayloadEdit, Record, RecordParts, Scan, Search, Source, Stage, TextQuery, Value, VectorSpec, WriteMode,
+    PayloadEdit, Record, RecordParts, Scan, Search, SearchedField, Source, Stage, TextQuery, Value,
+    VectorSpec, WriteMode,
 };
 use flotilla_proto::v1;
 use serde_json::Value as Json;
@@ -94,12 +95,13 @@ pub fn aggregation(json: &Json) -> Aggregation {
 }
 
 fn text_query(json: &Json) -> TextQuery {
-    TextQuery::new(text(&json["field"]), text(&json["query"]))
+    let query = TextQuery::in_fields(json["field"].as_str().map(SearchedField::new), text(&json["query"]));
+    if json["syntax"] == true { query.syntax() } else { query }
 }
 
 pub fn search(request: &Json) -> Search {
     let mut search = match (request.get("vector").map(vector), request.get("text").map(text_query)) {
-        (Some(vector), Some(text)) => Search::new(vector).with_text(text, Fusion::rrf()),
+        (Some(vector), Some(text)) => Search::new(vector).with_text(text, Fusion::default()),
         (Some(vector), None) => Search::new(vector),
         (None, text) => Search::text(text.expect("a vector or a text")),
     };

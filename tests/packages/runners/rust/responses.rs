@@ -72,10 +72,12 @@ pub fn upsert(result: &UpsertResult) -> Json {
 }
 
 pub fn search(result: &SearchResult) -> Json {
-    let hits = array(
-        &result.hits,
-        |hit| json!({"record": record(&hit.record), "score": hit.score, "highlights": hit.highlights}),
-    );
+    let hits = array(&result.hits, |hit| {
+        json!({
+            "record": record(&hit.record), "score": hit.score,
+            "highlights": hit.highlights, "highlight_fields": hit.highlight_fields,
+        })
+    });
     json!({"hits": hits})
 }
 
