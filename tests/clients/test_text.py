@@ -11,7 +11,7 @@ from qdrant_client import models
 from qdrant_client.http.exceptions import UnexpectedResponse
 
 from edge_engine import EdgeEngine, condition, member
-from engines import connect
+from engines import ClientEngine, connect
 
 TEXTS = [
     "apple apple pie",
@@ -20,11 +20,14 @@ TEXTS = [
     "The university added running databases, in theory",
     "Die Häuser der Stadt sind für Bäcker, Café Œuvre",
     "XMLParser2Go calls parseHTTP and get_userIDs: error 404 in v2",
-    "error 500",
+    "error 500 in parsehttp: 茶",
     "to be or not to be",
     "...",
 ]
-QUERIES = ["apple", "Apples apple apple cream", "state of the art", "universe", "the", "hauser fur", "dat", "parseHTTP", "error 404", "?", ""]
+QUERIES = [
+    *("apple", "Apples apple apple cream", "state of the art", "universe", "the", "hauser fur", "dat"),
+    *("parseHTTP", "get_userIDs", "error 404", "茶", "?", ""),
+]
 ENGLISH = {"type": "snowball", "language": "english"}
 OPTIONS = {
     "default": {},
@@ -72,13 +75,15 @@ class TextCollection:
         self.client = client
         self.name = name
         self.shard = shard
-        client.create_collection(name, sparse_vectors_config={name: models.SparseVectorParams(**value) for name, value in VECTORS.items()}, shard_number=2)
+        ClientEngine(client, name, VECTORS, shard_number=2)
         points = []
         for n, value in enumerate([*TEXTS, ["apple state", "art fig"], [], 404]):
             text = value if isinstance(value, str) else ""
             payload = {"t": value, "parity": n % 2}
             points.append(models.PointStruct(id=n, vector={"words": document(text)}, payload=payload))
-            shard.update(edge.UpdateOperation.upsert_points([edge.Point(n, {"words": edge.Bm25().embed_document(text)}, payload)]))
+            # Flotilla does not store an empty vector. Qdrant would count it in a corpus.
+            vector = edge.Bm25().embed_document(text)
+            shard.update(edge.UpdateOperation.upsert_points([edge.Point(n, {"words": vector} if vector.indices else {}, payload)]))
         client.upsert(name, points)
 
     def index(self, **options):
@@ -183,6 +188,13 @@ def test_delete_by_text_without_terms_deletes_nothing(texts):
     for kind in ("text", "text_any", "phrase"):
         texts.client.delete(texts.name, models.Filter(must=[{"key": "t", "match": {kind: "to be, or not"}}]))
     assert texts.client.count(texts.name) == before
+
+
+def test_condition_with_too_long_word_is_rejected(texts):
+    texts.index(tokenizer="whitespace")
+    for kind in ("text", "text_any", "phrase"):
+        with pytest.raises((UnexpectedResponse, grpc.RpcError), match="255 bytes"):
+            texts.client.count(texts.name, models.Filter(must=[{"key": "t", "match": {kind: "apple/" * 50}}]))
 
 
 def test_invalid_queries_are_rejected_with_the_reason(texts):

@@ -486,7 +486,16 @@ fn typed_tests<'a>(
 ) -> Result<(Option<&'a FieldType>, Vec<Predicate>), Violation> {
     let kind = check_field(field, spec)?;
     match tests(kind) {
-        Err(_) if spec.lenient_fields.contains(field) => Ok((None, tests(None)?)),
+        Err(violation) if spec.lenient_fields.contains(field) => {
+            let untyped = tests(None)?;
+            // Other rules could split a word that is too long for the field, and so match more records.
+            let has_words = matches!(untyped.first(), Some(Predicate::Match { .. } | Predicate::Phrase(_)));
+            if has_words && analyzer_of(kind).qdrant().is_some() {
+                Err(violation)
+            } else {
+                Ok((None, untyped))
+            }
+        }
         tests => Ok((kind, tests?)),
     }
 }

@@ -245,7 +245,7 @@ fn split_scripts(text: &str, mut rest: Range<usize>, visit: &mut WordVisitor<'_>
         let run = &text[rest.clone()];
         let has_characters = run.starts_with(needs_dictionary);
         let len = run.find(|char| needs_dictionary(char) != has_characters).unwrap_or(run.len());
-        if has_characters {
+        if has_characters && run[..len].graphemes(true).nth(1).is_some() {
             let mut characters = run[..len].grapheme_indices(true).peekable();
             while let Some((offset, character)) = characters.next() {
                 let start = rest.start + offset;

@@ -204,7 +204,10 @@ impl TextQuery {
             matches_min: matches_min(options.min_match, optional),
             combination: options.combination,
         };
-        let stop_words = fields.into_iter().map(|field| field.rules.stop_words).collect();
+        let stop_words = fields
+            .into_iter()
+            .map(|field| if options.keeps_stop_words { Arc::default() } else { field.rules.stop_words })
+            .collect();
         Ok(TextQuery { terms: Arc::new(terms), warnings, sources, stop_words })
     }
 

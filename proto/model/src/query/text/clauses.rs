@@ -3,7 +3,7 @@
 //! Fields can split the input differently: `diskFull` has one word in prose and two in code. The finest split determines the
 //! clauses, and each field contributes its word that covers the clause's bytes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -107,16 +107,19 @@ impl<'a> ClauseBuilder<'a> {
 
     fn add_phrase(&mut self, part: &InputPart<'_>, role: Role) {
         let mut draft = ClauseDraft::default();
-        for FieldWords { field, words } in
-            self.analyze(part, |analyzer| word_tokens(part.text, analyzer, true))
-        {
+        let analyzed = self.analyze(part, |analyzer| word_tokens(part.text, analyzer, true));
+        for &FieldWords { field, ref words } in &analyzed {
             let kept = &words[..words.len().min(TEXT_WORDS_MAX - self.word_count)];
             self.warnings.extend((kept.len() < words.len()).then_some(TextWarning::ManyWords));
             let Some(last) = kept.last() else { continue };
             draft.add(field, kept, part.text);
             draft.expansions.extend(self.expansions(field, last, part, part.is_last_prefix));
         }
-        self.add_clause(draft, part, role);
+        if let Some(clause) = self.add_clause(draft, part, role) {
+            analyzed
+                .iter()
+                .for_each(|typed| self.add_lower_case(clause, typed.field, &typed.words, part.text));
+        }
     }
 
     fn add_words(&mut self, part: &InputPart<'_>, role: Role) {
@@ -128,6 +131,7 @@ impl<'a> ClauseBuilder<'a> {
             let mut draft = ClauseDraft::default();
             let mut role = role;
             let mut entries = Vec::new();
+            let mut runs = Vec::new();
             for (FieldWords { field, words }, effects) in analyzed.iter().zip(&effects) {
                 let Some(position) = covering(words, range) else { continue };
                 if effects[position].is_stop_word && !is_prefix {
@@ -138,9 +142,11 @@ impl<'a> ClauseBuilder<'a> {
                 draft.add(*field, &words[position..=position], part.text);
                 draft.expansions.extend(self.expansions(*field, &words[position], part, is_prefix));
                 entries.extend(effects[position].entry.clone().map(|entry| (*field, &words[entry])));
+                runs.push((*field, adjoining(words, position)));
             }
             if let Some(clause) = self.add_clause(draft, part, role) {
                 entries.into_iter().for_each(|(field, entry)| self.add_synonyms(clause, field, entry));
+                runs.into_iter().for_each(|(field, run)| self.add_lower_case(clause, field, run, part.text));
             } else if self.warnings.contains(&TextWarning::ManyWords) {
                 return;
             }
@@ -156,13 +162,15 @@ impl<'a> ClauseBuilder<'a> {
                 .filter(|token| token.part == RunPart::Compound)
                 .collect()
         });
-        for range in finest_ranges(&analyzed) {
-            let mut draft = ClauseDraft::default();
-            for FieldWords { field, words } in &analyzed {
-                if let Some(position) = covering(words, &range) {
-                    draft.add(*field, &words[position..=position], part.text);
-                }
+        // Under Qdrant's rules, an identifier can contain another one, as `get_userName` does. Both count.
+        let mut drafts: BTreeMap<(usize, usize), ClauseDraft> = BTreeMap::new();
+        for FieldWords { field, words } in &analyzed {
+            for word in words.iter() {
+                let draft = drafts.entry((word.token.range.start, word.token.range.end)).or_default();
+                draft.add(*field, std::slice::from_ref(word), part.text);
             }
+        }
+        for draft in drafts.into_values() {
             self.add_clause(draft, part, Role::Bonus);
         }
     }
@@ -259,9 +267,32 @@ impl<'a> ClauseBuilder<'a> {
     fn add_synonyms(&mut self, clause: usize, field: usize, entry: &[TypedWord]) {
         let rules = &self.fields[field].rules;
         let found = rules.synonyms.as_ref().and_then(|synonyms| synonyms.longest_match(terms_of(entry)));
+        self.add_variants(clause, field, entry, found.into_iter().flat_map(|(_, synonyms)| synonyms));
+    }
+
+    /// In code, the case splits words: `JavaScript` has two, and `javascript` one. The latter counts like a synonym, so that the
+    /// former finds it, requires it or excludes it.
+    fn add_lower_case(&mut self, clause: usize, field: usize, words: &[TypedWord], text: &str) {
+        let [first, .., last] = words else { return };
+        let is_code = matches!(self.analyzer(field), Analyzer::Native(rules) if rules.splits_identifiers);
+        if is_code && words.len() <= TEXT_WORDS_MAX {
+            let lower_case = text[first.token.range.start..last.token.range.end].to_lowercase();
+            self.add_variants(clause, field, words, std::iter::once(&lower_case));
+        }
+    }
+
+    /// Adds other ways to write `entry`.
+    fn add_variants<'b>(
+        &mut self,
+        clause: usize,
+        field: usize,
+        entry: &[TypedWord],
+        synonyms: impl Iterator<Item = &'b String>,
+    ) {
+        let rules = &self.fields[field].rules;
         let variants = &mut self.clauses[clause].variants;
         let spellings = &mut self.sources[clause].spellings;
-        for synonym in found.into_iter().flat_map(|(_, synonyms)| synonyms) {
+        for synonym in synonyms {
             let words = with_terms(word_tokens(synonym, &rules.analyzer, true), &rules.analyzer);
             // Repeated synonyms count too, which bounds the time.
             self.synonym_word_count += words.len();
@@ -271,6 +302,8 @@ impl<'a> ClauseBuilder<'a> {
             }
             let pattern = pattern_of(field, &words);
             if terms_of(&words).eq(terms_of(entry))
+                || !(1..=TEXT_WORDS_MAX).contains(&words.len())
+                || words.iter().any(|word| word.token.is_too_long)
                 || variants.iter().any(|variant| variant.patterns.contains(&pattern))
             {
                 continue;
@@ -320,6 +353,17 @@ fn finest_ranges(analyzed: &[FieldWords]) -> Vec<Range<usize>> {
     ranges.sort_unstable_by_key(|range| (range.end, range.len()));
     ranges.dedup_by(|later, kept| later.start <= kept.start);
     ranges
+}
+
+/// Returns the word at `position` with those that adjoin it without a separator.
+fn adjoining(words: &[TypedWord], position: usize) -> &[TypedWord] {
+    let before = words[..=position].windows(2).rev().take_while(are_adjoining).count();
+    let after = words[position..].windows(2).take_while(are_adjoining).count();
+    &words[position - before..=position + after]
+}
+
+fn are_adjoining(pair: &&[TypedWord]) -> bool {
+    pair[0].token.range.end == pair[1].token.range.start
 }
 
 /// Returns the position of the word that contains these bytes.
