@@ -4,6 +4,7 @@ The values avoid only the differences in `test_differences.py`. A comment names 
 """
 
 import random
+import re
 import uuid
 
 COLORS = ["red", "green", "blue", "Red", "dark red", "", "grün"]
@@ -59,6 +60,7 @@ class RandomData(random.Random):
     def __init__(self, seed, is_for_edge=False):
         super().__init__(seed)
         self.vectors = initial_vectors()
+        self.has_text_index = False
         self.is_for_edge = is_for_edge
 
     def chance(self, probability):
@@ -225,7 +227,12 @@ class RandomData(random.Random):
 
     def text_condition(self):
         query = self.text(2)
-        return {"key": "title", "match": {self.choice(["text", "text_any", "phrase"]): self.choice([query, query.lower()])}}
+        kind = self.choice(["text", "text_any", "phrase"])
+        # In Qdrant too, an index lets the words be in different texts of a list. The reference has no index, so `test_text.py`
+        # compares several words.
+        if kind == "text" and self.has_text_index:
+            query = re.split(r"\W", query)[0]
+        return {"key": "title", "match": {kind: self.choice([query, query.lower()])}}
 
     def presence(self, key):
         kind = self.choice(["is_null", "values_count"] if key == "flag" else ["is_empty", "is_null", "values_count"])

@@ -118,6 +118,7 @@ class Scenario:
         else:
             self.flotilla.create_index(key, schema)
             self.indexes[key] = schema
+        self.requests.has_text_index = self.indexes.get("title") == "text"
 
     def retrieve(self):
         actual, expected = self.both("retrieve", {"ids": self.requests.subset(IDS, 1, 6), **self.requests.selection()})

@@ -107,7 +107,10 @@ fn integer_keys_of_maps_and_infinite_floats_are_texts() {
     assert_eq!(print(&response, VectorFormat::List)["log_indexes"], json!({"0": 0, "7": 9}));
     assert_eq!(parse(print(&response, VectorFormat::List)), Ok(response));
     let hit = v1::Hit { score: f32::NEG_INFINITY, ..Default::default() };
-    assert_eq!(print(&hit, VectorFormat::List), json!({"score": "-Infinity", "highlights": []}));
+    assert_eq!(
+        print(&hit, VectorFormat::List),
+        json!({"score": "-Infinity", "highlights": [], "highlight_fields": []})
+    );
 }
 
 #[test]
