@@ -441,7 +441,7 @@ impl<'a> PostingsCursor<'a> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use proptest::collection::{btree_map, vec};
+    use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
@@ -468,7 +468,10 @@ mod tests {
             positions
         });
         let len = prop_oneof![0_usize..420, Just(BLOCK), Just(BLOCK + 1), Just(2 * BLOCK)];
-        len.prop_flat_map(move |len| btree_map(0_u32..1_000, positions.clone(), len))
+        let lists = len.prop_flat_map(move |len| {
+            (prop::sample::subsequence(Vec::from_iter(0..1_000_u32), len), vec(positions.clone(), len))
+        });
+        lists.prop_map(|(rows, positions)| rows.into_iter().zip(positions).collect())
     }
 
     proptest! {
