@@ -173,7 +173,9 @@ async fn query_restarts_if_its_stages_read_different_states() {
         for _ in 0..changed_attempts {
             harness.fake.fault("search_batch", Fault::Slow(Duration::from_secs(1)));
         }
-        let request = query(fuse(vec![source(words("disk"), 5), source(near(0.0), 5)], 5));
+        let mut request = query(fuse(vec![source(words("disk"), 5), source(near(0.0), 5)], 5));
+        // Without a plan, a single partition answers the whole query in one call.
+        request.explain = true;
         let writes = async {
             for key in 0..changed_attempts {
                 tokio::time::sleep(Duration::from_millis(700)).await;

@@ -66,7 +66,8 @@ fn inputs_become_clauses() {
         ("en", "the states of america", "state|usa america|usa"),
         ("en", r#"IT computing "tv" -usa"#, "-usa it|comput comput tv"),
         ("code", "ERR_DISK C++", "err disk c++ ?err_disk"),
-        ("t code", "diskFull", "diskfull/disk diskfull/full ?diskfull"),
+        ("t code", "diskFull", "diskfull/disk|diskfull diskfull/full|diskfull ?diskfull"),
+        ("code", "guide -JavaScript", "-java.script|javascript guide"),
     ] {
         let query = analyze(fields, input, search_box());
         assert_eq!(show(&query.terms), expected, "{input}");
