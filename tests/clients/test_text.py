@@ -130,7 +130,13 @@ def test_index_options_apply_to_scores_and_filters(texts):
             assert texts.found(models.TextQuery(text=text)) == texts.expected(edge.TextQuery("t", text)), (name, text)
             for clause, kind in [("must", "text"), ("must", "text_any"), ("must", "phrase"), ("must_not", "text")]:
                 test = {clause: [{"key": "t", "match": {kind: text}}]}
-                found, _ = texts.client.scroll(texts.name, models.Filter(**test), limit=100)
+                try:
+                    found, _ = texts.client.scroll(texts.name, models.Filter(**test), limit=100)
+                except (UnexpectedResponse, grpc.RpcError) as error:
+                    # Difference: a condition without terms is rejected. In Qdrant, it matches no point.
+                    assert "at least one word" in str(error), (name, test)
+                    assert texts.shard.count(edge.CountRequest(True, condition({"must": test[clause]}))) == 0, (name, test)
+                    continue
                 expected, _ = texts.shard.scroll(edge.ScrollRequest(limit=100, filter=condition(test)))
                 assert [point.id for point in found] == [point.id for point in expected], (name, test)
 
@@ -186,7 +192,9 @@ def test_delete_by_text_without_terms_deletes_nothing(texts):
     texts.index(stopwords="english")
     before = texts.client.count(texts.name)
     for kind in ("text", "text_any", "phrase"):
-        texts.client.delete(texts.name, models.Filter(must=[{"key": "t", "match": {kind: "to be, or not"}}]))
+        for clause in ("must", "must_not"):
+            with pytest.raises((UnexpectedResponse, grpc.RpcError), match="at least one word"):
+                texts.client.delete(texts.name, models.Filter(**{clause: [{"key": "t", "match": {kind: "to be, or not"}}]}))
     assert texts.client.count(texts.name) == before
 
 

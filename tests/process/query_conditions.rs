@@ -147,8 +147,9 @@ fn hybrid_search_without_a_word_uses_the_vector() {
     }
     let misspelled = fixture.run(&["search", "--vector", "[1, 1]", "--text", "???", "--text-field", "u"]);
     assert!(misspelled.stderr.contains("`u` is not declared"), "{misspelled:?}");
-    let alone = fixture.run(&["search", "--text", "???", "--text-field", "t"]);
-    assert!(alone.stderr.contains("at least one word"), "{alone:?}");
+    // The field has Qdrant's rules, under which such a search is valid.
+    let (keys, warning) = fixture.search(&["--text", "???"]);
+    assert!(keys.is_empty() && warning.contains("contains no word"), "{keys:?}: {warning}");
 }
 
 #[test]

@@ -496,8 +496,17 @@ fn typed_tests<'a>(
                 Ok((None, untyped))
             }
         }
+        // Qdrant's rules can drop all words. Such a condition would match no record, and so its negation all of them.
+        Ok(tests) if tests.iter().any(lacks_words) => Err(Violation::new(
+            format!("filter.{field}"),
+            "at least one word is needed that the index of the field does not drop",
+        )),
         tests => Ok((kind, tests?)),
     }
+}
+
+fn lacks_words(test: &Predicate) -> bool {
+    matches!(test, Predicate::Match { words, .. } | Predicate::Phrase(words) if words.is_empty())
 }
 
 fn field_condition(field: &str, kind: Option<&FieldType>, test: Predicate) -> FieldCondition {
