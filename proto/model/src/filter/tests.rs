@@ -342,3 +342,27 @@ fn stored_format_is_unchanged() {
         assert_eq!(postcard::from_bytes(&stored), Ok(filter));
     }
 }
+
+#[test]
+fn condition_without_terms_is_rejected_under_qdrants_rules() {
+    let rules = crate::fulltext::QdrantRules { stop_words: ["the".to_owned()].into(), ..Default::default() };
+    let fields = [("t".to_owned(), FieldType::text(rules))].into();
+    let spec = CollectionSpec { fields, lenient_fields: ["t".to_owned()].into(), ..Default::default() };
+    let long_word = "x".repeat(256);
+    let with_long_word = format!("commit {long_word}");
+    for (query, error) in [
+        ("", "one word"),
+        ("???", "one word"),
+        ("the", "one word"),
+        (&long_word, "255"),
+        (&with_long_word, "255"),
+    ] {
+        let [all, any] =
+            [false, true].map(|any| Filter::Match { field: "t".into(), query: query.into(), any });
+        for filter in [all, any, Filter::Phrase("t".into(), query.into())] {
+            let violation = CompiledFilter::new(&filter, &spec).unwrap_err();
+            assert!(violation.description.contains(error), "{filter:?}: {violation}");
+        }
+    }
+    assert!(CompiledFilter::new(&Filter::Phrase("t".into(), "the commit".into()), &spec).is_ok());
+}
