@@ -23,11 +23,17 @@ const WINDOW: u32 = 4_096;
 const FIRST_BATCH: u64 = 32;
 /// Cost of looking up a row in a list, in postings read.
 const LOOKUP_COST: u64 = 16;
+/// The first phase makes one lookup for this number of postings, so it wastes little time if it cannot end the search.
+const POSTINGS_PER_LOOKUP: u64 = 8 * LOOKUP_COST;
 /// The first phase may always make this number of lookups.
 const LOOKUPS_MIN: u64 = 512;
 /// The bounds of the lists that are not essential add up to at most this share of the threshold. Near 1, almost every row of the
 /// essential lists would need lookups, which cost more than reading another list.
 const SKIPPED_SHARE: f64 = 0.8;
+/// Lists with more rows per posting use a [`Window`] instead of a [`DenseWindow`].
+const DENSE_ROWS_PER_POSTING: u64 = 16;
+/// Number of rows from which the number of candidates in a window is estimated.
+const SAMPLE: usize = 256;
 /// The votes of a required list: more than those of all optional lists, which have one each.
 const REQUIRED_VOTES: u32 = 1 << 16;
 
@@ -232,6 +238,49 @@ impl Window {
     }
 }
 
+/// Like [`Window`], for lists that contain many of its rows. A posting costs only one addition, but each row costs a
+/// comparison (as in SINDI, arXiv 2509.08395). Rows without a posting have the sum 0.
+struct DenseWindow {
+    scores: Box<[f64; WINDOW as usize]>,
+}
+
+impl DenseWindow {
+    fn new() -> DenseWindow {
+        DenseWindow { scores: Box::new([0.0; _]) }
+    }
+
+    /// Adds the scores of a list for the rows of the window. Returns the number of postings.
+    fn add(&mut self, list: &mut impl ScoredList, range: Range<u32>) -> u64 {
+        let scores = &mut *self.scores;
+        let start = range.start;
+        let mut postings = 0;
+        list.for_each(range, |row, score| {
+            postings += 1;
+            scores[(row.wrapping_sub(start) % WINDOW) as usize] += score;
+        });
+        postings
+    }
+
+    /// Returns how many of the first [`SAMPLE`] rows have at least `score_min`.
+    fn count_in_sample(&self, score_min: f64) -> u64 {
+        self.scores[..SAMPLE].iter().map(|score| u64::from(*score >= score_min)).sum()
+    }
+
+    /// Moves the rows with at least `score_min` to `candidates`, and clears the window.
+    fn drain(&mut self, start: u32, score_min: f64, votes: u32, candidates: &mut Candidates) {
+        debug_assert!(score_min > 0.0);
+        for (number, chunk) in self.scores.as_chunks_mut::<16>().0.iter_mut().enumerate() {
+            // Without an early exit, the comparisons become vector instructions.
+            if chunk.iter().fold(false, |is_found, score| is_found | (*score >= score_min)) {
+                for (offset, score) in chunk.iter().enumerate().filter(|(_, score)| **score >= score_min) {
+                    candidates.push(start + (16 * number + offset) as u32, *score, votes);
+                }
+            }
+            chunk.fill(0.0);
+        }
+    }
+}
+
 /// A running search.
 struct ListSearch<'a, L, C> {
     rows: u32,
@@ -247,7 +296,8 @@ struct ListSearch<'a, L, C> {
 
 impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
     fn run(&mut self, mut entries: &mut [Entry<L>]) -> Result<(), C::Error> {
-        let lookups_max = entries.iter().map(|entry| entry.count).sum::<u64>() / LOOKUP_COST + LOOKUPS_MIN;
+        let postings: u64 = entries.iter().map(|entry| entry.count).sum();
+        let lookups_max = postings / POSTINGS_PER_LOOKUP + LOOKUPS_MIN;
         let required = (0..entries.len()).filter(|position| entries[*position].votes == REQUIRED_VOTES);
         if let Some(shortest) = required.min_by_key(|position| entries[*position].count) {
             // No hit remains after this list, so it is the only one to read.
@@ -256,7 +306,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         while self.essential_count(entries, 1.0, |entry| entry.list_bound) > 0 {
             let first = &entries[0];
             let is_short = first.votes == REQUIRED_VOTES || self.visited + 2 * first.count <= lookups_max;
-            let rows_max = if is_short { first.count / 2 } else { lookups_max } / entries.len() as u64;
+            let lookups = if is_short { first.count / 2 } else { postings / LOOKUP_COST + LOOKUPS_MIN };
+            let rows_max = lookups / entries.len() as u64;
             if let Some(rows) = self.collector.few_rows(rows_max as usize) {
                 return self.search_among(&rows, entries);
             }
@@ -338,6 +389,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
 
     fn search_windows(&mut self, entries: &mut [Entry<L>]) -> Result<(), C::Error> {
         let mut window = Window::new(self.rows.min(WINDOW) as usize);
+        let mut dense = None;
         let mut end = 0;
         loop {
             let leading = self.essential_count(entries, 1.0, |entry| entry.list_bound);
@@ -347,7 +399,13 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
             for entry in entries.iter_mut() {
                 entry.bound = entry.list.bound_in(start..end);
             }
-            let (essential, rest) = entries.split_at_mut(self.read_count(entries));
+            let read_count = self.read_count(entries);
+            if self.is_dense(entries, read_count) {
+                let window = dense.get_or_insert_with(DenseWindow::new);
+                self.search_dense(window, start..end, entries, read_count)?;
+                continue;
+            }
+            let (essential, rest) = entries.split_at_mut(read_count);
             if let [only] = essential {
                 self.read_list(only, start..end, self.score_min(rest));
             } else {
@@ -361,6 +419,39 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
             }
             self.complete(rest, |_| {})?;
         }
+    }
+
+    /// Whether a [`DenseWindow`] is faster for the first lists, and their sum alone identifies the candidates.
+    fn is_dense(&self, entries: &[Entry<L>], read_count: usize) -> bool {
+        let (essential, rest) = entries.split_at(read_count);
+        essential.iter().map(|entry| entry.count).sum::<u64>() * DENSE_ROWS_PER_POSTING
+            >= u64::from(self.rows)
+            && self.score_min(rest) > 0.0
+            && entries.iter().all(|entry| entry.votes >= self.votes_min)
+    }
+
+    /// Reads at least `read_min` lists, and further ones while this costs less than looking up the candidates.
+    fn search_dense(
+        &mut self,
+        window: &mut DenseWindow,
+        range: Range<u32>,
+        entries: &mut [Entry<L>],
+        read_min: usize,
+    ) -> Result<(), C::Error> {
+        let mut read = 0;
+        while let Some(entry) = entries.get(read) {
+            if read >= read_min {
+                let sampled = window.count_in_sample(self.score_min(&entries[read..]));
+                if sampled * u64::from(self.rows) / SAMPLE as u64 * LOOKUP_COST < entry.count {
+                    break;
+                }
+            }
+            self.visited += window.add(&mut entries[read].list, range.clone());
+            read += 1;
+        }
+        let rest = &mut entries[read..];
+        window.drain(range.start, self.score_min(rest), self.votes_min, &mut self.candidates);
+        self.complete(rest, |_| {})
     }
 
     /// Returns how many of the first lists to read in a window: the essential ones, and further ones of a similar length.
