@@ -78,7 +78,8 @@ impl Impact {
 
 /// Appends a number with 7 bits per byte, the lowest first.
 #[inline]
-pub fn push_varint(bytes: &mut Vec<u8>, mut number: u32) {
+pub fn push_varint(bytes: &mut Vec<u8>, number: impl Into<u64>) {
+    let mut number: u64 = number.into();
     while number >= 0x80 {
         bytes.push(number as u8 | 0x80);
         number >>= 7;
@@ -86,7 +87,7 @@ pub fn push_varint(bytes: &mut Vec<u8>, mut number: u32) {
     bytes.push(number as u8);
 }
 
-/// Removes the number that [`push_varint`] wrote from the start of `bytes`.
+/// Removes a number of 32 bits that [`push_varint`] wrote from the start of `bytes`.
 #[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> Option<u32> {
     let mut number = 0;

@@ -136,15 +136,6 @@ pub fn read_text<'a>(input: &mut &'a [u8]) -> Result<&'a str, InvalidPayload> {
     std::str::from_utf8(take_bytes(input, len)?).map_err(|_| InvalidPayload)
 }
 
-/// Appends a count or a length as a varint; [`read_varint`] reads it.
-pub fn push_varint(output: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        output.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    output.push(value as u8);
-}
-
 /// Reads a varint: a count or a length.
 pub fn read_varint(input: &mut &[u8]) -> Result<u64, InvalidPayload> {
     // Fast path: most values take one byte.

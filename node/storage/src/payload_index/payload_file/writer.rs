@@ -12,6 +12,7 @@ use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use flotilla_index::postings::push_varint;
 use tantivy::Directory as _;
 use tantivy::directory::{TerminatingWrite as _, WritePtr};
 
@@ -21,7 +22,7 @@ use super::super::payload_footer::{GROUP, PayloadFooter, ROWS};
 use super::super::{VerifyMode, damaged, io_fault};
 use super::symbols::SymbolTables;
 use super::{EXPIRING, FSST, LZ4, PayloadFile, SHAPED, SHAPES_MAX, UNCOMPRESSED_BYTES_MAX, WHOLE, ZSTD};
-use crate::payload_reader::{self, InvalidPayload, push_varint};
+use crate::payload_reader::{self, InvalidPayload};
 use crate::row::split_expiry;
 use crate::{Compression, Fault};
 
@@ -252,7 +253,7 @@ impl PayloadPacker {
         }
         let number = self.shape_number().ok_or(InvalidPayload)?;
         self.packed.push(if expires.is_some() { EXPIRING } else { SHAPED });
-        push_varint(&mut self.packed, u64::from(number));
+        push_varint(&mut self.packed, number);
         if let Some(expires_at_ms) = expires {
             self.packed.extend_from_slice(&expires_at_ms.to_le_bytes());
         }
