@@ -53,6 +53,11 @@ use self::machine::{MetaMachine, PublishedCatalogue};
 const CHECKPOINT_EVERY: u64 = 1_000;
 /// How long [`MetaGroup::create`] waits until the leader hears from enough nodes.
 const NODE_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a change with text options waits for the first response of a node, which contains its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Precedes a submitted change until the leader checks the versions of the nodes. An older leader appends it to
+/// the log unchecked. Then no node can decode the change, and all of them reject it.
+const NEEDS_CHECK: &[u8] = &[0xff];
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -236,20 +241,55 @@ impl MetaGroup {
         spec.check()?;
         let alive = self.reachable_nodes_for(spec.replication_factor).await;
         let id = flotilla_model::ids::KeyRule::Canonical.collection_id(flotilla_env::random::uuid());
-        self.choose_text_rules(&mut spec.fields);
+        self.choose_text_rules(&mut spec.fields).await;
         self.change_collection(Change::Create { id, spec, alive, owner }).await
     }
 
     /// Gives new text fields the current rules, or the legacy rules if a node may run an older version.
-    fn choose_text_rules(&self, fields: &mut BTreeMap<String, FieldType>) {
+    async fn choose_text_rules(&self, fields: &mut BTreeMap<String, FieldType>) {
+        if fields.values().any(FieldType::is_text) {
+            let is_legacy = self.check_command_set(TEXT_COMMAND_SET).await.is_err();
+            fields.values_mut().for_each(|kind| *kind = kind.with_legacy_rules(is_legacy));
+        }
+    }
+
+    /// Returns an error if a node may lack the commands of `command_set`.
+    async fn check_command_set(&self, command_set: u32) -> Result<(), ApiError> {
+        // An older node would skip a change with text options, and then remove the partitions of its collection.
+        // A new leader, or a node that has just joined, needs a moment for the first response.
+        let deadline = clock::now() + VERSION_TIMEOUT;
+        while command_set >= TEXT_COMMAND_SET
+            && let Some(node) = self.find_node_of_unknown_version()
+        {
+            let group = self.group();
+            if !group.is_leader() {
+                let leader = group.leader().map(|node| node.0);
+                return Err(ApiError::NotLeader { partition: META_GROUP.0, leader });
+            }
+            if clock::now() >= deadline {
+                return Err(ApiError::Unavailable(format!(
+                    "node {node} does not respond, and may run a version without text options: start or remove the node"
+                )));
+            }
+            clock::sleep(RETRY_PAUSE).await;
+        }
+        match self.node_context.peers.find_outdated(self.group().replica_nodes(), command_set) {
+            Some(node) => Err(ApiError::Unavailable(format!(
+                "node {node} runs an older version, which cannot apply this change: upgrade the node"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a node that has never responded to this one, unless existing text options prove its upgrade.
+    fn find_node_of_unknown_version(&self) -> Option<NodeId> {
         let peers = &self.node_context.peers;
-        let mut others = self.group().replica_nodes().into_iter().filter(|node| *node != peers.node());
-        let is_upgraded = others.all(|node| match peers.command_set(node) {
-            Some(command_set) => command_set >= TEXT_COMMAND_SET,
-            // The node has not answered this leader. An existing field can show that the upgrade is complete.
-            None => self.map().collections.iter().any(|other| has_current_text_rules(&other.spec.fields)),
+        let mut nodes = self.group().replica_nodes().into_iter();
+        let node = nodes.find(|node| *node != peers.node() && peers.command_set(*node).is_none())?;
+        let is_upgraded = self.map().collections.iter().any(|collection| {
+            has_current_text_rules(&collection.spec.fields) || !collection.spec.text_settings.is_empty()
         });
-        fields.values_mut().for_each(|kind| *kind = kind.with_legacy_rules(!is_upgraded));
+        (!is_upgraded).then_some(node)
     }
 
     /// Charges the `overdrawn` requests, grants further ones to a tenant and returns them with the limits of its class. Only the leader does this. If the
@@ -286,7 +326,7 @@ impl MetaGroup {
         name: String,
         mut change: CollectionChange,
     ) -> Result<CollectionPlacement, ApiError> {
-        self.choose_text_rules(&mut change.add_fields);
+        self.choose_text_rules(&mut change.add_fields).await;
         let Some(factor) = change.replication_factor.take() else {
             return self.change_collection(Change::Update { name, change }).await;
         };
@@ -321,18 +361,17 @@ impl MetaGroup {
 
     /// Makes a change. Only the leader of the group can do this.
     pub async fn change(&self, change: Change) -> Result<Outcome, ApiError> {
-        let nodes = self.group().replica_nodes();
-        if let Some(node) = self.node_context.peers.find_outdated(nodes, change.command_set()) {
-            return Err(ApiError::Unavailable(format!(
-                "node {node} runs an older version, which cannot apply this change: upgrade the node"
-            )));
-        }
         let command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         catalogue::decode_outcome(&self.propose(command).await?)?
     }
 
-    /// Proposes an encoded change and returns the encoded outcome.
+    /// Proposes an encoded change and returns the encoded outcome. Rejects a change that a node may not decode:
+    /// that node would skip it, and the catalogues would diverge.
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
+        let command =
+            if command.starts_with(NEEDS_CHECK) { command.slice(NEEDS_CHECK.len()..) } else { command };
+        let change = Change::decode(&command).map_err(ApiError::Unavailable)?;
+        self.check_command_set(change.command_set()).await?;
         let outcome = match self.group().propose(command).await? {
             Reply::Catalogue(bytes) => Ok(bytes),
             other => Err(ApiError::Internal(format!("unexpected reply of the catalogue: {other:?}"))),
@@ -344,7 +383,10 @@ impl MetaGroup {
     /// Makes a change from any node, and retries for up to `timeout`. If a response is lost, the change is made twice, so it
     /// must be idempotent.
     pub async fn submit(&self, change: Change, timeout: Duration) -> Result<Outcome, ApiError> {
-        let command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
+        let mut command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
+        if change.command_set() >= TEXT_COMMAND_SET {
+            command = [NEEDS_CHECK, &command].concat().into();
+        }
         let deadline = clock::now() + timeout;
         loop {
             let result = match self.group().leader() {
